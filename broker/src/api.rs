@@ -132,7 +132,7 @@ impl Api {
         request: Request<Body>,
     ) -> Response<Body> {
         let kind = Kind::of(&request);
-        let origin = origins::check(&self.broker.config.added.api_origins, &request);
+        let origin = origins::check(&self.broker.config.api_origins, &request);
         let mut response = match &origin {
             Err(failure) => kind.refuse(failure.clone()),
             Ok(Some(_)) if origins::is_preflight(&request) => origins::preflight(request.headers()),

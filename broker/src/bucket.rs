@@ -28,7 +28,7 @@ use self::{
     metered::{Metered, Unusable},
 };
 use crate::{
-    config::Config, disk::Disk, memory::Memory, metrics::Metrics, partitions::remote::Cache,
+    config::NodeConfig, disk::Disk, memory::Memory, metrics::Metrics, partitions::remote::Cache,
     process::tasks::Tasks,
 };
 
@@ -133,15 +133,15 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    fn of(config: &Config) -> Self {
-        let lag = config.added.bucket_lag;
+    fn of(config: &NodeConfig) -> Self {
+        let lag = config.bucket_lag;
         Self {
             lag,
             tick: (lag / 16).clamp(Duration::from_millis(20), Duration::from_secs(1)),
             upload: lag.saturating_sub((lag / 4).min(Duration::from_secs(50).max(lag / 6))),
             commit: (lag / 8).min(Duration::from_secs(10)),
             grace: (lag * 12).clamp(Duration::from_secs(10), Duration::from_hours(1)),
-            keep_deleted: config.added.bucket_keep_deleted,
+            keep_deleted: config.bucket_keep_deleted,
         }
     }
 }
@@ -150,7 +150,7 @@ impl BucketHandle {
     pub(crate) fn new(
         bucket: Bucket,
         (data_dir, stored_index): (&DataDir<Disk>, Option<u64>),
-        config: &Config,
+        config: &NodeConfig,
         (memory, metrics, tasks): (&Arc<Memory>, &Metrics, &Tasks),
     ) -> Self {
         let bucket = bucket.wrapped(|store| Arc::new(Metered { store, metrics: metrics.clone() }));
@@ -160,7 +160,7 @@ impl BucketHandle {
             bucket,
             timing: Timing::of(config),
             key: read_key(config),
-            offloads_when_full: config.added.bucket_offload_when_full,
+            offloads_when_full: config.bucket_offload_when_full,
             disk: data_dir.disk().clone(),
             data_dir: data_dir.root().to_owned(),
             stored_index,
@@ -204,8 +204,8 @@ impl BucketHandle {
     }
 }
 
-fn read_key(config: &Config) -> Option<Result<BackupKey, String>> {
-    let (path, mut content) = (config.added.bucket_key_file.as_ref()?, Vec::new());
+fn read_key(config: &NodeConfig) -> Option<Result<BackupKey, String>> {
+    let (path, mut content) = (config.bucket_key_file.as_ref()?, Vec::new());
     let read = fs::File::open(path).and_then(|it| it.take(KEY_BYTES_MAX).read_to_end(&mut content));
     let key = read.map_err(|error| error.to_string());
     let key = key.and_then(|_| BackupKey::new(&content).map_err(|error| error.to_string()));
@@ -216,8 +216,8 @@ fn read_key(config: &Config) -> Option<Result<BackupKey, String>> {
 
 /// The configured bucket. If it cannot be opened, every request fails with the reason: a node serves
 /// its local data whatever is wrong with the store.
-pub(crate) fn open(config: &Config, cluster_id: &str) -> Option<Bucket> {
-    let url = config.added.bucket_url.as_ref()?;
+pub(crate) fn open(config: &NodeConfig, cluster_id: &str) -> Option<Bucket> {
+    let url = config.bucket_url.as_ref()?;
     if let Some(directory) = url.directory() {
         // Not its parents, so that an unmounted disk is an error. Opening reports a failure.
         drop(fs::create_dir(directory));

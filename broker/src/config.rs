@@ -1,8 +1,8 @@
 //! The broker's configuration: parses text into the values that the broker runs with.
 //!
 //! There are two steps. [`Written`] collects strings from the file, the environment and the flags,
-//! without validating them. [`Written::resolve`] turns them into one [`Config`] or reports all
-//! problems at once. The sources, in increasing precedence, are default, file, environment and
+//! without validating them. [`Written::into_config`] turns them into one [`NodeConfig`] or reports
+//! all problems at once. The sources, in increasing precedence, are default, file, environment and
 //! flag. Nothing here is global: components receive their values as arguments.
 
 mod bucket;
@@ -25,17 +25,18 @@ use std::{
 
 use tidemark_protocol::messages::SettingValue;
 
-pub(crate) use self::command::Repair;
+pub(crate) use self::command::{CommandLine, Repair};
 pub use self::{
     bucket::{AutoSwitch, OptionalFilePath},
-    command::{Invocation, UsageError, command},
+    command::{UsageError, command},
     listeners::NamedAddresses,
     topic_defaults::TopicValues,
 };
 use self::{
-    settings::{AddedValues, SETTINGS, Setting, Values},
+    settings::{SETTINGS, Setting, SettingValues},
     value::Kind,
 };
+pub use crate::compat::config::{Config, Invocation};
 
 /// Prefix of every environment variable that the broker reads.
 pub const ENVIRONMENT_PREFIX: &str = "TIDEMARK_";
@@ -160,7 +161,7 @@ impl Written {
     }
 
     /// Checks everything. Returns the configuration, or every problem found.
-    pub fn resolve(mut self) -> Result<Config, ConfigError> {
+    pub(crate) fn into_config(mut self) -> Result<NodeConfig, ConfigError> {
         let texts = &self.texts;
         let text_of = |name| match texts.get(name) {
             Some((text, _)) => text.as_str(),
@@ -171,13 +172,10 @@ impl Written {
             let source = texts.get(name).map_or(&Source::Default, |(_, source)| source);
             complaints.push(format!("`{name}` {why} ({})", source.place(known(name))));
         };
-        let values = Values::resolve(text_of, &mut complain);
-        let added = AddedValues::resolve(text_of, &mut complain);
+        let values = SettingValues::resolve(text_of, &mut complain);
         self.problems.append(&mut complaints);
-        if let Some((values, added)) = values.as_ref().zip(added.as_ref()) {
-            listeners::check(values, added, &mut self.problems);
-        }
         if let Some(values) = &values {
+            listeners::check(values, &mut self.problems);
             check_together(values, &mut self.problems);
             let controllers = values.controllers.len();
             if controllers > 0 && controllers % 2 == 0 {
@@ -188,11 +186,11 @@ impl Written {
                 ));
             }
         }
-        match values.zip(added) {
-            Some((values, added)) if self.problems.is_empty() => {
+        match values {
+            Some(values) if self.problems.is_empty() => {
                 let sources =
                     self.texts.into_iter().map(|(name, (_, source))| (name, source)).collect();
-                Ok(Config { values, added, sources, warnings: self.warnings })
+                Ok(NodeConfig { values, sources, warnings: self.warnings })
             }
             _ => Err(ConfigError { problems: self.problems }),
         }
@@ -200,7 +198,7 @@ impl Written {
 }
 
 /// Rules that involve more than one setting.
-fn check_together(values: &Values, problems: &mut Vec<String>) {
+fn check_together(values: &SettingValues, problems: &mut Vec<String>) {
     if values.connection_memory_bytes < values.max_frame_bytes {
         problems.push(format!(
             "`connection_memory_bytes` ({}) must be at least `max_frame_bytes` ({}), or the largest request \
@@ -221,40 +219,38 @@ fn check_together(values: &Values, problems: &mut Vec<String>) {
     }
 }
 
-/// The configuration in force. Dereferences to its [`Values`].
+/// The configuration in force. Dereferences to its [`SettingValues`].
 #[derive(Clone, Debug, PartialEq)]
-pub struct Config {
-    values: Values,
-    /// The settings that [`Values`] does not have.
-    pub added: AddedValues,
+pub(crate) struct NodeConfig {
+    pub(crate) values: SettingValues,
     sources: BTreeMap<&'static str, Source>,
     /// Warnings for the operator that do not keep the broker from starting.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
-impl Default for Config {
+impl Default for NodeConfig {
     /// Every setting at its default.
     fn default() -> Self {
-        Written::default().resolve().expect("the defaults are in bounds, which is tested")
+        Written::default().into_config().expect("the defaults are in bounds, which is tested")
     }
 }
 
-impl Deref for Config {
-    type Target = Values;
+impl Deref for NodeConfig {
+    type Target = SettingValues;
 
-    fn deref(&self) -> &Values {
+    fn deref(&self) -> &SettingValues {
         &self.values
     }
 }
 
-impl Config {
+impl NodeConfig {
     /// Whether `controllers` lists a node other than this one.
     pub(crate) fn has_other_controllers(&self) -> bool {
         self.controllers.keys().any(|node| *node != self.node_id)
     }
 
     /// A configuration with these settings, as if given by flags, and defaults for the rest.
-    pub fn with(settings: &[(&str, &str)]) -> Result<Self, ConfigError> {
+    pub(crate) fn with(settings: &[(&str, &str)]) -> Result<Self, ConfigError> {
         let mut written = Written::default();
         for (name, text) in settings {
             match find(name) {
@@ -262,17 +258,16 @@ impl Config {
                 None => written.problems.push(unknown(name)),
             }
         }
-        written.resolve()
+        written.into_config()
     }
 
     /// Whether no flag, variable or file has a value for this setting.
-    pub fn is_default(&self, name: &str) -> bool {
+    pub(crate) fn is_default(&self, name: &str) -> bool {
         !self.sources.contains_key(name)
     }
 
     /// Every setting with its value, default, source and documentation.
-    pub fn settings(&self) -> Vec<SettingValue> {
-        let values = self.values.render().into_iter().chain(self.added.render());
+    pub(crate) fn settings(&self) -> Vec<SettingValue> {
         let describe = |(setting, value): (&Setting, String)| SettingValue {
             name: setting.name.to_owned(),
             value,
@@ -280,12 +275,12 @@ impl Config {
             source: self.sources.get(setting.name).unwrap_or(&Source::Default).name().to_owned(),
             doc: setting.doc_text(),
         };
-        SETTINGS.iter().zip(values).map(describe).collect()
+        SETTINGS.iter().zip(self.values.render()).map(describe).collect()
     }
 
     /// The configuration as a TOML file that would produce it, with the source of each value beside
     /// it.
-    pub fn to_toml(&self) -> String {
+    pub(crate) fn to_toml(&self) -> String {
         let lines = self.settings().into_iter().map(|setting| {
             let quoted = toml::Value::String(setting.value).to_string();
             let source = match self.sources.get(setting.name.as_str()) {

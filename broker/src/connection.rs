@@ -41,7 +41,7 @@ pub(crate) use self::{
 };
 use crate::{
     access::{AnonymousAccess, ConnectionSlot},
-    config::Config,
+    config::NodeConfig,
     memory::{Lease, Memory},
     metrics::Timing,
 };
@@ -97,7 +97,7 @@ struct Unauthenticated {
 }
 
 impl Limits {
-    pub(crate) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &NodeConfig) -> Self {
         Self {
             requests_max: config.max_connection_requests as usize,
             memory_bytes_max: usize::try_from(config.connection_memory_bytes).unwrap_or(usize::MAX),

@@ -120,7 +120,7 @@ async fn ask(
     let response = if broker == node.id {
         replica::describe_logs(node, &request).await
     } else {
-        let asking = node.control.peers().ask_added(broker, &request, REPLICA_TIMEOUT);
+        let asking = node.control.peers().call(broker, &request, REPLICA_TIMEOUT);
         tokio::time::timeout(REPLICA_TIMEOUT, asking).await.unwrap_or_else(|_elapsed| {
             Err(Failure::new(ErrorCode::Timeout, "the broker is not responding"))
         })
@@ -138,7 +138,7 @@ async fn apply_deletions(node: &Node, deletions: Deletions) {
         let outcome = if broker == node.id {
             replica::raise_log_starts(node, &request).await
         } else {
-            node.control.peers().ask_added(broker, &request, REPLICA_TIMEOUT).await
+            node.control.peers().call(broker, &request, REPLICA_TIMEOUT).await
         };
         if let Err(failure) = outcome {
             tracing::warn!(broker, %failure, "cannot raise log starts before an election");

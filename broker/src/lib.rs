@@ -20,12 +20,12 @@ mod backup;
 mod broker;
 mod bucket;
 mod cluster;
+mod compat;
 pub mod config;
 mod connection;
 mod coordinators;
 pub mod disk;
 mod elections;
-mod first_release;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod http_server;

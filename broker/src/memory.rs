@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 pub(crate) use self::pool::{Claim, Lease, Pool};
 use self::{pool::Queue, state::StateMemory, threads::Threads};
 use crate::{
-    config::Config,
+    config::NodeConfig,
     metrics::{Scrape, table},
     process::tasks::Tasks,
 };
@@ -93,9 +93,9 @@ impl Lease {
 }
 
 impl Memory {
-    pub(crate) fn of(config: &Config) -> Arc<Self> {
-        let budget_bytes = usize::try_from(config.added.memory_bytes).unwrap_or(usize::MAX);
-        let bucket_bytes = if config.added.bucket_url.is_some() { budget_bytes / 4 } else { 0 };
+    pub(crate) fn of(config: &NodeConfig) -> Arc<Self> {
+        let budget_bytes = usize::try_from(config.memory_bytes).unwrap_or(usize::MAX);
+        let bucket_bytes = if config.bucket_url.is_some() { budget_bytes / 4 } else { 0 };
         let bucket_share = |percent| Pool::new(bucket_bytes / 100 * percent, Queue::Fifo);
         let (api_bytes, schemas_bytes) = (budget_bytes / 100 * 8, budget_bytes / 100 * 2);
         let rest_bytes = budget_bytes - bucket_bytes - api_bytes - schemas_bytes;

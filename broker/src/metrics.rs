@@ -27,7 +27,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
-use tidemark_protocol::{message::Api, messages::DescribeHistoryResponse};
+use tidemark_protocol::{api::Api, messages::DescribeHistoryResponse};
 
 pub(crate) use self::requests::Timing;
 use self::{
@@ -166,7 +166,7 @@ impl Metrics {
 
     /// Produce requests answered since the start, and the microseconds that they took together.
     pub fn produce_time(&self) -> (u64, u64) {
-        self.inner.requests.api(Api::Produce).total()
+        self.inner.requests.of(Api::Produce).total()
     }
 
     /// Removes the series of a deleted topic.
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn what_was_counted_is_rendered_once_with_help_and_type() {
         let metrics = metrics();
-        let produce = metrics.requests().api(Api::Produce);
+        let produce = metrics.requests().of(Api::Produce);
         produce.received();
         produce.took(Stage::Total, Duration::from_millis(3));
         produce.failed(ErrorCode::NotLeader);

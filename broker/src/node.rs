@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use crate::{
     bucket::BucketHandle,
     cluster::{controller_client::ControllerClient, peer::Peer},
-    config::{Config, listeners::Listener},
+    config::{NodeConfig, listeners::Listener},
     disk::watch::DiskWatch,
     memory::Memory,
     metrics::Metrics,
@@ -64,7 +64,7 @@ pub(crate) struct Node {
     pub(crate) directory: DirectoryId,
     /// Identifies this run of the process.
     pub(crate) incarnation: IncarnationId,
-    pub(crate) config: Config,
+    pub(crate) config: NodeConfig,
     /// Those beside `listen`.
     pub(crate) listeners: Vec<Listener>,
     pub(crate) clock: Clock,

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{Config, ENVIRONMENT_LOG, Invocation, UsageError, value::LogLevel},
+    config::{CommandLine, ENVIRONMENT_LOG, NodeConfig, UsageError, value::LogLevel},
     metrics::Metrics,
     process::{
         clock::Clock,
@@ -52,16 +52,18 @@ const LOST_METADATA_ADVICE: &str = "if the cluster has other controllers, list t
 pub fn main() -> ExitCode {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let environment = env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
-    match Invocation::parse_with_repair(env::args_os(), environment) {
-        Ok((Invocation { check_config: true, config, .. }, _)) => {
+    match CommandLine::parse(env::args_os(), environment) {
+        Ok(CommandLine { check_config: true, config, .. }) => {
             for warning in &config.warnings {
                 complain(warning);
             }
             say(&config.to_toml());
             ExitCode::SUCCESS
         }
-        Ok((Invocation { config, .. }, Some(repair))) => exit_code(offline::run(&config, repair)),
-        Ok((Invocation { config, stop_with_stdin, .. }, None)) => run(&config, stop_with_stdin),
+        Ok(CommandLine { config, repair: Some(repair), .. }) => {
+            exit_code(offline::run(&config, repair))
+        }
+        Ok(CommandLine { config, stop_with_stdin, .. }) => run(&config, stop_with_stdin),
         Err(UsageError::Flags(error)) => {
             // `--help` and `--version` end here, too, with their own stream and exit code.
             error.print().ok();
@@ -74,7 +76,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(config: &Config, stop_with_stdin: bool) -> ExitCode {
+fn run(config: &NodeConfig, stop_with_stdin: bool) -> ExitCode {
     let filter = env::var(ENVIRONMENT_LOG).ok().filter(|filter| !filter.is_empty());
     // Who starts a broker by hand reads the banner; what it logs of itself would push that away.
     let is_watched = io::stderr().is_terminal() && config.is_default("log_level");
@@ -114,7 +116,7 @@ fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
 }
 
 /// Runs the broker until a signal or a failure ends it.
-async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
+async fn serve(config: &NodeConfig, stop_with_stdin: bool) -> anyhow::Result<()> {
     let is_new = !config.data_dir.exists();
     let health = Health::starting();
     let metrics = Metrics::new(Clock::start(), health.clone());
@@ -127,10 +129,9 @@ async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
     // Metrics and health stay available while everything else stops, so this part stops last.
     let outside = Tasks::new(Shutdown::new());
     report_to_supervisor(config, &health, &outside);
-    let console = console::console(config, &health);
+    let console = console::embedded(config, &health);
     let (is_secured, address) = (config.security_dir.is_some(), &config.http_listen);
-    let gate =
-        Gate::new(is_secured).with_anonymous_local_metrics(config.added.anonymous_local_metrics);
+    let gate = Gate::new(is_secured).with_anonymous_local_metrics(config.anonymous_local_metrics);
     let (state, counters) = (health.clone(), metrics.clone());
     let http =
         HttpServer::bind_with(address, state, counters, console.clone(), gate.clone()).await?;
@@ -138,8 +139,7 @@ async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
     let history = console::keep_history(console, metrics.clone(), outside.shutdown().clone());
     outside.spawn("console", history);
 
-    let broker =
-        server::run_with_gate(config.clone(), metrics, health.clone(), gate, shutdown.clone());
+    let broker = server::run_node(config.clone(), metrics, health.clone(), gate, shutdown.clone());
     let announce = async {
         let state = health.ready().await;
         let scheme = if is_secured { "https" } else { "http" };
@@ -207,7 +207,7 @@ fn watch_stdin(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
 }
 
 /// Keeps systemd informed, if it has started this process.
-fn report_to_supervisor(config: &Config, health: &Health, tasks: &Tasks) {
+fn report_to_supervisor(config: &NodeConfig, health: &Health, tasks: &Tasks) {
     let Some(name) = env::var_os(supervisor::ENVIRONMENT_SOCKET) else { return };
     match Supervisor::connect(&name) {
         Ok(supervisor) => {
@@ -221,7 +221,7 @@ fn report_to_supervisor(config: &Config, health: &Health, tasks: &Tasks) {
     }
 }
 
-fn banner(config: &Config, state: &HealthState, is_new: bool) -> Banner {
+fn banner(config: &NodeConfig, state: &HealthState, is_new: bool) -> Banner {
     Banner {
         version: env!("CARGO_PKG_VERSION"),
         data_address: state.data_address,

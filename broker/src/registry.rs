@@ -144,7 +144,7 @@ impl Registry {
         let is_replaced = images.wait_for(|image| self::leader(image) != Some(leader));
         tokio::select! {
             biased;
-            outcome = node.control.peers().ask_added(leader, &request, wait) => outcome,
+            outcome = node.control.peers().call(leader, &request, wait) => outcome,
             _ = is_replaced => Err(not_ready("its coordinator has moved")),
         }
     }

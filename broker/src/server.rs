@@ -36,10 +36,11 @@ use self::{
     http::Gate,
     starting::{Hosts, Start},
 };
+pub use crate::compat::{run, run_with_gate};
 use crate::{
     api::Api,
     broker::Broker,
-    config::{Config, listeners::Listener},
+    config::{NodeConfig, listeners::Listener},
     disk::Disk,
     metrics::Metrics,
     partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads, shard},
@@ -87,19 +88,10 @@ pub enum ServerError {
     Close(DiskError),
 }
 
-/// Runs a broker until `shutdown`, and returns when it has stopped.
-pub async fn run(
-    config: Config,
-    metrics: Metrics,
-    health: Health,
-    shutdown: Shutdown,
-) -> Result<(), ServerError> {
-    run_with_gate(config, metrics, health, Gate::default(), shutdown).await
-}
-
-/// Like [`run`], and also connects `gate`, which authorizes requests on the HTTP port, to the broker.
-pub async fn run_with_gate(
-    config: Config,
+/// Runs a broker until `shutdown`, and returns when it has stopped. It also connects `gate`, which
+/// authorizes requests on the HTTP port, to the broker.
+pub(crate) async fn run_node(
+    config: NodeConfig,
     metrics: Metrics,
     health: Health,
     gate: Gate,
@@ -111,7 +103,7 @@ pub async fn run_with_gate(
 
 async fn run_on(
     disk: Disk,
-    config: Config,
+    config: NodeConfig,
     metrics: Metrics,
     health: Health,
     gate: Gate,
@@ -120,7 +112,7 @@ async fn run_on(
     let locked = identity::lock(disk, &config).await?;
     let (main, address) = bind("listen", &config.listen).await?;
     let (mut sockets, mut listeners) = (vec![main], Vec::new());
-    for (name, wanted) in &config.added.listeners {
+    for (name, wanted) in &config.listeners {
         let (socket, bound) = bind("listeners", wanted).await?;
         sockets.push(socket);
         listeners.push(Listener::new(name, bound, &config));
@@ -258,7 +250,7 @@ impl Server {
         broker.tasks.spawn("places", async move {
             following.slots.watch_credentials(following.images.clone(), stop).await;
         });
-        let api = broker.config.added.api.then(|| {
+        let api = broker.config.api.then(|| {
             let (own, hosts) =
                 (console::local(address).to_string(), console::api_hosts(&broker.config));
             Arc::new(Api::new(Arc::clone(broker), own, hosts))

@@ -38,7 +38,7 @@ pub(crate) use self::certificate::principal;
 use self::{certificate::end_of_first, enforcement::Enforcement};
 use crate::{
     access::Identity,
-    config::Config,
+    config::NodeConfig,
     login::{IssuerConfig, Issuers},
     process::{
         clock::Clock,
@@ -87,7 +87,7 @@ struct Keys {
 impl Tls {
     /// Reads the directory. `None`: the setting is empty. A node that is a cluster of its own makes what is missing.
     pub(crate) async fn open(
-        config: &Config,
+        config: &NodeConfig,
         clock: &Clock,
     ) -> Result<Option<Arc<Self>>, DirectoryError> {
         let Some(dir) = config.security_dir.clone() else { return Ok(None) };
@@ -97,11 +97,11 @@ impl Tls {
             .advertised_address
             .iter()
             .chain(config.controllers.get(&node))
-            .chain(config.added.advertised_listeners.values());
+            .chain(config.advertised_listeners.values());
         let mut hosts = vec!["localhost".to_owned()];
         hosts.extend(advertised.filter_map(|address| Some(host_of(address)?.to_owned())));
         hosts.extend(rustix::system::uname().nodename().to_str().ok().map(str::to_owned));
-        hosts.extend_from_slice(&config.added.tls_names);
+        hosts.extend_from_slice(&config.tls_names);
         let data_dir = config.data_dir.clone();
         let open = move || {
             let files = match Files::read_certificates(&dir) {

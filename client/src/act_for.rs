@@ -21,7 +21,7 @@ pub(crate) async fn act_for(
     address: &Arc<str>,
     limit: Duration,
 ) -> Result<(), ConnectError> {
-    let Err(error) = connection.added_request(user, Instant::now() + limit).await else {
+    let Err(error) = connection.ask(user, Instant::now() + limit).await else {
         return Ok(());
     };
     let address = Arc::clone(address);

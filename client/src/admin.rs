@@ -27,7 +27,7 @@ use std::{
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, Offset, PartitionIndex, TopicId, TopicPartition,
-    message::Request,
+    api::Request,
     messages::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
         CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest,

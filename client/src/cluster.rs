@@ -11,11 +11,10 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tidemark_protocol::{
     BrokerId, ErrorCode,
-    message::{AddedRequest, Request},
+    api::Request,
     messages::{DescribeTopicRequest, MetadataRequest, MetadataResponse},
 };
 use tokio::{
@@ -356,10 +355,7 @@ impl Cluster {
         let mut last = ConnectError::NoBootstrap;
         for address in self.candidates(target)? {
             match self.control.get(&address, deadline).await {
-                Ok(connection) => {
-                    let asked = connection.request(request, Vec::new(), broker_wait, deadline);
-                    return asked.await.map(|(answer, _): (_, Bytes)| answer);
-                }
+                Ok(connection) => return connection.ask_held(request, broker_wait, deadline).await,
                 Err(error) => last = error,
             }
         }
@@ -378,7 +374,7 @@ impl Cluster {
         let mut last: Option<RequestError> = None;
         loop {
             if let Some(address) = candidates.next() {
-                asking.push(self.ask_at(address, request, deadline));
+                asking.push(async move { self.ask_at(&address, request, deadline).await });
             }
             let hedge = sleep(HEDGE_AFTER);
             tokio::select! {
@@ -394,43 +390,24 @@ impl Cluster {
         }
     }
 
-    async fn ask_at<R: Request>(
-        &self,
-        address: Arc<str>,
-        request: &R,
-        deadline: Instant,
-    ) -> Result<R::Response, RequestError> {
-        let connection = self.control.get(&address, deadline).await?;
-        let asked = connection.request(request, Vec::new(), Duration::ZERO, deadline);
-        asked.await.map(|(answer, _): (_, Bytes)| answer)
-    }
-
-    /// Sends a request of an added API to one address, once.
-    pub(crate) async fn ask_added_at<R: AddedRequest>(
+    /// Sends a request to one address, once.
+    pub(crate) async fn ask_at<R: Request>(
         &self,
         address: &Arc<str>,
         request: &R,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
-        self.control.get(address, deadline).await?.added_request(request, deadline).await
+        self.control.get(address, deadline).await?.ask(request, deadline).await
     }
 
-    /// Sends a request of an added API to the first broker that accepts a connection, once.
-    pub(crate) async fn ask_added<R: AddedRequest>(
+    /// Sends a request to the first broker that accepts a connection, once. The broker may hold it
+    /// for `wait`.
+    pub(crate) async fn ask_once<R: Request>(
         &self,
         request: &R,
         wait: Duration,
     ) -> Result<R::Response, RequestError> {
-        let (deadline, mut last) = (Instant::now() + wait, ConnectError::NoBootstrap);
-        for address in self.candidates(&Target::Any)? {
-            match self.control.get(&address, deadline).await {
-                Ok(connection) => {
-                    return connection.added_request_held(request, wait, deadline).await;
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(last.into())
+        self.ask_one(&Target::Any, request, Retry::Idempotent, Instant::now() + wait).await
     }
 
     /// Repeats an idempotent attempt until it succeeds, a retry cannot help, or `deadline` is near.

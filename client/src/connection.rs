@@ -27,8 +27,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
     Failure,
+    api::{Api, Request},
     frame::{Frame, FrameKind, encode_head},
-    message::{AddedRequest, Api, Request},
     messages::CreditHeader,
 };
 use tokio::{
@@ -50,19 +50,6 @@ use writer::Outgoing;
 const CONTROL_FRAMES_QUEUED_MAX: usize = 64;
 /// Pushes that may wait for a subscriber before the reader stops reading.
 const PUSHES_QUEUED_MAX: usize = 64;
-
-/// The number and name of an API from either of the protocol's tables.
-#[derive(Clone, Copy)]
-struct ApiId {
-    number: u16,
-    name: &'static str,
-}
-
-impl ApiId {
-    const fn of<R: Request>() -> Self {
-        Self { number: R::API.number(), name: R::API.name() }
-    }
-}
 
 /// An established connection, until it is lost.
 pub(crate) struct Connection {
@@ -117,43 +104,31 @@ impl Connection {
         broker_wait: Duration,
         deadline: Instant,
     ) -> Result<(R::Response, Bytes), RequestError> {
-        self.exchange(ApiId::of::<R>(), request, payload, broker_wait, deadline).await
+        self.exchange(R::API, request, payload, broker_wait, deadline).await
     }
 
-    /// Like [`Self::request`], for a request without payload or wait.
-    pub(crate) async fn added_request<R: AddedRequest>(
+    /// Like [`Self::request`], without payloads, for a request that the broker does not hold.
+    pub(crate) async fn ask<R: Request>(
         &self,
         request: &R,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
-        let api = ApiId { number: R::API.number(), name: R::API.name() };
-        Ok(self.exchange(api, request, Vec::new(), Duration::ZERO, deadline).await?.0)
+        self.ask_held(request, Duration::ZERO, deadline).await
     }
 
-    /// Like [`Self::added_request`], for one that the broker may hold for `broker_wait`.
-    pub(crate) async fn added_request_held<R: AddedRequest>(
+    /// Like [`Self::ask`], for a request that the broker may hold for `broker_wait`.
+    pub(crate) async fn ask_held<R: Request>(
         &self,
         request: &R,
         broker_wait: Duration,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
-        let api = ApiId { number: R::API.number(), name: R::API.name() };
-        Ok(self.exchange(api, request, Vec::new(), broker_wait, deadline).await?.0)
-    }
-
-    /// Like [`Self::added_request`], and returns the payload of the response too.
-    pub(crate) async fn added_request_with_payload<R: AddedRequest>(
-        &self,
-        request: &R,
-        deadline: Instant,
-    ) -> Result<(R::Response, Bytes), RequestError> {
-        let api = ApiId { number: R::API.number(), name: R::API.name() };
-        self.exchange(api, request, Vec::new(), Duration::ZERO, deadline).await
+        Ok(self.exchange(R::API, request, Vec::new(), broker_wait, deadline).await?.0)
     }
 
     async fn exchange<T: DeserializeOwned>(
         &self,
-        api: ApiId,
+        api: Api,
         request: &impl Serialize,
         payload: Vec<Bytes>,
         broker_wait: Duration,
@@ -181,7 +156,7 @@ impl Connection {
         payload: Vec<Bytes>,
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        let (api, correlation) = (ApiId::of::<R>(), self.correlation());
+        let (api, correlation) = (R::API, self.correlation());
         let mut frame = Self::request_frame(api, correlation, request, payload)?;
         let (written, is_written) = oneshot::channel();
         frame.written = Some(written);
@@ -210,9 +185,9 @@ impl Connection {
         let subscription =
             Subscription { connection: self.clone(), correlation, api: R::API, pushes };
         let asking = async {
-            let frame = Self::request_frame(ApiId::of::<R>(), correlation, request, Vec::new())?;
+            let frame = Self::request_frame(R::API, correlation, request, Vec::new())?;
             let answer = self.enqueue(frame, correlation, Duration::ZERO).await?;
-            self.decode(ApiId::of::<R>(), self.receive(answer).await?)
+            self.decode(R::API, self.receive(answer).await?)
         };
         match timeout_at(deadline, asking).await {
             Ok(answered) => answered.map(|(response, _)| (response, subscription)),
@@ -250,11 +225,11 @@ impl Connection {
 
     fn decode<T: DeserializeOwned>(
         &self,
-        api: ApiId,
+        api: Api,
         frame: Frame,
     ) -> Result<(T, Bytes), RequestError> {
-        if frame.api != api.number {
-            let detail = format!("responded to {} with api {}", api.name, frame.api);
+        if frame.api != api.number() {
+            let detail = format!("responded to {} with api {}", api.name(), frame.api);
             return Err(self.protocol_error(&detail));
         }
         let outcome: Result<T, Failure> =
@@ -263,21 +238,21 @@ impl Connection {
     }
 
     fn request_frame(
-        api: ApiId,
+        api: Api,
         correlation: u32,
         request: &impl Serialize,
         payload: Vec<Bytes>,
     ) -> Result<Outgoing, RequestError> {
         let payload_bytes = payload.iter().map(Bytes::len).sum();
         let kind = FrameKind::Request;
-        let head = encode_head(kind, api.number, correlation, request, payload_bytes)
+        let head = encode_head(kind, api.number(), correlation, request, payload_bytes)
             .map_err(|error| RequestError::Unsendable { detail: error.to_string().into() })?;
         Ok(Outgoing { head, payload, ..Outgoing::default() })
     }
 
-    fn timed_out(&self, api: ApiId, begun: Instant, sent: bool) -> RequestError {
+    fn timed_out(&self, api: Api, begun: Instant, sent: bool) -> RequestError {
         let (address, after) = (self.address.clone(), begun.elapsed());
-        RequestError::TimedOut { address, api: api.name, after, sent }
+        RequestError::TimedOut { address, api: api.name(), after, sent }
     }
 
     fn correlation(&self) -> u32 {
@@ -342,6 +317,7 @@ impl Drop for Subscription {
 #[cfg(test)]
 mod tests {
     use futures_util::{future::join_all, poll};
+    use tidemark_protocol::message;
     use tidemark_protocol::messages::{Acks, Durability, MetadataRequest, ProduceRequest};
 
     use super::*;
@@ -387,6 +363,6 @@ mod tests {
         }
         drop(connection);
         broker.all_closed().await;
-        assert_eq!(broker.requests(Api::Produce), REQUESTS);
+        assert_eq!(broker.requests(message::Api::Produce), REQUESTS);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use tidemark_protocol::{
     ErrorCode,
-    message::{AddedRequest, Request},
+    api::Request,
     messages::{CoordinatorKind, FindCoordinatorRequest},
 };
 use tokio::time::{Instant, sleep};
@@ -73,9 +73,7 @@ impl Coordinator {
         let asked = async {
             let address = self.address(deadline).await?;
             let pool = self.lock().pool.clone();
-            let connection = pool.get(&address, deadline).await?;
-            let asked = connection.request(request, Vec::new(), broker_wait, deadline);
-            asked.await.map(|(answer, _)| answer)
+            pool.get(&address, deadline).await?.ask_held(request, broker_wait, deadline).await
         };
         let answer = asked.await;
         if let Err(error) = &answer
@@ -128,26 +126,14 @@ impl Coordinator {
         }
     }
 
-    /// Like [`Self::ask`], for an idempotent request of an added API.
-    pub(crate) async fn ask_added<R: AddedRequest>(
+    /// Like [`Self::ask`], for an idempotent request.
+    pub(crate) async fn ask_idempotent<R: Request>(
         &self,
         request: &R,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
-        let attempt = || async {
-            let deadline = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
-            let asked = async {
-                let address = self.address(deadline).await?;
-                let pool = self.lock().pool.clone();
-                pool.get(&address, deadline).await?.added_request(request, deadline).await
-            };
-            let answer = asked.await;
-            if let Err(error) = &answer
-                && may_have_moved(error)
-            {
-                self.forget(error);
-            }
-            answer
+        let attempt = || {
+            self.try_ask(request, Duration::ZERO, deadline.min(Instant::now() + ATTEMPT_TIMEOUT))
         };
         self.cluster.retry(deadline, attempt).await
     }

@@ -8,8 +8,8 @@ use std::{
 use futures_util::future::join_all;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, PartitionIndex, TimestampMs, TopicPartition,
+    api::Request,
     limits::REQUEST_PARTITIONS_MAX,
-    message::Request,
     messages::{
         Isolation, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListedOffset,
         OffsetQuery,

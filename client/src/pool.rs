@@ -138,7 +138,7 @@ impl Pool {
                 continue;
             };
             let deadline = Instant::now() + self.config.connect_timeout;
-            let relayed = connection.added_request(&request, deadline).await;
+            let relayed = connection.ask(&request, deadline).await;
             relayed.inspect_err(|error| failed(error)).ok()?;
             let verified = self.verify(&connection, address, expected).await;
             verified.inspect_err(|error| failed(error)).ok()?;
@@ -185,7 +185,7 @@ impl Pool {
         if let Some(actor) = &self.config.actor {
             // An earlier release refuses it. After any other error the next request fails too.
             let deadline = Instant::now() + self.config.connect_timeout;
-            drop(connection.added_request(&**actor, deadline).await);
+            drop(connection.ask(&**actor, deadline).await);
         }
         if let Some(user) = &self.config.act_for {
             act_for(user, &connection, address, self.config.connect_timeout).await?;

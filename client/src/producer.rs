@@ -19,7 +19,7 @@ mod transactional;
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_protocol::{limits::BATCH_BYTES_MAX, message::Api};
+use tidemark_protocol::{api::Api, limits::BATCH_BYTES_MAX};
 use tokio::{
     sync::{AcquireError, TryAcquireError},
     task::JoinHandle,

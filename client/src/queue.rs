@@ -17,7 +17,7 @@ use std::{
 use futures_util::future::join_all;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure,
-    message::AddedRequest as _,
+    api::Request as _,
     messages::{CoordinatorKind, QueueAcknowledgeRequest, QueueOutcome, RecordOutcome},
 };
 use tokio::time::{Instant, sleep};
@@ -322,7 +322,7 @@ impl Shared {
         let address = self.address(broker, deadline).await?;
         let send = || async {
             let connection = pool.get(&address, deadline).await?;
-            connection.added_request(&request, deadline).await
+            connection.ask(&request, deadline).await
         };
         let response = match send().await {
             // The locks do not depend on the connection.

@@ -5,11 +5,10 @@ use bytes::{Bytes, BytesMut};
 use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
     Failure,
+    api::{Api, Request},
     batch::{BatchHeader, batches, crc32c},
     frame::{Frame, FrameDecoder, FrameKind},
-    limits,
-    message::{AddedApi, AddedRequest, Api, Request},
-    messagepack,
+    limits, messagepack,
     messages::{
         AbortTransactionRequest, ActForRequest, AddPartitionsRequest, AlterTopicRequest,
         AuditStoreRequest, AuthenticateRequest, AwaitedPositionsRequest, BackupProgressRequest,
@@ -112,66 +111,6 @@ pub fn message(data: &[u8]) {
 }
 
 fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
-    match AddedApi::from_number(api) {
-        Some(AddedApi::ActFor) => added_request_or_response::<ActForRequest>(kind, header),
-        Some(AddedApi::Relay) => added_request_or_response::<RelayRequest>(kind, header),
-        Some(AddedApi::DescribeLogs) => {
-            added_request_or_response::<DescribeLogsRequest>(kind, header);
-        }
-        Some(AddedApi::RaiseLogStarts) => {
-            added_request_or_response::<RaiseLogStartsRequest>(kind, header);
-        }
-        Some(AddedApi::PlanElections) => {
-            added_request_or_response::<PlanElectionsRequest>(kind, header);
-        }
-        Some(AddedApi::ProbeAddress) => {
-            added_request_or_response::<ProbeAddressRequest>(kind, header);
-        }
-        Some(AddedApi::DescribeNode) => {
-            added_request_or_response::<DescribeNodeRequest>(kind, header);
-        }
-        Some(AddedApi::DescribeHistory) => {
-            added_request_or_response::<DescribeHistoryRequest>(kind, header);
-        }
-        Some(AddedApi::DescribeDamage) => {
-            added_request_or_response::<DescribeDamageRequest>(kind, header);
-        }
-        Some(AddedApi::DescribeBucket) => {
-            added_request_or_response::<DescribeBucketRequest>(kind, header);
-        }
-        Some(AddedApi::RaiseLevel) => added_request_or_response::<RaiseLevelRequest>(kind, header),
-        Some(AddedApi::BackupProgress) => {
-            added_request_or_response::<BackupProgressRequest>(kind, header);
-        }
-        Some(AddedApi::RecordTrims) => {
-            added_request_or_response::<RecordTrimsRequest>(kind, header);
-        }
-        Some(AddedApi::Restore) => added_request_or_response::<RestoreRequest>(kind, header),
-        Some(AddedApi::ChangeMirror) => {
-            added_request_or_response::<ChangeMirrorRequest>(kind, header);
-        }
-        Some(AddedApi::DescribeMirrors) => {
-            added_request_or_response::<DescribeMirrorsRequest>(kind, header);
-        }
-        Some(AddedApi::VerifyMirror) => {
-            added_request_or_response::<VerifyMirrorRequest>(kind, header);
-        }
-        Some(AddedApi::MirrorProgress) => {
-            added_request_or_response::<MirrorProgressRequest>(kind, header);
-        }
-        Some(AddedApi::ListMirrorOffsets) => {
-            added_request_or_response::<ListMirrorOffsetsRequest>(kind, header);
-        }
-        Some(AddedApi::MirrorOffsets) => {
-            added_request_or_response::<MirrorOffsetsRequest>(kind, header);
-        }
-        Some(AddedApi::Registry) => added_request_or_response::<RegistryRequest>(kind, header),
-        Some(AddedApi::RegistryStore) => {
-            added_request_or_response::<RegistryStoreRequest>(kind, header);
-        }
-        Some(api) => read_of_queues(api, kind, header),
-        None => {}
-    }
     let Some(api) = Api::from_number(api) else { return };
     match kind {
         FrameKind::Push if api == Api::Replicate => survives::<CheckedPushHeader>(header),
@@ -182,33 +121,7 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
     }
 }
 
-fn read_of_queues(api: AddedApi, kind: FrameKind, header: &[u8]) {
-    let read = match api {
-        AddedApi::QueueHeartbeat => added_request_or_response::<QueueHeartbeatRequest>,
-        AddedApi::QueueFetch => added_request_or_response::<QueueFetchRequest>,
-        AddedApi::QueueAcknowledge => added_request_or_response::<QueueAcknowledgeRequest>,
-        AddedApi::TopicDefaults => added_request_or_response::<TopicDefaultsRequest>,
-        AddedApi::QueueSettings => added_request_or_response::<QueueSettingsRequest>,
-        AddedApi::DescribeQueue => added_request_or_response::<DescribeQueueRequest>,
-        AddedApi::ListQueueRecords => added_request_or_response::<ListQueueRecordsRequest>,
-        AddedApi::ChangeQueueRecords => added_request_or_response::<ChangeQueueRecordsRequest>,
-        AddedApi::CommitRedrive => added_request_or_response::<CommitRedriveRequest>,
-        AddedApi::MarkRedriven => added_request_or_response::<MarkRedrivenRequest>,
-        AddedApi::ReadReplica => added_request_or_response::<ReadReplicaRequest>,
-        AddedApi::OpenQueue => added_request_or_response::<OpenQueueRequest>,
-        AddedApi::WriteQueues => added_request_or_response::<WriteQueuesRequest>,
-        AddedApi::RestoreQueue => added_request_or_response::<RestoreQueueRequest>,
-        AddedApi::ExportQueues => added_request_or_response::<ExportQueuesRequest>,
-        AddedApi::MirrorQueues => added_request_or_response::<MirrorQueuesRequest>,
-        AddedApi::DeclareActor => added_request_or_response::<DeclareActorRequest>,
-        AddedApi::SearchAudit => added_request_or_response::<SearchAuditRequest>,
-        AddedApi::AuditStore => added_request_or_response::<AuditStoreRequest>,
-        AddedApi::MeasureQueues => added_request_or_response::<MeasureQueuesRequest>,
-        _ => return,
-    };
-    read(kind, header);
-}
-
+#[expect(clippy::too_many_lines, reason = "a line for each API")]
 fn read_by_api(api: Api, kind: FrameKind, header: &[u8]) {
     let read = match api {
         Api::Produce => request_or_response::<ProduceRequest>,
@@ -265,19 +178,53 @@ fn read_by_api(api: Api, kind: FrameKind, header: &[u8]) {
         Api::MeasureLag => request_or_response::<MeasureLagRequest>,
         Api::JoinTransaction => request_or_response::<JoinTransactionRequest>,
         Api::WriteMarkers => request_or_response::<WriteMarkersRequest>,
+        Api::ActFor => request_or_response::<ActForRequest>,
+        Api::Relay => request_or_response::<RelayRequest>,
+        Api::ProbeAddress => request_or_response::<ProbeAddressRequest>,
+        Api::DescribeHistory => request_or_response::<DescribeHistoryRequest>,
+        Api::DescribeBucket => request_or_response::<DescribeBucketRequest>,
+        Api::Restore => request_or_response::<RestoreRequest>,
+        Api::ChangeMirror => request_or_response::<ChangeMirrorRequest>,
+        Api::DescribeMirrors => request_or_response::<DescribeMirrorsRequest>,
+        Api::VerifyMirror => request_or_response::<VerifyMirrorRequest>,
+        Api::MirrorProgress => request_or_response::<MirrorProgressRequest>,
+        Api::MirrorOffsets => request_or_response::<MirrorOffsetsRequest>,
+        Api::Registry => request_or_response::<RegistryRequest>,
+        Api::RegistryStore => request_or_response::<RegistryStoreRequest>,
+        Api::QueueHeartbeat => request_or_response::<QueueHeartbeatRequest>,
+        Api::QueueFetch => request_or_response::<QueueFetchRequest>,
+        Api::QueueAcknowledge => request_or_response::<QueueAcknowledgeRequest>,
+        Api::QueueSettings => request_or_response::<QueueSettingsRequest>,
+        Api::DescribeQueue => request_or_response::<DescribeQueueRequest>,
+        Api::ListQueueRecords => request_or_response::<ListQueueRecordsRequest>,
+        Api::ChangeQueueRecords => request_or_response::<ChangeQueueRecordsRequest>,
+        Api::CommitRedrive => request_or_response::<CommitRedriveRequest>,
+        Api::OpenQueue => request_or_response::<OpenQueueRequest>,
+        Api::WriteQueues => request_or_response::<WriteQueuesRequest>,
+        Api::MeasureQueues => request_or_response::<MeasureQueuesRequest>,
+        Api::DescribeLogs => request_or_response::<DescribeLogsRequest>,
+        Api::RaiseLogStarts => request_or_response::<RaiseLogStartsRequest>,
+        Api::PlanElections => request_or_response::<PlanElectionsRequest>,
+        Api::RaiseLevel => request_or_response::<RaiseLevelRequest>,
+        Api::DescribeDamage => request_or_response::<DescribeDamageRequest>,
+        Api::ReadReplica => request_or_response::<ReadReplicaRequest>,
+        Api::DescribeNode => request_or_response::<DescribeNodeRequest>,
+        Api::BackupProgress => request_or_response::<BackupProgressRequest>,
+        Api::RecordTrims => request_or_response::<RecordTrimsRequest>,
+        Api::RestoreQueue => request_or_response::<RestoreQueueRequest>,
+        Api::ListMirrorOffsets => request_or_response::<ListMirrorOffsetsRequest>,
+        Api::ExportQueues => request_or_response::<ExportQueuesRequest>,
+        Api::MirrorQueues => request_or_response::<MirrorQueuesRequest>,
+        Api::DeclareActor => request_or_response::<DeclareActorRequest>,
+        Api::SearchAudit => request_or_response::<SearchAuditRequest>,
+        Api::AuditStore => request_or_response::<AuditStoreRequest>,
+        Api::TopicDefaults => request_or_response::<TopicDefaultsRequest>,
+        Api::MarkRedriven => request_or_response::<MarkRedrivenRequest>,
     };
     read(kind, header);
 }
 
 fn request_or_response<R: Request>(kind: FrameKind, header: &[u8]) {
-    if kind == FrameKind::Request {
-        survives::<R>(header);
-    } else {
-        survives::<Result<R::Response, Failure>>(header);
-    }
-}
-
-fn added_request_or_response<R: AddedRequest>(kind: FrameKind, header: &[u8]) {
     if kind == FrameKind::Request {
         survives::<R>(header);
     } else {

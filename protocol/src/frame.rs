@@ -169,7 +169,7 @@ impl FrameKind {
 pub struct Frame {
     pub kind: FrameKind,
     pub flags: u8,
-    /// [`crate::message::Api`] by number. It may be unknown; the caller answers that.
+    /// The API's number. It may be unknown; the caller responds to that.
     pub api: u16,
     pub correlation: u32,
     pub header: Bytes,

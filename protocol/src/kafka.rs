@@ -9,7 +9,6 @@ pub mod apis;
 mod consumer_protocol;
 pub mod error;
 pub mod fetch;
-mod first_release;
 pub mod layout;
 pub mod message_set;
 pub mod produce;

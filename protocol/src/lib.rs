@@ -3,9 +3,11 @@
 //! `docs/protocol.md` is the specification; this crate implements it, without I/O and without a
 //! clock. It checks every length before it allocates.
 //!
-//! Reading order: [`ids`], [`error`], [`frame`], [`messagepack`], [`message`], [`messages`],
+//! Reading order: [`ids`], [`error`], [`frame`], [`messagepack`], `api`, [`messages`],
 //! [`batch`], [`compression`], [`partitioner`], [`scram`], [`kafka`].
 
+#[doc(hidden)]
+pub mod api;
 #[doc(hidden)]
 pub mod backoff;
 pub mod batch;
@@ -16,7 +18,6 @@ pub mod ids;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 pub mod limits;
-pub mod message;
 pub mod messagepack;
 pub mod messages;
 pub mod partitioner;
@@ -28,9 +29,13 @@ pub mod scram;
 pub mod subject;
 pub mod wildcard;
 
+mod compat;
+
 pub use compression::Compression;
 pub use error::{ErrorCode, Failure};
 pub use ids::{
     BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, NodeId, Offset, PartitionEpoch,
     PartitionIndex, TimestampMs, TopicId, TopicPartition, is_internal_topic,
 };
+
+pub use crate::compat::message;

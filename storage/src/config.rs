@@ -91,6 +91,5 @@ pub struct AppendOutcome {
     pub max_timestamp_ms: TimestampMs,
 }
 
-// Its name in the first release.
 #[doc(hidden)]
-pub use AppendOutcome as Appended;
+pub use crate::compat::Appended;

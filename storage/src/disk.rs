@@ -36,10 +36,9 @@ pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
 pub(crate) use slice::{BatchStart, Verifier};
 pub use slice::{FileSlice, Tally};
 
-// Its name in the first release.
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
-pub use FaultCounts as Mishaps;
+pub use crate::compat::Mishaps;
 
 /// Bytes of a page: the unit of the page cache, and the unit in which a power loss keeps or loses
 /// data.

@@ -14,6 +14,7 @@
 mod checked;
 pub mod checkpoint;
 mod compaction;
+mod compat;
 pub mod config;
 pub mod data_dir;
 mod directories;
@@ -23,7 +24,6 @@ pub mod envelope;
 pub mod epochs;
 pub mod error;
 mod file_names;
-mod first_release;
 mod index;
 mod journal;
 mod log;
@@ -59,13 +59,7 @@ pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;
 pub use summary::{SUMMARY_BYTES_MAX, Summary};
 
-// Names of the first release.
 #[doc(hidden)]
-pub use self::{
-    config::Appended,
-    log::{
-        CompactionOutcome as CompactionDone, CompactionStats as Compacted,
-        FlushOutcome as FlushDone, RetentionStats as Deleted,
-    },
-    meta::is_unowned_log_dir as is_nobodys_log_dir,
+pub use crate::compat::{
+    Appended, Compacted, CompactionDone, Deleted, FlushDone, is_nobodys_log_dir,
 };

@@ -15,12 +15,12 @@ pub mod access;
 pub mod apply;
 mod assignment;
 pub mod command;
+mod compat;
 pub mod decide;
 mod definitions;
 #[doc(hidden)]
 pub mod election;
 pub mod feature_level;
-mod first_release;
 mod group_settings;
 pub mod image;
 mod listeners;
@@ -84,6 +84,5 @@ pub use topic_defaults::{
     ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, TOPIC_DEFAULTS, TopicDefaults,
 };
 
-// Names of the first release.
 #[doc(hidden)]
-pub use self::machine::event::Answered;
+pub use crate::compat::Answered;

@@ -10,8 +10,5 @@ pub(crate) use moves::drain_partitions;
 pub use moves::{Moves, balance, drain};
 pub use place::{evacuate, place};
 
-// Names of the first release.
 #[doc(hidden)]
-pub use self::difference::{
-    LocalPartition as Placed, ReplicaBroker as Member, replica_brokers as members,
-};
+pub use crate::compat::{Member, Placed, members};

@@ -22,9 +22,9 @@
 //! Reading order: [`record`], [`decision`], [`topics`], [`groups`], [`transactions`],
 //! [`producer_state`], [`registry`].
 
+mod compat;
 pub mod deadlines;
 pub mod decision;
-mod first_release;
 pub mod groups;
 pub mod limits;
 #[doc(hidden)]

@@ -337,10 +337,5 @@ pub struct LagOrigin {
     pub at_ms: u64,
 }
 
-// Its name in the first release.
 #[doc(hidden)]
-pub use FetchId as AnswerTo;
-
-// Its name in the first release.
-#[doc(hidden)]
-pub use ReplicaBroker as Member;
+pub use crate::compat::{AnswerTo, Member};

@@ -11,9 +11,9 @@
 //! refuses to truncate).
 
 mod committed;
+mod compat;
 mod core;
 pub mod event;
-mod first_release;
 mod follower;
 mod isr;
 mod leader;
@@ -33,6 +33,5 @@ pub use follower::Fallback;
 pub use parked::PARKED_PRODUCES_MAX;
 pub use replica::Replica;
 
-// Names of the first release.
 #[doc(hidden)]
-pub use self::event::{AnswerTo, Member};
+pub use crate::compat::{AnswerTo, Member};

@@ -74,7 +74,7 @@ impl Api {
     pub(super) fn is_private(&self, peer: &Peer) -> bool {
         peer.is_encrypted
             || peer.caller.peer_ip.to_canonical().is_loopback()
-            || self.broker.config.added.sasl_plain_without_tls
+            || self.broker.config.sasl_plain_without_tls
     }
 
     pub(super) async fn authenticate(

@@ -6,7 +6,7 @@ use tidemark_storage::{DataDir, DiskError};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    config::Config,
+    config::NodeConfig,
     disk::{Disk, watch::DiskState},
     node::Node,
     partitions::committer::Committer,
@@ -23,11 +23,11 @@ const FILE_SYSTEM_DIVISOR: u64 = 16;
 const CAPACITY_BYTES_MIN: u64 = 64 << 10;
 
 /// How far the journal of a directory may grow. 0: it is not used.
-pub(crate) fn capacity_bytes(config: &Config, data_dir: &DataDir<Disk>) -> u64 {
+pub(crate) fn capacity_bytes(config: &NodeConfig, data_dir: &DataDir<Disk>) -> u64 {
     // Some file systems report no size.
     let total_bytes = data_dir.space().ok().map(|space| space.total_bytes).filter(|it| *it > 0);
     let share_bytes = total_bytes.map_or(u64::MAX, |bytes| bytes / FILE_SYSTEM_DIVISOR);
-    let bytes = config.added.journal_bytes.min(share_bytes);
+    let bytes = config.journal_bytes.min(share_bytes);
     if bytes < CAPACITY_BYTES_MIN { 0 } else { bytes }
 }
 

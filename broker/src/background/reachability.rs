@@ -87,7 +87,7 @@ async fn problem(node: &Node, address: &str) -> Option<String> {
 async fn ask(node: &Node, witness: NodeId, address: &str) -> Option<Result<(), String>> {
     let (peer, _pushes) = node.connect_to(witness).await.ok()?;
     let request = ProbeAddressRequest::new(node.id, address.to_owned());
-    let response = peer.ask_added(&request, PROBE_TIMEOUT).await.ok()?;
+    let response = peer.call(&request, PROBE_TIMEOUT).await.ok()?;
     Some(
         response
             .problem

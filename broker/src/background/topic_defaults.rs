@@ -47,13 +47,13 @@ pub(crate) async fn published(node: &Node) {
 
 fn is_settled(node: &Node, image: &Image) -> bool {
     !image.has_feature(&TOPIC_DEFAULTS)
-        || image.has_configured_defaults(node.id, &node.config.added.topic_defaults)
+        || image.has_configured_defaults(node.id, &node.config.topic_defaults)
 }
 
 async fn keep_published(node: &Node, audit_log: &AuditLog) {
     let (mut images, mut failures) = (node.images.clone(), 0);
     if registered(node).await.is_ok_and(|(_, image)| !image.has_feature(&TOPIC_DEFAULTS))
-        && !node.config.added.topic_defaults.is_empty()
+        && !node.config.topic_defaults.is_empty()
     {
         tracing::warn!("`topic_defaults` waits for `tidemark cluster upgrade`: {TOPIC_DEFAULTS}");
     }
@@ -82,7 +82,7 @@ async fn registered(node: &Node) -> Result<(BrokerRun, Arc<Image>), Failure> {
 
 async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> {
     let (run, before) = registered(node).await?;
-    let configured = node.config.added.topic_defaults.clone();
+    let configured = node.config.topic_defaults.clone();
     let change = ChangeTopicDefaults::Publish { run, configured };
     if long_scan(before.topic_count(), || before.has_defaults_change(&change)) {
         return Ok(Outcome::Unchanged);
@@ -117,7 +117,7 @@ fn log_outcome(node: &Node, audit_log: &AuditLog, before: &Image, after: &Image)
         }
     }
     let dynamic = after.topic_defaults().set_in(DefaultSource::Dynamic);
-    for (name, configured) in &node.config.added.topic_defaults {
+    for (name, configured) in &node.config.topic_defaults {
         if let Some(value) = dynamic.get(name).filter(|value| *value != configured) {
             tracing::warn!(
                 "the dynamic default {name}={value} overrides `topic_defaults`; `tidemark cluster \

@@ -204,7 +204,7 @@ async fn ask(
         return (id, progress::report(node, request).await.map(|response| (response, (0, 0))));
     }
     let asked_ms = node.clock.wall_ms();
-    let outcome = node.control.peers().ask_added(id, request, POLL_TIMEOUT).await;
+    let outcome = node.control.peers().call(id, request, POLL_TIMEOUT).await;
     let bounds = |it: &BackupProgressResponse| {
         (it.wall_ms - node.clock.wall_ms() - 1, it.wall_ms - asked_ms + 1)
     };

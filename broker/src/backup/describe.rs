@@ -40,7 +40,7 @@ async fn add_dedicated_controller(
     let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
     let controller = broker.control.leader().filter(|id| image.broker(*id).is_none());
     let Some(id) = controller.filter(|_| first == Some(broker.id)) else { return };
-    match broker.control.peers().ask_added(id, &request, CONTROLLER_TIMEOUT).await {
+    match broker.control.peers().call(id, &request, CONTROLLER_TIMEOUT).await {
         Ok(theirs) if theirs.url == response.url => {
             response.lag_ms = response.lag_ms.max(theirs.lag_ms);
             response.unprotected += theirs.unprotected;
@@ -87,7 +87,7 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
         bucket.wake.notify_one();
         bucket.wake_catalog.notify_one();
     }
-    response.url = broker.config.added.bucket_url.as_ref().map(ToString::to_string);
+    response.url = broker.config.bucket_url.as_ref().map(ToString::to_string);
     response.target_lag_ms = millis(bucket.timing.lag).cast_unsigned();
     // Rounded up, so that 0 means that nothing is missing.
     response.lag_ms = u64::try_from(status.lag.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);

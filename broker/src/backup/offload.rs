@@ -124,7 +124,7 @@ impl Step<'_> {
             if seen_at.is_some_and(|at| node.clock.since(at) < handle.timing.commit) {
                 continue;
             }
-            let why = match node.control.peers().ask_added(id, &request, CONTROLLER_TIMEOUT).await {
+            let why = match node.control.peers().call(id, &request, CONTROLLER_TIMEOUT).await {
                 Ok(response) if !response.sees_object => {
                     "all nodes need the same `bucket_url`, and a directory must be shared"
                         .to_owned()

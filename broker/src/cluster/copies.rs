@@ -18,7 +18,7 @@ use tidemark_protocol::{DirectoryId, NodeId};
 use tokio::time::Instant;
 
 use crate::{
-    config::{Config, listeners::split_address},
+    config::{NodeConfig, listeners::split_address},
     process::health::{Health, Reason},
 };
 
@@ -77,7 +77,7 @@ pub(crate) fn process_id(incarnation: IncarnationId) -> u64 {
 }
 
 impl Copies {
-    pub(crate) fn new(config: &Config, incarnation: IncarnationId, health: Health) -> Self {
+    pub(crate) fn new(config: &NodeConfig, incarnation: IncarnationId, health: Health) -> Self {
         let (me, mut listed) = (config.node_id, config.controllers.clone());
         let advertised = config.advertised_address.as_ref();
         let own = listed.entry(me).or_insert_with(|| advertised.unwrap_or(&config.listen).clone());

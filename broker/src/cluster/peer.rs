@@ -18,9 +18,9 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
     ErrorCode, Failure,
+    api::Request,
     frame::{Frame, FrameDecoder, FrameError, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::{AddedRequest, Request},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter},
@@ -166,8 +166,8 @@ impl Peer {
         Ok(self.exchange(R::API.number(), (request, payload), wait).await?.0)
     }
 
-    /// Like [`Peer::ask`], for an API that older nodes refuse.
-    pub(crate) async fn ask_added<R: AddedRequest>(
+    /// Like [`Peer::ask`], for a response without a payload.
+    pub(crate) async fn call<R: Request>(
         &self,
         request: &R,
         wait: Duration,
@@ -175,7 +175,7 @@ impl Peer {
         Ok(self.exchange(R::API.number(), (request, Bytes::new()), wait).await?.0)
     }
 
-    pub(super) async fn exchange<T: DeserializeOwned>(
+    async fn exchange<T: DeserializeOwned>(
         &self,
         api: u16,
         (request, payload): (&impl Serialize, Bytes),

@@ -18,8 +18,8 @@ use std::{
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
+    api::Request,
     backoff::Schedule,
-    message::{AddedRequest, Request},
     messages::{Introduction, MetadataRequest},
 };
 use tokio::{sync::mpsc, time::Instant};
@@ -187,25 +187,14 @@ impl Peers {
         self.connection_for(node, R::API.number()).await?.ask_with(request, payload, wait).await
     }
 
-    /// Like [`Self::ask`], for an API that older nodes refuse.
-    pub(crate) async fn ask_added<R: AddedRequest>(
+    /// Like [`Self::ask`], for a response without a payload.
+    pub(crate) async fn call<R: Request>(
         &self,
         node: NodeId,
         request: &R,
         wait: Duration,
     ) -> Result<R::Response, Failure> {
-        self.connection_for(node, R::API.number()).await?.ask_added(request, wait).await
-    }
-
-    /// Like [`Self::ask_added`], for a response with a payload.
-    pub(crate) async fn ask_added_for_payload<R: AddedRequest>(
-        &self,
-        node: NodeId,
-        request: &R,
-        wait: Duration,
-    ) -> Result<(R::Response, Bytes), Failure> {
-        let peer = self.connection_for(node, R::API.number()).await?;
-        peer.exchange(R::API.number(), (request, Bytes::new()), wait).await
+        self.connection_for(node, R::API.number()).await?.call(request, wait).await
     }
 
     async fn connection_for(&self, node: NodeId, api: u16) -> Result<Peer, Failure> {

@@ -5,7 +5,7 @@ use std::{ffi::OsString, fs, io, path::PathBuf};
 use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource};
 
 use super::{
-    Config, ConfigError, ENVIRONMENT_CONFIG, Source, Written,
+    ConfigError, ENVIRONMENT_CONFIG, NodeConfig, Source, Written,
     settings::{SETTINGS, Setting},
 };
 
@@ -21,12 +21,14 @@ brokers: see `tidemark --help`.";
 
 /// What the command line asks for.
 #[derive(Debug)]
-pub struct Invocation {
+pub(crate) struct CommandLine {
     /// Print the effective configuration and exit.
-    pub check_config: bool,
+    pub(crate) check_config: bool,
     /// Stop when standard input ends.
-    pub stop_with_stdin: bool,
-    pub config: Config,
+    pub(crate) stop_with_stdin: bool,
+    /// Run this instead of starting the broker.
+    pub(crate) repair: Option<Repair>,
+    pub(crate) config: NodeConfig,
 }
 
 /// A command for the data directory of a stopped node.
@@ -50,20 +52,12 @@ pub enum UsageError {
     Config(#[from] ConfigError),
 }
 
-impl Invocation {
+impl CommandLine {
     /// Reads flags, environment and file.
-    pub fn parse(
+    pub(crate) fn parse(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, UsageError> {
-        Self::parse_with_repair(arguments, environment).map(|(invocation, _)| invocation)
-    }
-
-    /// Like [`Self::parse`]. With a repair, the broker must not be started.
-    pub(crate) fn parse_with_repair(
-        arguments: impl IntoIterator<Item = OsString>,
-        environment: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<(Self, Option<Repair>), UsageError> {
         let matches = command().try_get_matches_from(arguments)?;
         let environment: Vec<(String, String)> = environment.into_iter().collect();
         let from_environment = || {
@@ -83,7 +77,7 @@ impl Invocation {
         }
         written.read_environment(environment);
         read_flags(&mut written, &matches);
-        let config = written.resolve()?;
+        let config = written.into_config()?;
         let recovery = Repair::RecoverQuorum { is_confirmed: matches.get_flag("yes") };
         let repair = matches.get_flag("recover-quorum").then_some(recovery);
         let repair = repair.or(matches.get_flag("rejoin").then_some(Repair::Rejoin));
@@ -91,12 +85,12 @@ impl Invocation {
         let restore = Repair::RestoreIdentity { cluster_id: text("restore-identity") };
         let repair = repair.or(matches.contains_id("restore-identity").then_some(restore));
         let repair = repair.or(text("new-cluster").map(|name| Repair::NewCluster { name }));
-        let invocation = Self {
+        Ok(Self {
             check_config: matches.get_flag("check-config"),
             stop_with_stdin: matches.get_flag("stop-with-stdin"),
+            repair,
             config,
-        };
-        Ok((invocation, repair))
+        })
     }
 }
 

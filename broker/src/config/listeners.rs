@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use tidemark_controller::LISTENERS_MAX;
 
 use super::{
-    settings::{AddedValues, Values},
+    settings::SettingValues,
     value::{Address, Kind},
 };
 
@@ -48,9 +48,9 @@ impl Kind for NamedAddresses {
     }
 }
 
-pub(super) fn check(values: &Values, added: &AddedValues, problems: &mut Vec<String>) {
-    for name in added.advertised_listeners.keys() {
-        if !added.listeners.contains_key(name) {
+pub(super) fn check(values: &SettingValues, problems: &mut Vec<String>) {
+    for name in values.advertised_listeners.keys() {
+        if !values.listeners.contains_key(name) {
             problems.push(format!(
                 "`advertised_listeners` names `{name}`, but `listeners` does not; add \
                  `{name}=HOST:PORT` there"
@@ -59,7 +59,7 @@ pub(super) fn check(values: &Values, added: &AddedValues, problems: &mut Vec<Str
     }
     let mut taken = vec![("`listen`".to_owned(), &values.listen)];
     taken.push(("`http_listen`".to_owned(), &values.http_listen));
-    for (name, address) in added.listeners.iter().filter(|(_, at)| !at.ends_with(":0")) {
+    for (name, address) in values.listeners.iter().filter(|(_, at)| !at.ends_with(":0")) {
         if let Some((other, _)) = taken.iter().find(|(_, at)| *at == address) {
             problems.push(format!("{other} and the listener `{name}` are both {address}"));
         }
@@ -79,14 +79,14 @@ pub(crate) struct Listener {
 impl Listener {
     /// Without an entry in `advertised_listeners`, it advertises the address that it is bound to.
     /// For a wildcard that is the node's own host name, as far as it has one.
-    pub(crate) fn new(name: &str, bound: SocketAddr, config: &super::Config) -> Self {
+    pub(crate) fn new(name: &str, bound: SocketAddr, config: &super::NodeConfig) -> Self {
         let own = config.advertised_address.as_ref().or(config.controllers.get(&config.node_id));
         let host = own.and_then(|address| split_address(address)).map(|(host, _)| host);
         let default = match host.filter(|_| bound.ip().is_unspecified()) {
             Some(host) => join_address(&host, bound.port()),
             None => bound.to_string(),
         };
-        let advertised = config.added.advertised_listeners.get(name).cloned().unwrap_or(default);
+        let advertised = config.advertised_listeners.get(name).cloned().unwrap_or(default);
         Self { name: name.to_owned(), bound, advertised }
     }
 
@@ -116,7 +116,7 @@ pub(crate) fn join_address(host: &str, port: u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::config::NodeConfig;
 
     #[test]
     fn mistakes_are_refused_with_their_cure() {
@@ -128,20 +128,20 @@ mod tests {
             ("a=127.0.0.1:9092", "", "`listen` and the listener `a`"),
         ] {
             let settings = [("listeners", listeners), ("advertised_listeners", advertised)];
-            let error = Config::with(&settings).unwrap_err().to_string();
+            let error = NodeConfig::with(&settings).unwrap_err().to_string();
             assert!(error.contains(says), "{error}");
         }
     }
 
     #[test]
     fn a_wildcard_listener_advertises_the_host_of_its_node() {
-        let config = Config::with(&[
+        let config = NodeConfig::with(&[
             ("advertised_address", "[fd00::1]:9092"),
             ("listeners", "any=0.0.0.0:1,one=10.0.0.1:2,named=0.0.0.0:3"),
             ("advertised_listeners", "named=lb:443"),
         ]);
         let config = config.unwrap();
-        let listeners = config.added.listeners.iter();
+        let listeners = config.listeners.iter();
         let listeners =
             listeners.map(|(name, at)| Listener::new(name, at.parse().unwrap(), &config));
         let advertised: Vec<_> = listeners.map(|listener| listener.advertised).collect();

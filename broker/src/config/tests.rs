@@ -4,17 +4,17 @@ use std::{ffi::OsString, fs};
 
 use super::*;
 
-fn parse(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Invocation, UsageError> {
+fn parse(arguments: &[&str], environment: &[(&str, &str)]) -> Result<CommandLine, UsageError> {
     let arguments =
         std::iter::once("tidemarkd").chain(arguments.iter().copied()).map(OsString::from);
     let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    Invocation::parse(arguments, environment.iter().map(own).collect::<Vec<_>>())
+    CommandLine::parse(arguments, environment.iter().map(own).collect::<Vec<_>>())
 }
 
 fn problems(content: &str) -> Vec<String> {
     let mut written = Written::default();
     written.read_file(Path::new("t.toml"), content);
-    written.resolve().unwrap_err().problems
+    written.into_config().unwrap_err().problems
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_flag_beats_the_environment_beats_the_file_beats_the_default() {
 
 #[test]
 fn what_is_printed_as_in_force_is_a_file_that_gives_the_same_again() {
-    let config = Config::with(&[
+    let config = NodeConfig::with(&[
         ("data_dir", "/srv/\"odd\" name"),
         ("max_frame_bytes", "1.5MiB"),
         ("send_timeout", "90s"),
@@ -56,7 +56,7 @@ fn what_is_printed_as_in_force_is_a_file_that_gives_the_same_again() {
     let config = config.unwrap();
     let mut written = Written::default();
     written.read_file(Path::new("t.toml"), &config.to_toml());
-    assert_eq!(written.resolve().unwrap().values, config.values);
+    assert_eq!(written.into_config().unwrap().values, config.values);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_file_in_another_encoding_is_named_as_such() {
     let problem = |content: &[u8]| {
         let mut written = Written::default();
         written.read_bytes(Path::new("t.toml"), content);
-        written.resolve().unwrap_err().problems
+        written.into_config().unwrap_err().problems
     };
     assert_eq!(
         problem(b"node_id = 1\nrack = \"caf\xe9\"\n"),
@@ -105,7 +105,7 @@ fn values_may_be_spelt_as_elsewhere() {
                    auto_create_topics = \"True\"\r\nmax_frame_bytes = \"40M\"\r\n\
                    send_timeout = \"1min 30s\"\r\ncontrollers = [\"1@a:1\", \"2@b:1\", \"3@c:1\"]\r\n";
     written.read_file(Path::new("t.toml"), content);
-    let config = written.resolve().unwrap();
+    let config = written.into_config().unwrap();
     assert_eq!(config.log_format, value::LogFormat::Json);
     assert_eq!((config.auto_create_topics, config.max_frame_bytes), (true, 40 << 20));
     assert_eq!(config.send_timeout, std::time::Duration::from_secs(90));
@@ -130,11 +130,12 @@ fn every_problem_is_reported_at_once_with_bounds_and_source() {
 
 #[test]
 fn settings_that_contradict_each_other_are_refused() {
-    let error = Config::with(&[("max_frame_bytes", "2MiB"), ("connection_memory_bytes", "1MiB")]);
+    let error =
+        NodeConfig::with(&[("max_frame_bytes", "2MiB"), ("connection_memory_bytes", "1MiB")]);
     assert!(error.unwrap_err().to_string().contains("must be at least `max_frame_bytes` (2MiB)"));
-    let error = Config::with(&[("http_listen", "127.0.0.1:9092")]).unwrap_err();
+    let error = NodeConfig::with(&[("http_listen", "127.0.0.1:9092")]).unwrap_err();
     assert_eq!(error.to_string(), "`listen` and `http_listen` are both 127.0.0.1:9092");
-    assert!(Config::with(&[("listen", "[::]:0"), ("http_listen", "[::]:0")]).is_ok());
+    assert!(NodeConfig::with(&[("listen", "[::]:0"), ("http_listen", "[::]:0")]).is_ok());
 }
 
 #[test]
@@ -158,7 +159,7 @@ fn an_empty_variable_is_not_set() {
     for setting in SETTINGS.iter().filter(|setting| setting.name != "data_dir") {
         let variable = setting.environment_name();
         let config = parse(&[], &[("TIDEMARK_CONFIG", ""), (&variable, "")]).unwrap().config;
-        assert_eq!(config.values, Config::default().values, "{variable}");
+        assert_eq!(config.values, NodeConfig::default().values, "{variable}");
     }
     let path = ("TIDEMARK_CONFIG", path.to_str().unwrap());
     let config = parse(&[], &[path, ("TIDEMARK_MAX_CONNECTIONS", ""), ("TIDEMARK_RACK", "")]);
@@ -170,7 +171,7 @@ fn an_empty_variable_is_not_set() {
 
 #[test]
 fn an_even_number_of_controllers_is_a_warning() {
-    let warnings = |list| Config::with(&[("controllers", list)]).unwrap().warnings;
+    let warnings = |list| NodeConfig::with(&[("controllers", list)]).unwrap().warnings;
     assert!(warnings("1@a:1,2@b:1")[0].contains("no more failures than 1"));
     assert!(warnings("1@a:1,2@b:1,3@c:1").is_empty() && warnings("").is_empty());
 }

@@ -167,7 +167,7 @@ impl CarryOut for GroupCoordinator {
         let retention_ms = millis(config.group_offset_retention);
         let defaults = GroupConfig::default();
         let (_, session_max_ms) = defaults.classic_session_timeout_ms;
-        let session_min_ms = u32::try_from(millis(config.added.group_session_timeout_min));
+        let session_min_ms = u32::try_from(millis(config.group_session_timeout_min));
         let session_min_ms = session_min_ms.unwrap_or(u32::MAX).min(session_max_ms);
         GroupConfig {
             classic_session_timeout_ms: (session_min_ms, session_max_ms),

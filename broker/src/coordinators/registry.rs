@@ -69,7 +69,7 @@ impl Coordinator for RegistryCoordinator {
 
 impl CarryOut for RegistryCoordinator {
     fn config(node: &Node) -> usize {
-        usize::try_from(BYTES_MAX.min(node.config.added.memory_bytes / 2)).unwrap_or(usize::MAX)
+        usize::try_from(BYTES_MAX.min(node.config.memory_bytes / 2)).unwrap_or(usize::MAX)
     }
 
     fn carry_out(

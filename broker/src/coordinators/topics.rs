@@ -13,7 +13,7 @@ use tidemark_protocol::{
 use tokio::sync::watch;
 
 use crate::{
-    config::Config,
+    config::NodeConfig,
     node::{self, Node},
 };
 
@@ -104,7 +104,7 @@ pub(crate) async fn ensure_with(
 
 /// How many brokers there are at least, as far as is configured: where this controller is one, the
 /// others are, too.
-fn expected(config: &Config) -> usize {
+fn expected(config: &NodeConfig) -> usize {
     let are_brokers = config.roles.is_controller() && config.roles.is_broker();
     if are_brokers { config.controllers.len().min(REPLICAS) } else { 0 }
 }
@@ -168,7 +168,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_first_internal_topic_waits_for_the_brokers_of_a_new_cluster() {
         let three = ("controllers", "1@a:1,2@b:1,3@c:1");
-        let expected = |settings: &[_]| expected(&Config::with(settings).unwrap());
+        let expected = |settings: &[_]| expected(&NodeConfig::with(settings).unwrap());
         assert_eq!([expected(&[]), expected(&[three, ("roles", "broker")])], [0, 0]);
         let expected = expected(&[three]);
         assert_eq!(expected, 3);

@@ -99,7 +99,7 @@ impl CarryOut for TransactionCoordinator {
         let bytes = node.memory.state.transactions.limit_bytes / topics::PARTITIONS as usize;
         TransactionConfig {
             ids_max: (bytes / TRANSACTIONAL_ID_BYTES).min(TRANSACTIONS_MAX),
-            ended_kept_ms: millis(node.config.added.producer_idle_timeout)
+            ended_kept_ms: millis(node.config.producer_idle_timeout)
                 .max(TransactionConfig::default().ended_kept_ms),
             timeout_ms_max: u32::try_from(timeout_ms_max).unwrap_or(u32::MAX),
             ..TransactionConfig::default()

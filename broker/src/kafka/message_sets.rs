@@ -42,8 +42,7 @@ pub(super) async fn convert_produced(
         let mut outcome = Ok(to_batch_within(set.clone(), limit_bytes));
         if matches!(&outcome, Ok(Err(error)) if error.exceeds_decompression_limit()) {
             // The messages and the batch are in memory together.
-            let budget_bytes =
-                usize::try_from(broker.config.added.memory_bytes).unwrap_or(usize::MAX);
+            let budget_bytes = usize::try_from(broker.config.memory_bytes).unwrap_or(usize::MAX);
             let limit_bytes = (budget_bytes / 2).max(BATCH_BYTES_MAX);
             outcome = broker
                 .memory

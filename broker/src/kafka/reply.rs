@@ -5,12 +5,12 @@ use std::{any::Any, time::Instant};
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure,
+    api::Api,
     kafka::{
         Encodable, HeaderVersion, Message, Request, ResponseError, apis, encode_served_response,
         error::to_kafka,
         messages::{ApiKey, SaslAuthenticateResponse},
     },
-    message::Api,
 };
 
 use super::{Context, mistakes};
@@ -31,7 +31,7 @@ impl Replier {
         broker.metrics.kafka().received(request.api, request.version);
         let counterpart = counterpart(request.api.key);
         if let Some(api) = counterpart {
-            broker.metrics.requests().api(api).received();
+            broker.metrics.requests().of(api).received();
         }
         Self {
             broker: broker.clone(),
@@ -85,7 +85,7 @@ fn refuses_login(response: &dyn Any) -> bool {
 pub(super) fn refused(context: &Context, api: ApiKey, failure: &Failure) -> i16 {
     tracing::debug!(?api, %failure, "a client of Kafka is refused");
     if let Some(api) = counterpart(api) {
-        context.broker.metrics.requests().api(api).failed(failure.code);
+        context.broker.metrics.requests().of(api).failed(failure.code);
     }
     let code = in_version(api, context.version, failure.code).code();
     if mistakes::is_mistake(failure.code) {

@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// Returns the user if an authentication has succeeded since the last call. Later requests run as that user.
-    pub(crate) fn settle(&mut self) -> Option<Identity> {
+    pub(crate) fn take_identity(&mut self) -> Option<Identity> {
         let (sasl, decision) = self.decision.as_mut()?;
         let mut identity = None;
         match decision.try_recv() {

@@ -7,7 +7,7 @@ use std::sync::{
 };
 
 use crate::{
-    config::Config,
+    config::NodeConfig,
     metrics::{Scrape, table},
 };
 
@@ -66,10 +66,10 @@ impl ProducerMemory {
 }
 
 impl StateMemory {
-    pub(super) fn of(config: &Config) -> Self {
-        let bytes = config.added.state_memory_bytes.unwrap_or(config.added.memory_bytes);
+    pub(super) fn of(config: &NodeConfig) -> Self {
+        let bytes = config.state_memory_bytes.unwrap_or(config.memory_bytes);
         let share = |percent| usize::try_from(bytes / 100 * percent).unwrap_or(usize::MAX);
-        let idle_ms = u64::try_from(config.added.producer_idle_timeout.as_millis());
+        let idle_ms = u64::try_from(config.producer_idle_timeout.as_millis());
         Self {
             producers: ProducerMemory::new(share(45), idle_ms.unwrap_or(u64::MAX)),
             groups: Share::new(share(30)),

@@ -11,10 +11,7 @@ use std::{
 };
 
 use metrics::Counter;
-use tidemark_protocol::{
-    ErrorCode,
-    message::{AddedApi, Api},
-};
+use tidemark_protocol::{ErrorCode, api::Api};
 
 use super::{histogram::Histogram, registry::Registry, table};
 
@@ -113,13 +110,11 @@ impl ApiMetrics {
 
     /// Counts an error that was sent to the client.
     pub fn failed(&self, error: ErrorCode) {
-        count_error(&self.registry, self.api.name(), error);
+        self.registry.counter(&table::ERROR_RESPONSES, &[error.name()]).increment(1);
+        self.registry
+            .counter(&table::REQUEST_ERRORS, &[self.api.name(), error.name()])
+            .increment(1);
     }
-}
-
-fn count_error(registry: &Registry, api: &str, error: ErrorCode) {
-    registry.counter(&table::ERROR_RESPONSES, &[error.name()]).increment(1);
-    registry.counter(&table::REQUEST_ERRORS, &[api, error.name()]).increment(1);
 }
 
 /// Handles of all APIs, and of requests that could not be decoded.
@@ -149,23 +144,14 @@ impl RequestMetrics {
     }
 
     /// The handles of one API.
-    pub fn api(&self, api: Api) -> &ApiMetrics {
-        let position = Api::ALL.iter().position(|known| *known == api);
-        &self.apis[position.expect("`Api::ALL` has every API")]
-    }
-
-    /// Counts a request of an added API, and its error. The series is looked up each time.
-    pub(crate) fn added(&self, api: AddedApi, error: Option<ErrorCode>) {
-        self.registry.counter(&table::REQUESTS, &[api.name()]).increment(1);
-        if let Some(error) = error {
-            count_error(&self.registry, api.name(), error);
-        }
+    pub(crate) fn of(&self, api: Api) -> &ApiMetrics {
+        &self.apis[api as usize]
     }
 
     /// Records the last stages of answers that leave together.
     pub(crate) fn sent(&self, timings: &[Timing], sent_at: Instant) {
         for timing in timings {
-            self.api(timing.api).sent(timing.received_at, timing.answered_at, sent_at);
+            self.of(timing.api).sent(timing.received_at, timing.answered_at, sent_at);
         }
     }
 

@@ -292,7 +292,7 @@ pub(super) async fn store(
             let response = if broker == node.id {
                 receive(mirrors, request).await?
             } else {
-                node.control.peers().ask_added(broker, &request, COORDINATOR_TIMEOUT).await?
+                node.control.peers().call(broker, &request, COORDINATOR_TIMEOUT).await?
             };
             local.extend(response.local_groups);
         }

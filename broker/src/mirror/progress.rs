@@ -133,7 +133,7 @@ async fn ask_brokers(mirrors: &Mirrors, name: &str, rechecks: bool) -> Gathered 
             let page = if broker == node.id {
                 Ok(local(mirrors, &request))
             } else {
-                node.control.peers().ask_added(broker, &request, PEER_TIMEOUT).await
+                node.control.peers().call(broker, &request, PEER_TIMEOUT).await
             };
             // The partitions of a broker that does not respond are missing from the result.
             let Ok(page) = page else { return pages };

@@ -33,7 +33,7 @@ impl Source {
                     quote(name)
                 ));
             }
-            let Some(dir) = node.config.added.sources_dir.clone() else {
+            let Some(dir) = node.config.sources_dir.clone() else {
                 return Err(format!(
                     "broker {} has no `sources_dir`; set it, and put {name}.properties or \
                      {name}.toml there",

@@ -6,23 +6,21 @@ use std::net::IpAddr;
 use tidemark_controller::access::{ANONYMOUS, ANY};
 use tidemark_protocol::{
     ErrorCode, Failure,
+    api::Api,
     frame::Frame,
-    message::AddedApi,
     messages::{ActForRequest, ActForResponse},
 };
 
-use super::{NativeHandler, invalid_header, reply::encode_added};
-use crate::{
-    access::Identity,
-    audit::Action,
-    connection::{Pending, Started},
-    service::Guarded,
+use super::{
+    NativeHandler,
+    reply::{Replier, decode, ready},
 };
+use crate::{access::Identity, audit::Action, connection::Started, service::Guarded};
 
-/// Longest user name, in bytes. It leaves room for the subjects of certificates.
+/// The maximum length of a user name, in bytes. It leaves room for the subjects of certificates.
 const NAME_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Started {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
     let outcome = match user(&handler.broker, frame) {
         Ok((identity, address)) => {
             handler.broker.act_for(identity, address);
@@ -34,21 +32,20 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Started {
             Err(failure)
         }
     };
-    let reply = encode_added::<ActForRequest>(&handler.broker, frame.correlation, &outcome);
-    let reply = if outcome.is_ok() { reply } else { reply.refusing_login() };
-    Started::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+    let reply = replier.reply::<ActForRequest>(&outcome, Vec::new());
+    ready(frame, if outcome.is_ok() { reply } else { reply.refusing_login() })
 }
 
-/// The user that the request names and its address, if the caller may act for it.
+/// Returns the user that the request names and its address, if the caller may act for it.
 fn user(broker: &Guarded, frame: &Frame) -> Result<(Identity, IpAddr), Failure> {
-    // No ACL grants this, and it does not depend on whether ACLs are enforced.
+    // Impersonation always needs the certificate: no ACL grants it, whether ACLs are enforced or not.
     if !matches!(broker.caller().identity, Identity::Administrator | Identity::Node(_)) {
         let message =
             "only a connection with the cluster's certificate may act for a user, and only once";
         let failure = Failure::new(ErrorCode::NotAuthorized, message);
-        return Err(broker.deny(Action::Impersonate, AddedApi::ActFor.name(), failure));
+        return Err(broker.deny(Action::Impersonate, Api::ActFor.name(), failure));
     }
-    let request: ActForRequest = frame.message().map_err(|error| invalid_header(&error))?;
+    let request: ActForRequest = decode(frame)?;
     let invalid = |message| Failure::new(ErrorCode::InvalidRequest, message);
     let address: IpAddr =
         request.address.parse().map_err(|_| invalid("`address` is not an IP address"))?;
@@ -59,7 +56,7 @@ fn user(broker: &Guarded, frame: &Frame) -> Result<(Identity, IpAddr), Failure> 
     if ["", ANY, ANONYMOUS].contains(&name) || name.len() > NAME_BYTES_MAX {
         return Err(invalid("`user` is not a valid user name"));
     }
-    // A user that this node has not heard of yet would be refused for good.
+    // With outdated metadata, a new user would get an error that clients do not retry.
     broker.require_current()?;
     let identity = if request.is_external {
         Identity::External(name.into())

@@ -1,25 +1,26 @@
-//! Requests between the nodes of a cluster: quorum messages, commands, heartbeats, metadata.
+//! The requests between nodes that carry a payload, get no response or change the state of the
+//! connection.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    message::Api,
     messages::{
-        DescribeNodeRequest, HeartbeatRequest, PagedFetchMetadataRequest, ProbeAddressRequest,
-        QuorumMessageRequest,
+        HeartbeatRequest, PagedFetchMetadataRequest, QuorumMessageRequest, ReadReplicaRequest,
+        RecordTrimsRequest, RecordTrimsResponse,
     },
 };
 
 use super::{
-    NativeHandler, invalid_header,
-    reply::{Replier, encode_added},
+    NativeHandler,
+    reply::{Replier, decode, waiting},
 };
 use crate::{
+    broker::Broker,
     cluster::snapshot_chunks,
-    connection::{Pending, ProtocolHandler as _, Started},
-    service::cluster::{describe_node, internode},
+    connection::Started,
+    service::cluster::{internode, read_replica},
 };
 
 /// A quorum message gets no reply. One that cannot be decoded is dropped, because its sender
@@ -39,69 +40,24 @@ pub(super) fn quorum_message(handler: &NativeHandler, frame: &Frame) -> Started 
     Started::Silent
 }
 
-pub(super) fn controller_command(
-    handler: &NativeHandler,
-    frame: &Frame,
-    received_at: Instant,
-) -> Started {
-    handler.answer_node(frame, received_at, |broker, request| {
-        internode::controller_command(broker, handler.peer_level, request)
-    })
-}
-
-/// From now on the broker that sent this heartbeat is fenced when the connection closes.
-pub(super) fn heartbeat(
-    handler: &mut NativeHandler,
-    frame: &Frame,
-    received_at: Instant,
-) -> Started {
+/// Passes a broker's heartbeat to the controller, which from then on fences that broker as soon as
+/// this connection closes.
+pub(super) fn heartbeat(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
     handler.has_heartbeats = true;
-    let replier = Replier::new(&handler.broker, Api::Heartbeat, frame.correlation, received_at);
-    let request: HeartbeatRequest = match frame.message() {
-        Ok(request) => request,
-        Err(error) => return replier.refuse(&invalid_header(&error)),
-    };
-    let (broker, connection, level) =
-        (Arc::clone(&handler.broker), handler.connection, handler.peer_level);
-    let pending = async move {
-        let answer = internode::heartbeat(&broker, level, connection, request).await;
-        replier.reply::<HeartbeatRequest>(&answer, Vec::new())
-    };
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
-}
-
-/// Only for nodes: it makes this one connect to an address of the caller's choice.
-pub(super) fn probe_address(handler: &NativeHandler, frame: &Frame) -> Started {
-    let request = if handler.is_node() {
-        frame.message::<ProbeAddressRequest>().map_err(|error| invalid_header(&error))
-    } else {
-        let message = "only nodes of this cluster may send probe_address";
-        Err(Failure::new(ErrorCode::NotAuthorized, message))
-    };
-    let (broker, correlation) = (handler.broker.clone(), frame.correlation);
-    let pending = async move {
-        let outcome = async { Ok(internode::probe_address(&broker, &request?).await) }.await;
-        encode_added::<ProbeAddressRequest>(&broker, correlation, &outcome)
-    };
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
-}
-
-pub(super) fn describe_node(handler: &NativeHandler, frame: &Frame) -> Started {
-    let (broker, request) = (&handler.broker, frame.message().map_err(|it| invalid_header(&it)));
-    let outcome = request.and_then(|request| describe_node::describe_node(broker, &request));
-    let reply = encode_added::<DescribeNodeRequest>(broker, frame.correlation, &outcome);
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
+    let (connection, level) = (handler.connection, handler.peer_level);
+    replier.respond(frame, |broker, request: HeartbeatRequest| async move {
+        internode::heartbeat(&broker, level, connection, request).await
+    })
 }
 
 pub(super) fn fetch_metadata(
     handler: &mut NativeHandler,
     frame: &Frame,
-    received_at: Instant,
+    replier: Replier,
 ) -> Started {
-    let replier = Replier::new(&handler.broker, Api::FetchMetadata, frame.correlation, received_at);
-    let (request, snapshot_position) = match frame.message::<PagedFetchMetadataRequest>() {
+    let (request, snapshot_position) = match decode::<PagedFetchMetadataRequest>(frame) {
         Ok(request) => request.split(),
-        Err(error) => return replier.refuse(&invalid_header(&error)),
+        Err(failure) => return replier.refuse(&failure),
     };
     let broker = Arc::clone(&handler.broker);
     let cancelled = handler.make_cancellable(frame.correlation);
@@ -113,12 +69,30 @@ pub(super) fn fetch_metadata(
                 Err(Failure::new(ErrorCode::Cancelled, "the fetch was cancelled"))
             }
         };
-        match fetched.map(|whole| snapshot_chunks::chunk(whole, snapshot_position)) {
-            Ok((response, payload)) => {
-                replier.reply::<PagedFetchMetadataRequest>(&Ok(response), vec![payload.into()])
-            }
-            Err(failure) => replier.reply::<PagedFetchMetadataRequest>(&Err(failure), Vec::new()),
-        }
+        let chunk = fetched.map(|whole| snapshot_chunks::chunk(whole, snapshot_position));
+        let outcome = chunk.map(|(response, bytes)| (response, vec![bytes.into()]));
+        replier.reply_with_payload::<PagedFetchMetadataRequest>(outcome)
     };
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    waiting(frame, pending)
+}
+
+/// Reads a range of a local replica, with which another node repairs its own.
+pub(super) fn read_replica(handler: &NativeHandler, frame: &Frame, replier: Replier) -> Started {
+    let (broker, request) = (handler.broker.clone(), decode(frame));
+    // The payload holds its own lease of the memory budget, so only the request's frame is counted.
+    waiting(frame, async move {
+        let read = async { read_replica::read_replica(&broker, request?).await }.await;
+        let outcome = read.map(|(response, bytes)| (response, vec![bytes.into()]));
+        replier.reply_with_payload::<ReadReplicaRequest>(outcome)
+    })
+}
+
+/// Queues trims for the backup's catalog at once. The future completes when they are stored.
+pub(super) fn record_trims(
+    broker: &Broker,
+    request: RecordTrimsRequest,
+) -> impl Future<Output = Result<RecordTrimsResponse, Failure>> + use<> {
+    let no_bucket = || Failure::new(ErrorCode::InvalidRequest, "this node has no bucket");
+    let recorded = broker.bucket.as_ref().map(|it| it.record_trims(request)).ok_or_else(no_bucket);
+    async { recorded?.await.map(|()| RecordTrimsResponse::default()) }
 }

@@ -1,29 +1,30 @@
-//! The native Fetch API. The payload consists of log slices, and a cancel frame ends the wait.
-
-use std::time::Instant;
+//! `fetch` and `queue_fetch`, whose payloads consist of log slices. A cancel frame ends the wait of
+//! a `fetch`.
 
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    message::Api,
-    messages::{FetchRequest, RackFetchRequest},
+    messages::{FetchRequest, QueueFetchRequest, RackFetchRequest},
 };
 
-use super::{NativeHandler, invalid_header, reply::Replier};
+use super::{
+    NativeHandler,
+    reply::{Replier, decode, waiting},
+};
 use crate::{
-    connection::{Pending, Started},
+    connection::Started,
     metrics::Protocol,
     service::{
         fetch::{self, ReadFrom},
+        queues,
         throttle::FetchThrottle,
     },
 };
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Started {
-    let replier = Replier::new(&handler.broker, Api::Fetch, frame.correlation, received_at);
-    let (mut request, rack) = match frame.message::<RackFetchRequest>() {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
+    let (mut request, rack) = match decode::<RackFetchRequest>(frame) {
         Ok(request) => request.into_parts(),
-        Err(error) => return replier.refuse(&invalid_header(&error)),
+        Err(failure) => return replier.refuse(&failure),
     };
     let broker = handler.broker.clone();
     let mut throttle = FetchThrottle::new(&broker, "");
@@ -51,6 +52,24 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
         let pause = throttle.wait(&broker, read_bytes).await;
         replier.reply::<FetchRequest>(&Ok(fetched.response), fetched.payload).with_pause(pause)
     };
-    // The payload is mapped, not held in memory.
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    // The payload is mapped from segment files, so only the request's frame counts as memory.
+    waiting(frame, pending)
+}
+
+/// Acquires records for a member of a share group.
+pub(super) fn begin_from_queue(
+    handler: &NativeHandler,
+    frame: &Frame,
+    replier: Replier,
+) -> Started {
+    let (broker, request) = (handler.broker.clone(), decode::<QueueFetchRequest>(frame));
+    // The payload is either mapped from segment files or holds its own lease of the memory budget.
+    waiting(frame, async move {
+        let mut throttle = FetchThrottle::new(&broker, "");
+        let fetched = async { queues::fetch::fetch(&broker, &request?, &mut throttle).await }.await;
+        let slices = fetched.iter().flat_map(|(_, payload)| payload);
+        let read_bytes = slices.map(|slice| slice.len()).sum();
+        let pause = throttle.wait(&broker, read_bytes).await;
+        replier.reply_with_payload::<QueueFetchRequest>(fetched).with_pause(pause)
+    })
 }

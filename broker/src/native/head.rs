@@ -2,8 +2,8 @@
 //! whether the response may be large.
 
 use tidemark_protocol::{
+    api::Api,
     frame::{FRAME_PREFIX_BYTES, FrameKind},
-    message::{AddedApi, Api},
 };
 
 use super::NativeHandler;
@@ -18,9 +18,7 @@ pub(super) fn inspect(handler: &mut NativeHandler, head: &[u8], frame_bytes: usi
     if kind != FrameKind::Request.number() {
         return Inspection::Plain;
     }
-    let number = u16::from_be_bytes([api_high, api_low]);
-    match Api::from_number(number) {
-        None if number == AddedApi::Registry.number() => Inspection::LargeResponse,
+    match Api::from_number(u16::from_be_bytes([api_high, api_low])) {
         Some(Api::Produce) if handler.broker.has_quotas() => {
             reserve_produce(&handler.broker, "", frame_bytes, &mut handler.reservation)
                 .map_or(Inspection::Plain, Inspection::Throttled)
@@ -38,7 +36,8 @@ pub(super) fn inspect(handler: &mut NativeHandler, head: &[u8], frame_bytes: usi
             | Api::FetchOffsets
             | Api::SeekHistory
             | Api::ListTransactions
-            | Api::ListOpenTransactions,
+            | Api::ListOpenTransactions
+            | Api::Registry,
         ) => Inspection::LargeResponse,
         _ => Inspection::Plain,
     }

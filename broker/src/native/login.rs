@@ -1,30 +1,28 @@
 //! `authenticate`: a two-message authentication exchange, with one request per message.
 
-use std::time::Instant;
-
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    message::Request as _,
     messages::{AuthenticateRequest, AuthenticateResponse},
 };
 
-use super::{NativeHandler, invalid_header, reply::Replier};
+use super::{
+    NativeHandler,
+    reply::{Replier, decode, ready, waiting},
+};
 use crate::{
-    connection::{Pending, Reply, Started},
+    connection::{Reply, Started},
     login::Sasl,
 };
 
 pub(super) fn authenticate(
     handler: &mut NativeHandler,
     frame: &Frame,
-    received_at: Instant,
+    replier: Replier,
 ) -> Started {
-    let api = AuthenticateRequest::API;
-    let replier = Replier::new(&handler.broker, api, frame.correlation, received_at);
-    let request = match frame.message::<AuthenticateRequest>() {
+    let request = match decode::<AuthenticateRequest>(frame) {
         Ok(request) => request,
-        Err(error) => return replier.refuse(&invalid_header(&error)),
+        Err(failure) => return replier.refuse(&failure),
     };
     let refused = |message: String| Failure::new(ErrorCode::NotAuthenticated, message);
     let image = handler.broker.image();
@@ -36,22 +34,21 @@ pub(super) fn authenticate(
             "this cluster has no users: connect without credentials, or create the user first";
         return replier.refuse(&refused(message.to_owned()));
     }
-    let held_bytes = frame.wire_bytes();
     if handler.session.is_refused() {
         let reason = "the client tries another login after a refused one".to_owned();
-        return Started::Reply { held_bytes, pending: Pending::Ready(Reply::closing(reason)) };
+        return ready(frame, Reply::closing(reason));
     }
     if !handler.session.is_in_progress() {
         handler.session.begin(Sasl::Scram(request.mechanism), None);
     }
     let logins = (&handler.broker.logins, &**image.access());
-    let answer = handler.session.take(&request.message, client, logins);
-    let answer = answer.expect("a login is in progress");
+    let step = handler.session.take(&request.message, client, logins);
+    let step = step.expect("a login is in progress");
     let reply = async move {
-        let outcome = answer.await.map(|told| AuthenticateResponse { message: told.message });
+        let outcome = step.await.map(|sasl| AuthenticateResponse { message: sasl.message });
         let outcome = outcome.map_err(refused);
         let reply = replier.reply::<AuthenticateRequest>(&outcome, Vec::new());
         if outcome.is_ok() { reply } else { reply.refusing_login() }
     };
-    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
+    waiting(frame, reply)
 }

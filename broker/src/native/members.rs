@@ -4,28 +4,30 @@
 //! authenticates with its certificate. Until then its claim is trusted, which only keeps out
 //! clients that send such a request by mistake.
 
-use std::time::Instant;
-
 use tidemark_controller::{Command, FeatureLevel};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
+    api::Api,
     frame::Frame,
-    message::Api,
     messages::{
         ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, Introduction, Operation,
         QuorumHelloRequest, ReplicateRequest,
     },
 };
 
-use super::{NativeHandler, reply::Replier};
+use super::{
+    NativeHandler,
+    admission::{Refusal, Senders},
+};
 use crate::{
     access::{CLUSTER, Caller, Identity},
     audit::Action,
-    connection::{Pending, ProtocolHandler as _, Reply, Started},
+    connection::{ProtocolHandler as _, Started},
     node::Node,
 };
 
-/// Notes that the client is a node of this cluster, if it is, and which feature level it supports.
+/// Handles `introduce`: records the feature level that the client supports, and marks it as a node
+/// if it names this cluster.
 pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
     let introduction = frame.message::<Introduction>();
     if let Ok(Introduction { feature_level, .. }) = &introduction {
@@ -33,10 +35,10 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
     }
     match introduction {
         Ok(request) if request.cluster_id == handler.broker.cluster_id => {
-            (handler.is_introduced, handler.was_believed) =
-                (true, !handler.broker.demands_certificates());
+            handler.is_introduced = true;
+            handler.introduced_without_certificate = !handler.broker.demands_certificates();
             let Caller { identity, peer_ip, .. } = handler.broker.caller();
-            if handler.was_believed || *identity == Identity::Node(request.node) {
+            if handler.introduced_without_certificate || *identity == Identity::Node(request.node) {
                 handler.process = handler.broker.control.peers().introduced(&request, *peer_ip);
             }
         }
@@ -53,33 +55,28 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
     Started::Silent
 }
 
-/// Refuses a request [for nodes](is_for_nodes) if another client sends it.
-pub(super) fn refuse_others(
+/// Refuses a request that only nodes may send unless the client is one, and audits the denial. A
+/// copy of a node is refused too, as is a node that claims another id than its certificate has.
+pub(super) fn require_node(
     handler: &NativeHandler,
     api: Api,
+    senders: Senders,
     frame: &Frame,
-    received_at: Instant,
-) -> Option<Started> {
-    let refuse_as = |code, message: String| {
-        if code == ErrorCode::NotAuthorized {
-            handler.broker.deny(Action::NodeRequest, api.name(), Failure::new(code, &*message));
-        }
-        if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
-            // They have no answer.
-            return Some(Started::Silent);
-        }
-        let replier = Replier::new(&handler.broker, api, frame.correlation, received_at);
-        Some(replier.refuse(&Failure::new(code, message)))
+) -> Result<(), Refusal> {
+    let refuse = |message: String| {
+        let failure = Failure::new(ErrorCode::NotAuthorized, message);
+        Err(Refusal::Fail(handler.broker.deny(Action::NodeRequest, api.name(), failure)))
     };
-    let refuse = |message| refuse_as(ErrorCode::NotAuthorized, message);
     if let Some(copy) = handler.process.as_ref().filter(|process| process.is_copy())
         && let Some(copies) = handler.broker.control.peers().addresses().copies()
     {
         let reason = copies.refuse(copy.node, handler.broker.caller().peer_ip);
-        return refuse_as(ErrorCode::DuplicateBroker, reason);
+        return Err(Failure::new(ErrorCode::DuplicateBroker, reason).into());
     }
     if let Identity::Node(certified) = handler.broker.caller().identity {
-        let named = sender(api, frame).filter(|named| *named != certified)?;
+        let Some(named) = sender(api, frame).filter(|named| *named != certified) else {
+            return Ok(());
+        };
         let client = handler.broker.caller().peer_ip;
         let message = format!(
             "the certificate at {client} belongs to node {certified}, but {} came from node \
@@ -89,26 +86,28 @@ pub(super) fn refuse_others(
         tracing::warn!("{message}");
         return refuse(message);
     }
-    if handler.was_believed && handler.broker.demands_certificates() {
-        // The node may have certificates, and uses them for its next connection. It would keep this
-        // one for ever, since it never learns that messages without an answer are dropped.
+    if handler.introduced_without_certificate && handler.broker.demands_certificates() {
+        // If the node has a certificate, it uses it for its next connection. It would never give up
+        // this one, because it cannot notice that messages without a response are dropped.
         let reason = "a node has connected without a certificate, and the cluster demands one now";
-        let pending = Pending::Ready(Reply::closing(reason.to_owned()));
-        return Some(Started::Reply { held_bytes: 0, pending });
+        return Err(Refusal::Close(reason));
     }
     let cure = if handler.broker.demands_certificates() {
         "they need its `cluster.pem`: set `security_dir` on the requesting node"
-    } else if handler.is_introduced || may_be_of_first_release(&handler.broker, api, frame) {
-        return None;
+    } else if handler.is_introduced
+        || (senders == Senders::NodesOfAnyRelease
+            && may_be_of_first_release(&handler.broker, api, frame))
+    {
+        return Ok(());
     } else {
         "the client did not identify itself as a node; docs/protocol.md lists the client APIs"
     };
-    // Administrators end transactions that no coordinator knows any more.
+    // An administrator writes markers to end a transaction that no coordinator knows any more.
     if api == Api::WriteMarkers
         && handler.broker.require_rules(&handler.broker.caller().identity).is_ok()
         && handler.broker.require(Operation::Alter, CLUSTER).is_ok()
     {
-        return None;
+        return Ok(());
     }
     refuse(format!("only nodes of this cluster may send {}, and {cure}", api.name()))
 }
@@ -118,7 +117,8 @@ pub(super) fn may_be_node(handler: &NativeHandler) -> bool {
     handler.is_node() || handler.broker.image().first_release_broker().is_some()
 }
 
-/// The node that a request says it is from. One that cannot be decoded is refused where it is carried out.
+/// The node id that a request names as its sender. Returns `None` if the request names none or
+/// cannot be decoded, in which case its handler refuses it.
 fn sender(api: Api, frame: &Frame) -> Option<NodeId> {
     match api {
         Api::QuorumHello => Some(frame.message::<QuorumHelloRequest>().ok()?.node),
@@ -136,85 +136,25 @@ fn sender(api: Api, frame: &Frame) -> Option<NodeId> {
     }
 }
 
-/// Whether a node of the first release may ask for it, which does not introduce itself.
+/// Whether a request from a client that has not introduced itself may come from a node of the first
+/// release, which sends no introduction.
 fn may_be_of_first_release(node: &Node, api: Api, frame: &Frame) -> bool {
     let image = node.image();
     let is_registered = image.first_release_broker().is_some();
     let has_other_controllers =
         node.config.controllers.keys().any(|controller| image.broker(*controller).is_none());
     if api == Api::ControllerCommand && !is_registered && !has_other_controllers {
-        // A broker's first command is its registration. A controller that is no broker has none, and
-        // passes on what its clients ask for.
+        // No such broker is registered, and no controller outside the list of brokers could forward
+        // its clients' commands. So the only possible command is a broker's registration.
         return sender(api, frame).is_some();
     }
     let is_new_cluster = image.brokers().next().is_none();
-    // It could not read the metadata of a cluster with users or rules.
-    let may_come = !image.access().is_used() && leads_to_registration(api);
-    is_registered || is_new_cluster || may_come || api == Api::QuorumHello
+    // A node of the first release cannot read the metadata of a cluster that has users or ACLs.
+    let may_be_joining = !image.access().is_used() && leads_to_registration(api);
+    is_registered || is_new_cluster || may_be_joining || api == Api::QuorumHello
 }
 
-/// What a node sends before it is registered as a broker.
+/// Whether a node sends this request before it is registered as a broker.
 fn leads_to_registration(api: Api) -> bool {
     matches!(api, Api::QuorumMessage | Api::ControllerCommand | Api::FetchMetadata)
-}
-
-/// Whether only the nodes of a cluster may send this request.
-pub(super) fn is_for_nodes(api: Api) -> bool {
-    match api {
-        Api::QuorumMessage
-        | Api::QuorumHello
-        | Api::ControllerCommand
-        | Api::Heartbeat
-        | Api::FetchMetadata
-        | Api::Replicate
-        | Api::ReplicaPositions
-        | Api::MeasureLag
-        | Api::JoinTransaction
-        | Api::WriteMarkers => true,
-        // A node says here that it is one.
-        Api::Introduce
-        | Api::Produce
-        | Api::Fetch
-        | Api::Subscribe
-        | Api::ListOffsets
-        | Api::DeleteRecords
-        | Api::Metadata
-        | Api::CreateTopic
-        | Api::DeleteTopic
-        | Api::AlterTopic
-        | Api::AddPartitions
-        | Api::DescribeTopic
-        | Api::FindCoordinator
-        | Api::GroupHeartbeat
-        | Api::CommitOffsets
-        | Api::FetchOffsets
-        | Api::DeleteOffsets
-        | Api::SeekGroup
-        | Api::UndoSeek
-        | Api::SeekHistory
-        | Api::ListGroups
-        | Api::DescribeGroup
-        | Api::DeleteGroup
-        | Api::RemoveMember
-        | Api::DescribeLag
-        | Api::DescribeBroker
-        | Api::DescribeLogDirs
-        | Api::DescribeQuorum
-        | Api::ChangeQuorum
-        | Api::ChangeBroker
-        | Api::ReassignPartitions
-        | Api::PlanMoves
-        | Api::ElectLeaders
-        | Api::DescribeReplicas
-        | Api::InitProducerId
-        | Api::EndTransaction
-        | Api::CommitTransactionalOffsets
-        | Api::ListTransactions
-        | Api::DescribeTransaction
-        | Api::AbortTransaction
-        | Api::ListOpenTransactions
-        | Api::ChangeAccess
-        | Api::DescribeAccess
-        | Api::Authenticate => false,
-    }
 }

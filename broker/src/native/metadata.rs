@@ -1,29 +1,25 @@
-//! `metadata`, whole or by pages.
-
-use std::time::Instant;
+//! `metadata`: lists brokers and topics, in one response or in pages.
 
 use tidemark_protocol::{
     frame::Frame,
-    message::Api,
     messages::{MetadataRequest, Operation, PagedMetadataRequest},
 };
 
-use super::{NativeHandler, invalid_header, reply::Replier};
-use crate::{
-    access::CLUSTER,
-    connection::{Pending, Started},
-    service::pages::paged_metadata,
+use super::{
+    NativeHandler,
+    reply::{Replier, decode, ready},
 };
+use crate::{access::CLUSTER, connection::Started, service::pages::paged_metadata};
 
-pub(super) fn begin(handler: &NativeHandler, frame: &Frame, received_at: Instant) -> Started {
+pub(super) fn begin(handler: &NativeHandler, frame: &Frame, replier: Replier) -> Started {
     let broker = &handler.broker;
-    let replier = Replier::new(broker, Api::Metadata, frame.correlation, received_at);
-    // Earlier releases ignored whatever stands where the cursor is now.
+    // Earlier releases ignored any field in the position of the cursor, so a request whose cursor
+    // cannot be decoded counts as one without a cursor.
     let unpaged =
-        |_| frame.message::<MetadataRequest>().map(|it| PagedMetadataRequest::new(it, None));
-    let request = match frame.message::<PagedMetadataRequest>().or_else(unpaged) {
+        |_| decode::<MetadataRequest>(frame).map(|it| PagedMetadataRequest::new(it, None));
+    let request = match decode(frame).or_else(unpaged) {
         Ok(request) => request,
-        Err(error) => return replier.refuse(&invalid_header(&error)),
+        Err(failure) => return replier.refuse(&failure),
     };
     if broker.is_unauthenticated() {
         broker.audit_denial(Operation::Describe, CLUSTER);
@@ -31,5 +27,5 @@ pub(super) fn begin(handler: &NativeHandler, frame: &Frame, received_at: Instant
     }
     let response = Ok(paged_metadata(broker, request));
     let reply = replier.reply::<PagedMetadataRequest>(&response, Vec::new());
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
+    ready(frame, reply)
 }

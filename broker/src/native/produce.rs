@@ -5,11 +5,13 @@ use std::time::Instant;
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    message::Api,
     messages::{Acks, ProduceRequest, ProduceResponse},
 };
 
-use super::{NativeHandler, invalid_header, reply::Replier};
+use super::{
+    NativeHandler,
+    reply::{Replier, decode},
+};
 use crate::{
     connection::{Pending, Reply, Started},
     metrics::Protocol,
@@ -19,19 +21,14 @@ use crate::{
     },
 };
 
-pub(super) async fn begin(
-    handler: &mut NativeHandler,
-    frame: Frame,
-    received_at: Instant,
-) -> Started {
-    let replier = Replier::new(&handler.broker, Api::Produce, frame.correlation, received_at);
+pub(super) async fn begin(handler: &mut NativeHandler, frame: Frame, replier: Replier) -> Started {
     let (held_bytes, reservation) = (frame.wire_bytes(), handler.reservation.take());
-    let request: ProduceRequest = match frame.message() {
+    let request: ProduceRequest = match decode(&frame) {
         Ok(request) => request,
-        Err(error) => return replier.refuse(&invalid_header(&error)),
+        Err(failure) => return replier.refuse(&failure),
     };
     let acks = request.acks;
-    let produce = match split(frame, request, received_at) {
+    let produce = match split(frame, request, replier.received_at) {
         Ok(produce) => produce,
         Err(failure) if acks == Acks::None => {
             replier.count_failure(&failure);

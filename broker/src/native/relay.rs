@@ -9,9 +9,9 @@ use std::{io, sync::Arc, time::Duration};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure,
+    api::Request,
     frame::{Frame, FrameDecoder, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::AddedRequest,
     messages::{ActForRequest, DeclareActorRequest, Operation, RelayRequest, RelayResponse},
 };
 use tokio::{
@@ -20,7 +20,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::{NativeHandler, invalid_header, reply::encode_added};
+use super::{
+    NativeHandler,
+    reply::{Replier, decode, ready},
+};
 use crate::{
     access::{CLUSTER, Identity},
     cluster::dial::{self, Protection},
@@ -34,9 +37,10 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A response of up to this size is read without waiting for memory, as for any connection.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
 
-/// A connection that is forwarded. Dropping it closes the one to the other broker.
+/// The state of a relayed connection. Dropping it closes the connection to the target broker.
 pub(super) struct Relay {
-    /// Bounded by the connection's requests in flight.
+    /// The channel has no bound of its own, but each queued frame counts against the client
+    /// connection's limit on requests in flight.
     frames: mpsc::UnboundedSender<(Frame, oneshot::Sender<()>)>,
     ended: Shutdown,
 }
@@ -48,7 +52,8 @@ impl Drop for Relay {
 }
 
 impl Relay {
-    /// The frame counts as in flight until it is written. Its response arrives as a push.
+    /// Queues a frame for the target broker. It counts as in flight until it is written, and its
+    /// response reaches the client through the connection's queue of pushes.
     pub(super) fn forward(&self, frame: Frame) -> Started {
         let (held_bytes, (written, is_written)) = (frame.wire_bytes(), oneshot::channel());
         drop(self.frames.send((frame, written)));
@@ -59,18 +64,17 @@ impl Relay {
     }
 }
 
-pub(super) async fn begin(handler: &mut NativeHandler, frame: &Frame) -> Started {
+pub(super) async fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
     let outcome = open(&handler.broker, frame).await.map(|halves| {
         handler.relay = halves.map(|halves| start(handler, halves));
         RelayResponse::default()
     });
-    let reply = encode_added::<RelayRequest>(&handler.broker, frame.correlation, &outcome);
-    Started::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+    ready(frame, replier.reply::<RelayRequest>(&outcome, Vec::new()))
 }
 
-/// Connects to the wanted broker as the client's user. `None`: it is this one.
+/// Connects to the target broker as the client's user. Returns `None` if this broker is the target.
 async fn open(broker: &Guarded, frame: &Frame) -> Result<Option<Halves>, Failure> {
-    let RelayRequest { broker_id, .. } = frame.message().map_err(|error| invalid_header(&error))?;
+    let RelayRequest { broker_id, .. } = decode(frame)?;
     if broker_id == broker.id {
         return Ok(None);
     }
@@ -80,7 +84,7 @@ async fn open(broker: &Guarded, frame: &Frame) -> Result<Option<Halves>, Failure
         Identity::User(name, _) => Some(ActForRequest::user(&**name, caller.peer_ip)),
         Identity::External(name) => Some(ActForRequest::external(&**name, caller.peer_ip)),
         Identity::Anonymous if broker.demands_certificates() => {
-            // The other broker would apply the ACLs for this broker's address.
+            // The target broker would apply the ACLs for this broker's address, not for the client's.
             broker.audit_denial(Operation::Describe, CLUSTER);
             return Err(caller.refusal(Operation::Describe, CLUSTER));
         }
@@ -94,7 +98,7 @@ async fn open(broker: &Guarded, frame: &Frame) -> Result<Option<Halves>, Failure
     let opened = dial::open(&address, protection).await;
     let (mut halves, is_encrypted) = opened.map_err(|error| unreachable(broker_id, &error))?;
     let actor = DeclareActorRequest::new(broker.actor());
-    // A broker of an earlier release refuses it.
+    // A broker of an earlier release refuses `declare_actor`, which only affects its audit events.
     drop(ask(&mut halves, &actor).await.map_err(|error| unreachable(broker_id, &error))?);
     // Without TLS the connection is anonymous, like all others of a cluster that has no certificates.
     if let Some(user) = user.filter(|_| is_encrypted) {
@@ -107,14 +111,14 @@ fn unreachable(broker_id: BrokerId, error: &io::Error) -> Failure {
     Failure::new(ErrorCode::NotReady, format!("cannot relay to broker {broker_id}: {error}"))
 }
 
-async fn ask<R: AddedRequest + Sync>(
+async fn ask<R: Request + Sync>(
     halves: &mut Halves,
     request: &R,
 ) -> io::Result<Result<R::Response, Failure>> {
     timeout(SETUP_TIMEOUT, exchange(halves, request)).await?
 }
 
-async fn exchange<R: AddedRequest + Sync>(
+async fn exchange<R: Request + Sync>(
     (reader, writer): &mut Halves,
     request: &R,
 ) -> io::Result<Result<R::Response, Failure>> {
@@ -168,7 +172,7 @@ async fn return_responses(
     pushes: &mpsc::Sender<Reply>,
     memory: &Memory,
 ) -> io::Result<()> {
-    while let Ok(place) = pushes.reserve().await {
+    while let Ok(permit) = pushes.reserve().await {
         let length = read_length(&mut reader, FRAME_BYTES_MAX).await?;
         let lease = if length as usize > SMALL_FRAME_BYTES {
             Some(memory.conversion.claim(length as usize).await)
@@ -177,7 +181,7 @@ async fn return_responses(
         };
         let frame: Bytes = read_frame(&mut reader, length).await?.freeze();
         let heap_bytes = if lease.is_some() { 0 } else { frame.len() };
-        place.send(Reply::new(frame, Vec::new()).holding(heap_bytes, lease));
+        permit.send(Reply::new(frame, Vec::new()).holding(heap_bytes, lease));
     }
     Ok(())
 }
@@ -190,7 +194,7 @@ async fn read_length(reader: &mut (impl AsyncRead + Unpin), max: usize) -> io::R
     Ok(length)
 }
 
-/// The whole frame, whose length field has been read.
+/// Reads the rest of a frame whose length field has been read, and returns the whole frame.
 async fn read_frame(reader: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<BytesMut> {
     let mut frame = BytesMut::with_capacity(size_of::<u32>() + length as usize);
     frame.put_u32(length);

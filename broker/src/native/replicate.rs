@@ -1,26 +1,26 @@
 //! Replication to a follower: its stream on this connection, its positions, and the pushes to it.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use tidemark_protocol::{
     ErrorCode, Failure,
+    api::Api,
     frame::Frame,
-    message::Api,
     messages::{AwaitedPositionsRequest, ReplicateRequest, ReplicateResponse},
 };
 use tidemark_replication::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    NativeHandler, invalid_header,
-    reply::{Replier, encode_push},
+    NativeHandler,
+    reply::{Replier, decode, encode_push, ready},
 };
 use crate::{
-    connection::{Pending, Reply, Started},
+    connection::{Reply, Started},
     replicas::{ReplicaPushes, Session, push::Push},
 };
 
-/// A follower's stream. It ends with its connection.
+/// The replication stream to a follower, which ends when its connection closes.
 pub(super) struct Stream {
     correlation: u32,
     session: Arc<Session>,
@@ -32,11 +32,10 @@ impl Drop for Stream {
     }
 }
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Started {
-    let replier = Replier::new(&handler.broker, Api::Replicate, frame.correlation, received_at);
-    let request: ReplicateRequest = match frame.message() {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
+    let request: ReplicateRequest = match decode(frame) {
         Ok(request) => request,
-        Err(error) => return replier.refuse(&invalid_header(&error)),
+        Err(failure) => return replier.refuse(&failure),
     };
     if let Err(failure) = check(handler, &request) {
         return replier.refuse(&failure);
@@ -50,18 +49,18 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
     let session = broker.sessions.begin(follower, handler.is_introduced, ended);
     handler.stream = Some(Stream { correlation, session: Arc::clone(&session) });
     let pushes = NativePushes { correlation, pushes: handler.pushes.clone() };
-    let (answered, has_answered) = oneshot::channel();
+    let (response_queued, is_response_queued) = oneshot::channel();
     let (sessions, node) = (Arc::clone(&broker.sessions), Arc::clone(&broker.node));
     handler.broker.tasks.spawn("follower", async move {
-        // The first push must follow the reply.
-        if has_answered.await.is_ok() {
+        // The first push must follow the response.
+        if is_response_queued.await.is_ok() {
             session.run(sessions, node, pushes).await;
         }
     });
     let response = response.when_placed(move || {
-        answered.send(()).ok();
+        response_queued.send(()).ok();
     });
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(response) }
+    ready(frame, response)
 }
 
 fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Failure> {
@@ -77,7 +76,7 @@ fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Fail
     Ok(())
 }
 
-/// Positions get no reply and take effect in order.
+/// Applies a follower's log positions. They take effect in the order of arrival and get no response.
 pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Started {
     let request: AwaitedPositionsRequest = match frame.message() {
         Ok(request) => request,

@@ -1,12 +1,12 @@
-//! Encodes replies, counts errors and measures latency.
+//! Decodes requests and encodes their responses, counting errors and measuring latency.
 
 use std::time::Instant;
 
 use serde::Serialize;
 use tidemark_protocol::{
     ErrorCode, Failure,
-    frame::{FrameError, FrameKind, encode_head},
-    message::{AddedRequest, Api, Request},
+    api::{Api, Request},
+    frame::{Frame, FrameError, FrameKind, encode_head},
 };
 use tidemark_storage::disk::FileSlice;
 
@@ -16,20 +16,58 @@ use crate::{
     service::Guarded,
 };
 
-/// Answers one request.
+/// Produces the response to one request.
 pub(super) struct Replier {
     broker: Guarded,
     api: Api,
     correlation: u32,
-    received_at: Instant,
+    pub(super) received_at: Instant,
 }
 
 impl Replier {
-    pub(super) fn new(broker: &Guarded, api: Api, correlation: u32, received_at: Instant) -> Self {
-        Self { broker: broker.clone(), api, correlation, received_at }
+    /// Creates the replier of a request that has just been received.
+    pub(super) fn new(broker: &Guarded, api: Api, correlation: u32) -> Self {
+        Self { broker: broker.clone(), api, correlation, received_at: broker.clock.now() }
     }
 
-    /// Encodes the reply.
+    /// Decodes the request, and responds when the future that `handle` returns completes.
+    pub(super) fn respond<R, F>(
+        self,
+        frame: &Frame,
+        handle: impl FnOnce(Guarded, R) -> F,
+    ) -> Started
+    where
+        R: Request,
+        F: Future<Output = Result<R::Response, Failure>> + Send + 'static,
+    {
+        let outcome = match decode(frame) {
+            Ok(request) => handle(self.broker.clone(), request),
+            Err(failure) => return self.refuse(&failure),
+        };
+        waiting(frame, async move { self.reply::<R>(&outcome.await, Vec::new()) })
+    }
+
+    /// Decodes the request, and responds at once with the result of `handle`.
+    pub(super) fn respond_now<R: Request>(
+        self,
+        frame: &Frame,
+        handle: impl FnOnce(R) -> Result<R::Response, Failure>,
+    ) -> Started {
+        ready(frame, self.reply::<R>(&decode(frame).and_then(handle), Vec::new()))
+    }
+
+    /// Encodes a response that has a payload only if it reports success.
+    pub(super) fn reply_with_payload<R: Request>(
+        self,
+        outcome: Result<(R::Response, Vec<FileSlice>), Failure>,
+    ) -> Reply {
+        match outcome {
+            Ok((response, payload)) => self.reply::<R>(&Ok(response), payload),
+            Err(failure) => self.reply::<R>(&Err(failure), Vec::new()),
+        }
+    }
+
+    /// Encodes the response, or the error `TooLarge` if the response does not fit in a frame.
     pub(super) fn reply<R: Request>(
         self,
         outcome: &Result<R::Response, Failure>,
@@ -61,7 +99,7 @@ impl Replier {
 
     /// Counts an error of the request, or of one partition in it.
     pub(super) fn count_failure(&self, failure: &Failure) {
-        self.broker.metrics.requests().api(self.api).failed(failure.code);
+        self.broker.metrics.requests().of(self.api).failed(failure.code);
     }
 
     fn time(self, reply: Reply) -> Reply {
@@ -70,35 +108,30 @@ impl Replier {
     }
 }
 
-/// Encodes an error reply for any API.
+/// Decodes the header of a request.
+pub(super) fn decode<R: Request>(frame: &Frame) -> Result<R, Failure> {
+    frame.message().map_err(|error| Failure::new(ErrorCode::InvalidRequest, error.to_string()))
+}
+
+/// Returns a finished response. The request's frame counts against the connection's memory limit
+/// for as long as the request is in flight.
+pub(super) fn ready(frame: &Frame, reply: Reply) -> Started {
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
+}
+
+/// Like [`ready`], for a response that a future produces.
+pub(super) fn waiting(
+    frame: &Frame,
+    reply: impl Future<Output = Reply> + Send + 'static,
+) -> Started {
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(reply)) }
+}
+
+/// Encodes an error response for any API number, known or not.
 pub(super) fn encode_failure(api: u16, correlation: u32, failure: &Failure) -> Reply {
     let outcome: Result<(), _> = Err(failure);
     let head = encode_head(FrameKind::Response, api, correlation, &outcome, 0);
     Reply::new(head.expect("a failure is far below every limit"), Vec::new())
-}
-
-/// Encodes and counts the response to an added API.
-pub(super) fn encode_added<R: AddedRequest>(
-    broker: &Guarded,
-    correlation: u32,
-    outcome: &Result<R::Response, Failure>,
-) -> Reply {
-    encode_added_with::<R>(broker, correlation, outcome, Vec::new())
-}
-
-/// Like [`encode_added`], for a response with a payload.
-pub(super) fn encode_added_with<R: AddedRequest>(
-    broker: &Guarded,
-    correlation: u32,
-    outcome: &Result<R::Response, Failure>,
-    payload: Vec<FileSlice>,
-) -> Reply {
-    broker.metrics.requests().added(R::API, outcome.as_ref().err().map(|failure| failure.code));
-    let (api, payload_bytes) = (R::API.number(), payload.iter().map(|slice| slice.len()).sum());
-    match encode_head(FrameKind::Response, api, correlation, outcome, payload_bytes) {
-        Ok(head) => Reply::new(head, payload),
-        Err(error) => encode_failure(api, correlation, &too_large(&error)),
-    }
 }
 
 fn too_large(error: &FrameError) -> Failure {
@@ -106,7 +139,7 @@ fn too_large(error: &FrameError) -> Failure {
     Failure::new(ErrorCode::TooLarge, message)
 }
 
-/// Encodes a push.
+/// Encodes a push frame of a subscription or a replication stream.
 pub(super) fn encode_push<T: Serialize>(
     api: Api,
     correlation: u32,
@@ -115,5 +148,5 @@ pub(super) fn encode_push<T: Serialize>(
 ) -> Reply {
     let payload_bytes = payload.iter().map(|slice| slice.len()).sum();
     let head = encode_head(FrameKind::Push, api.number(), correlation, header, payload_bytes);
-    Reply::new(head.expect("a push is some reads, which are far below every limit"), payload)
+    Reply::new(head.expect("the reads of a push are far below every limit"), payload)
 }

@@ -6,44 +6,43 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Instant,
 };
 
 use tidemark_protocol::{
     ErrorCode, Failure,
+    api::Api,
     frame::Frame,
-    message::Api,
     messages::{PushHeader, RackSubscribeRequest, SubscribeRequest, SubscribeResponse},
 };
 use tidemark_storage::disk::FileSlice;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    NativeHandler, invalid_header,
-    reply::{Replier, encode_push},
+    NativeHandler,
+    reply::{Replier, decode, encode_push, ready},
 };
 use crate::{
     broker::Broker,
-    connection::{Pending, Reply, Started},
+    connection::{Reply, Started},
     process::tasks::Shutdown,
     service::subscribe::{self, Credit, Gone, Pushes},
 };
 
-/// Most subscriptions of one connection.
+/// The maximum number of subscriptions on one connection.
 const SUBSCRIPTIONS_MAX: usize = 256;
 
-/// The subscriptions of one connection. They end with it.
+/// The subscriptions of one connection, which end when it closes.
 pub(super) struct Subscriptions {
     active: HashMap<u32, Active>,
     pushes: mpsc::Sender<Reply>,
-    /// Stops all subscriptions.
+    /// The signal that stops all subscriptions of the connection.
     stop: Shutdown,
 }
 
 struct Active {
     credit: Arc<Credit>,
     cancel: Shutdown,
-    /// Set when the last push has its place in the send queue.
+    /// Whether the subscription's final push has entered the send queue.
     has_ended: Arc<AtomicBool>,
 }
 
@@ -64,14 +63,14 @@ impl Subscriptions {
         }
     }
 
-    /// The correlation id is free again after the subscription's last push.
+    /// Ends a subscription. The client may reuse its correlation id after the final push.
     pub(super) fn cancel(&self, correlation: u32) {
         if let Some(active) = self.active.get(&correlation) {
             active.cancel.start();
         }
     }
 
-    fn forget_ended(&mut self) {
+    fn remove_ended(&mut self) {
         self.active.retain(|_, active| !active.has_ended());
     }
 }
@@ -88,14 +87,13 @@ impl Drop for Subscriptions {
     }
 }
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Started {
-    let replier = Replier::new(&handler.broker, Api::Subscribe, frame.correlation, received_at);
-    let (request, rack) = match frame.message::<RackSubscribeRequest>() {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
+    let (request, rack) = match decode::<RackSubscribeRequest>(frame) {
         Ok(request) => request.into_parts(),
-        Err(error) => return replier.refuse(&invalid_header(&error)),
+        Err(failure) => return replier.refuse(&failure),
     };
     let correlation = frame.correlation;
-    handler.subscriptions.forget_ended();
+    handler.subscriptions.remove_ended();
     if let Err(failure) = may_begin(&handler.subscriptions, correlation) {
         return replier.refuse(&failure);
     }
@@ -111,17 +109,17 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
     let pushes = NativePushes { correlation, pushes, has_ended: Arc::clone(&has_ended) };
     let active = Active { credit, cancel: cancel.clone(), has_ended };
     handler.subscriptions.active.insert(correlation, active);
-    let (answered, has_answered) = oneshot::channel();
+    let (response_queued, is_response_queued) = oneshot::channel();
     handler.broker.tasks.spawn("subscription", async move {
-        // The first push must follow the reply. An error means that the connection is gone.
-        if has_answered.await.is_ok() {
+        // The first push must follow the response. An error means that the connection is gone.
+        if is_response_queued.await.is_ok() {
             subscription.run(&pushes, &cancel).await;
         }
     });
     let response = response.when_placed(move || {
-        answered.send(()).ok();
+        response_queued.send(()).ok();
     });
-    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(response) }
+    ready(frame, response)
 }
 
 fn may_begin(subscriptions: &Subscriptions, correlation: u32) -> Result<(), Failure> {

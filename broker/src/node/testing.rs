@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::{Node, RegistrationState};
 use crate::{
     cluster::{addresses::Addresses, controller_client::ControllerClient, peers::Peers},
-    config::Config,
+    config::NodeConfig,
     disk::watch::DiskWatch,
     memory::Memory,
     metrics::Metrics,
@@ -41,10 +41,10 @@ pub(crate) fn node(
         cluster_id: "c".to_owned(),
         directory: DirectoryId([1; 16]),
         incarnation: IncarnationId([1; 16]),
-        config: Config::with(&[("data_dir", "/data")]).unwrap(),
+        config: NodeConfig::with(&[("data_dir", "/data")]).unwrap(),
         clock,
         metrics,
-        memory: Memory::of(&Config::default()),
+        memory: Memory::of(&NodeConfig::default()),
         health,
         tasks,
         control: ControllerClient::new(1, None, peers, leader.1),

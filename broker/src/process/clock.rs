@@ -101,9 +101,8 @@ fn wall_ms() -> TimestampMs {
     TimestampMs::try_from(since_epoch.as_millis()).unwrap_or(TimestampMs::MAX)
 }
 
-// Its name in the first release.
 #[doc(hidden)]
-pub use ManualClock as ClockHands;
+pub use crate::compat::ClockHands;
 
 #[cfg(test)]
 mod tests {

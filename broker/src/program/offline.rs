@@ -7,13 +7,13 @@ use tokio::runtime;
 
 use super::say;
 use crate::{
-    config::{Config, Repair},
+    config::{NodeConfig, Repair},
     server::{new_cluster, recovery::StoppedController, restore_identity},
 };
 
 const CONFIRMATION: &str = "recover";
 
-pub(super) fn run(config: &Config, repair: Repair) -> anyhow::Result<()> {
+pub(super) fn run(config: &NodeConfig, repair: Repair) -> anyhow::Result<()> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start a runtime")?;
     let outcome = match repair {
@@ -30,7 +30,7 @@ pub(super) fn run(config: &Config, repair: Repair) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn recover_quorum(config: &Config, is_confirmed: bool) -> anyhow::Result<()> {
+async fn recover_quorum(config: &NodeConfig, is_confirmed: bool) -> anyhow::Result<()> {
     let controller = StoppedController::lock(config)?;
     let (plan, report) = controller.plan(config).await?;
     say(&report);

@@ -108,7 +108,7 @@ pub(crate) async fn anywhere(queues: &Queues, group: &str, stored: Stored) -> Ve
             None => "there is none".to_owned(),
             Some(leader) if leader == node.id => return here(queues, request).partitions,
             Some(leader) => {
-                let asking = node.control.peers().ask_added(leader, &request, TIMEOUT);
+                let asking = node.control.peers().call(leader, &request, TIMEOUT);
                 match timeout(TIMEOUT, asking).await {
                     Ok(Ok(response)) => return response.partitions,
                     Ok(Err(failure)) => failure.message,

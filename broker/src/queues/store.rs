@@ -49,7 +49,7 @@ pub(super) async fn open_anywhere(
 ) -> Result<OpenQueueResponse, Failure> {
     match other_broker(shared, coordinator)? {
         None => open(&shared.coordinators, request.clone()).await,
-        Some(broker) => shared.node.control.peers().ask_added(broker, request, TIMEOUT).await,
+        Some(broker) => shared.node.control.peers().call(broker, request, TIMEOUT).await,
     }
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn write_anywhere(
 ) -> Result<WriteQueuesResponse, Failure> {
     match other_broker(shared, coordinator)? {
         None => write(&shared.coordinators, request).await,
-        Some(broker) => shared.node.control.peers().ask_added(broker, &request, TIMEOUT).await,
+        Some(broker) => shared.node.control.peers().call(broker, &request, TIMEOUT).await,
     }
 }
 

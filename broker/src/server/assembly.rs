@@ -17,7 +17,7 @@ use crate::{
     broker::Broker,
     bucket::BucketHandle,
     cluster::controller::{LOCAL_CONNECTION, Runner},
-    config::{Config, listeners::Listener},
+    config::{NodeConfig, listeners::Listener},
     connection::BufferPool,
     coordinators::{Coordinators, HostTask},
     disk::{Disk, Journal, SegmentFiles, watch::DiskWatch},
@@ -86,7 +86,7 @@ impl Server {
     /// Builds a broker on an open directory, and recovers its metadata. It serves nothing yet.
     pub(crate) fn assemble(
         data_dir: Arc<DataDir<Disk>>,
-        config: Config,
+        config: NodeConfig,
         environment: Environment,
     ) -> Result<(Self, Start, Workers), ServerError> {
         let mut checkpoints = recover(&data_dir, &config, &environment)?;
@@ -177,7 +177,7 @@ fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize, node: &Node) -> 
 /// Replays the journal of the last process, and loads its checkpoints.
 fn recover(
     data_dir: &DataDir<Disk>,
-    config: &Config,
+    config: &NodeConfig,
     environment: &Environment,
 ) -> Result<Checkpoints, ServerError> {
     let Environment { clock, metrics, health, tasks, .. } = environment;
@@ -211,7 +211,7 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         registry: HostTask::new(Arc::clone(&coordinators), registry),
     };
     let retention_bytes =
-        store::is_enabled(&node.config).then_some(node.config.added.audit_retention_bytes);
+        store::is_enabled(&node.config).then_some(node.config.audit_retention_bytes);
     let audit_log = Arc::new(AuditLog::new(
         node.id,
         retention_bytes,

@@ -16,9 +16,9 @@ use futures_util::{
 };
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure, NodeId,
+    api::Api,
     frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::Api,
     messages::{QuorumHelloRequest, QuorumHelloResponse, VoterId},
 };
 use tokio::{
@@ -30,7 +30,7 @@ use tokio::{
 use crate::{
     access::{AnonymousAccess, ConnectionSlot, Identity},
     cluster::{dial::Protection, peer::Peer},
-    config::Config,
+    config::NodeConfig,
     connection::{
         BufferPool, Closed, Connection, FramingError, Limits, Order, PUSHES_QUEUED_MAX, Pending,
         ProtocolHandler, Reply, Started,
@@ -100,7 +100,7 @@ impl JoiningNode {
 pub(crate) async fn join(
     joiner: &JoiningNode,
     listeners: &[TcpListener],
-    (config, tls): (&Config, Option<&Arc<Tls>>),
+    (config, tls): (&NodeConfig, Option<&Arc<Tls>>),
     health: &Health,
     shutdown: &Shutdown,
 ) -> Option<Membership> {
@@ -217,7 +217,7 @@ fn decide_membership(
 async fn accept_all<T>(
     joiner: &JoiningNode,
     listeners: &[TcpListener],
-    (config, tls): (&Config, Option<&Arc<Tls>>),
+    (config, tls): (&NodeConfig, Option<&Arc<Tls>>),
     tasks: &Tasks,
 ) -> T {
     let joiner = Arc::new(joiner.clone());

@@ -9,14 +9,15 @@ use std::{
 use tidemark_console::{Access, Console, Totals};
 use tokio::time::MissedTickBehavior;
 
+pub use crate::compat::console;
 use crate::{
-    config::{Config, value::ConsoleAccess},
+    config::{NodeConfig, value::ConsoleAccess},
     metrics::Metrics,
     process::{health::Health, tasks::Shutdown},
 };
 
 /// A console that asks this broker, once it listens.
-pub fn console(config: &Config, health: &Health) -> Console {
+pub(crate) fn embedded(config: &NodeConfig, health: &Health) -> Console {
     let health = health.clone();
     let address = move || health.state().data_address.map(|address| local(address).to_string());
     Console::secured(access(config), config.node_id, address, config.security_dir.clone())
@@ -24,22 +25,22 @@ pub fn console(config: &Config, health: &Health) -> Console {
 }
 
 /// The names that this node is configured to be reached by.
-fn hosts(config: &Config) -> impl Iterator<Item = String> {
+fn hosts(config: &NodeConfig) -> impl Iterator<Item = String> {
     let advertised =
         config.advertised_address.iter().chain(config.controllers.get(&config.node_id));
     let addresses = advertised.chain([&config.http_listen]);
     let hosts = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
-    hosts.chain(config.added.console_hosts.iter().chain(&config.added.tls_names).cloned())
+    hosts.chain(config.console_hosts.iter().chain(&config.tls_names).cloned())
 }
 
 /// The same for HTTP on the data port.
-pub(super) fn api_hosts(config: &Config) -> Vec<String> {
-    let addresses = config.added.advertised_listeners.values().chain([&config.listen]);
+pub(super) fn api_hosts(config: &NodeConfig) -> Vec<String> {
+    let addresses = config.advertised_listeners.values().chain([&config.listen]);
     let listeners = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
-    hosts(config).chain(listeners).chain(config.added.api_hosts.iter().cloned()).collect()
+    hosts(config).chain(listeners).chain(config.api_hosts.iter().cloned()).collect()
 }
 
-fn access(config: &Config) -> Access {
+fn access(config: &NodeConfig) -> Access {
     match config.console {
         ConsoleAccess::Off => Access::Off,
         ConsoleAccess::Read => Access::Read,
@@ -99,7 +100,7 @@ mod tests {
 
     #[test]
     fn others_see_records_only_if_the_setting_says_so() {
-        let access = |settings: &[(&str, &str)]| access(&Config::with(settings).unwrap());
+        let access = |settings: &[(&str, &str)]| access(&NodeConfig::with(settings).unwrap());
         assert_eq!(access(&[]), Access::Read);
         assert_eq!(access(&[("http_listen", "[::1]:9644")]), Access::Read);
         assert_eq!(access(&[("http_listen", "0.0.0.0:9644")]), Access::Overview);

@@ -18,7 +18,7 @@ use crate::{
         metadata_feed::MetadataFeed,
         peers::Peers,
     },
-    config::Config,
+    config::NodeConfig,
     disk::{Disk, watch::DiskWatch},
     process::{sandbox::supported_level, tasks::Shutdown},
 };
@@ -34,7 +34,7 @@ impl ControlPlane {
     /// Starts the tasks that the node's roles need. The caller runs the controller.
     pub(super) fn open(
         data_dir: &DataDir<Disk>,
-        config: &Config,
+        config: &NodeConfig,
         Environment { clock, metrics, tasks, tls, incarnation, health, .. }: &Environment,
         disk_watch: &DiskWatch,
     ) -> Result<Self, QuorumError> {
@@ -63,8 +63,8 @@ impl ControlPlane {
                 broker_session_timeout: config.broker_session_timeout,
                 election_timeout: config.election_timeout,
                 leader_balance_interval: config.leader_balance_interval,
-                dead_broker_timeout: config.added.dead_broker_timeout,
-                initial_level: config.added.initial_feature_level,
+                dead_broker_timeout: config.dead_broker_timeout,
+                initial_level: config.initial_feature_level,
                 sandbox: tasks.sandbox.clone(),
             };
             let outlets = (images_in.clone(), leader_in.clone(), peers.clone());

@@ -14,7 +14,7 @@ use crate::{
     access::Identity,
     connection::{Stream, TlsSession},
     http_server::connection::{ALPN, Socket, Version},
-    native::{GreetError, greet},
+    native::{HandshakeError, exchange_prefaces},
     tls::Tls,
 };
 
@@ -67,12 +67,12 @@ pub(super) async fn begin(
     (tls, serves_http): (Option<&Tls>, bool),
     reached: SocketAddr,
     silence: impl Fn(&Identity) -> Option<Duration>,
-) -> Result<Result<Opened, GreetError>, Elapsed> {
+) -> Result<Result<Opened, HandshakeError>, Elapsed> {
     let mut first = [0; PROXY_SIGNATURES[1].len()];
     let wait = silence(&Identity::Anonymous).unwrap_or(GREETING_TIMEOUT);
     let first = match timeout(wait, socket.peek(&mut first)).await? {
         Ok(count) if PROXY_SIGNATURES.iter().any(|it| first[..count].starts_with(it)) => {
-            return Ok(Err(GreetError::Preface(PROXY_REFUSAL.to_owned())));
+            return Ok(Err(HandshakeError::Preface(PROXY_REFUSAL.to_owned())));
         }
         Ok(count) => &first[..count],
         Err(error) => return Ok(Err(error.into())),
@@ -84,7 +84,7 @@ pub(super) async fn begin(
         (Some(TLS_FIRST_BYTE), Some(tls)) => {
             begin_secure(socket, (tls, serves_http), reached, silence).await
         }
-        (Some(TLS_FIRST_BYTE), None) => Ok(Err(GreetError::TlsIsOff)),
+        (Some(TLS_FIRST_BYTE), None) => Ok(Err(HandshakeError::TlsIsOff)),
         (first, _) => {
             Ok(timeout(GREETING_TIMEOUT, begin_plain(socket, first)).await?.map(Opened::Framed))
         }
@@ -93,11 +93,11 @@ pub(super) async fn begin(
 
 /// A Kafka request begins with its length, which is too small for its top byte to be a letter.
 /// Native clients get a handshake.
-async fn begin_plain(mut socket: TcpStream, first: Option<u8>) -> Result<Greeted, GreetError> {
+async fn begin_plain(mut socket: TcpStream, first: Option<u8>) -> Result<Greeted, HandshakeError> {
     let (protocol, received) = if first.is_some_and(|first| first <= KAFKA_FIRST_BYTE_MAX) {
         (Protocol::Kafka, BytesMut::new())
     } else {
-        (Protocol::Native, greet(&mut socket, BytesMut::new()).await?)
+        (Protocol::Native, exchange_prefaces(&mut socket, BytesMut::new()).await?)
     };
     Ok(Greeted { stream: socket.into(), protocol, received, identity: Identity::Anonymous })
 }
@@ -107,12 +107,12 @@ async fn begin_secure(
     (tls, serves_http): (&Tls, bool),
     reached: SocketAddr,
     silence: impl Fn(&Identity) -> Option<Duration>,
-) -> Result<Result<Opened, GreetError>, Elapsed> {
+) -> Result<Result<Opened, HandshakeError>, Elapsed> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let accepting = tls.accept_with(socket, reached, if serves_http { &ALPN } else { &[] });
     let (mut stream, identity) = match timeout_at(deadline, accepting).await? {
         Ok(accepted) => accepted,
-        Err(error) => return Ok(Err(GreetError::Handshake(error))),
+        Err(error) => return Ok(Err(HandshakeError::Tls(error))),
     };
     let deadline =
         silence(&identity).map_or(deadline, |silence| deadline.max(Instant::now() + silence));
@@ -135,7 +135,7 @@ async fn begin_secure(
 /// the first request.
 pub(crate) async fn detect(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-) -> Result<(Protocol, BytesMut), GreetError> {
+) -> Result<(Protocol, BytesMut), HandshakeError> {
     let mut received = BytesMut::with_capacity(READ_BYTES);
     if stream.read_buf(&mut received).await? == 0 {
         return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
@@ -143,5 +143,5 @@ pub(crate) async fn detect(
     if received[0] <= KAFKA_FIRST_BYTE_MAX {
         return Ok((Protocol::Kafka, received));
     }
-    Ok((Protocol::Native, greet(stream, received).await?))
+    Ok((Protocol::Native, exchange_prefaces(stream, received).await?))
 }

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use super::ServerError;
 use crate::{
     cluster::controller::voter,
-    config::Config,
+    config::NodeConfig,
     disk::{Disk, probe},
     process::{health::Health, tasks::Shutdown},
     server::{
@@ -27,7 +27,7 @@ pub(super) struct Claimed {
 }
 
 /// Locks the directory for this process.
-pub(super) async fn lock(disk: Disk, config: &Config) -> Result<Claimed, ServerError> {
+pub(super) async fn lock(disk: Disk, config: &NodeConfig) -> Result<Claimed, ServerError> {
     let (root, node_id) = (config.data_dir.clone(), config.node_id);
     let lock = move || {
         let holder = format!("process {}", process::id());
@@ -49,7 +49,7 @@ pub(super) async fn lock(disk: Disk, config: &Config) -> Result<Claimed, ServerE
 pub(super) async fn join(
     claimed: Claimed,
     listeners: &[TcpListener],
-    config: &Config,
+    config: &NodeConfig,
     tls: Option<&Arc<Tls>>,
     health: &Health,
     shutdown: &Shutdown,

@@ -23,11 +23,11 @@ use crate::{
     access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
     api::Api,
     broker::Broker,
-    config::Config,
+    config::NodeConfig,
     connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
     kafka::KafkaHandler,
     metrics::connections::{Ending, OpenConnection, Rejection},
-    native::{GreetError, NativeHandler},
+    native::{HandshakeError, NativeHandler},
     process::tasks::Shutdown,
     quotas::Admitted,
     server::greeting::{Greeted, Opened, Protocol, begin},
@@ -284,9 +284,8 @@ fn stopped(broker: &Broker) -> Closed {
     if broker.tasks.shutdown().has_started() { Closed::Stopping } else { Closed::Evicted }
 }
 
-fn prepare(stream: &TcpStream, config: &Config) -> io::Result<SocketAddr> {
-    let unsent_bytes =
-        u32::try_from(config.added.memory_bytes / STALLED_SOCKETS).unwrap_or(u32::MAX);
+fn prepare(stream: &TcpStream, config: &NodeConfig) -> io::Result<SocketAddr> {
+    let unsent_bytes = u32::try_from(config.memory_bytes / STALLED_SOCKETS).unwrap_or(u32::MAX);
     SockRef::from(stream).set_tcp_notsent_lowat(unsent_bytes.max(UNSENT_BYTES_MIN))?;
     stream.set_nodelay(true)?;
     let keep_alive = TcpKeepalive::new()
@@ -297,21 +296,21 @@ fn prepare(stream: &TcpStream, config: &Config) -> io::Result<SocketAddr> {
     stream.local_addr()
 }
 
-fn refuse(broker: &Broker, peer: SocketAddr, error: &GreetError) {
-    if let GreetError::Handshake(error) = error {
+fn refuse(broker: &Broker, peer: SocketAddr, error: &HandshakeError) {
+    if let HandshakeError::Tls(error) = error {
         broker.audit_log.handshake_failed(peer.ip(), error);
     }
     let connections = broker.metrics.connections();
     match error {
-        GreetError::OtherProtocol { .. }
-        | GreetError::CutShort { .. }
-        | GreetError::TlsIsOff
-        | GreetError::Handshake(_)
-        | GreetError::Preface(_) => {
+        HandshakeError::OtherProtocol { .. }
+        | HandshakeError::Truncated { .. }
+        | HandshakeError::TlsIsOff
+        | HandshakeError::Tls(_)
+        | HandshakeError::Preface(_) => {
             connections.rejected(Rejection::Preface);
         }
-        GreetError::Version { .. } => connections.rejected(Rejection::Version),
-        GreetError::Io(error) => {
+        HandshakeError::Version { .. } => connections.rejected(Rejection::Version),
+        HandshakeError::Io(error) => {
             // Port scans and load balancers' health checks end here.
             tracing::debug!(%peer, %error, "connection lost before it began");
             return connections.ended(Ending::Client);

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     bucket::original::COPY_OF,
-    config::{Config, listeners::split_address},
+    config::{NodeConfig, listeners::split_address},
     disk::Disk,
 };
 
@@ -55,7 +55,7 @@ pub(super) fn refuse_unfinished(dir: &LockedDataDir<Disk>) -> Result<(), ServerE
     Err(QuorumError::new("use the data directory", cure).into())
 }
 
-pub(crate) async fn run(config: &Config, name: &str) -> anyhow::Result<String> {
+pub(crate) async fn run(config: &NodeConfig, name: &str) -> anyhow::Result<String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     ensure!(
         (1..=NAME_BYTES_MAX).contains(&name.len())
@@ -104,7 +104,7 @@ pub(crate) async fn run(config: &Config, name: &str) -> anyhow::Result<String> {
 }
 
 async fn refuse_original_controllers(
-    config: &Config,
+    config: &NodeConfig,
     original: &DataDirIdentity,
 ) -> anyhow::Result<()> {
     let others = running_controllers(config).await?;
@@ -121,7 +121,7 @@ async fn refuse_original_controllers(
 /// Moves the directory to the new cluster. All steps are repeatable until the last, which changes the identity.
 fn separate(
     dir: &LockedDataDir<Disk>,
-    config: &Config,
+    config: &NodeConfig,
     original: &DataDirIdentity,
     cluster_id: String,
     arguments: &str,
@@ -159,7 +159,7 @@ fn separate(
 }
 
 /// The host and port of each controller of the new cluster.
-fn addresses(config: &Config) -> anyhow::Result<BTreeMap<NodeId, (String, u16)>> {
+fn addresses(config: &NodeConfig) -> anyhow::Result<BTreeMap<NodeId, (String, u16)>> {
     let mut listed = config.controllers.clone();
     listed.entry(config.node_id).or_insert_with(|| config.listen.clone());
     let split = |(node, address): (NodeId, String)| {

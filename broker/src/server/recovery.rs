@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::{ServerError, new_cluster};
 use crate::{
     cluster::addresses::Addresses,
-    config::Config,
+    config::NodeConfig,
     disk::Disk,
     process::{
         clock::Clock,
@@ -37,7 +37,7 @@ pub(crate) struct StoppedController {
 }
 
 /// Locks the existing data directory of a stopped node.
-pub(super) fn lock_stopped(config: &Config) -> anyhow::Result<LockedDataDir<Disk>> {
+pub(super) fn lock_stopped(config: &NodeConfig) -> anyhow::Result<LockedDataDir<Disk>> {
     let root = &config.data_dir;
     if !["format", "topics"].iter().any(|name| root.join(name).exists()) {
         bail!("{} is not a data directory; pass this node's settings", root.display());
@@ -49,7 +49,7 @@ pub(super) fn lock_stopped(config: &Config) -> anyhow::Result<LockedDataDir<Disk
 /// The identity of a directory from [`lock_stopped`], which must be that of the configured node.
 pub(super) fn identity_of(
     dir: &LockedDataDir<Disk>,
-    config: &Config,
+    config: &NodeConfig,
 ) -> anyhow::Result<DataDirIdentity> {
     let unused = DataDirIdentity {
         cluster_id: String::new(),
@@ -60,7 +60,9 @@ pub(super) fn identity_of(
 }
 
 /// The responses of the other nodes in `controllers` that are running and belong to a cluster.
-pub(super) async fn running_controllers(config: &Config) -> anyhow::Result<Vec<MetadataResponse>> {
+pub(super) async fn running_controllers(
+    config: &NodeConfig,
+) -> anyhow::Result<Vec<MetadataResponse>> {
     let (tasks, (_images, images)) = (Tasks::new(Shutdown::new()), watch::channel(Arc::default()));
     let tls = Tls::open(config, &Clock::start()).await?;
     let addresses = Addresses::new(config.controllers.clone(), images).protected(tls);
@@ -73,7 +75,7 @@ pub(super) async fn running_controllers(config: &Config) -> anyhow::Result<Vec<M
 }
 
 impl StoppedController {
-    pub(crate) fn lock(config: &Config) -> anyhow::Result<Self> {
+    pub(crate) fn lock(config: &NodeConfig) -> anyhow::Result<Self> {
         let dir = lock_stopped(config)?;
         new_cluster::refuse_unfinished(&dir)?;
         let DataDirIdentity { cluster_id, node_id, directory_id } = identity_of(&dir, config)?;
@@ -85,7 +87,7 @@ impl StoppedController {
     }
 
     /// Plans the recovery, and describes it. Fails if another controller still has a quorum.
-    pub(crate) async fn plan(&self, config: &Config) -> anyhow::Result<(RecoveryPlan, String)> {
+    pub(crate) async fn plan(&self, config: &NodeConfig) -> anyhow::Result<(RecoveryPlan, String)> {
         let (disk, dir) = (self.dir.disk().clone(), self.dir.metadata_dir());
         let plan = RaftQuorum::plan_recovery(disk, &dir, self.me)?;
         let mut others = running_controllers(config).await?;

@@ -10,9 +10,9 @@ use tidemark_protocol::{DirectoryId, messages::VoterId};
 use tidemark_storage::{DataDirIdentity, OpenError};
 
 use super::recovery::{lock_stopped, running_controllers};
-use crate::config::Config;
+use crate::config::NodeConfig;
 
-pub(crate) async fn run(config: &Config, cluster_id: Option<String>) -> anyhow::Result<String> {
+pub(crate) async fn run(config: &NodeConfig, cluster_id: Option<String>) -> anyhow::Result<String> {
     let dir = lock_stopped(config)?;
     match dir.identity() {
         Ok(found) => return report_intact(config, found.as_ref(), cluster_id.as_deref()),
@@ -77,7 +77,7 @@ pub(crate) async fn run(config: &Config, cluster_id: Option<String>) -> anyhow::
 
 /// Fails if the identity is readable, but not the one that the operator expects.
 fn report_intact(
-    config: &Config,
+    config: &NodeConfig,
     found: Option<&DataDirIdentity>,
     expected_cluster: Option<&str>,
 ) -> anyhow::Result<String> {
@@ -97,7 +97,7 @@ fn report_intact(
 }
 
 /// The cluster of the other controllers, if one of them is running.
-async fn running_cluster_id(config: &Config) -> anyhow::Result<Option<String>> {
+async fn running_cluster_id(config: &NodeConfig) -> anyhow::Result<Option<String>> {
     if !config.has_other_controllers() {
         return Ok(None);
     }

@@ -34,8 +34,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, TopicPartition,
+    api::Api,
     frame::{FrameKind, encode_head},
-    message::Api,
     messages::{
         Acks, AddPartitionsRequest, AlterTopicRequest, CreateTopicRequest, CreditHeader,
         DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest, Durability,

@@ -85,8 +85,8 @@ fn advertise(broker: &Guarded, image: &Image, brokers: &mut Vec<BrokerMetadata>)
     let (config, reached) = (&broker.config, broker.caller().local_address);
     let listener = broker.listeners.iter().find(|listener| listener.has_accepted(reached));
     let is_named = config.advertised_address.is_some() || !config.controllers.is_empty();
-    let is_named = is_named
-        || listener.is_some_and(|it| config.added.advertised_listeners.contains_key(&it.name));
+    let is_named =
+        is_named || listener.is_some_and(|it| config.advertised_listeners.contains_key(&it.name));
     brokers.retain_mut(|known| {
         let address = match listener {
             // A single node may listen on a wildcard, and has no name for itself.

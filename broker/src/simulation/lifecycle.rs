@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     cluster::controller::voter,
-    config::Config,
+    config::{Config, NodeConfig},
     disk::Disk,
     metrics::Metrics,
     partitions::reads::ColdReads,
@@ -89,14 +89,15 @@ impl SimBroker {
 
     pub(super) fn assemble(
         disk: &SimDisk,
-        mut config: SimBrokerConfig,
+        config: SimBrokerConfig,
         level: FeatureLevel,
         bucket: Option<Bucket>,
     ) -> Result<(Self, Server, Start, Hosts), ServerError> {
-        // The simulator's oracles know every topic and every write.
-        config.settings.added.audit_retention = std::time::Duration::ZERO;
         let SimBrokerConfig { settings, identity, incarnation, voters, queue_max, limits, alarm } =
             config;
+        let mut settings = settings.to_node_config();
+        // The simulator's oracles know every topic and every write.
+        settings.values.audit_retention = std::time::Duration::ZERO;
         let data_dir = open(disk, &settings, identity, voters.as_deref(), limits.seed)?;
         let executor = Executor::new(limits.seed, alarm);
         let (state, reports) = (Mutex::default(), Mutex::default());
@@ -158,7 +159,7 @@ impl SimBroker {
 /// Opens the directory in the same steps as `server/identity.rs`, but is told the cluster id.
 fn open(
     disk: &SimDisk,
-    settings: &Config,
+    settings: &NodeConfig,
     identity: DataDirIdentity,
     voters: Option<&[VoterId]>,
     random: u64,

@@ -30,7 +30,7 @@ async fn node_at(dir: &Path, id: &str, clock: &Clock) -> Arc<Tls> {
     let settings =
         [("security_dir", text(&secure)), ("data_dir", text(&data)), ("node_id", id.to_owned())];
     let settings: Vec<_> = settings.iter().map(|(name, value)| (*name, &**value)).collect();
-    let config = Config::with(&settings).unwrap();
+    let config = NodeConfig::with(&settings).unwrap();
     Tls::open(&config, clock).await.unwrap().expect("the setting is set")
 }
 

@@ -70,7 +70,7 @@ impl Admin {
         let (deadline, mut backoff) = (self.deadline(), self.cluster.backoff());
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
-            let error = match self.cluster.ask_added(request, wait).await {
+            let error = match self.cluster.ask_once(request, wait).await {
                 Ok(page) => return Ok(page),
                 Err(error) => error,
             };

@@ -76,7 +76,7 @@ impl Admin {
         let known = self.cluster.metadata();
         let ask = async |id: BrokerId| {
             let address = known.broker(id).ok_or(ConnectError::UnknownBroker { broker: id })?;
-            self.cluster.ask_added_at(address, &request, self.deadline()).await
+            self.cluster.ask_at(address, &request, self.deadline()).await
         };
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
         let mut responses = Vec::new();

@@ -16,7 +16,7 @@ impl Admin {
     pub(crate) async fn copies_of(&self, metadata: &MetadataResponse) -> BTreeSet<String> {
         let (known, request) = (self.cluster.metadata(), DescribeNodeRequest::default());
         let ask = async |id: BrokerId| {
-            self.cluster.ask_added_at(known.broker(id)?, &request, self.deadline()).await.ok()
+            self.cluster.ask_at(known.broker(id)?, &request, self.deadline()).await.ok()
         };
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| ask(it.id));
         join_all(serving).await.into_iter().flatten().flat_map(|response| response.copies).collect()

@@ -16,6 +16,6 @@ impl Admin {
     ) -> Result<DescribeDamageResponse, RequestError> {
         let known = self.cluster.metadata();
         let address = known.broker(id).ok_or(ConnectError::UnknownBroker { broker: id })?;
-        self.cluster.ask_added_at(address, &DescribeDamageRequest::default(), self.deadline()).await
+        self.cluster.ask_at(address, &DescribeDamageRequest::default(), self.deadline()).await
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use tidemark_protocol::{
     Failure, Offset, TopicId, TopicPartition,
-    message::Request,
+    api::Request,
     messages::{
         CommitOffsetsRequest, CoordinatorKind, DeleteGroupRequest, DeleteOffsetsRequest,
         DescribeGroupRequest, DescribeGroupResponse, DescribeLagRequest, FetchOffsetsRequest,

@@ -43,7 +43,7 @@ impl Admin {
             } else {
                 known.broker(id).ok_or(ConnectError::UnknownBroker { broker: id })?
             };
-            self.cluster.ask_added_at(address, &request, call.deadline()).await
+            self.cluster.ask_at(address, &request, call.deadline()).await
         };
         let asked = join_all(brokers.iter().map(|broker| ask(broker.id, broker.fenced))).await;
         let asked = asked.into_iter().map(|answer| answer.map_err(AdminError::from));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
-    message::AddedRequest,
+    api::Request,
     messages::{
         ChangeMirrorRequest, ChangeMirrorResponse, DescribeMirrorsRequest, MetadataResponse,
         MirrorAction, MirrorStatus, VerifyMirrorRequest, VerifyMirrorResponse,
@@ -36,7 +36,7 @@ impl Admin {
         let unknown = RequestError::from(ConnectError::UnknownBroker { broker });
         let request = DescribeMirrorsRequest::new(self.timeout_ms());
         let address = known.broker(broker).ok_or(unknown)?;
-        match self.cluster.ask_added_at(address, &request, self.deadline()).await {
+        match self.cluster.ask_at(address, &request, self.deadline()).await {
             Ok(response) => Ok(response.mirrors),
             Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Ok(Vec::new()),
             Err(error) => Err(error.into()),
@@ -82,7 +82,7 @@ impl Admin {
 
     /// Sends a request on a connection of its own. Responses come in order, so a slow one would delay
     /// other requests on a shared connection.
-    pub(super) async fn ask_alone<R: AddedRequest>(
+    pub(super) async fn ask_alone<R: Request>(
         &self,
         broker: BrokerId,
         request: &R,
@@ -92,6 +92,6 @@ impl Admin {
         let address = known.broker(broker).ok_or(unknown)?;
         let (pool, deadline) = (Pool::new(self.cluster.config().clone()), self.deadline());
         let connection = pool.get(address, deadline).await.map_err(RequestError::from)?;
-        Ok(connection.added_request_held(request, self.timeout, deadline + MARGIN).await?)
+        Ok(connection.ask_held(request, self.timeout, deadline + MARGIN).await?)
     }
 }

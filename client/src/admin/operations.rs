@@ -153,7 +153,7 @@ impl Admin {
         for some in partitions.chunks(PlanElectionsRequest::PARTITIONS_MAX) {
             let request = PlanElectionsRequest::new(some.to_vec());
             let wait = || deadline.saturating_duration_since(Instant::now());
-            let ask = || self.cluster.ask_added(&request, wait());
+            let ask = || self.cluster.ask_once(&request, wait());
             plans.extend(self.cluster.retry(deadline, ask).await?.partitions);
         }
         Ok(plans)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
-    message::AddedRequest,
+    api::Request,
     messages::{
         ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, DescribeQueueRequest,
         DescribeQueueResponse, ListQueueRecordsRequest, QueueSettingsRequest,
@@ -42,7 +42,7 @@ impl Admin {
             // The controller has the latest settings.
             self.cluster.refresh(&[], deadline).await?;
             let addresses = self.cluster.candidates(&Target::Controller)?;
-            self.cluster.ask_added_at(&addresses[0], &request, deadline).await
+            self.cluster.ask_at(&addresses[0], &request, deadline).await
         };
         Ok(self.cluster.retry(deadline, ask).await?)
     }
@@ -50,7 +50,7 @@ impl Admin {
     /// Counts a share group's records by state in each partition, and says why delivery has stopped.
     pub async fn describe_queue(&self, group: &str) -> Result<DescribeQueueResponse, AdminError> {
         let request = DescribeQueueRequest::new(group.to_owned());
-        Ok(self.coordinator_of(group).ask_added(&request, self.deadline()).await?)
+        Ok(self.coordinator_of(group).ask_idempotent(&request, self.deadline()).await?)
     }
 
     /// Lists up to `count` unfinished records of a partition, from an offset on. Records that no worker
@@ -95,7 +95,7 @@ impl Admin {
     }
 
     /// Sends a request that may be repeated to a partition's leader.
-    async fn ask_leader<R: AddedRequest>(
+    async fn ask_leader<R: Request>(
         &self,
         id: TopicPartition,
         request: &R,
@@ -118,7 +118,7 @@ impl Admin {
                 let message = format!("{}/{} has no leader", names[0], id.partition);
                 RequestError::Refused(Failure::new(ErrorCode::NotLeader, message))
             })?;
-            self.cluster.ask_added_at(&leader.address, request, deadline).await
+            self.cluster.ask_at(&leader.address, request, deadline).await
         };
         Ok(self.cluster.retry(deadline, ask).await?)
     }

@@ -27,7 +27,7 @@ impl Admin {
         loop {
             let wait = deadline.saturating_duration_since(Instant::now()).min(BROKER_WAIT);
             request.timeout_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-            let error = match self.cluster.ask_added(&request, wait + MARGIN).await {
+            let error = match self.cluster.ask_once(&request, wait + MARGIN).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };

@@ -42,7 +42,7 @@ impl Admin {
             // The controller has the latest values.
             self.cluster.refresh(&[], deadline).await?;
             let addresses = self.cluster.candidates(&Target::Controller)?;
-            self.cluster.ask_added_at(&addresses[0], &request, deadline).await
+            self.cluster.ask_at(&addresses[0], &request, deadline).await
         };
         Ok(self.cluster.retry(deadline, ask).await?)
     }

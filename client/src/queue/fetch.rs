@@ -85,7 +85,7 @@ impl Shared {
             let pool = self.cluster.receive_pool();
             let connection = pool.get(address, Instant::now() + ATTEMPT_TIMEOUT).await?;
             // Giving up on a slow response would leave its records locked.
-            connection.added_request_with_payload(request, self.cluster.deadline()).await
+            connection.request(request, Vec::new(), Duration::ZERO, self.cluster.deadline()).await
         };
         let fetched = ask().await?;
         has_response.store(true, Ordering::Relaxed);
@@ -93,7 +93,7 @@ impl Shared {
             return Ok(fetched);
         }
         let heartbeat = self.heartbeat(None);
-        let started = self.coordinator.ask_added(&heartbeat, self.cluster.deadline()).await;
+        let started = self.coordinator.ask_idempotent(&heartbeat, self.cluster.deadline()).await;
         if !fetched.0.partitions.is_empty() {
             return Ok(fetched);
         }

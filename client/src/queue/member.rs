@@ -26,14 +26,14 @@ pub struct QueueMember {
 impl QueueMember {
     pub(super) async fn join(queue: Arc<Shared>) -> Result<Self, RequestError> {
         let (request, deadline) = (queue.heartbeat(Some(JOIN_EPOCH)), queue.cluster.deadline());
-        let joined = queue.coordinator.ask_added(&request, deadline).await?;
+        let joined = queue.coordinator.ask_idempotent(&request, deadline).await?;
         let (stop, group) = (CancellationToken::new(), queue.config.group.clone());
         let stopped = stop.clone();
         let task = tasks::spawn("queue-member", &group, async move {
             stopped.run_until_cancelled(stay(&queue, joined)).await;
             let deadline = tokio::time::Instant::now() + ATTEMPT_TIMEOUT;
             let request = queue.heartbeat(Some(LEAVE_EPOCH));
-            if let Err(error) = queue.coordinator.ask_added(&request, deadline).await {
+            if let Err(error) = queue.coordinator.ask_idempotent(&request, deadline).await {
                 tracing::debug!(%error, "cannot leave the group; the session will time out");
             }
         });
@@ -53,7 +53,7 @@ async fn stay(queue: &Shared, mut last: QueueHeartbeatResponse) {
     loop {
         sleep(Duration::from_millis(last.heartbeat_interval_ms.max(1).into())).await;
         let request = queue.heartbeat(Some(last.epoch));
-        match queue.coordinator.ask_added(&request, queue.cluster.deadline()).await {
+        match queue.coordinator.ask_idempotent(&request, queue.cluster.deadline()).await {
             Ok(response) => last = response,
             Err(error) => {
                 tracing::debug!(%error, "a heartbeat has failed");

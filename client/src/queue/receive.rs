@@ -20,9 +20,7 @@ use futures_util::{
     future::{self, BoxFuture},
     stream::FuturesUnordered,
 };
-use tidemark_protocol::{
-    BrokerId, TopicId, message::AddedRequest as _, messages::QueueFetchRequest,
-};
+use tidemark_protocol::{BrokerId, TopicId, api::Request as _, messages::QueueFetchRequest};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
@@ -370,7 +368,7 @@ impl Shared {
             let deadline = Instant::now() + held + ATTEMPT_TIMEOUT;
             let asked = async {
                 let connection = pool.get(&address, deadline).await?;
-                connection.added_request_held(&request, held, deadline).await
+                connection.ask_held(&request, held, deadline).await
             };
             // The next fetch reports the failure. The pause is for one that only watches meet.
             if asked.await.is_err() {

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 use kafka_protocol::{messages::fetch_response::EpochEndOffset, protocol::StrBytes};
 
-#[doc(hidden)]
-pub use super::first_release::{encode_fetch, encode_throttled_fetch};
 pub use super::writer::Endpoint;
 use super::writer::Writer;
 use crate::TopicId;
+#[doc(hidden)]
+pub use crate::compat::kafka::{encode_fetch, encode_throttled_fetch};
 
 /// The first versions that have each field or encoding.
 const WITH_THROTTLE_TIME: i16 = 1;

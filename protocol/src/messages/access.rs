@@ -3,10 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::wire_enum;
-use crate::{
-    Failure, TimestampMs,
-    message::{Api, Request},
-};
+use crate::{Failure, TimestampMs};
 
 /// The name under which rules know a client that has not logged in, as in Kafka.
 pub const ANONYMOUS: &str = "ANONYMOUS";
@@ -201,11 +198,6 @@ pub struct ChangeAccessResponse {
     pub changes: Vec<Result<(), Failure>>,
 }
 
-impl Request for ChangeAccessRequest {
-    const API: Api = Api::ChangeAccess;
-    type Response = ChangeAccessResponse;
-}
-
 /// Asks any broker for users, rules and quotas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeAccessRequest {
@@ -256,11 +248,6 @@ pub struct UserDescription {
     pub name: String,
     /// What the user can log in with, and the iterations.
     pub verifiers: Vec<(Mechanism, u32)>,
-}
-
-impl Request for DescribeAccessRequest {
-    const API: Api = Api::DescribeAccess;
-    type Response = DescribeAccessResponse;
 }
 
 /// Whom a quota is for: a user, a client id, a client id of a user, or an IP address. An empty text stands for each that

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    BrokerId, NodeId,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{BrokerId, NodeId};
 
 /// Turns the connection into one to another broker, for a client that cannot reach it. The user who
 /// is logged in stays so. Send nothing else until the response has arrived.
@@ -24,11 +21,6 @@ impl RelayRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RelayResponse {}
-
-impl AddedRequest for RelayRequest {
-    const API: AddedApi = AddedApi::Relay;
-    type Response = RelayResponse;
-}
 
 /// Asks another node whether it finds `node` at `address`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,11 +50,6 @@ impl ProbeAddressResponse {
     }
 }
 
-impl AddedRequest for ProbeAddressRequest {
-    const API: AddedApi = AddedApi::ProbeAddress;
-    type Response = ProbeAddressResponse;
-}
-
 /// Asks a node which process it is, and which copies of nodes it has refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -83,9 +70,4 @@ pub struct DescribeNodeResponse {
     pub is_copy: bool,
     /// One sentence for each copy of a node that was refused recently.
     pub copies: Vec<String>,
-}
-
-impl AddedRequest for DescribeNodeRequest {
-    const API: AddedApi = AddedApi::DescribeNode;
-    type Response = DescribeNodeResponse;
 }

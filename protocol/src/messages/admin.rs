@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId,
-    message::{Api, Request},
-};
+use crate::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId};
 
 /// A topic's settings that differ from the defaults, by name. The names are those of the topic
 /// settings in `docs/operations/settings.md`.
@@ -94,11 +91,6 @@ pub struct PartitionMetadata {
     pub removing: Vec<BrokerId>,
 }
 
-impl Request for MetadataRequest {
-    const API: Api = Api::Metadata;
-    type Response = MetadataResponse;
-}
-
 /// Creates a topic. Answers when it can be produced to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateTopicRequest {
@@ -122,11 +114,6 @@ pub struct CreateTopicResponse {
     pub settings: TopicSettings,
 }
 
-impl Request for CreateTopicRequest {
-    const API: Api = Api::CreateTopic;
-    type Response = CreateTopicResponse;
-}
-
 /// Deletes a topic and its records, for good. With an id, a topic that was created again under the
 /// same name is left alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,11 +126,6 @@ pub struct DeleteTopicRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteTopicResponse {
     pub id: TopicId,
-}
-
-impl Request for DeleteTopicRequest {
-    const API: Api = Api::DeleteTopic;
-    type Response = DeleteTopicResponse;
 }
 
 /// Changes settings of a topic, all or none.
@@ -163,11 +145,6 @@ pub struct AlterTopicResponse {
     pub settings: TopicSettings,
 }
 
-impl Request for AlterTopicRequest {
-    const API: Api = Api::AlterTopic;
-    type Response = AlterTopicResponse;
-}
-
 /// Raises the partition count of a topic. Keys will map to other partitions from then on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddPartitionsRequest {
@@ -181,11 +158,6 @@ pub struct AddPartitionsRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddPartitionsResponse {
     pub partitions: u32,
-}
-
-impl Request for AddPartitionsRequest {
-    const API: Api = Api::AddPartitions;
-    type Response = AddPartitionsResponse;
 }
 
 /// One topic in full, as seen by the broker that answers.
@@ -232,11 +204,6 @@ pub struct LogDescription {
     pub trouble: Option<String>,
 }
 
-impl Request for DescribeTopicRequest {
-    const API: Api = Api::DescribeTopic;
-    type Response = DescribeTopicResponse;
-}
-
 /// Asks a broker about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeBrokerRequest {
@@ -256,11 +223,6 @@ pub struct DescribeBrokerResponse {
     pub partitions: u32,
     pub connections: u32,
     pub settings: Vec<SettingValue>,
-}
-
-impl Request for DescribeBrokerRequest {
-    const API: Api = Api::DescribeBroker;
-    type Response = DescribeBrokerResponse;
 }
 
 /// Asks a broker about its data directories.
@@ -290,9 +252,4 @@ pub struct TopicSize {
     pub name: String,
     pub partitions: u32,
     pub size_bytes: u64,
-}
-
-impl Request for DescribeLogDirsRequest {
-    const API: Api = Api::DescribeLogDirs;
-    type Response = DescribeLogDirsResponse;
 }

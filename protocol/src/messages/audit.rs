@@ -6,11 +6,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    NodeId, Offset, TimestampMs,
-    message::{AddedApi, AddedRequest},
-    wildcard,
-};
+use crate::{NodeId, Offset, TimestampMs, wildcard};
 
 /// An administrative change, a failed authentication, a denial, or a gap in the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -253,18 +249,3 @@ impl DeclareActorRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DeclareActorResponse {}
-
-impl AddedRequest for SearchAuditRequest {
-    const API: AddedApi = AddedApi::SearchAudit;
-    type Response = SearchAuditResponse;
-}
-
-impl AddedRequest for AuditStoreRequest {
-    const API: AddedApi = AddedApi::AuditStore;
-    type Response = AuditStoreResponse;
-}
-
-impl AddedRequest for DeclareActorRequest {
-    const API: AddedApi = AddedApi::DeclareActor;
-    type Response = DeclareActorResponse;
-}

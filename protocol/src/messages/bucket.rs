@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    PartitionIndex, TimestampMs, TopicId,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{PartitionIndex, TimestampMs, TopicId};
 
 /// Asks a broker about the backup of the partitions that it leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,11 +55,6 @@ pub struct DescribeBucketResponse {
     /// What the operator should know, although nothing fails.
     #[serde(default)]
     pub warnings: Vec<String>,
-}
-
-impl AddedRequest for DescribeBucketRequest {
-    const API: AddedApi = AddedApi::DescribeBucket;
-    type Response = DescribeBucketResponse;
 }
 
 /// One step of a restore from the broker's bucket. Every step can be repeated.
@@ -205,9 +197,4 @@ impl BackupTopic {
             is_downloaded: false,
         }
     }
-}
-
-impl AddedRequest for RestoreRequest {
-    const API: AddedApi = AddedApi::Restore;
-    type Response = RestoreResponse;
 }

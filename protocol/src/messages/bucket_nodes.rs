@@ -3,10 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::QueuePage;
-use crate::{
-    Offset, TimestampMs, TopicPartition,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{Offset, TimestampMs, TopicPartition};
 
 /// Asks a broker whether it sees an object, and how far the partitions that it leads are backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,11 +41,6 @@ pub struct BackupProgressResponse {
     pub is_outdated: bool,
 }
 
-impl AddedRequest for BackupProgressRequest {
-    const API: AddedApi = AddedApi::BackupProgress;
-    type Response = BackupProgressResponse;
-}
-
 /// A leader has the active controller's node store trims in the bucket, together with those of others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -67,11 +59,6 @@ impl RecordTrimsRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RecordTrimsResponse {}
-
-impl AddedRequest for RecordTrimsRequest {
-    const API: AddedApi = AddedApi::RecordTrims;
-    type Response = RecordTrimsResponse;
-}
 
 /// Gives a share group's coordinator a part of the group's progress in a restored partition. Progress
 /// that the group has made in this cluster is kept.
@@ -112,9 +99,4 @@ impl RestoreQueueRequest {
 pub struct RestoreQueueResponse {
     /// Whether the group had no progress in the partition before.
     pub is_new: bool,
-}
-
-impl AddedRequest for RestoreQueueRequest {
-    const API: AddedApi = AddedApi::RestoreQueue;
-    type Response = RestoreQueueResponse;
 }

@@ -6,10 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::wire_enum;
-use crate::{
-    BrokerEpoch, BrokerId, DirectoryId, NodeId,
-    message::{Api, Request},
-};
+use crate::{BrokerEpoch, BrokerId, DirectoryId, NodeId};
 
 /// A controller and its data directory: with a new disk it is another voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -26,11 +23,6 @@ pub struct QuorumMessageRequest {
     pub to: VoterId,
 }
 
-impl Request for QuorumMessageRequest {
-    const API: Api = Api::QuorumMessage;
-    type Response = ();
-}
-
 /// The first request of a node on each of its connections: without it a broker takes it for a client, which may not ask
 /// for all that a node may. There is no response. A node of the first release answers that it does not know the request,
 /// which changes nothing.
@@ -38,11 +30,6 @@ impl Request for QuorumMessageRequest {
 pub struct IntroduceRequest {
     pub node: NodeId,
     pub cluster_id: String,
-}
-
-impl Request for IntroduceRequest {
-    const API: Api = Api::Introduce;
-    type Response = ();
 }
 
 /// An [`IntroduceRequest`] with the feature level that the node supports.
@@ -74,11 +61,6 @@ impl Introduction {
     }
 }
 
-impl Request for Introduction {
-    const API: Api = Api::Introduce;
-    type Response = ();
-}
-
 /// Asks a controller for its identity, when a cluster starts for the first time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumHelloRequest {
@@ -104,11 +86,6 @@ pub struct QuorumHelloResponse {
     pub is_controller: bool,
 }
 
-impl Request for QuorumHelloRequest {
-    const API: Api = Api::QuorumHello;
-    type Response = QuorumHelloResponse;
-}
-
 /// A command for the active controller; any other node answers `NotController`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControllerCommandRequest {
@@ -123,11 +100,6 @@ pub struct ControllerCommandResponse {
     pub answer: Vec<u8>,
     /// A node that has applied the metadata up to this index (exclusive) sees the command's effect.
     pub metadata_index: u64,
-}
-
-impl Request for ControllerCommandRequest {
-    const API: Api = Api::ControllerCommand;
-    type Response = ControllerCommandResponse;
 }
 
 /// The state that a broker asks for.
@@ -168,11 +140,6 @@ pub struct HeartbeatResponse {
     pub fenced: bool,
     /// It leads no partition any more, and every broker knows: it may stop.
     pub may_shut_down: bool,
-}
-
-impl Request for HeartbeatRequest {
-    const API: Api = Api::Heartbeat;
-    type Response = HeartbeatResponse;
 }
 
 /// Committed metadata from an index on; waits for some. Any controller answers.
@@ -229,9 +196,4 @@ pub struct MetadataEntry {
 pub struct MetadataSnapshot {
     pub index: u64,
     pub term: u64,
-}
-
-impl Request for FetchMetadataRequest {
-    const API: Api = Api::FetchMetadata;
-    type Response = FetchMetadataResponse;
 }

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    PartitionIndex,
-    message::{AddedApi, AddedRequest},
-};
+use crate::PartitionIndex;
 
 /// Asks a broker for the problems of its own replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +35,4 @@ impl ReplicaProblem {
     pub fn new(topic: &str, partition: PartitionIndex, kind: &str, message: String) -> Self {
         Self { topic: topic.to_owned(), partition, kind: kind.to_owned(), message }
     }
-}
-
-impl AddedRequest for DescribeDamageRequest {
-    const API: AddedApi = AddedApi::DescribeDamage;
-    type Response = DescribeDamageResponse;
 }

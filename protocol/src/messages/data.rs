@@ -3,10 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::transactions::{Isolation, StablePart};
-use crate::{
-    Failure, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition,
-    message::{Api, Request},
-};
+use crate::{Failure, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
 /// Which replicas must have the records before the broker answers a produce request (Kafka's
 /// `acks`).
@@ -107,11 +104,6 @@ pub struct ProduceReceipt {
     pub log_start_offset: Offset,
 }
 
-impl Request for ProduceRequest {
-    const API: Api = Api::Produce;
-    type Response = ProduceResponse;
-}
-
 /// Reads batches below the high watermark.
 ///
 /// Answers when `min_bytes` can be read over all partitions, when any partition fails, or after
@@ -161,11 +153,6 @@ pub struct FetchedPartition {
     pub stable: Option<StablePart>,
 }
 
-impl Request for FetchRequest {
-    const API: Api = Api::Fetch;
-    type Response = FetchResponse;
-}
-
 /// Asks to be sent batches as they become readable, without polling.
 ///
 /// The response says that the subscription stands. Then the broker sends `Push` frames with the
@@ -206,11 +193,6 @@ pub struct SubscribedPartition {
     pub high_watermark: Offset,
     pub log_start_offset: Offset,
     pub leader_epoch: LeaderEpoch,
-}
-
-impl Request for SubscribeRequest {
-    const API: Api = Api::Subscribe;
-    type Response = SubscribeResponse;
 }
 
 /// Header of a `Push` frame. An error ends the subscription for that partition. In the last push,

@@ -3,10 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    BrokerEpoch, BrokerId, Failure, LeaderEpoch, Offset, TopicPartition,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{BrokerEpoch, BrokerId, Failure, LeaderEpoch, Offset, TopicPartition};
 
 /// Asks a broker for the state of its own replicas. Only nodes may send it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,19 +114,4 @@ impl ElectionPlan {
     pub const fn new(clean: Result<BrokerId, Failure>, unclean: Result<BrokerId, Failure>) -> Self {
         Self { replicas: Vec::new(), candidates: Vec::new(), clean, unclean }
     }
-}
-
-impl AddedRequest for DescribeLogsRequest {
-    const API: AddedApi = AddedApi::DescribeLogs;
-    type Response = DescribeLogsResponse;
-}
-
-impl AddedRequest for RaiseLogStartsRequest {
-    const API: AddedApi = AddedApi::RaiseLogStarts;
-    type Response = RaiseLogStartsResponse;
-}
-
-impl AddedRequest for PlanElectionsRequest {
-    const API: AddedApi = AddedApi::PlanElections;
-    type Response = PlanElectionsResponse;
 }

@@ -6,10 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::wire_enum;
-use crate::{
-    BrokerId, Failure, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicPartition,
-    message::{Api, Request},
-};
+use crate::{BrokerId, Failure, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicPartition};
 
 /// What a coordinator coordinates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,11 +35,6 @@ pub struct FindCoordinatorResponse {
     /// The partition of the internal topic whose leader is the coordinator.
     pub partition: TopicPartition,
     pub leader_epoch: LeaderEpoch,
-}
-
-impl Request for FindCoordinatorRequest {
-    const API: Api = Api::FindCoordinator;
-    type Response = FindCoordinatorResponse;
 }
 
 /// The topics that a member subscribes to.
@@ -99,11 +91,6 @@ pub struct GroupHeartbeatResponse {
     pub assignment: Option<Vec<TopicPartition>>,
 }
 
-impl Request for GroupHeartbeatRequest {
-    const API: Api = Api::GroupHeartbeat;
-    type Response = GroupHeartbeatResponse;
-}
-
 /// Identifies a member in requests other than heartbeats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMember {
@@ -140,11 +127,6 @@ pub struct CommitOffsetsResponse {
     pub partitions: Vec<Result<(), Failure>>,
 }
 
-impl Request for CommitOffsetsRequest {
-    const API: Api = Api::CommitOffsets;
-    type Response = CommitOffsetsResponse;
-}
-
 /// Reads committed offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchOffsetsRequest {
@@ -179,11 +161,6 @@ pub struct CommittedOffset {
     pub committed_ms: TimestampMs,
 }
 
-impl Request for FetchOffsetsRequest {
-    const API: Api = Api::FetchOffsets;
-    type Response = FetchOffsetsResponse;
-}
-
 /// Removes committed offsets. Refused one by one for topics that members read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteOffsetsRequest {
@@ -196,11 +173,6 @@ pub struct DeleteOffsetsRequest {
 pub struct DeleteOffsetsResponse {
     /// In the order of the request.
     pub partitions: Vec<Result<(), Failure>>,
-}
-
-impl Request for DeleteOffsetsRequest {
-    const API: Api = Api::DeleteOffsets;
-    type Response = DeleteOffsetsResponse;
 }
 
 /// Sets a group's offsets while it has no members. [`UndoSeekRequest`] restores the old ones.
@@ -250,11 +222,6 @@ pub struct SeekGroupResponse {
     pub seek: GroupSeek,
 }
 
-impl Request for SeekGroupRequest {
-    const API: Api = Api::SeekGroup;
-    type Response = SeekGroupResponse;
-}
-
 /// Restores the offsets that a [`SeekGroupRequest`] replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoSeekRequest {
@@ -273,11 +240,6 @@ pub struct UndoSeekResponse {
     pub seek: GroupSeek,
 }
 
-impl Request for UndoSeekRequest {
-    const API: Api = Api::UndoSeek;
-    type Response = UndoSeekResponse;
-}
-
 /// Asks for the operators' changes that a group remembers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeekHistoryRequest {
@@ -288,11 +250,6 @@ pub struct SeekHistoryRequest {
 pub struct SeekHistoryResponse {
     /// Oldest first.
     pub seeks: Vec<GroupSeek>,
-}
-
-impl Request for SeekHistoryRequest {
-    const API: Api = Api::SeekHistory;
-    type Response = SeekHistoryResponse;
 }
 
 /// The state of a group.
@@ -346,11 +303,6 @@ pub struct GroupListing {
 pub struct UnavailableGroups {
     pub partition: TopicPartition,
     pub failure: Failure,
-}
-
-impl Request for ListGroupsRequest {
-    const API: Api = Api::ListGroups;
-    type Response = ListGroupsResponse;
 }
 
 /// Asks for one group in full.
@@ -449,11 +401,6 @@ wire_enum!(RemovalReason {
     Replaced = 5
 });
 
-impl Request for DescribeGroupRequest {
-    const API: Api = Api::DescribeGroup;
-    type Response = DescribeGroupResponse;
-}
-
 /// Deletes a group without members, and its offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteGroupRequest {
@@ -463,11 +410,6 @@ pub struct DeleteGroupRequest {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteGroupResponse {}
-
-impl Request for DeleteGroupRequest {
-    const API: Api = Api::DeleteGroup;
-    type Response = DeleteGroupResponse;
-}
 
 /// Removes a member from its group. It may join again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -481,8 +423,3 @@ pub struct RemoveMemberRequest {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveMemberResponse {}
-
-impl Request for RemoveMemberRequest {
-    const API: Api = Api::RemoveMember;
-    type Response = RemoveMemberResponse;
-}

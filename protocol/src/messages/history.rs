@@ -4,8 +4,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::message::{AddedApi, AddedRequest};
-
 /// Asks a broker for its own samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -62,9 +60,4 @@ impl LagSample {
     pub const fn new(age_ms: u64, records: u64) -> Self {
         Self { age_ms, records }
     }
-}
-
-impl AddedRequest for DescribeHistoryRequest {
-    const API: AddedApi = AddedApi::DescribeHistory;
-    type Response = DescribeHistoryResponse;
 }

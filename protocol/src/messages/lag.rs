@@ -3,10 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Failure, Offset, TimestampMs, TopicPartition,
-    message::{Api, Request},
-};
+use crate::{Failure, Offset, TimestampMs, TopicPartition};
 
 /// Asks the coordinator how far a group is behind in every partition that it has committed an
 /// offset for or reads.
@@ -57,11 +54,6 @@ pub struct PartitionLag {
     pub lost_records: u64,
 }
 
-impl Request for DescribeLagRequest {
-    const API: Api = Api::DescribeLag;
-    type Response = DescribeLagResponse;
-}
-
 /// Asks a leader how far offsets are behind. Partitions it does not lead are refused one by one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeasureLagRequest {
@@ -80,9 +72,4 @@ pub struct OffsetToMeasure {
 pub struct MeasureLagResponse {
     /// In the order of the request.
     pub partitions: Vec<Result<PartitionLag, Failure>>,
-}
-
-impl Request for MeasureLagRequest {
-    const API: Api = Api::MeasureLag;
-    type Response = MeasureLagResponse;
 }

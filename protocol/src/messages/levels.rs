@@ -3,10 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{DescribeQuorumResponse, QuorumMember};
-use crate::{
-    NodeId,
-    message::{AddedApi, AddedRequest, Api, Request},
-};
+use crate::NodeId;
 
 /// A [`DescribeQuorumRequest`](super::DescribeQuorumRequest) that can ask for feature levels, too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,11 +39,6 @@ impl QuorumWithLevelsResponse {
             quorum;
         Self { leader, term, committed_index, log_end_index, members, levels }
     }
-}
-
-impl Request for QuorumWithLevelsRequest {
-    const API: Api = Api::DescribeQuorum;
-    type Response = QuorumWithLevelsResponse;
 }
 
 /// Feature levels, as the active controller knows them.
@@ -104,9 +96,4 @@ impl RaiseLevelResponse {
     pub fn new(level: u8) -> Self {
         Self { level }
     }
-}
-
-impl AddedRequest for RaiseLevelRequest {
-    const API: AddedApi = AddedApi::RaiseLevel;
-    type Response = RaiseLevelResponse;
 }

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::Mechanism;
-use crate::message::{AddedApi, AddedRequest, Api, Request};
 
 /// A message of a login. The first one chooses the mechanism. After the second one, the connection
 /// is that of the user, or the login is refused.
@@ -22,11 +21,6 @@ pub struct AuthenticateRequest {
 pub struct AuthenticateResponse {
     #[serde(with = "serde_bytes")]
     pub message: Vec<u8>,
-}
-
-impl Request for AuthenticateRequest {
-    const API: Api = Api::Authenticate;
-    type Response = AuthenticateResponse;
 }
 
 /// Makes the connection that of a user whom the sender has authenticated, so that the user's ACLs and
@@ -67,8 +61,3 @@ impl ActForRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ActForResponse {}
-
-impl AddedRequest for ActForRequest {
-    const API: AddedApi = AddedApi::ActFor;
-    type Response = ActForResponse;
-}

@@ -3,10 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition,
-    message::{AddedApi, AddedRequest},
-    messages::OffsetToCommit,
-    wildcard,
+    BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition, messages::OffsetToCommit, wildcard,
 };
 
 /// What a mirror copies, and from where.
@@ -117,11 +114,6 @@ pub struct ChangeMirrorResponse {
     pub warnings: Vec<String>,
 }
 
-impl AddedRequest for ChangeMirrorRequest {
-    const API: AddedApi = AddedApi::ChangeMirror;
-    type Response = ChangeMirrorResponse;
-}
-
 /// A topic of a mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -160,11 +152,6 @@ impl DescribeMirrorsRequest {
 #[non_exhaustive]
 pub struct DescribeMirrorsResponse {
     pub mirrors: Vec<MirrorStatus>,
-}
-
-impl AddedRequest for DescribeMirrorsRequest {
-    const API: AddedApi = AddedApi::DescribeMirrors;
-    type Response = DescribeMirrorsResponse;
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,11 +211,6 @@ pub struct VerifyMirrorResponse {
     pub difference: Option<Offset>,
 }
 
-impl AddedRequest for VerifyMirrorRequest {
-    const API: AddedApi = AddedApi::VerifyMirror;
-    type Response = VerifyMirrorResponse;
-}
-
 /// A node asks another about the partitions of a mirror that it leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -257,11 +239,6 @@ pub struct MirrorProgressResponse {
     pub offsets_age_ms: Option<u64>,
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
-}
-
-impl AddedRequest for MirrorProgressRequest {
-    const API: AddedApi = AddedApi::MirrorProgress;
-    type Response = MirrorProgressResponse;
 }
 
 /// How far a leader has copied a partition.
@@ -321,11 +298,6 @@ pub struct MirrorOffsetsResponse {
     pub local_groups: Vec<String>,
 }
 
-impl AddedRequest for MirrorOffsetsRequest {
-    const API: AddedApi = AddedApi::MirrorOffsets;
-    type Response = MirrorOffsetsResponse;
-}
-
 /// A mirror's supervisor asks a broker which offsets its groups have in the mirror's topics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -347,9 +319,4 @@ pub struct ListMirrorOffsetsResponse {
     /// Groups and partitions, in order.
     pub offsets: Vec<(String, TopicPartition)>,
     pub has_more: bool,
-}
-
-impl AddedRequest for ListMirrorOffsetsRequest {
-    const API: AddedApi = AddedApi::ListMirrorOffsets;
-    type Response = ListMirrorOffsetsResponse;
 }

@@ -4,10 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{data::wire_enum, transactions::Isolation};
-use crate::{
-    Failure, LeaderEpoch, Offset, TimestampMs, TopicPartition,
-    message::{Api, Request},
-};
+use crate::{Failure, LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 /// Which position of a partition to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,11 +55,6 @@ pub struct ListedOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-impl Request for ListOffsetsRequest {
-    const API: Api = Api::ListOffsets;
-    type Response = ListOffsetsResponse;
-}
-
 /// Deletes the records below an offset, for good.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRecordsRequest {
@@ -82,9 +74,4 @@ pub struct DeleteRecordsPartition {
 pub struct DeleteRecordsResponse {
     /// The log start offset of each partition after the request, in its order.
     pub partitions: Vec<Result<Offset, Failure>>,
-}
-
-impl Request for DeleteRecordsRequest {
-    const API: Api = Api::DeleteRecords;
-    type Response = DeleteRecordsResponse;
 }

@@ -4,10 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{cluster::VoterId, data::wire_enum};
-use crate::{
-    BrokerId, Failure, LeaderEpoch, NodeId, Offset, TopicPartition,
-    message::{Api, Request},
-};
+use crate::{BrokerId, Failure, LeaderEpoch, NodeId, Offset, TopicPartition};
 
 /// Asks the active controller for the quorum; any other node answers `NotController`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,11 +35,6 @@ pub struct QuorumMember {
     pub is_alive: bool,
 }
 
-impl Request for DescribeQuorumRequest {
-    const API: Api = Api::DescribeQuorum;
-    type Response = DescribeQuorumResponse;
-}
-
 /// Adds a controller to the quorum, or removes one. Answers when the change is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeQuorumRequest {
@@ -56,11 +48,6 @@ pub struct ChangeQuorumRequest {
 pub struct ChangeQuorumResponse {
     /// The voters after the change.
     pub voters: Vec<VoterId>,
-}
-
-impl Request for ChangeQuorumRequest {
-    const API: Api = Api::ChangeQuorum;
-    type Response = ChangeQuorumResponse;
 }
 
 /// An operator's change of a broker.
@@ -94,11 +81,6 @@ pub struct ChangeBrokerResponse {
     pub replicas: u32,
 }
 
-impl Request for ChangeBrokerRequest {
-    const API: Api = Api::ChangeBroker;
-    type Response = ChangeBrokerResponse;
-}
-
 /// Moves replicas, or cancels a move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReassignPartitionsRequest {
@@ -123,11 +105,6 @@ pub struct PartitionMove {
 pub struct ReassignPartitionsResponse {
     /// In the order of the request.
     pub moves: Vec<Result<(), Failure>>,
-}
-
-impl Request for ReassignPartitionsRequest {
-    const API: Api = Api::ReassignPartitions;
-    type Response = ReassignPartitionsResponse;
 }
 
 /// The goal of a plan.
@@ -174,11 +151,6 @@ pub struct PlannedMove {
     pub to: Vec<BrokerId>,
 }
 
-impl Request for PlanMovesRequest {
-    const API: Api = Api::PlanMoves;
-    type Response = PlanMovesResponse;
-}
-
 /// How a leader is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
@@ -208,11 +180,6 @@ pub struct ElectLeadersRequest {
 pub struct ElectLeadersResponse {
     /// The partitions of the election, and the leader that each has now.
     pub partitions: Vec<(TopicPartition, Result<BrokerId, Failure>)>,
-}
-
-impl Request for ElectLeadersRequest {
-    const API: Api = Api::ElectLeaders;
-    type Response = ElectLeadersResponse;
 }
 
 /// Asks a leader for the progress of its replicas. Partitions that it does not lead are refused one
@@ -252,9 +219,4 @@ pub struct ReplicaProgress {
     /// Time since it last had every record, in milliseconds; 0 when it has them now.
     pub lag_ms: u64,
     pub in_sync: bool,
-}
-
-impl Request for DescribeReplicasRequest {
-    const API: Api = Api::DescribeReplicas;
-    type Response = DescribeReplicasResponse;
 }

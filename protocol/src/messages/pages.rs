@@ -10,10 +10,7 @@ use super::{
     FetchMetadataResponse, LogDescription, LogDirDescription, MetadataEntry, MetadataRequest,
     MetadataResponse, MetadataSnapshot, SettingValue, TopicMetadata,
 };
-use crate::{
-    BrokerId, NodeId, PartitionIndex, TopicId,
-    message::{Api, Request},
-};
+use crate::{BrokerId, NodeId, PartitionIndex, TopicId};
 
 /// Where a page begins, in the order of topic names and partitions. The default is the first page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,11 +107,6 @@ impl PagedMetadataResponse {
     }
 }
 
-impl Request for PagedMetadataRequest {
-    const API: Api = Api::Metadata;
-    type Response = PagedMetadataResponse;
-}
-
 /// A [`DescribeTopicRequest`](super::DescribeTopicRequest) that can ask for a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -155,11 +147,6 @@ impl PagedDescribeTopicResponse {
     }
 }
 
-impl Request for PagedDescribeTopicRequest {
-    const API: Api = Api::DescribeTopic;
-    type Response = PagedDescribeTopicResponse;
-}
-
 /// A [`DescribeLogDirsRequest`](super::DescribeLogDirsRequest) that can ask for a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -196,11 +183,6 @@ impl PagedLogDirsResponse {
     pub fn split(self) -> (DescribeLogDirsResponse, Option<PageEnd>) {
         (DescribeLogDirsResponse { dirs: self.dirs }, self.page)
     }
-}
-
-impl Request for PagedLogDirsRequest {
-    const API: Api = Api::DescribeLogDirs;
-    type Response = PagedLogDirsResponse;
 }
 
 /// A [`FetchMetadataRequest`] of a node that accepts a snapshot in chunks.
@@ -270,9 +252,4 @@ impl PagedFetchMetadataResponse {
         };
         (response, self.snapshot_bytes)
     }
-}
-
-impl Request for PagedFetchMetadataRequest {
-    const API: Api = Api::FetchMetadata;
-    type Response = PagedFetchMetadataResponse;
 }

@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::data::wire_enum;
-use crate::{
-    Offset, TimestampMs, TopicId, TopicPartition,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{Offset, TimestampMs, TopicId, TopicPartition};
 
 /// Changes the settings of a share group, which need not exist yet. Without changes it only reads them.
 /// Any broker answers.
@@ -36,11 +33,6 @@ pub struct QueueSettingsResponse {
     pub defaults: BTreeMap<String, String>,
 }
 
-impl AddedRequest for QueueSettingsRequest {
-    const API: AddedApi = AddedApi::QueueSettings;
-    type Response = QueueSettingsResponse;
-}
-
 /// Asks a share group's coordinator for its records by state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -64,11 +56,6 @@ pub struct DescribeQueueResponse {
     /// records. Dead letters from before the restore have that id.
     #[serde(default)]
     pub origins: Vec<(TopicPartition, TopicId, Offset)>,
-}
-
-impl AddedRequest for DescribeQueueRequest {
-    const API: AddedApi = AddedApi::DescribeQueue;
-    type Response = DescribeQueueResponse;
 }
 
 /// One partition as one share group sees it.
@@ -227,11 +214,6 @@ pub struct ListQueueRecordsResponse {
     pub records: Vec<UnfinishedRecord>,
 }
 
-impl AddedRequest for ListQueueRecordsRequest {
-    const API: AddedApi = AddedApi::ListQueueRecords;
-    type Response = ListQueueRecordsResponse;
-}
-
 /// One record of a [`ListQueueRecordsResponse`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -307,11 +289,6 @@ pub struct ChangeQueueRecordsResponse {
     pub absent: Vec<Offset>,
 }
 
-impl AddedRequest for ChangeQueueRecordsRequest {
-    const API: AddedApi = AddedApi::ChangeQueueRecords;
-    type Response = ChangeQueueRecordsResponse;
-}
-
 /// Tells a share group's coordinator that its dead letters below an offset were redriven.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -331,8 +308,3 @@ impl CommitRedriveRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CommitRedriveResponse {}
-
-impl AddedRequest for CommitRedriveRequest {
-    const API: AddedApi = AddedApi::CommitRedrive;
-    type Response = CommitRedriveResponse;
-}

@@ -4,10 +4,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Offset, TopicPartition,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{Offset, TopicPartition};
 
 /// Most ranges of redriven letters that a group stores behind pending ones, in all partitions together.
 pub const REDRIVEN_RANGES_MAX: usize = 4_096;
@@ -105,11 +102,6 @@ impl MarkRedrivenRequest {
 pub struct MarkRedrivenResponse {
     /// All that are marked, after the change.
     pub redriven: Vec<(TopicPartition, OffsetSet)>,
-}
-
-impl AddedRequest for MarkRedrivenRequest {
-    const API: AddedApi = AddedApi::MarkRedriven;
-    type Response = MarkRedrivenResponse;
 }
 
 #[cfg(test)]

@@ -4,10 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{QueuePartition, RecordState, data::wire_enum};
-use crate::{
-    Failure, LeaderEpoch, Offset, TimestampMs, TopicPartition,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{Failure, LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 /// Most ranges in a [`QueuePage`].
 pub const PAGE_RANGES_MAX: usize = 64;
@@ -108,11 +105,6 @@ pub struct OpenQueueResponse {
     pub next_page: Option<u32>,
 }
 
-impl AddedRequest for OpenQueueRequest {
-    const API: AddedApi = AddedApi::OpenQueue;
-    type Response = OpenQueueResponse;
-}
-
 /// Stores progress of share groups that belong to one partition of `__groups`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -150,11 +142,6 @@ pub struct WriteQueuesResponse {
     pub writes: Vec<Result<(), Failure>>,
 }
 
-impl AddedRequest for WriteQueuesRequest {
-    const API: AddedApi = AddedApi::WriteQueues;
-    type Response = WriteQueuesResponse;
-}
-
 /// A coordinator asks a leader for the current state of a share group's partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -176,9 +163,4 @@ impl MeasureQueuesRequest {
 pub struct MeasureQueuesResponse {
     /// In the order of the request.
     pub partitions: Vec<QueuePartition>,
-}
-
-impl AddedRequest for MeasureQueuesRequest {
-    const API: AddedApi = AddedApi::MeasureQueues;
-    type Response = MeasureQueuesResponse;
 }

@@ -6,10 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::wire_enum;
-use crate::{
-    Failure, Offset, TopicId, TopicPartition,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{Failure, Offset, TopicId, TopicPartition};
 
 /// Starts a share group on topics, and optionally joins it, stays in it or leaves it. It goes to the
 /// group's coordinator.
@@ -40,11 +37,6 @@ impl QueueHeartbeatRequest {
 pub struct QueueHeartbeatResponse {
     pub epoch: i32,
     pub heartbeat_interval_ms: u32,
-}
-
-impl AddedRequest for QueueHeartbeatRequest {
-    const API: AddedApi = AddedApi::QueueHeartbeat;
-    type Response = QueueHeartbeatResponse;
 }
 
 /// Acquires records from the partitions of these topics that the broker leads. The response's payload
@@ -84,11 +76,6 @@ pub struct QueueFetchResponse {
     pub needs_heartbeat: bool,
     /// The broker's position in the metadata log. When it grows, leaders may have changed.
     pub metadata_index: u64,
-}
-
-impl AddedRequest for QueueFetchRequest {
-    const API: AddedApi = AddedApi::QueueFetch;
-    type Response = QueueFetchResponse;
 }
 
 /// The records of one partition in a response. Its batches may have other records too.
@@ -205,9 +192,4 @@ impl RecordOutcome {
 pub struct QueueAcknowledgeResponse {
     /// In the order of the request.
     pub records: Vec<Result<(), Failure>>,
-}
-
-impl AddedRequest for QueueAcknowledgeRequest {
-    const API: AddedApi = AddedApi::QueueAcknowledge;
-    type Response = QueueAcknowledgeResponse;
 }

@@ -4,10 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FetchPartition, FetchRequest, FetchResponse, Isolation, ReplicaPosition, SubscribePartition,
-    SubscribeRequest, SubscribeResponse,
+    FetchPartition, FetchRequest, Isolation, ReplicaPosition, SubscribePartition, SubscribeRequest,
 };
-use crate::message::{Api, Request};
 
 /// The fields of a [`FetchRequest`], followed by the consumer's rack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,11 +35,6 @@ impl RackFetchRequest {
     }
 }
 
-impl Request for RackFetchRequest {
-    const API: Api = Api::Fetch;
-    type Response = FetchResponse;
-}
-
 /// The fields of a [`SubscribeRequest`], followed by the consumer's rack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -69,11 +62,6 @@ impl RackSubscribeRequest {
     }
 }
 
-impl Request for RackSubscribeRequest {
-    const API: Api = Api::Subscribe;
-    type Response = SubscribeResponse;
-}
-
 /// The fields of a [`ReplicaPositionsRequest`](super::ReplicaPositionsRequest), followed by the
 /// partitions in which consumers wait at the follower.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,11 +80,6 @@ impl AwaitedPositionsRequest {
         awaited.truncate(awaited.iter().rposition(|is| *is).map_or(0, |last| last + 1));
         Self { stream, positions, awaited }
     }
-}
-
-impl Request for AwaitedPositionsRequest {
-    const API: Api = Api::ReplicaPositions;
-    type Response = ();
 }
 
 #[cfg(test)]

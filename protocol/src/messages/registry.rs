@@ -7,7 +7,6 @@ use super::schemas::{
     RegistryMode, RegistrySettings, SchemaDefinition, SchemaDigests, SchemaId, SchemaKey,
     SchemaVersion, StoredSchema,
 };
-use crate::message::{AddedApi, AddedRequest};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -20,11 +19,6 @@ impl RegistryRequest {
     pub fn new(call: RegistryCall, timeout_ms: u32) -> Self {
         Self { call, timeout_ms }
     }
-}
-
-impl AddedRequest for RegistryRequest {
-    const API: AddedApi = AddedApi::Registry;
-    type Response = RegistryResponse;
 }
 
 /// Each variant names the fields of [`RegistryResponse`] that it fills in. A `scope` is a subject, a
@@ -175,11 +169,6 @@ impl RegistryStoreRequest {
     pub fn new(call: StoreCall) -> Self {
         Self { call }
     }
-}
-
-impl AddedRequest for RegistryStoreRequest {
-    const API: AddedApi = AddedApi::RegistryStore;
-    type Response = RegistryResponse;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,10 +4,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    LeaderEpoch, Offset, TopicPartition,
-    message::{AddedApi, AddedRequest},
-};
+use crate::{LeaderEpoch, Offset, TopicPartition};
 
 /// Reads or verifies the first batches of a range of a replica in any role, committed or not. The
 /// replica limits how much one request covers.
@@ -53,9 +50,4 @@ pub struct ReadReplicaResponse {
     pub cleaned_end: Offset,
     /// Tombstones and transaction markers below this offset may be missing.
     pub removals_end: Offset,
-}
-
-impl AddedRequest for ReadReplicaRequest {
-    const API: AddedApi = AddedApi::ReadReplica;
-    type Response = ReadReplicaResponse;
 }

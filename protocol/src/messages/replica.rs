@@ -3,10 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition,
-    message::{Api, Request},
-};
+use crate::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
 /// Opens a follower's stream to a leader. After the response the leader sends `Push` frames with
 /// the request's correlation, each a [`CheckedPushHeader`]; the follower sends
@@ -23,11 +20,6 @@ pub struct ReplicateRequest {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateResponse {}
-
-impl Request for ReplicateRequest {
-    const API: Api = Api::Replicate;
-    type Response = ReplicateResponse;
-}
 
 /// A follower's position in one partition, and the offset that it wants next. See
 /// `docs/design/positions-and-rounds.md`.
@@ -60,11 +52,6 @@ pub struct ReplicaPositionsRequest {
 pub struct ReplicaPosition {
     pub partition: TopicPartition,
     pub position: Position,
-}
-
-impl Request for ReplicaPositionsRequest {
-    const API: Api = Api::ReplicaPositions;
-    type Response = ();
 }
 
 /// Header of a `Push` frame on a follower's stream. Payload: the batches of each partition, in

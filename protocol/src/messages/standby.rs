@@ -9,9 +9,7 @@ use super::{
     TopicSettings, Verifier,
 };
 use crate::{
-    Failure, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
-    message::{AddedApi, AddedRequest},
-    messagepack,
+    Failure, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition, messagepack,
 };
 
 /// The API key under which a [`StateRequest`] travels in Kafka's protocol.
@@ -141,11 +139,6 @@ pub struct ExportedQueue {
     pub has_more: bool,
 }
 
-impl AddedRequest for ExportQueuesRequest {
-    const API: AddedApi = AddedApi::ExportQueues;
-    type Response = ExportQueuesResponse;
-}
-
 /// A mirror's supervisor passes the source's progress of a share group to its coordinator. Each change
 /// names the origin that it replaces, and is refused if that is no longer current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,9 +159,4 @@ pub struct MirrorQueuesRequest {
 pub struct MirrorQueuesResponse {
     /// The first refusal. The parts after it were not stored.
     pub refusal: Option<Failure>,
-}
-
-impl AddedRequest for MirrorQueuesRequest {
-    const API: AddedApi = AddedApi::MirrorQueues;
-    type Response = MirrorQueuesResponse;
 }

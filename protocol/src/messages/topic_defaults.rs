@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::message::{AddedApi, AddedRequest};
-
 /// Changes the defaults atomically. Without changes it only reads them. Any broker answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -65,9 +63,4 @@ impl TopicAtRisk {
     pub fn new(name: String, effects: Vec<String>) -> Self {
         Self { name, effects }
     }
-}
-
-impl AddedRequest for TopicDefaultsRequest {
-    const API: AddedApi = AddedApi::TopicDefaults;
-    type Response = TopicDefaultsResponse;
 }

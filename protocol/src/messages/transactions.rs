@@ -11,10 +11,7 @@ use super::{
     data::wire_enum,
     groups::{GroupMember, OffsetToCommit},
 };
-use crate::{
-    Failure, Offset, PartitionIndex, TimestampMs, TopicPartition,
-    message::{Api, Request},
-};
+use crate::{Failure, Offset, PartitionIndex, TimestampMs, TopicPartition};
 
 /// The identity of a producer; its batches carry both numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,11 +49,6 @@ pub struct InitProducerIdResponse {
     pub producer: ProducerIdentity,
 }
 
-impl Request for InitProducerIdRequest {
-    const API: Api = Api::InitProducerId;
-    type Response = InitProducerIdResponse;
-}
-
 /// Ends the open transaction, if there is one. Answered when the decision is safe; the markers are
 /// written after that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,11 +63,6 @@ pub struct EndTransactionRequest {
 pub struct EndTransactionResponse {
     /// The identity for the next transaction. Sequences begin at 0 in every partition.
     pub producer: ProducerIdentity,
-}
-
-impl Request for EndTransactionRequest {
-    const API: Api = Api::EndTransaction;
-    type Response = EndTransactionResponse;
 }
 
 /// Commits a group's offsets as part of a transaction: they take effect if it commits. For the
@@ -95,11 +82,6 @@ pub struct CommitTransactionalOffsetsRequest {
 pub struct CommitTransactionalOffsetsResponse {
     /// In the order of the request.
     pub partitions: Vec<Result<(), Failure>>,
-}
-
-impl Request for CommitTransactionalOffsetsRequest {
-    const API: Api = Api::CommitTransactionalOffsets;
-    type Response = CommitTransactionalOffsetsResponse;
 }
 
 /// The state of a transactional id.
@@ -155,11 +137,6 @@ pub struct ListedTransaction {
     pub status: TransactionStatus,
 }
 
-impl Request for ListTransactionsRequest {
-    const API: Api = Api::ListTransactions;
-    type Response = ListTransactionsResponse;
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeTransactionRequest {
     pub transactional_id: String,
@@ -179,11 +156,6 @@ pub struct DescribeTransactionResponse {
     pub partitions: Vec<TopicPartition>,
 }
 
-impl Request for DescribeTransactionRequest {
-    const API: Api = Api::DescribeTransaction;
-    type Response = DescribeTransactionResponse;
-}
-
 /// Aborts the open transaction of a transactional id, for an operator. The producer's next request
 /// fails, and it may begin its next transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,11 +166,6 @@ pub struct AbortTransactionRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbortTransactionResponse {}
-
-impl Request for AbortTransactionRequest {
-    const API: Api = Api::AbortTransaction;
-    type Response = AbortTransactionResponse;
-}
 
 /// Lists the open transactions in the partitions that the broker leads, also those that no
 /// coordinator knows.
@@ -227,11 +194,6 @@ pub struct OpenTransaction {
     pub started_ms: TimestampMs,
 }
 
-impl Request for ListOpenTransactionsRequest {
-    const API: Api = Api::ListOpenTransactions;
-    type Response = ListOpenTransactionsResponse;
-}
-
 /// Asks the coordinator to add partitions to a transaction. Their leader sends it before it appends
 /// the first batch there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -247,11 +209,6 @@ pub struct JoinTransactionRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTransactionResponse {}
-
-impl Request for JoinTransactionRequest {
-    const API: Api = Api::JoinTransaction;
-    type Response = JoinTransactionResponse;
-}
 
 /// Tells the leader of partitions how a transaction has ended. From the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -278,11 +235,6 @@ fn is_false(value: &bool) -> bool {
 pub struct WriteMarkersResponse {
     /// In the order of the request. `Ok`: the marker is committed there.
     pub partitions: Vec<Result<(), Failure>>,
-}
-
-impl Request for WriteMarkersRequest {
-    const API: Api = Api::WriteMarkers;
-    type Response = WriteMarkersResponse;
 }
 
 /// Which records of transactions a reader gets.

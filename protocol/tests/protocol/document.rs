@@ -16,11 +16,10 @@ use bytes::BytesMut;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
     Compression, ErrorCode, Failure,
+    api::{Api, Request},
     batch::batches,
     frame::{Frame, FrameDecoder, FrameKind, Preface, encode_head},
-    limits,
-    message::{AddedApi, Api, Request},
-    messagepack,
+    limits, messagepack,
     messages::*,
     partitioner::{murmur2, partition_for_key},
 };
@@ -151,9 +150,7 @@ fn the_tables_of_apis_and_kinds_are_complete() {
     let (for_clients, between_nodes) = (page("protocol.md"), page("node-protocol.md"));
     let head = "| number | name | request | response |";
     let apis = [table(&for_clients, head), table(&between_nodes, head)].concat();
-    let mut known: Vec<_> = Api::ALL.iter().map(|api| (api.number(), api.name())).collect();
-    known.extend(AddedApi::ALL.iter().map(|api| (api.number(), api.name())));
-    known.sort_unstable();
+    let known: Vec<_> = Api::ALL.iter().map(|api| (api.number(), api.name())).collect();
     assert_eq!(apis.len(), known.len());
     let answered: Vec<_> = samples::all().into_iter().map(|sample| sample.structure).collect();
     for (row, (number, name)) in apis.iter().zip(known) {

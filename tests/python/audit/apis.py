@@ -101,7 +101,7 @@ def declared() -> set[str]:
     # The registry's routes are named after their handlers.
     changing_route = r'(?:"(?:POST|PUT|PATCH|DELETE)"|\(method), \[.*=> \{?\s*self\.(\w+)\('
     return {
-        *found("native", r'= \d+, "(\w+)";', read("protocol/src/message.rs")),
+        *found("native", r'= \d+, "(\w+)":', read("protocol/src/api.rs")),
         *found("kafka", r"(?m)^    (\w+) \d+-\d+ \{", read("protocol/src/kafka/apis.rs")),
         *http,
         *grpc,

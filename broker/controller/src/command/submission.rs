@@ -3,12 +3,14 @@
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
+    ErrorCode, Failure,
     limits::TOPIC_PARTITIONS_MAX,
     messagepack::{self, MessageError},
 };
 
 use super::{Command, encode};
 use crate::{
+    ControllerMachine, Quorum,
     election::ElectCompared,
     feature_level::{Feature, FeatureLevel},
     group_settings::{ChangeGroupSettings, SHARE_GROUPS},
@@ -18,7 +20,8 @@ use crate::{
     topic_defaults::{ChangeTopicDefaults, TOPIC_DEFAULTS},
 };
 
-/// A request to the active controller. Requests that are new in level 3 or later are variants here.
+/// Any request to the active controller. New kinds of request become variants here, because the
+/// variants of [`Command`] are a wire format that older controllers read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Submission {
@@ -88,6 +91,27 @@ impl Submission {
                 Err(MessageError::Malformed(format!("it needs feature level {level}")))
             }
             Err(_also) => Err(error),
+        }
+    }
+}
+
+impl<Q: Quorum> ControllerMachine<Q> {
+    /// Proposes a submission whose outcome its sender reads from the metadata. A [`Command`] has a
+    /// response, so it is passed to [`Self::step`] instead.
+    #[doc(hidden)]
+    pub fn submit(&mut self, now_ms: u64, submission: &Submission) -> Result<(), Failure> {
+        match submission {
+            Submission::RaiseFeatureLevel(feature) => self.raise_feature_level(now_ms, feature),
+            Submission::SetListeners(command) => self.set_listeners(now_ms, command),
+            Submission::ChangeTiering(change) => self.change_tiering(now_ms, change),
+            Submission::ChangeMirror(change) => self.change_mirror(now_ms, change),
+            Submission::ChangeGroupSettings(change) => self.change_group_settings(now_ms, change),
+            Submission::ChangeTopicDefaults(change) => self.change_topic_defaults(now_ms, change),
+            Submission::ElectCompared(command) => self.elect_compared(now_ms, command),
+            Submission::Command(_) => {
+                let message = format!("the controller does not handle {submission:?}");
+                Err(Failure::new(ErrorCode::InvalidRequest, message))
+            }
         }
     }
 }

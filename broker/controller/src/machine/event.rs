@@ -124,6 +124,5 @@ pub struct UncleanElection {
     pub passed_over: Vec<BrokerId>,
 }
 
-// Its name in the first release.
 #[doc(hidden)]
-pub use CommittedAnswer as Answered;
+pub use crate::compat::Answered;

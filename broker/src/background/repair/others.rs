@@ -41,7 +41,7 @@ impl<'a> OtherReplicas<'a> {
             return Err(failure.clone());
         }
         let peers = self.node.control.peers();
-        let response = peers.ask_added_for_payload(broker, &request, TIMEOUT).await;
+        let response = peers.ask(broker, &request, TIMEOUT).await;
         if let Err(failure) = &response
             && (failure.code == ErrorCode::Timeout || !peers.is_connected(broker))
         {

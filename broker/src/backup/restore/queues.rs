@@ -123,7 +123,7 @@ async fn send(
         let attempt = async {
             match coordinator(broker, &request.group).await? {
                 id if id == broker.id => store(&broker.coordinators, request.clone()).await,
-                id => broker.control.peers().ask_added(id, request, wait).await,
+                id => broker.control.peers().call(id, request, wait).await,
             }
         };
         match Box::pin(attempt).await {

@@ -110,7 +110,7 @@ fn cluster_of(node: &Node, source: &str) -> Result<Option<String>, Failure> {
     }
     let invalid = |message| Failure::new(ErrorCode::InvalidRequest, message);
     let url: BucketUrl = source.parse().map_err(|error| invalid(format!("the source {error}")))?;
-    let own = node.config.added.bucket_url.as_ref();
+    let own = node.config.bucket_url.as_ref();
     match url.split_last() {
         _ if own == Some(&url) => Ok(None),
         Some((parent, id)) if own == Some(&parent) => Ok(Some(id.to_owned())),

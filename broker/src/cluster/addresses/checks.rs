@@ -78,7 +78,7 @@ impl Addresses {
         request.node = Some(copies.me);
         request.cluster_id = self.introduction.iter().map(|it| it.cluster_id.as_str()).collect();
         request.controllers = copies.controllers.iter().cloned().collect();
-        match peer.ask_added(&request, IDENTITY_TIMEOUT).await {
+        match peer.call(&request, IDENTITY_TIMEOUT).await {
             Err(failure) if failure.code == ErrorCode::UnsupportedApi => {}
             other => return Ok(other?.is_copy),
         }
@@ -113,7 +113,7 @@ impl Addresses {
         let address = known.first()?;
         let (peer, _pushes) = Peer::connect(tasks, address, self.protection(node)).await.ok()?;
         let request = DescribeNodeRequest::default();
-        let original = peer.ask_added(&request, IDENTITY_TIMEOUT).await.ok()?.process;
+        let original = peer.call(&request, IDENTITY_TIMEOUT).await.ok()?.process;
         let image = self.images.borrow().clone();
         let moved = image.broker(node).filter(|it| !it.fenced);
         let moved = moved.filter(|it| join_address(&it.host, it.port) != *address);

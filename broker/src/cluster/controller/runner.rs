@@ -15,10 +15,10 @@ use std::{
 use bytes::Bytes;
 use tidemark_controller::{
     ControllerConfig, ControllerEffect, ControllerEvent, ControllerMachine, FeatureLevel, Image,
-    Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, Submission, UncleanElection,
+    Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, UncleanElection,
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, NodeId,
+    Failure, NodeId,
     messages::{HeartbeatResponse, QuorumMessageRequest, VoterId},
     quantity::millis,
 };
@@ -318,7 +318,9 @@ impl Runner {
                 self.commands.insert(token, (self.clock.now(), reply));
                 self.step_from(sender, ControllerEvent::Command { token, command });
             }
-            Message::Propose { submission, reply } => drop(reply.send(self.propose(&submission))),
+            Message::Propose { submission, reply } => {
+                drop(reply.send(self.machine.submit(self.clock.monotonic_ms(), &submission)));
+            }
             Message::Heartbeat { sender, connection, request, reply } => {
                 let token = self.token();
                 self.heartbeats.insert(token, reply);
@@ -357,29 +359,6 @@ impl Runner {
                 reply.send(()).ok();
             }
             Message::Close => unreachable!("`decide` deals with it"),
-        }
-    }
-
-    fn propose(&mut self, submission: &Submission) -> Result<(), Failure> {
-        let now_ms = self.clock.monotonic_ms();
-        match submission {
-            Submission::RaiseFeatureLevel(feature) => {
-                self.machine.raise_feature_level(now_ms, feature)
-            }
-            Submission::SetListeners(command) => self.machine.set_listeners(now_ms, command),
-            Submission::ChangeTiering(change) => self.machine.change_tiering(now_ms, change),
-            Submission::ChangeMirror(change) => self.machine.change_mirror(now_ms, change),
-            Submission::ChangeGroupSettings(change) => {
-                self.machine.change_group_settings(now_ms, change)
-            }
-            Submission::ChangeTopicDefaults(change) => {
-                self.machine.change_topic_defaults(now_ms, change)
-            }
-            Submission::ElectCompared(command) => self.machine.elect_compared(now_ms, command),
-            other => {
-                let message = format!("the controller does not handle {other:?}");
-                Err(Failure::new(ErrorCode::InvalidRequest, message))
-            }
         }
     }
 

@@ -5,12 +5,12 @@ use futures_util::FutureExt;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::config::Config;
+use crate::config::NodeConfig;
 
 const BATCH_BYTES: usize = 64 << 10;
 
 fn pool(memory_bytes: &str) -> BufferPool {
-    BufferPool::new(Memory::of(&Config::with(&[("memory_bytes", memory_bytes)]).unwrap()))
+    BufferPool::new(Memory::of(&NodeConfig::with(&[("memory_bytes", memory_bytes)]).unwrap()))
 }
 
 /// The reading side of a connection, and its peer.

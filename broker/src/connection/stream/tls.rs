@@ -173,7 +173,7 @@ mod tests {
     use super::*;
     use crate::{
         access::{AnonymousAccess, ConnectionSlot},
-        config::Config,
+        config::NodeConfig,
         connection::{
             BufferPool, Closed, Connection, FramingError, Limits, Order, Pending, ProtocolHandler,
             Reply, Started, Stream,
@@ -259,7 +259,7 @@ mod tests {
                 send_timeout: wait_max,
                 idle_timeout: wait_max,
             };
-            let pool = BufferPool::new(Memory::of(&Config::default()));
+            let pool = BufferPool::new(Memory::of(&NodeConfig::default()));
             Connection::new(session, BytesMut::new(), Echo, pushes, (limits, pool))
                 .run(pending())
                 .await

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     audit::Action,
     broker::Broker,
-    config::{Config, value},
+    config::{NodeConfig, value},
     coordinators::topics::{self, GROUPS, TRANSACTIONS},
     kafka::TIMEOUT_MS,
     service::{Guarded, audit, cluster::reassign_partitions::begin_moves},
@@ -34,7 +34,7 @@ const THROTTLES: [&str; 2] =
 const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 /// Kafka's name, the setting here that decides, if there is one, and the value in force.
-type Row = (&'static str, &'static str, fn(&Config) -> String);
+type Row = (&'static str, &'static str, fn(&NodeConfig) -> String);
 
 /// What tools ask for.
 const NAMES: &[Row] = &[
@@ -60,7 +60,7 @@ const NAMES: &[Row] = &[
     }),
     ("group.max.size", "group_members_max", |it| it.group_members_max.to_string()),
     ("group.min.session.timeout.ms", "group_session_timeout_min", |it| {
-        ms(it.added.group_session_timeout_min)
+        ms(it.group_session_timeout_min)
     }),
     ("listeners", "listen", |it| format!("PLAINTEXT://{}", it.listen)),
     ("log.dir", "data_dir", |it| it.data_dir.display().to_string()),

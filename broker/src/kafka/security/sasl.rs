@@ -54,7 +54,7 @@ pub(in crate::kafka) struct Logins {
 
 /// What a client may choose on this connection.
 pub(in crate::kafka) fn offered(broker: &Broker, is_private: bool) -> Vec<Sasl> {
-    let is_private = is_private || broker.config.added.sasl_plain_without_tls;
+    let is_private = is_private || broker.config.sasl_plain_without_tls;
     login::offered(broker.image().access(), is_private, broker.token_issuers().is_some()).collect()
 }
 
@@ -196,7 +196,7 @@ fn take_bare(handler: &mut KafkaHandler, message: &Bytes) -> Started {
 impl Logins {
     /// Applies a completed SASL authentication to the connection, if there is one.
     pub(in crate::kafka) fn apply_completed(&mut self, broker: &mut Guarded) {
-        if let Some(identity) = self.session.settle() {
+        if let Some(identity) = self.session.take_identity() {
             broker.log_in(identity);
         }
     }

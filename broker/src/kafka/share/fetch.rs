@@ -248,6 +248,7 @@ async fn respond(
         limits_records,
         max_wait,
         catch_up: CATCH_UP,
+        is_sessionless: false,
         protocol: Protocol::Kafka,
     };
     let fetched =

@@ -76,7 +76,7 @@ async fn missing(
             let page = if broker == node.id {
                 list(mirrors, request).await
             } else {
-                node.control.peers().ask_added(broker, &request, COORDINATOR_TIMEOUT).await
+                node.control.peers().call(broker, &request, COORDINATOR_TIMEOUT).await
             };
             let page = match page {
                 // A broker of an earlier release cannot remove offsets either.

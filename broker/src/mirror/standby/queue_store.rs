@@ -53,7 +53,7 @@ async fn export_at(
     if broker == mirrors.node.id {
         return export_here(mirrors, request).await;
     }
-    mirrors.node.control.peers().ask_added(broker, &request, PEER_TIMEOUT).await
+    mirrors.node.control.peers().call(broker, &request, PEER_TIMEOUT).await
 }
 
 /// Serves [`ExportQueuesRequest`]. It may include an acknowledgement that is not committed yet, whose job
@@ -84,7 +84,7 @@ pub(super) async fn store(mirrors: &Mirrors, request: MirrorQueuesRequest) -> Re
     let response = if broker == mirrors.node.id {
         store_here(mirrors, request).await?
     } else {
-        mirrors.node.control.peers().ask_added(broker, &request, PEER_TIMEOUT).await?
+        mirrors.node.control.peers().call(broker, &request, PEER_TIMEOUT).await?
     };
     response.refusal.map_or(Ok(()), Err)
 }

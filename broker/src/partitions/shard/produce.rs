@@ -6,8 +6,8 @@ use smallvec::SmallVec;
 use tidemark_coordinator::producer_state::Guard;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
+    api::Api,
     batch::Batch,
-    message::Api,
     messages::{Acks, Durability, ProduceReceipt},
 };
 use tidemark_replication::{Event, Produced, Receipt};
@@ -89,7 +89,7 @@ impl Awaiting {
         let outcome = match outcome {
             Ok(receipt) => {
                 let waited = context.now.saturating_duration_since(self.appended_at);
-                context.metrics.requests().api(Api::Produce).took(Stage::Flush, waited);
+                context.metrics.requests().of(Api::Produce).took(Stage::Flush, waited);
                 context.metrics.cluster().produce_committed(waited);
                 Ok(ProduceReceipt {
                     base_offset: receipt.base_offset,
@@ -167,7 +167,7 @@ impl Partition {
         began: Instant,
         context: &mut ShardContext,
     ) -> Offset {
-        let api = context.metrics.requests().api(Api::Produce);
+        let api = context.metrics.requests().of(Api::Produce);
         api.took(Stage::Queue, began.duration_since(produce.queued_at));
         api.took(Stage::Append, context.now.duration_since(began));
         let records =

@@ -3,6 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use tidemark_protocol::{
+    api::Api,
     frame::{FrameKind, encode_head},
     kafka::{
         Encodable,
@@ -11,7 +12,6 @@ use tidemark_protocol::{
             produce_request::{PartitionProduceData, TopicProduceData},
         },
     },
-    message::Api,
     messages::Acks,
 };
 use tokio::{sync::mpsc, task::yield_now, time::timeout};

@@ -14,10 +14,10 @@ use futures_util::future::join_all;
 use tempfile::TempDir;
 use tidemark_protocol::{
     Failure, TopicPartition,
+    api::Request,
     batch::{BatchBuilder, batches},
     compression::Compression,
     frame::{Frame, FrameDecoder, FrameError, FrameKind, PREFACE_BYTES, Preface, encode_head},
-    message::Request,
     messages::{
         Acks, CreateTopicRequest, Durability, FetchRequest, IntroduceRequest, MetadataRequest,
         ProducePartition, ProduceReceipt, ProduceRequest, PushHeader, TopicSettings,
@@ -32,7 +32,7 @@ use tokio::{
 
 use crate::{
     broker::Broker,
-    config::Config,
+    config::NodeConfig,
     disk::{Disk, FaultyDisk},
     metrics::{Metrics, ScrapeDetail},
     process::{
@@ -76,7 +76,7 @@ impl Starting {
             ("audit_retention", "0s"),
         ];
         all.extend_from_slice(settings);
-        let config = Config::with(&all).unwrap();
+        let config = NodeConfig::with(&all).unwrap();
         let health = Health::starting();
         let metrics = Metrics::new(Clock::start(), health.clone());
         let (gate, shutdown) = (Gate::default(), Shutdown::new());

@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 use tidemark_controller::{Command, IncarnationId, RegisterBroker};
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure,
-    message::Api,
+    api::Api,
     messages::{
         ChangeAccessRequest, ControllerCommandRequest, FetchMetadataRequest, IntroduceRequest,
         MeasureLagRequest, MetadataRequest, QuorumHelloRequest,
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     cluster::{dial::Protection, peer::Peer},
-    config::Config,
+    config::NodeConfig,
     process::{
         clock::Clock,
         tasks::{Shutdown, Tasks},
@@ -89,7 +89,7 @@ async fn a_node_id_must_match_its_certificate() {
     let secure = ("security_dir", dirs[0].path().to_str().unwrap());
     let broker = TestBroker::start_with(dirs[1].path(), &[secure]).await;
     let settings = [secure, ("data_dir", dirs[2].path().to_str().unwrap()), ("node_id", "3")];
-    let config = Config::with(&settings).unwrap();
+    let config = NodeConfig::with(&settings).unwrap();
     let tls = Tls::open(&config, &Clock::start()).await.unwrap().unwrap();
     let tasks = Tasks::new(Shutdown::new());
     let protection = Protection::Tls { tls: &tls, node: 1, or_plain: false };
@@ -113,6 +113,30 @@ async fn a_node_id_must_match_its_certificate() {
     broker.stop().await;
 }
 
+fn is_for_nodes(api: Api) -> bool {
+    let later = [
+        Api::ProbeAddress,
+        Api::MirrorProgress,
+        Api::MirrorOffsets,
+        Api::RegistryStore,
+        Api::OpenQueue,
+        Api::WriteQueues,
+        Api::MeasureQueues,
+        Api::DescribeLogs,
+        Api::RaiseLogStarts,
+        Api::ReadReplica,
+        Api::BackupProgress,
+        Api::RecordTrims,
+        Api::RestoreQueue,
+        Api::ListMirrorOffsets,
+        Api::ExportQueues,
+        Api::MirrorQueues,
+        Api::AuditStore,
+    ];
+    let original = (Api::QuorumMessage..=Api::WriteMarkers).contains(&api);
+    (original && api != Api::Introduce) || later.contains(&api)
+}
+
 /// Asserts that every internode request of this client is rejected.
 async fn assert_internode_requests_fail<S: AsyncRead + AsyncWrite + Unpin>(
     who: &str,
@@ -123,8 +147,7 @@ async fn assert_internode_requests_fail<S: AsyncRead + AsyncWrite + Unpin>(
     // The client claims to be a node.
     let introduction = IntroduceRequest { node: 1, cluster_id: cluster_id.to_owned() };
     client.send(&introduction, Bytes::new()).await;
-    let for_nodes = |api: Api| api.number() >= Api::QuorumMessage.number() && api != Api::Introduce;
-    for (api, header) in samples(for_nodes) {
+    for (api, header) in samples(is_for_nodes) {
         client.send_frame(Ok(head(api, &header, 0)), Bytes::new()).await;
         if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
             // These requests have no response.

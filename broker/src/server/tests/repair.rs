@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
+    api::Api,
     frame::{FrameKind, encode_head},
-    message::AddedApi,
     messages::{PartitionMove, ReadReplicaRequest, ReadReplicaResponse, ReassignPartitionsRequest},
 };
 use tidemark_storage::{ReadOutcome, Residency};
@@ -68,7 +68,7 @@ async fn only_nodes_may_read_a_replica() {
     let partition = client.create_topic("orders", 1).await;
     produce(&mut client, partition, 1).await;
     let request = ReadReplicaRequest::new(partition, 0..1, false);
-    let head = encode_head(FrameKind::Request, AddedApi::ReadReplica.number(), 9, &request, 0);
+    let head = encode_head(FrameKind::Request, Api::ReadReplica.number(), 9, &request, 0);
     client.send_frame(head, Bytes::new()).await;
     let frame = client.receive_frame().await;
     let response: Result<ReadReplicaResponse, Failure> = frame.message().unwrap();

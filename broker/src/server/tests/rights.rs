@@ -7,6 +7,7 @@ use serde::de::IgnoredAny;
 use tidemark_controller::{AccessChange, Command, CreateTopic};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId,
+    api::{Api, Request},
     frame::{Frame, FrameKind},
     kafka::{
         StrBytes,
@@ -23,7 +24,6 @@ use tidemark_protocol::{
             produce_request::{PartitionProduceData, TopicProduceData},
         },
     },
-    message::{Api, Request},
     messages::{
         ControllerCommandRequest, DeleteRecordsRequest, DescribeBrokerRequest,
         DescribeReplicasRequest, FetchRequest, ListGroupsRequest, ListOffsetsRequest,
@@ -92,7 +92,6 @@ pub(super) async fn until_enforced(broker: &TestBroker) {
 }
 
 /// The error codes of a response, one for each partition if it has any. `None` means success.
-#[expect(clippy::too_many_lines, reason = "a line for each API, and none forgotten")]
 fn codes(api: Api, frame: &Frame) -> Vec<Option<ErrorCode>> {
     fn each<R: Request, T>(
         frame: &Frame,
@@ -155,18 +154,7 @@ fn codes(api: Api, frame: &Frame) -> Vec<Option<ErrorCode>> {
             let outcome = frame.message::<Result<IgnoredAny, Failure>>().unwrap();
             vec![outcome.err().map(|failure| failure.code)]
         }
-        // Without certificates, the broker cannot distinguish nodes from clients.
-        Api::QuorumMessage
-        | Api::QuorumHello
-        | Api::ControllerCommand
-        | Api::Heartbeat
-        | Api::FetchMetadata
-        | Api::Introduce
-        | Api::Replicate
-        | Api::ReplicaPositions
-        | Api::MeasureLag
-        | Api::JoinTransaction
-        | Api::WriteMarkers => panic!("{api:?} is for nodes"),
+        _ => panic!("{api:?} is not a client API of the first two releases"),
     }
 }
 

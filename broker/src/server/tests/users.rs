@@ -6,11 +6,11 @@ use bytes::Bytes;
 use tidemark_controller::AccessChange;
 use tidemark_protocol::{
     Failure, TopicPartition,
+    api::Request,
     kafka::messages::{
         ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
         SaslHandshakeResponse,
     },
-    message::Request,
     messages::{
         AuthenticateRequest, CommitOffsetsRequest, CoordinatorKind, FindCoordinatorRequest,
         InitProducerIdRequest, Mechanism, OffsetToCommit, Operation, Pattern, Permission,

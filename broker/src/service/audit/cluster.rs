@@ -58,7 +58,7 @@ pub(crate) async fn flush_removed_controller(broker: &Guarded, node: NodeId) {
         return;
     }
     let request = AuditStoreRequest::new(AuditCall::Flush);
-    let flushed = timeout(FLUSH_TIMEOUT, peers.ask_added(node, &request, FLUSH_TIMEOUT)).await;
+    let flushed = timeout(FLUSH_TIMEOUT, peers.call(node, &request, FLUSH_TIMEOUT)).await;
     if !matches!(flushed, Ok(Ok(_))) {
         note_lost_node(broker, node);
     }

@@ -112,8 +112,7 @@ async fn flush_all(broker: &Guarded) -> (Offset, Vec<String>) {
         if node == broker.id {
             return writer::flush(broker).await;
         }
-        let flushed =
-            tokio::time::timeout(wait, broker.control.peers().ask_added(node, request, wait));
+        let flushed = tokio::time::timeout(wait, broker.control.peers().call(node, request, wait));
         let silent = |_| Failure::new(ErrorCode::Timeout, "it does not respond");
         Ok(flushed.await.map_err(silent)??.stored_end)
     });

@@ -18,7 +18,7 @@ use super::{search, writer};
 use crate::{
     audit::{Action, format, node_actor},
     broker::Broker,
-    config::Config,
+    config::NodeConfig,
     coordinators::topics::ensure_with,
     metrics::Protocol,
     node::timeout,
@@ -39,8 +39,8 @@ const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 const SEGMENT_MS_MIN: u64 = 1_000;
 
 /// Whether this node stores its events in the topic.
-pub(crate) fn is_enabled(config: &Config) -> bool {
-    !config.added.audit_retention.is_zero()
+pub(crate) fn is_enabled(config: &NodeConfig) -> bool {
+    !config.audit_retention.is_zero()
 }
 
 /// The topic's only partition.
@@ -48,17 +48,17 @@ pub(super) fn partition(image: &Image) -> Option<TopicPartition> {
     image.topic(AUDIT_TOPIC).map(|topic| TopicPartition { topic_id: topic.id, partition: 0 })
 }
 
-fn retention_ms(config: &Config) -> u64 {
-    u64::try_from(config.added.audit_retention.as_millis()).unwrap_or(u64::MAX)
+fn retention_ms(config: &NodeConfig) -> u64 {
+    u64::try_from(config.audit_retention.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn segment_ms(config: &Config) -> u64 {
+fn segment_ms(config: &NodeConfig) -> u64 {
     (retention_ms(config) / SEGMENTS).max(SEGMENT_MS_MIN)
 }
 
 /// The settings that follow from this node's configuration.
-fn retention(config: &Config) -> TopicSettings {
-    let retention_bytes = config.added.audit_retention_bytes;
+fn retention(config: &NodeConfig) -> TopicSettings {
+    let retention_bytes = config.audit_retention_bytes;
     let settings = [
         ("retention_ms", retention_ms(config)),
         ("retention_bytes", retention_bytes),
@@ -122,7 +122,7 @@ pub(super) async fn ask_leader(
         Some(leader) if leader == broker.id => serve(broker, call).await,
         Some(leader) => {
             let (request, wait) = (AuditStoreRequest::new(call), timeout(TIMEOUT_MS));
-            broker.control.peers().ask_added(leader, &request, wait + Duration::from_secs(1)).await
+            broker.control.peers().call(leader, &request, wait + Duration::from_secs(1)).await
         }
         None => Err(no_leader()),
     }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tidemark_controller::{FeatureLevel, QuorumStatus, VoterChange, VoterStatus};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
-    message::Request,
+    api::Request,
     messages::{
         ChangeQuorumRequest, ChangeQuorumResponse, DescribeQuorumRequest, DescribeQuorumResponse,
         FeatureLevels, NodeLevel, Operation, QuorumHelloRequest, QuorumMember,

@@ -94,12 +94,7 @@ async fn require_intact(
         let damaged_from = if replica == broker.id {
             broker.partitions.get(id).and_then(|view| view.reader.damaged_from())
         } else {
-            match broker
-                .control
-                .peers()
-                .ask_added_for_payload(replica, &request, REPLICA_TIMEOUT)
-                .await
-            {
+            match broker.control.peers().ask(replica, &request, REPLICA_TIMEOUT).await {
                 Ok((response, _)) => response.damaged_from,
                 Err(failure) if failure.code == ErrorCode::Timeout => return Err(failure),
                 // It runs an earlier release, or has yet to copy the partition.

@@ -135,7 +135,7 @@ fn describe(
 
 /// What this broker's `topic_defaults` will do once the feature level allows it.
 fn waiting_for_upgrade(broker: &Guarded, image: &Image) -> Option<String> {
-    let configured = Some(&broker.config.added.topic_defaults).filter(|it| !it.is_empty())?;
+    let configured = Some(&broker.config.topic_defaults).filter(|it| !it.is_empty())?;
     let changes = configured.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
     let changes: SettingChanges = changes.collect();
     let change = ChangeTopicDefaults::Alter { changes: changes.clone(), may_delete: true };

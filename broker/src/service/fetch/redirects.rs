@@ -133,13 +133,13 @@ mod tests {
     use tidemark_protocol::TopicId;
 
     use super::*;
-    use crate::{config::Config, memory::Memory};
+    use crate::{config::NodeConfig, memory::Memory};
 
     const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 0 };
 
     #[test]
     fn a_consumer_that_returns_without_progress_stays_for_longer_each_time() {
-        let (redirects, memory) = (Redirects::default(), Memory::of(&Config::default()));
+        let (redirects, memory) = (Redirects::default(), Memory::of(&NodeConfig::default()));
         let (pool, mut now) = (&memory.fetch_sessions, Instant::now());
         for seconds in [1, 4, 16, 64, 240, 240] {
             let hold = Duration::from_secs(seconds);
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_late_return_is_no_failure_and_old_redirects_take_no_memory() {
-        let (redirects, memory) = (Redirects::default(), Memory::of(&Config::default()));
+        let (redirects, memory) = (Redirects::default(), Memory::of(&NodeConfig::default()));
         let (pool, now) = (&memory.fetch_sessions, Instant::now());
         redirects.record(ID, 10, now, pool);
         assert!(!redirects.holds(ID, 10, now + RETURN_MAX));

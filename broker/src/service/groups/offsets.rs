@@ -9,7 +9,7 @@ use tidemark_coordinator::groups::{
 };
 use tidemark_protocol::{
     Failure, NodeId, TopicPartition,
-    message::{Api, Request},
+    api::{Api, Request},
     messages::{
         CommitOffsetsRequest, CommitOffsetsResponse, CommittedOffset, CoordinatorKind,
         DeleteOffsetsRequest, DeleteOffsetsResponse, FetchOffsetsRequest, FetchOffsetsResponse,

@@ -49,6 +49,10 @@ pub(crate) struct Fetch<'a> {
     pub(crate) max_wait: Duration,
     /// The fetch waits at least this long for queues that are opening or scanning.
     pub(crate) catch_up: Duration,
+    /// Whether the client chooses its brokers anew for each fetch. Such a fetch also returns when
+    /// the metadata changes or the group needs a start offset, so that the client can react.
+    pub(crate) is_sessionless: bool,
+    /// The label under which the delivered records are counted.
     pub(crate) protocol: Protocol,
 }
 
@@ -85,11 +89,8 @@ impl Fetched {
 
 impl Fetch<'_> {
     /// Returns when there are records or failures, when the wait is over, or when the broker stops.
-    ///
-    /// A native fetch has no session that follows the leaders. It also returns when the metadata changes,
-    /// or when the group needs a start.
     pub(crate) async fn run(self, throttle: &mut FetchThrottle) -> Fetched {
-        let (began, is_native) = (Instant::now(), self.protocol == Protocol::Native);
+        let began = Instant::now();
         let (deadline, mut fetched) = (began + self.max_wait, Fetched::default());
         let (mut images, mut waiting) = (self.broker.images.clone(), None::<Waiting>);
         images.mark_unchanged();
@@ -98,7 +99,7 @@ impl Fetch<'_> {
             // Only now, so that it wakes another fetch only for records that this one has left.
             drop(waiting.take());
             let has_news = fetched.is_ready || !fetched.failures.is_empty();
-            if has_news || (is_native && !fetched.unstarted.is_empty()) {
+            if has_news || (self.is_sessionless && !fetched.unstarted.is_empty()) {
                 break;
             }
             let now = Instant::now();
@@ -118,7 +119,7 @@ impl Fetch<'_> {
                 biased;
                 () = self.broker.tasks.shutdown().started() => break,
                 () = waiting.woken() => {}
-                Ok(()) = images.changed(), if is_native => break,
+                Ok(()) = images.changed(), if self.is_sessionless => break,
                 () = sleep_until(until) => {}
             }
             waiting.leave();
@@ -243,6 +244,7 @@ pub(crate) async fn fetch(
         limits_records: true,
         max_wait: timeout(request.max_wait_ms),
         catch_up: CATCH_UP,
+        is_sessionless: true,
         protocol: Protocol::Native,
     };
     let fetched = fetch.run(throttle).await;

@@ -125,7 +125,7 @@ async fn topics_of(broker: &Guarded, image: &Image, group: &str) -> Option<Vec<T
     } else {
         let (peers, request) =
             (broker.control.peers(), DescribeQueueRequest::new(group.to_owned()));
-        peers.ask_added(coordinator, &request, COORDINATOR_TIMEOUT).await.ok()?.partitions
+        peers.call(coordinator, &request, COORDINATOR_TIMEOUT).await.ok()?.partitions
     };
     Some(partitions.into_iter().map(|one| one.partition.topic_id).collect())
 }

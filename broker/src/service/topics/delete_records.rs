@@ -140,7 +140,7 @@ async fn record_in_cut(
         id if id == node.id => {
             tokio::time::timeout(CUT_TIMEOUT, bucket.record_trims(request)).await.ok()?.ok()
         }
-        id => node.control.peers().ask_added(id, &request, CUT_TIMEOUT).await.ok().map(drop),
+        id => node.control.peers().call(id, &request, CUT_TIMEOUT).await.ok().map(drop),
     }
 }
 

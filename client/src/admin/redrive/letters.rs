@@ -65,7 +65,7 @@ impl<'a> Letters<'a> {
         let topic = topic.filter(|topic| !topic.is_empty());
         let topic = topic.ok_or_else(|| RedriveError::NoDeadLetterTopic { group: group.into() })?;
         let request = MarkRedrivenRequest::new(group.to_owned(), None);
-        let marked = admin.coordinator_of(group).ask_added(&request, admin.deadline()).await;
+        let marked = admin.coordinator_of(group).ask_idempotent(&request, admin.deadline()).await;
         let (mut redriven, stores_ranges): (BTreeMap<_, _>, _) = match marked {
             Ok(response) => (response.redriven.into_iter().collect(), true),
             Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => (
@@ -164,10 +164,10 @@ impl<'a> Letters<'a> {
         let (coordinator, deadline) = (self.admin.coordinator_of(&group), self.admin.deadline());
         if self.stores_ranges {
             let request = MarkRedrivenRequest::new(group, Some((id, all.clone())));
-            coordinator.ask_added(&request, deadline).await?;
+            coordinator.ask_idempotent(&request, deadline).await?;
         } else {
             let request = CommitRedriveRequest::new(group, id, all.first_absent(0));
-            coordinator.ask_added(&request, deadline).await?;
+            coordinator.ask_idempotent(&request, deadline).await?;
         }
         self.redriven.insert(id, all);
         Ok(())

@@ -2,7 +2,7 @@
 
 use tidemark_protocol::messages::*;
 
-use super::samples::{Sample, added_api, api, failure, part};
+use super::samples::{Sample, api, failure, part};
 
 pub(crate) fn all(all: &mut Vec<Sample>) {
     let rule = Rule {
@@ -77,5 +77,5 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
     let login = AuthenticateRequest { mechanism: Mechanism::ScramSha256, message };
     api(all, &login, AuthenticateResponse { message: b"r=,s=,i=4096".to_vec() });
     let user = ActForRequest::user("shop", [10, 0, 0, 1].into());
-    added_api(all, &user, ActForResponse::default());
+    api(all, &user, ActForResponse::default());
 }

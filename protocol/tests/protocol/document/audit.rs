@@ -2,12 +2,12 @@
 
 use tidemark_protocol::messages::*;
 
-use super::samples::{Sample, added_api, part};
+use super::samples::{Sample, api, part};
 
 pub(crate) fn all(all: &mut Vec<Sample>) {
     let actor = AuditActor::new("shop", "user", Some([10, 0, 0, 1].into()), "http");
     part(all, &actor);
-    added_api(all, &DeclareActorRequest::new(actor.clone()), DeclareActorResponse::default());
+    api(all, &DeclareActorRequest::new(actor.clone()), DeclareActorResponse::default());
 
     let change =
         AuditChange::new("partitions".to_owned(), Some("1".to_owned()), Some("8".to_owned()));
@@ -20,7 +20,7 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
     part(all, &query);
     let mut page = SearchAuditResponse::default();
     (page.events, page.next) = (vec![event.clone()], Some(7));
-    added_api(all, &SearchAuditRequest::new(query, None), page);
+    api(all, &SearchAuditRequest::new(query, None), page);
     let append = AuditStoreRequest::new(AuditCall::Append { events: vec![event] });
-    added_api(all, &append, AuditStoreResponse::default());
+    api(all, &append, AuditStoreResponse::default());
 }

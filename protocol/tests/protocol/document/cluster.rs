@@ -1,8 +1,8 @@
 //! Sample messages for cluster operations and for traffic between nodes.
 
-use tidemark_protocol::{DirectoryId, ErrorCode, frame::FrameKind, message::Api, messages::*};
+use tidemark_protocol::{DirectoryId, ErrorCode, api::Api, frame::FrameKind, messages::*};
 
-use super::samples::{PARTITION, Sample, added_api, api, encoded, failure, header, part};
+use super::samples::{PARTITION, Sample, api, encoded, failure, header, part};
 
 const VOTER: VoterId = VoterId { node: 1, directory: DirectoryId([7; 16]) };
 const OTHER: VoterId = VoterId { node: 2, directory: DirectoryId([8; 16]) };
@@ -77,7 +77,7 @@ fn quorum(all: &mut Vec<Sample>) {
         &QuorumWithLevelsRequest::new(true),
         QuorumWithLevelsResponse::new(quorum, Some(levels)),
     );
-    added_api(all, &RaiseLevelRequest::new(4, 30_000), RaiseLevelResponse::new(4));
+    api(all, &RaiseLevelRequest::new(4, 30_000), RaiseLevelResponse::new(4));
     let add =
         ChangeQuorumRequest { node: 2, add_at: Some("b:9092".to_owned()), timeout_ms: 30_000 };
     api(all, &add, ChangeQuorumResponse { voters: vec![VOTER, OTHER] });
@@ -120,7 +120,7 @@ fn moves(all: &mut Vec<Sample>) {
 /// Messages between nodes.
 pub(crate) fn nodes(all: &mut Vec<Sample>) {
     let read = ReadReplicaRequest::new(PARTITION, 40..42, false);
-    added_api(all, &read, ReadReplicaResponse::default());
+    api(all, &read, ReadReplicaResponse::default());
     controllers(all);
     replication(all);
 }
@@ -244,10 +244,10 @@ fn fields_that_came_later_may_be_missing() {
 }
 
 fn addresses(all: &mut Vec<Sample>) {
-    added_api(all, &RelayRequest::new(2), RelayResponse::default());
+    api(all, &RelayRequest::new(2), RelayResponse::default());
     let probe = ProbeAddressRequest::new(2, "host-2:9092".to_owned());
-    added_api(all, &probe, ProbeAddressResponse::new(Some("connection refused".to_owned())));
-    added_api(all, &DescribeNodeRequest::default(), DescribeNodeResponse::default());
+    api(all, &probe, ProbeAddressResponse::new(Some("connection refused".to_owned())));
+    api(all, &DescribeNodeRequest::default(), DescribeNodeResponse::default());
 }
 
 fn elections(all: &mut Vec<Sample>) {
@@ -256,15 +256,15 @@ fn elections(all: &mut Vec<Sample>) {
     part(all, &log);
     let mut described = DescribeLogsResponse::default();
     described.partitions = vec![Ok(log)];
-    added_api(all, &DescribeLogsRequest::new(17, vec![PARTITION]), described);
+    api(all, &DescribeLogsRequest::new(17, vec![PARTITION]), described);
     let raise = RaiseLogStartsRequest::new(vec![(PARTITION, 4, 10)]);
-    added_api(all, &raise, RaiseLogStartsResponse::default());
+    api(all, &raise, RaiseLogStartsResponse::default());
     let mut plan = ElectionPlan::new(Ok(1), Ok(1));
     (plan.replicas, plan.candidates) = (vec![(1, Ok(log))], vec![1]);
     part(all, &plan);
     let mut planned = PlanElectionsResponse::default();
     planned.partitions = vec![Ok(plan)];
-    added_api(all, &PlanElectionsRequest::new(vec![PARTITION]), planned);
+    api(all, &PlanElectionsRequest::new(vec![PARTITION]), planned);
 }
 
 fn history(all: &mut Vec<Sample>) {
@@ -273,7 +273,7 @@ fn history(all: &mut Vec<Sample>) {
     part(all, &lag);
     let mut response = DescribeHistoryResponse::default();
     (response.traffic, response.lag) = (vec![traffic], vec![lag]);
-    added_api(all, &DescribeHistoryRequest::new(Some("billing")), response);
+    api(all, &DescribeHistoryRequest::new(Some("billing")), response);
 }
 
 fn damage(all: &mut Vec<Sample>) {
@@ -281,22 +281,22 @@ fn damage(all: &mut Vec<Sample>) {
     part(all, &problem);
     let mut response = DescribeDamageResponse::default();
     (response.count, response.problems) = (1, vec![problem]);
-    added_api(all, &DescribeDamageRequest::default(), response);
+    api(all, &DescribeDamageRequest::default(), response);
 }
 
 fn bucket(all: &mut Vec<Sample>) {
-    added_api(all, &DescribeBucketRequest::new(true), DescribeBucketResponse::default());
+    api(all, &DescribeBucketRequest::new(true), DescribeBucketResponse::default());
     let topic = BackupTopic::new(PARTITION.topic_id, "orders".to_owned(), 8, (3, 3));
     part(all, &topic);
     let step = RestoreStep::Topics { topics: vec![(topic.id, topic.name.clone())] };
     let mut response = RestoreResponse::default();
     response.topics = vec![topic];
-    added_api(all, &RestoreRequest::new(None, Some(1_700_000_000_000), step, 30_000), response);
-    added_api(all, &BackupProgressRequest::default(), BackupProgressResponse::default());
+    api(all, &RestoreRequest::new(None, Some(1_700_000_000_000), step, 30_000), response);
+    api(all, &BackupProgressRequest::default(), BackupProgressResponse::default());
     let trims = RecordTrimsRequest::new(PARTITION, vec![(1_700_000_000_000, 42)]);
-    added_api(all, &trims, RecordTrimsResponse::default());
+    api(all, &trims, RecordTrimsResponse::default());
     let queue = RestoreQueueRequest::new("jobs".to_owned(), PARTITION);
-    added_api(all, &queue, RestoreQueueResponse::default());
+    api(all, &queue, RestoreQueueResponse::default());
 }
 
 fn registry(all: &mut Vec<Sample>) {
@@ -317,10 +317,10 @@ fn registry(all: &mut Vec<Sample>) {
     let mut response = RegistryResponse::default();
     (response.versions, response.schema) = (vec![version], Some(stored));
     let call = RegistryCall::Import { subject: subject(), definition: definition.clone(), import };
-    added_api(all, &RegistryRequest::new(call, 30_000), response.clone());
+    api(all, &RegistryRequest::new(call, 30_000), response.clone());
     let basis = AddBasis::Imported(import);
     let call = StoreCall::Add { subject: subject(), definition, digests, dependencies, basis };
-    added_api(all, &RegistryStoreRequest::new(call), response);
+    api(all, &RegistryStoreRequest::new(call), response);
     // Both requests have the same response.
     all.pop();
 }
@@ -332,13 +332,9 @@ fn mirrors(all: &mut Vec<Sample>) {
     changed.topics.push(MirrorTopic::default());
     described.mirrors.push(MirrorStatus::default());
     let action = MirrorAction::Start { config: MirrorConfig::default(), adopt: false };
-    added_api(all, &ChangeMirrorRequest::new(name(), action, 30_000), changed);
-    added_api(all, &DescribeMirrorsRequest::new(30_000), described);
-    added_api(
-        all,
-        &VerifyMirrorRequest::new(partition, 42, 30_000),
-        VerifyMirrorResponse::default(),
-    );
+    api(all, &ChangeMirrorRequest::new(name(), action, 30_000), changed);
+    api(all, &DescribeMirrorsRequest::new(30_000), described);
+    api(all, &VerifyMirrorRequest::new(partition, 42, 30_000), VerifyMirrorResponse::default());
     part(all, &MirrorConfig::default());
     part(all, &GroupPatterns::default());
     part(all, &MirrorTopic::default());
@@ -346,15 +342,15 @@ fn mirrors(all: &mut Vec<Sample>) {
     part(all, &CopyProgress::default());
     let mut progress = MirrorProgressResponse::default();
     progress.partitions.push((partition, CopyProgress::default()));
-    added_api(all, &MirrorProgressRequest::new(name(), None), progress);
+    api(all, &MirrorProgressRequest::new(name(), None), progress);
     let groups = vec![("billing".to_owned(), Vec::new())];
-    added_api(
+    api(
         all,
         &MirrorOffsetsRequest::new(name(), (3, 1), 9, groups),
         MirrorOffsetsResponse::default(),
     );
     let listing = ListMirrorOffsetsRequest::new(name(), Some(("billing".to_owned(), partition)));
-    added_api(all, &listing, ListMirrorOffsetsResponse::default());
+    api(all, &listing, ListMirrorOffsetsResponse::default());
 }
 
 fn topic_defaults(all: &mut Vec<Sample>) {
@@ -367,5 +363,5 @@ fn topic_defaults(all: &mut Vec<Sample>) {
     part(all, &topic);
     let mut response = TopicDefaultsResponse::default();
     (response.defaults, response.at_risk) = (vec![default], vec![topic]);
-    added_api(all, &request, response);
+    api(all, &request, response);
 }

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use tidemark_protocol::{
     Compression, ErrorCode, Failure,
+    api::Api,
     batch::{BatchBuilder, stamp},
     frame::{FrameKind, Preface, encode_head},
-    message::Api,
     messages::*,
 };
 

@@ -2,7 +2,7 @@
 
 use tidemark_protocol::messages::*;
 
-use super::samples::{PARTITION, Sample, TOPIC, added_api, part};
+use super::samples::{PARTITION, Sample, TOPIC, api, part};
 
 fn group() -> String {
     "mailer".to_owned()
@@ -17,23 +17,23 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
 
 fn workers(all: &mut Vec<Sample>) {
     let request = QueueHeartbeatRequest::new(group(), vec!["emails".to_owned()]);
-    added_api(all, &request, QueueHeartbeatResponse::default());
+    api(all, &request, QueueHeartbeatResponse::default());
     let (range, mut fetched) = (AcquiredRange::new(40..42, 1), QueueFetchResponse::default());
     fetched.partitions.push(AcquiredPartition::new(PARTITION, vec![range], 80));
     part(all, &range);
     part(all, &QueuePolicy::default());
     part(all, &fetched.partitions[0]);
-    added_api(all, &QueueFetchRequest::new(group(), vec![TOPIC], 10), fetched);
+    api(all, &QueueFetchRequest::new(group(), vec![TOPIC], 10), fetched);
     let outcome = RecordOutcome::new(PARTITION, 41, 7, QueueOutcome::Accept);
     let mut acknowledged = QueueAcknowledgeResponse::default();
     acknowledged.records.push(Ok(()));
     part(all, &outcome);
-    added_api(all, &QueueAcknowledgeRequest::new(group(), vec![outcome], None), acknowledged);
+    api(all, &QueueAcknowledgeRequest::new(group(), vec![outcome], None), acknowledged);
 }
 
 fn operators(all: &mut Vec<Sample>) {
     let changes = [("tidemark.share.order".to_owned(), Some("key".to_owned()))].into();
-    added_api(
+    api(
         all,
         &QueueSettingsRequest::new(group(), changes, 30_000),
         QueueSettingsResponse::default(),
@@ -46,20 +46,16 @@ fn operators(all: &mut Vec<Sample>) {
     part(all, &state.records);
     let mut described = DescribeQueueResponse::default();
     described.partitions.push(state);
-    added_api(all, &DescribeQueueRequest::new(group()), described);
+    api(all, &DescribeQueueRequest::new(group()), described);
     let mut listed = ListQueueRecordsResponse::default();
     listed.records.push(UnfinishedRecord::new(41, RecordState::Parked, 5));
     part(all, &listed.records[0]);
-    added_api(all, &ListQueueRecordsRequest::new(group(), PARTITION, 100), listed);
+    api(all, &ListQueueRecordsRequest::new(group(), PARTITION, 100), listed);
     let request = ChangeQueueRecordsRequest::new(group(), PARTITION, RecordChange::Skip, vec![41]);
-    added_api(all, &request, ChangeQueueRecordsResponse::default());
-    added_api(
-        all,
-        &CommitRedriveRequest::new(group(), PARTITION, 9),
-        CommitRedriveResponse::default(),
-    );
+    api(all, &request, ChangeQueueRecordsResponse::default());
+    api(all, &CommitRedriveRequest::new(group(), PARTITION, 9), CommitRedriveResponse::default());
     let request = MarkRedrivenRequest::new(group(), Some((PARTITION, (11..14).into())));
-    added_api(all, &request, MarkRedrivenResponse::default());
+    api(all, &request, MarkRedrivenResponse::default());
 }
 
 fn nodes(all: &mut Vec<Sample>) {
@@ -68,19 +64,15 @@ fn nodes(all: &mut Vec<Sample>) {
     part(all, &range);
     part(all, &page);
     opened.pages.push(page.clone());
-    added_api(all, &OpenQueueRequest::new(group(), PARTITION, 3), opened);
+    api(all, &OpenQueueRequest::new(group(), PARTITION, 3), opened);
     let (mut write, mut request) =
         (QueueWrite::new(group(), PARTITION, 17, 1), WriteQueuesRequest::default());
     write.pages.push(page);
     part(all, &write);
     request.writes.push(write);
-    added_api(all, &request, WriteQueuesResponse::default());
+    api(all, &request, WriteQueuesResponse::default());
     let partitions = vec![(17, QueuePartition::new(PARTITION, 40, 42))];
-    added_api(
-        all,
-        &MeasureQueuesRequest::new(group(), partitions),
-        MeasureQueuesResponse::default(),
-    );
+    api(all, &MeasureQueuesRequest::new(group(), partitions), MeasureQueuesResponse::default());
 }
 
 fn mirrors(all: &mut Vec<Sample>) {
@@ -90,9 +82,9 @@ fn mirrors(all: &mut Vec<Sample>) {
     part(all, &QueueSummary::default());
     part(all, &ExportedQueue::default());
     (exported.groups, exported.queue) = (vec![listed], Some(ExportedQueue::default()));
-    added_api(all, &ExportQueuesRequest::default(), exported);
+    api(all, &ExportQueuesRequest::default(), exported);
     let mut request = MirrorQueuesRequest::default();
     let first = RestoreQueueRequest::new(group(), PARTITION);
     request.parts.push((first, Some(QueueOrigin::Copied(7)), 8));
-    added_api(all, &request, MirrorQueuesResponse::default());
+    api(all, &request, MirrorQueuesResponse::default());
 }

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, fmt::Debug};
 use serde::Serialize;
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId, TopicPartition,
+    api::{Api, Request},
     frame::FrameKind,
-    message::{AddedRequest, Api, Request},
     messagepack,
     messages::*,
 };
@@ -79,13 +79,6 @@ pub(crate) fn header<T: Debug + Serialize>(
 pub(crate) fn api<R: Request + Debug>(all: &mut Vec<Sample>, request: &R, response: R::Response)
 where
     R::Response: Debug,
-{
-    exchange(all, R::API.number(), request, response);
-}
-
-pub(crate) fn added_api<R>(all: &mut Vec<Sample>, request: &R, response: R::Response)
-where
-    R: AddedRequest<Response: Debug> + Debug,
 {
     exchange(all, R::API.number(), request, response);
 }

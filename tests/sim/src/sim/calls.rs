@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId, Offset, TimestampMs, TopicPartition,
+    api::{Api, Request},
     frame::{Frame, FrameKind, Preface, encode_head},
-    message::{AddedApi, AddedRequest, Request},
     messages::{
         FetchPartition, FetchRequest, FetchResponse, FetchedPartition, Isolation,
         ListOffsetsPartition, ListOffsetsRequest, OffsetQuery, RackFetchRequest,
@@ -58,15 +58,6 @@ impl World {
         Ok(frame.and_then(|frame| decode(&frame)))
     }
 
-    pub(super) fn call_added<R: AddedRequest>(
-        &mut self,
-        node: NodeId,
-        request: &R,
-    ) -> Called<R::Response> {
-        let frame = self.exchange((OPERATOR, node), R::API.number(), request, &[])?;
-        Ok(frame.and_then(|frame| decode(&frame)))
-    }
-
     /// Fetches as the auditor. If a rack is given, a follower may serve the fetch.
     pub(super) fn fetch(
         &mut self,
@@ -113,7 +104,7 @@ impl World {
         let from = Address::Client(client);
         let connection = self.net.dial(&mut self.core, from, node);
         self.call = Some(Call { connection, request, response: None });
-        let is_restore = api == AddedApi::Restore.number();
+        let is_restore = api == Api::Restore.number();
         let timeout_ms = if is_restore { RESTORE_TIMEOUT_MS } else { TIMEOUT_MS };
         let deadline_us = self.core.now_us() + Micros::from(timeout_ms + 1_000) * MS;
         while self.call.as_ref().is_some_and(|call| call.response.is_none())

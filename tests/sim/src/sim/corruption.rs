@@ -4,9 +4,9 @@
 
 use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{
+    api::Api,
     batch::batches,
     frame::{Frame, FrameKind},
-    message::Api,
 };
 
 use super::{

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{
+    api::Api,
     frame::{Frame, FrameDecoder, FrameKind},
-    message::Api,
 };
 
 /// The bytes of one write to a connection.

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidemark_protocol::{NodeId, frame::FrameKind, message::Api};
+use tidemark_protocol::{NodeId, api::Api, frame::FrameKind};
 
 use super::{
     client::ClientId,

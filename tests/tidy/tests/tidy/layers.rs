@@ -90,7 +90,7 @@ const BROKER_LAYERS: &[&str] = &[
     "program",
     "simulation",
     "fuzz",
-    "first_release",
+    "compat",
 ];
 
 #[test]
@@ -137,7 +137,8 @@ fn modules_of_the_broker_import_only_those_below() {
         let own_layer = layer(own).unwrap_or_else(|| panic!("{path}: give {own} its layer"));
         let text = read(path);
         let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
-        for name in imported_modules(text) {
+        // Any module may re-export an item of `compat`. Another test checks that none uses one.
+        for name in imported_modules(text).into_iter().filter(|name| name != "compat") {
             let imported = layer(&name).unwrap_or(usize::MAX);
             assert!(imported <= own_layer, "{path} imports crate::{name}, which is above {own}");
         }

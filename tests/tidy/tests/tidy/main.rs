@@ -1,5 +1,6 @@
 //! Properties of the source itself, checked as ordinary tests.
 
+mod compat;
 mod dependencies;
 mod documents;
 mod features;

@@ -28,6 +28,7 @@ const RETIRED: &[(&str, &str, &str)] = &[
     ("broker/", "Surroundings", "BrokerView"),
     ("broker/", "Told", "Response"),
     ("broker/", "Visit", "Connection"),
+    ("broker/", "was_believed", "introduced_without_certificate"),
     ("client/", "Hurry", "SkipLinger"),
     ("client/", "Manner", "Rendering"),
     ("client/", "PATIENCE", "TIMEOUT"),

@@ -118,7 +118,7 @@ impl World {
         };
         let (before, sent_us) = (led(self), self.core.now_us());
         let request = DescribeBucketRequest::new(self.core.chance(300));
-        let described = self.call_added(node, &request)?;
+        let described = self.call(node, &request)?;
         let Some(status) = described.ok().filter(|it| it.unprotected == 0) else { return Ok(()) };
         let point_us = sent_us.saturating_sub((status.lag_ms + 1) * MS);
         let Some(backup) = self.backup.as_ref().filter(|it| !it.is_stray(node)) else {

@@ -163,7 +163,7 @@ impl World {
         // A restore by time may ask for a time before the retained history. The oracles allow for
         // that.
         (request.cut_ms, request.accepts_shortfalls) = (cut_ms, at_ms.is_some());
-        self.retry(None, |world, node| world.call_added(node, &request))
+        self.retry(None, |world, node| world.call(node, &request))
     }
 
     /// The id and the number of partitions of a topic that has just been restored.

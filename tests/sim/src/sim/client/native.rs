@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tidemark_protocol::{
     Failure, Offset,
+    api::{self, Api},
     frame::{Frame, FrameKind, encode_head},
-    message::{self, AddedApi},
     messages::{
         CommitOffsetsRequest, CommitTransactionalOffsetsRequest, ControllerCommandRequest,
         DeleteOffsetsRequest, Durability, EndTransactionRequest, FetchOffsetsRequest,
@@ -70,7 +70,7 @@ pub(super) fn encode(correlation: Correlation, request: &Request, rack: Option<S
         Request::DeleteOffsets(delete) => frame(correlation, &delete, &[]),
         Request::Registry(call) => {
             let request = RegistryRequest::new(call, REGISTRY_TIMEOUT_MS);
-            frame_of((AddedApi::Registry.number(), correlation), &request, &[])
+            frame_of((Api::Registry.number(), correlation), &request, &[])
         }
         Request::Kafka(_) => unreachable!("it has a connection of its own"),
     }
@@ -120,7 +120,7 @@ pub(super) fn decode(request: &Request, frame: &Frame) -> Result<Response, Failu
     })
 }
 
-fn frame<R: message::Request>(correlation: Correlation, request: &R, payload: &[u8]) -> Bytes {
+fn frame<R: api::Request>(correlation: Correlation, request: &R, payload: &[u8]) -> Bytes {
     frame_of((R::API.number(), correlation), request, payload)
 }
 
@@ -134,7 +134,7 @@ fn frame_of(
     [&head.expect("requests are small"), payload].concat().into()
 }
 
-fn reply<R: message::Request>(frame: &Frame) -> Result<R::Response, Failure> {
+fn reply<R: api::Request>(frame: &Frame) -> Result<R::Response, Failure> {
     assert_eq!((frame.kind, frame.api), (FrameKind::Response, R::API.number()));
     frame.message().expect("a broker's response can be decoded")
 }

@@ -1,7 +1,7 @@
 //! Targeted faults that wait for a specific moment, which random timing would rarely hit.
 
 use tidemark_controller::Command;
-use tidemark_protocol::{frame::FrameKind, message::Api, messages::ControllerCommandRequest};
+use tidemark_protocol::{api::Api, frame::FrameKind, messages::ControllerCommandRequest};
 
 use super::{
     Event, FaultClass, FaultStep, JoinFault, MS, Micros, NodeId, Process, SECOND, TopicPartition,

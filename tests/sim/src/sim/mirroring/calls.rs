@@ -5,9 +5,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use tidemark_controller::Command;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId, Offset, PartitionIndex, TopicPartition,
+    api::Request,
     batch::Record,
     frame::{Frame, FrameKind, Preface, encode_head},
-    message::{AddedRequest, Request},
     messages::{
         Acks, ControllerCommandRequest, Durability, FetchPartition, FetchRequest, FetchResponse,
         InitProducerIdRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, OffsetQuery,
@@ -60,16 +60,16 @@ impl Pair {
         Ok(frame.and_then(|frame| decode(&frame)))
     }
 
-    pub(in crate::sim) fn call_added<R: AddedRequest>(
+    pub(in crate::sim) fn call_slow<R: Request>(
         &mut self,
         side: Side,
         request: &R,
     ) -> Called<R::Response> {
         let node = self.any(side);
-        self.call_added_at(node, request)
+        self.call_slow_at(node, request)
     }
 
-    pub(in crate::sim) fn call_added_at<R: AddedRequest>(
+    pub(in crate::sim) fn call_slow_at<R: Request>(
         &mut self,
         node: NodeId,
         request: &R,

@@ -109,7 +109,7 @@ fn start(pair: &mut Pair, side: Side, adopted: &[&str]) -> Result<(), RunError> 
     let request = change(MirrorAction::Start { config, adopt: !adopted.is_empty() });
     pair.core.note(Who::World, "mirror", [side as u64, 0], String::new);
     pair.retry(("M10", "the start"), |pair| {
-        let response = pair.call_added(side, &request)?;
+        let response = pair.call_slow(side, &request)?;
         Ok(response.and_then(|it| it.blockers.first().map_or(Ok(()), not_yet)))
     })
 }
@@ -120,7 +120,7 @@ fn promote(pair: &mut Pair, side: Side, topics: &[&str], force: bool) -> Result<
     pair.core.figures.happened(if force { "forced promotions" } else { "planned promotions" });
     let began_at = pair.image(side).metadata_index();
     pair.retry(("M10", "the promotion"), |pair| {
-        let response = pair.call_added(side, &request)?;
+        let response = pair.call_slow(side, &request)?;
         // A response may be lost, and a broker that has just started has old metadata.
         let image = pair.image(side);
         let has_ended = image.mirror(MIRROR).is_none() && image.metadata_index() > began_at;
@@ -166,7 +166,7 @@ fn promote_as_planned(pair: &mut Pair) -> Result<(), RunError> {
         let property = if topic == KEYED { "M9" } else { "M10" };
         let has_stopped = pair.retry((property, topic), |pair| {
             let described =
-                pair.call_added(Side::West, &DescribeMirrorsRequest::new(LONG_TIMEOUT_MS))?;
+                pair.call_slow(Side::West, &DescribeMirrorsRequest::new(LONG_TIMEOUT_MS))?;
             let problems: Vec<_> = described
                 .into_iter()
                 .flat_map(|it| it.mirrors)

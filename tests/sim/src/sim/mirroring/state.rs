@@ -63,7 +63,7 @@ impl State {
             definition: SchemaDefinition::new(SchemaType::Avro, text),
             normalize: false,
         };
-        let registered = pair.call_added(side, &RegistryRequest::new(call, TIMEOUT_MS))?;
+        let registered = pair.call_slow(side, &RegistryRequest::new(call, TIMEOUT_MS))?;
         Ok(registered.and_then(|response| match response.schema {
             Some(schema) => Ok((schema.id.id, schema.definition.text)),
             None => not_yet("the response has no schema"),
@@ -99,7 +99,7 @@ impl State {
 /// The text of a schema in the promoted cluster.
 fn schema(pair: &mut Pair, id: u32) -> Called<Option<String>> {
     let call = RegistryCall::Schema { key: SchemaKey::Id(id), subject: String::new() };
-    Ok(match pair.call_added(Side::West, &RegistryRequest::new(call, TIMEOUT_MS))? {
+    Ok(match pair.call_slow(Side::West, &RegistryRequest::new(call, TIMEOUT_MS))? {
         Ok(response) => Ok(response.schema.map(|schema| schema.definition.text)),
         Err(failure) if failure.code == ErrorCode::UnknownSchema => Ok(None),
         Err(failure) => Err(failure),

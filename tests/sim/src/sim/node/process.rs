@@ -8,7 +8,7 @@ use tidemark_broker::{
     simulation::{Dial, Output, SimBroker, SimBrokerConfig},
 };
 use tidemark_controller::{FeatureLevel, Image, IncarnationId};
-use tidemark_protocol::{frame::FrameKind, message::Api, messages::VoterId};
+use tidemark_protocol::{api::Api, frame::FrameKind, messages::VoterId};
 use tidemark_storage::DataDirIdentity;
 
 use super::{

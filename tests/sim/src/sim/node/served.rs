@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use tidemark_broker::simulation::SimBroker;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
+    api::Api,
     frame::Frame,
-    message::Api,
     messages::{Acks, FetchResponse, Operation, ProduceRequest, ProduceResponse, RackFetchRequest},
 };
 

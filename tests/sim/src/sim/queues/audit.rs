@@ -3,7 +3,7 @@
 
 use tidemark_protocol::{
     Offset,
-    message::AddedRequest as _,
+    api::Request as _,
     messages::{
         DescribeQueueRequest, ListQueueRecordsRequest, QueueFetchRequest, QueuePartition,
         UnfinishedRecord,
@@ -40,7 +40,7 @@ pub(super) fn describe(
     let request = DescribeQueueRequest::new(group.to_owned());
     pair.at_leader(Side::East, target, |pair, _, id| {
         let described =
-            at_coordinator(pair, Side::East, |pair, node| pair.call_added_at(node, &request))?;
+            at_coordinator(pair, Side::East, |pair, node| pair.call_slow_at(node, &request))?;
         Ok(described.and_then(|all| {
             let found =
                 all.partitions.into_iter().find(|it| it.partition == id && it.end_offset.is_some());
@@ -58,7 +58,7 @@ pub(super) fn list(
         let (mut request, mut records) =
             (ListQueueRecordsRequest::new(group.to_owned(), id, 100), Vec::new());
         loop {
-            match pair.call_added_at(node, &request)? {
+            match pair.call_slow_at(node, &request)? {
                 Ok(page) if page.records.is_empty() => return Ok(Ok(records)),
                 Ok(page) => records.extend(page.records),
                 Err(failure) => return Ok(Err(failure)),

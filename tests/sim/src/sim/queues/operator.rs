@@ -200,7 +200,7 @@ impl Run<'_> {
         *tried = tried.union(&letters);
         let request = MarkRedrivenRequest::new(PLAIN.to_owned(), Some((id, letters.clone())));
         let response =
-            at_coordinator(self.pair, Side::East, |pair, node| pair.call_added_at(node, &request))?;
+            at_coordinator(self.pair, Side::East, |pair, node| pair.call_slow_at(node, &request))?;
         let Ok(mut response) = response else { return Ok(()) };
         let stored = response.redriven.pop().map(|(_, stored)| stored).unwrap_or_default();
         *confirmed = confirmed.union(&letters);
@@ -231,7 +231,7 @@ impl Run<'_> {
             ChangeQueueRecordsRequest::new(group.to_owned(), id, change, vec![offset]);
         request.ends_delays = self.history.made_due.contains(&(id, offset));
         let began_us = self.pair.core.now_us();
-        let response = self.pair.call_added_at(leader, &request)?;
+        let response = self.pair.call_slow_at(leader, &request)?;
         let mut done = self.change(id, offset..offset + 1, began_us, response.is_err());
         done.is_certain = response.is_ok_and(|it| !it.changed.is_empty());
         self.pair.core.figures.happened(if change == RecordChange::Skip {

@@ -72,9 +72,7 @@ pub(super) fn create(pair: &mut Pair, parks: bool) -> Result<(), RunError> {
     for (group, target) in QUEUES {
         let request = QueueHeartbeatRequest::new(group.to_owned(), vec![target.0.to_owned()]);
         pair.retry(("L13", "the start of a group"), |pair| {
-            drop(at_coordinator(pair, Side::East, |pair, node| {
-                pair.call_added_at(node, &request)
-            })?);
+            drop(at_coordinator(pair, Side::East, |pair, node| pair.call_slow_at(node, &request))?);
             Ok(super::audit::describe(pair, group, target)?.map(drop))
         })?;
     }
@@ -115,7 +113,7 @@ fn configure(pair: &mut Pair, group: &str, own: &[(&str, &str)]) -> Result<(), R
     let changes = all.map(|(name, value)| (name.to_owned(), Some(value))).collect();
     let request = QueueSettingsRequest::new(group.to_owned(), changes, TIMEOUT_MS);
     for node in Side::East.nodes() {
-        pair.retry(("L13", "the settings of a group"), |pair| pair.call_added_at(node, &request))?;
+        pair.retry(("L13", "the settings of a group"), |pair| pair.call_slow_at(node, &request))?;
     }
     Ok(())
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{
     LeaderEpoch, NodeId,
+    api::Request,
     batch::{Record, batches},
     frame::Frame,
-    message::AddedRequest,
     messages::{
         QueueAcknowledgeRequest, QueueAcknowledgeResponse, QueueFetchRequest, QueueFetchResponse,
         QueueOutcome, RecordOutcome,
@@ -75,7 +75,7 @@ struct Fetch {
 }
 
 impl Flight {
-    fn begin<R: AddedRequest>(pair: &mut Pair, node: NodeId, request: &R) -> Self {
+    fn begin<R: Request>(pair: &mut Pair, node: NodeId, request: &R) -> Self {
         Self {
             connection: pair.begin(node, R::API.number(), request, &[]),
             sent_us: pair.core.now_us(),

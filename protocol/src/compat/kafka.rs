@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{
+use crate::kafka::{
     apis::Api,
     fetch::{Endpoint, FetchHeader, FetchedTopic, encode_fetch_response},
 };

@@ -1,8 +1,19 @@
-//! Aliases for function names of the first release, kept for source compatibility.
+//! Released items that only other programs use. Each is re-exported at its released path.
 
 #[cfg(feature = "simulation")]
 use crate::disk::{FaultCounts, SimDisk};
 use crate::{Disk, FlushOutcome, Log};
+
+#[cfg(feature = "simulation")]
+pub use crate::disk::FaultCounts as Mishaps;
+pub use crate::{
+    config::AppendOutcome as Appended,
+    log::{
+        CompactionOutcome as CompactionDone, CompactionStats as Compacted,
+        FlushOutcome as FlushDone, RetentionStats as Deleted,
+    },
+    meta::is_unowned_log_dir as is_nobodys_log_dir,
+};
 
 impl<D: Disk> Log<D> {
     /// [`Self::finish_flush`].

@@ -1,4 +1,4 @@
-//! Names and traits of the first release, kept for source compatibility.
+//! Released items that only other programs use. Each is re-exported at its released path.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 

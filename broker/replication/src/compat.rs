@@ -1,8 +1,10 @@
-//! Aliases for function names of the first release, kept for source compatibility.
+//! Released items that only other programs use. Each is re-exported at its released path.
 
 use tidemark_protocol::messages::Position;
 
 use crate::{FetchId, ReplicaBroker, ReplicaId};
+
+pub use crate::{FetchId as AnswerTo, ReplicaBroker as Member};
 
 impl FetchId {
     /// [`Self::new`].

@@ -1,8 +1,13 @@
-//! Aliases for function names of the first release, kept for source compatibility.
+//! Released items that only other programs use. Each is re-exported at its released path.
 
 use tidemark_protocol::{Failure, messages::TopicSettings};
 
 use crate::{Broker, Command, DeleteTopic, Image, Partition, TopicConfig};
+
+pub use crate::{
+    machine::event::CommittedAnswer as Answered,
+    plan::{LocalPartition as Placed, ReplicaBroker as Member, replica_brokers as members},
+};
 
 impl Command {
     /// [`Self::mark_repeated`].
