@@ -39,6 +39,8 @@ fn no_client_changes_the_topic_and_floods_are_counted() -> Result<()> {
 #[test]
 fn upgrades_crashes_and_retention_are_reported_as_gaps() -> Result<()> {
     run("restarts")?;
+    run("corruption")?;
+    run("late_event")?;
     run("disabled")
 }
 

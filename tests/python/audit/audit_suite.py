@@ -6,8 +6,9 @@ It needs the packages of the gateway's scenarios. `cargo test audit::` installs 
 """
 
 from gateway_suite import run
-from guarantees import busy_consumer, callers, cluster, disabled, protection, restarts, stalled_log
+from guarantees import busy_consumer, callers, cluster, corruption, disabled, late_event, protection, restarts, stalled_log
 from walk import walk
 
 if __name__ == "__main__":
-    run({it.__name__: it for it in (walk, callers, protection, busy_consumer, restarts, disabled, stalled_log, cluster)}, __doc__)
+    scenarios = (walk, callers, protection, busy_consumer, restarts, corruption, late_event, disabled, stalled_log, cluster)
+    run({it.__name__: it for it in scenarios}, __doc__)

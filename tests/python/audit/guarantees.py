@@ -178,6 +178,34 @@ def restarts(site: Site) -> None:
         assert not report(nodes, "--since", "1h")["complete"]
 
 
+def corruption(site: Site) -> None:
+    with site.nodes("corruption") as nodes:
+        for name in ("first", "second", "third"):
+            nodes.create_topic(name)
+            search(nodes)
+        stop(nodes, 1)
+        [segment] = (site.directory / "corruption-1/topics" / TOPIC).glob("0/*.log")
+        segment.write_bytes(segment.read_bytes().replace(b'"second"', b'"secomd"'))
+        nodes.start(1)
+        found = report(nodes, "--action", "topic.create")
+        assert [event["resource"] for event in found["events"]] == ["first", "third"], found
+        assert "are corrupt" in found["gaps"][0], found
+
+
+def late_event(site: Site) -> None:
+    """An event that is stored late keeps its time, but its record must not hide what retention deletes before it."""
+    with site.nodes("late") as nodes:
+        nodes.create_topic("early")
+        search(nodes)
+        stop(nodes, 1)
+        shutil.copy(ROOT / "tests/data/audit-1.jsonl", site.directory / "late-1/audit")
+        nodes.start(1)
+        assert report(nodes, "--since", "2026-01-01", "--user", "alice")["events"]
+        lines = nodes.cli("consume", TOPIC, "-e", "-o", "json").splitlines()
+        times = [json.loads(line)["timestamp_ms"] for line in lines]
+        assert len(times) > 1 and times == sorted(times), times
+
+
 def disabled(site: Site) -> None:
     with site.nodes("disabled", audit_retention="0s") as nodes:
         nodes.create_topic("unrecorded")
@@ -248,6 +276,11 @@ def cluster(site: Site) -> None:
         assert gap["node"] == 2
 
         wait_until("three replicas after the restart", lambda: replicas() == [1, 2, 3])
+        nodes.kill(3)
+        shutil.rmtree(site.directory / "cluster-3")
+        nodes.start(3)
+        wait_until("the lost disk", lambda: "node 3 has lost its disk" in " ".join(report(nodes)["gaps"]))
+        wait_until("three replicas after the loss", lambda: replicas() == [1, 2, 3])
         nodes.cli("broker", "drain", "3", "--yes")
         nodes.kill(3)
         wait_until("the removal", lambda: nodes.run("broker", "remove", "3", "--yes").returncode == 0)

@@ -146,13 +146,28 @@ pub(super) async fn read_page(
     let (mut page, now_ms) = (SearchAuditResponse::default(), broker.clock.wall_ms());
     let mut next = match request.from {
         Some(from) => from,
-        None => find_start(broker, &view, (request.query.since_ms, end), &mut page.gaps).await?,
+        None => {
+            match find_start(broker, &view, (request.query.since_ms, end), &mut page.gaps).await {
+                // The scan reaches the corrupt events, and reports them.
+                Err(failure) if failure.code == ErrorCode::CorruptData => view.log_start_offset(),
+                found => found?,
+            }
+        }
     };
     for _ in 0..READS_MAX {
         if next >= end || !page.events.is_empty() {
             break;
         }
-        let read = read(broker, &view, next, READ_BYTES).await?;
+        let read = match read(broker, &view, next, READ_BYTES).await {
+            Ok(read) => read,
+            Err(failure) => {
+                let ranges = view.reader.quarantined();
+                let last = ranges.iter().find(|it| it.contains(&next)).ok_or(failure)?.end - 1;
+                page.gaps.push(format!("the events at offsets {next} to {last} are corrupt"));
+                next = last + 1;
+                continue;
+            }
+        };
         let (bytes, query) = (read.bytes.bytes().clone(), request.query.clone());
         let scanning = broker.cold_reads.run(move || scan(bytes, next, &query, now_ms));
         let corrupt = |error: BatchError| Failure::new(ErrorCode::CorruptData, error.to_string());

@@ -155,9 +155,12 @@ fn no_leader() -> Failure {
 async fn append(broker: &Broker, events: &[AuditEvent]) -> Result<u64, Failure> {
     let view = view(broker)?;
     let mut builder = BatchBuilder::with_capacity(Compression::None, 0);
+    let now_ms = broker.clock.wall_ms();
     for event in events {
-        // A search begins at the first record that is not older than its period.
-        builder.push(event.last_ms, None, Some(&format::encode(event)), &[]);
+        // A search begins at the first record that is not older than its period, and takes the
+        // record before it as proof that retention has deleted nothing newer. So timestamps must
+        // follow the order of the log, even for an event that is stored late.
+        builder.push(event.last_ms.max(now_ms), None, Some(&format::encode(event)), &[]);
     }
     let batch = builder.build().and_then(|mut bytes| Batch::parse(&mut bytes));
     let batch = batch.map_err(|it| Failure::new(ErrorCode::InvalidRequest, it.to_string()))?;

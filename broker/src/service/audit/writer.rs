@@ -3,8 +3,9 @@
 //! The file `audit` in the data directory keeps the events that a stopping node could not store. It is
 //! empty otherwise. Its presence also tells a start after a crash from the first start.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::future::join;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
     messages::{AuditCall, AuditEvent},
@@ -51,7 +52,7 @@ pub(crate) async fn start(broker: &Arc<Broker>, data_dir: &Directory, was_clean:
     }
     let (writing, data_dir) = (Arc::clone(broker), Arc::clone(data_dir));
     broker.tasks.spawn("audit", async move {
-        let work = Box::pin(write_all(&writing, &data_dir, resumed));
+        let work = Box::pin(join(write_all(&writing, &data_dir, resumed), watch_disks(&writing)));
         writing.tasks.shutdown().or_stop(work).await;
     });
 }
@@ -105,6 +106,35 @@ async fn write_all(broker: &Broker, data_dir: &Directory, mut resumed: u64) {
                     sleep(RETRY_PAUSE).await;
                 }
             }
+        }
+    }
+}
+
+/// Records a gap for each broker that returns with a new data directory, because that broker cannot
+/// know that it had events. Controllers do so, since one is always up when a broker registers.
+async fn watch_disks(broker: &Broker) {
+    if !broker.config.roles.is_controller() {
+        return;
+    }
+    // Earlier metadata is history that the node replays.
+    drop(broker.is_current.subscribe().wait_for(|is_current| *is_current).await);
+    let (mut images, mut directories) = (broker.images.clone(), BTreeMap::new());
+    loop {
+        let image = Arc::clone(&images.borrow_and_update());
+        for known in image.brokers() {
+            if directories.insert(known.id, known.directory).is_some_and(|it| it != known.directory)
+            {
+                let reason = format!(
+                    "node {} has lost its disk, and may not have stored its last events",
+                    known.id
+                );
+                broker.audit_log.record(broker.audit_log.gap(&reason));
+            }
+        }
+        directories.retain(|id, _| image.broker(*id).is_some());
+        drop(image);
+        if images.changed().await.is_err() {
+            return;
         }
     }
 }
