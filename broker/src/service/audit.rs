@@ -134,7 +134,11 @@ impl Attempt {
             Some(code) if may_have_taken_effect(code) => AuditOutcome::Unknown,
             Some(_) => AuditOutcome::Failure,
         };
-        event.reason = failure.map(|failure| failure.message.clone());
+        event.reason = failure.map(|failure| match failure.code {
+            // Their messages quote the schema.
+            ErrorCode::InvalidSchema | ErrorCode::IncompatibleSchema => failure.code.name().into(),
+            _ => failure.message.clone(),
+        });
         self.broker.audit_log.record_saying(event, self.message.as_deref());
     }
 

@@ -187,6 +187,13 @@ fn wanted(
             })
             .or_insert_with(|| may.clone().and(change));
     }
+    // A denial has its event already, and `change_access` audits the valid changes.
+    for (name, change) in wanted.iter().filter(|_| may.is_ok()) {
+        if let Err((_, reason)) = change {
+            let failure = Failure::new(ErrorCode::InvalidRequest, reason.clone());
+            context.broker.audit(Action::UserPassword, name).end(Some(&failure));
+        }
+    }
     wanted
 }
 

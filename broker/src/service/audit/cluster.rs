@@ -209,6 +209,9 @@ where
         }
         _ => return serve(broker.clone(), request).await,
     };
+    let mirror = name.clone();
+    let is_deletion =
+        matches!(request.action, MirrorAction::Delete | MirrorAction::DeleteWithAccess);
     let outcome = Box::pin(serve(attempt.broker(), request)).await;
     let mut failure = match &outcome {
         Ok(response) if response.blockers.is_empty() => {
@@ -225,6 +228,14 @@ where
         failure.code.name().clone_into(&mut failure.message);
     }
     attempt.end(failure.as_ref());
+    if is_deletion {
+        let after = broker.image();
+        let topics = image.topics_of_mirror(&mirror).map(|(topic, _)| topic);
+        for topic in topics.filter(|topic| after.topic_by_id(topic.id).is_none()) {
+            let attempt = broker.audit(Action::TopicDelete, &topic.name);
+            attempt.with("id", Some(topic.id), NONE).with("mirror", Some(&mirror), NONE).end(None);
+        }
+    }
     outcome
 }
 
