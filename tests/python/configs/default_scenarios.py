@@ -119,6 +119,7 @@ def configured(site: Site) -> None:
 
         restart("retention_ms=20d,max_batch_bytes=2MiB", 1, 2)
         await_warning("differ in retention_ms")
+        await_warning("orders (records older than 20d")
         assert values(nodes)["retention_ms"] == (days(30), "configuration")
         restart("retention_ms=20d,max_batch_bytes=2MiB", 3)
         await_setting(nodes, "orders", "retention_ms", days(20), "cluster")
@@ -139,7 +140,7 @@ def configured(site: Site) -> None:
         assert b"orders (records older than 1d" in nodes.run("cluster", "upgrade", "--dry-run").stderr
         assert "cluster upgrade" in alter_defaults(nodes, ("log.roll.ms", SET, "5000"), validate_only=True)
         assert "cluster upgrade" in nodes.cli("cluster", "defaults", "--set", "segment_ms=1d", fails=True)
-        await_warning("`topic_defaults` is not in effect")
+        await_warning("`topic_defaults` takes effect with")
         nodes.cli("cluster", "upgrade", "--yes")
         wait_until("the upgrade", lambda: values(nodes) == {"retention_ms": (days(1), "configuration")})
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{BrokerId, messages::TopicSettings};
 
-use super::{DataRisk, TopicDefaults};
+use super::{DataRisk, DefaultSource, TopicDefaults};
 use crate::{
     image::Image,
     settings::{self, TopicConfig},
@@ -75,6 +75,20 @@ impl Image {
             && defaults.agreed(self) == *defaults
     }
 
+    /// The values that only some brokers have configured, as names and values. One takes effect
+    /// when the other brokers get it too, or are removed.
+    #[doc(hidden)]
+    pub fn disputed_defaults(&self) -> Vec<(&String, &String)> {
+        let (defaults, mut disputed) = (self.topic_defaults(), Vec::new());
+        for name in defaults.configured_names() {
+            let votes = defaults.votes(self, name);
+            if votes.len() > 1 && !defaults.set_in(DefaultSource::Dynamic).contains_key(name) {
+                disputed.extend(votes.into_keys().flatten().map(|value| (name, value)));
+            }
+        }
+        disputed
+    }
+
     /// Why the configured defaults in effect are not those of every broker, in one sentence each.
     #[doc(hidden)]
     pub fn configured_defaults_warnings(&self) -> Vec<String> {
@@ -87,7 +101,7 @@ impl Image {
                 let votes = votes.into_iter().map(describe_vote).collect::<Vec<_>>().join(", ");
                 warnings.push(format!(
                     "the brokers' `topic_defaults` differ in {name} ({votes}), so it stays at \
-                     {current}; restart all brokers with the same value"
+                     {current} until all registered brokers have the same value"
                 ));
             } else if votes.contains_key(&None) && defaults.is_retained(name) {
                 warnings.push(format!(

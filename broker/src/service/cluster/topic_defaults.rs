@@ -121,6 +121,10 @@ fn describe(
         }
     }
     response.warnings = after.configured_defaults_warnings();
+    response.warnings.extend(after.disputed_defaults().into_iter().filter_map(|(name, value)| {
+        let deletions = deletions(broker, after, [(name, value)])?;
+        Some(format!("{name}={value} takes effect if the brokers agree on it. It {deletions}"))
+    }));
     if let Err(failure) = before.require_topic_defaults() {
         response.warnings.extend(waiting_for_upgrade(broker, before));
         response.warnings.extend((!changes.is_empty()).then_some(failure.message));
@@ -136,7 +140,21 @@ fn describe(
 /// What this broker's `topic_defaults` will do once the feature level allows it.
 fn waiting_for_upgrade(broker: &Guarded, image: &Image) -> Option<String> {
     let configured = Some(&broker.config.topic_defaults).filter(|it| !it.is_empty())?;
-    let changes = configured.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+    let waits =
+        format!("`topic_defaults` takes effect with `tidemark cluster upgrade`: {TOPIC_DEFAULTS}");
+    Some(match deletions(broker, image, configured) {
+        Some(deletions) => format!("{waits}. It {deletions}"),
+        None => waits,
+    })
+}
+
+/// Names the topics whose records are at risk if these defaults take effect, as part of a sentence.
+fn deletions<'a>(
+    broker: &Guarded,
+    image: &Image,
+    values: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> Option<String> {
+    let changes = values.into_iter().map(|(name, value)| (name.clone(), Some(value.clone())));
     let changes: SettingChanges = changes.collect();
     let change = ChangeTopicDefaults::Alter { changes: changes.clone(), may_delete: true };
     let mut preview = TopicDefaultsResponse::default();
@@ -146,19 +164,12 @@ fn waiting_for_upgrade(broker: &Guarded, image: &Image) -> Option<String> {
             add_topics(broker, (image, &after), &changes, &mut preview);
         }
     });
-    let waits = format!(
-        "`topic_defaults` is not in effect until `tidemark cluster upgrade`: {TOPIC_DEFAULTS}"
-    );
     let first = preview.at_risk.iter().take(WARNED_MAX);
     let first: Vec<_> =
         first.map(|it| format!("{} ({})", it.name, it.effects.join("; "))).collect();
-    Some(match preview.topics_at_risk {
-        0 => waits,
-        count => format!(
-            "{waits}. It can then permanently delete records, in {count} of the topics: {}",
-            first.join(", ")
-        ),
-    })
+    let (count, first) = (preview.topics_at_risk, first.join(", "));
+    (count > 0)
+        .then(|| format!("can then permanently delete records, in {count} of the topics: {first}"))
 }
 
 fn describe_default(defaults: &TopicDefaults, setting: &Setting) -> TopicDefault {

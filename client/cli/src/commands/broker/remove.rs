@@ -66,12 +66,9 @@ pub(super) async fn run(session: &Session, args: RemoveArgs) -> Result<Exit, Cli
     };
     let change = BrokerChange::Unregister;
     admin.change_broker(id, change, true).await.map_err(|error| refused(error.into()))?;
-    // Not every user may read them.
+    // The remaining brokers may agree on a default that deletes records. Not every user may read them.
     for warning in admin.topic_defaults().await.unwrap_or_default().warnings {
-        output::note(format_args!(
-            "warning: {warning}. A value on which the remaining brokers agree takes effect; preview it \
-             with `tidemark cluster defaults --set NAME=VALUE --dry-run`"
-        ));
+        output::note(format_args!("warning: {warning}"));
     }
     if !consent.dry_run {
         if !consent.yes {
