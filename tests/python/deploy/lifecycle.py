@@ -38,6 +38,8 @@ def inside(command: list[str]) -> None:
         "name": "client",
         "image": "tidemark:0.1.0",
         "command": command,
+        # Without a request, a busy machine starves the consumer until its session times out.
+        "resources": {"requests": {"cpu": "500m"}},
         "env": [{"name": "PYTHONPATH", "value": os.environ.get("PYTHONPATH", "")}],
         "volumeMounts": [
             {"name": f"host-{at}", "mountPath": path, "readOnly": path != str(LOGS)} for at, path in enumerate(paths)
