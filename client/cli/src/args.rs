@@ -6,11 +6,12 @@ use clap::{Args, Parser, Subcommand, error::ContextKind};
 use clap_complete::Shell;
 use serde::Serialize;
 use tidemark_protocol::frame::{VERSION_MAX, VERSION_MIN};
+use tokio::runtime::Builder;
 
 use crate::{
     commands::{
-        audit, bench, broker, bucket, cluster, consume, group, mirror, partition, produce, profile,
-        quota, schema, topic, txn, up, user,
+        Running, audit, bench, broker, bucket, cluster, consume, group, mirror, partition, produce,
+        profile, quota, schema, topic, txn, up, user,
     },
     complete,
     exit::{CliError, EXIT_CODES_HELP, Exit},
@@ -210,49 +211,40 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
         brokers
     };
     let session = Session { brokers, timeout, ca, login, output };
-    match cli.command {
-        Command::Topic(args) if args.moves_records() => {
-            multi_threaded()?.block_on(topic::run(&session, args))
-        }
-        Command::Topic(args) => single_threaded()?.block_on(topic::run(&session, args)),
-        Command::Produce(args) => multi_threaded()?.block_on(produce::run(&session, *args)),
-        Command::Consume(args) => multi_threaded()?.block_on(consume::run(&session, *args)),
-        Command::Group(args) => single_threaded()?.block_on(group::run(&session, args)),
-        Command::Schema(args) => single_threaded()?.block_on(schema::run(&session, args)),
-        Command::Bench(args) => multi_threaded()?.block_on(bench::run(&session, *args)),
-        Command::Broker(args) => single_threaded()?.block_on(broker::run(&session, args)),
-        Command::Bucket(args) => single_threaded()?.block_on(bucket::run(&session, args)),
-        Command::Mirror(args) => single_threaded()?.block_on(mirror::run(&session, args)),
-        Command::Txn(args) => single_threaded()?.block_on(txn::run(&session, args)),
-        Command::Cluster(args) => single_threaded()?.block_on(cluster::run(&session, args)),
-        Command::Partition(args) => single_threaded()?.block_on(partition::run(&session, args)),
-        Command::Quota(args) => single_threaded()?.block_on(quota::run(&session, args)),
-        Command::Up(args) => single_threaded()?.block_on(up::run(&session, args)),
-        Command::User(args) => single_threaded()?.block_on(user::run(&session, args)),
-        Command::Access(args) => {
-            single_threaded()?.block_on(cluster::access::show(&session, &args))
-        }
-        Command::Audit(args) => single_threaded()?.block_on(audit::run(&session, args)),
-        Command::Profile(args) => profile::run(&session, args),
+    let moves_records = match &cli.command {
+        Command::Produce(_) | Command::Consume(_) | Command::Bench(_) => true,
+        Command::Topic(args) => args.moves_records(),
+        _ => false,
+    };
+    let running: Running<'_> = match cli.command {
+        Command::Produce(args) => produce::run(&session, *args),
+        Command::Consume(args) => consume::run(&session, *args),
+        Command::Bench(args) => bench::run(&session, *args),
+        Command::Topic(args) => Box::pin(topic::run(&session, args)),
+        Command::Group(args) => Box::pin(group::run(&session, args)),
+        Command::Schema(args) => Box::pin(schema::run(&session, args)),
+        Command::Broker(args) => Box::pin(broker::run(&session, args)),
+        Command::Bucket(args) => Box::pin(bucket::run(&session, args)),
+        Command::Mirror(args) => Box::pin(mirror::run(&session, args)),
+        Command::Txn(args) => Box::pin(txn::run(&session, args)),
+        Command::Cluster(args) => Box::pin(cluster::run(&session, args)),
+        Command::Partition(args) => Box::pin(partition::run(&session, args)),
+        Command::Quota(args) => Box::pin(quota::run(&session, args)),
+        Command::Up(args) => Box::pin(up::run(&session, args)),
+        Command::User(args) => Box::pin(user::run(&session, args)),
+        Command::Audit(args) => Box::pin(audit::run(&session, args)),
+        Command::Access(ref args) => Box::pin(cluster::access::show(&session, args)),
+        Command::Profile(args) => return profile::run(&session, args),
         Command::Completion(args) => {
-            output::print_bytes(&complete::script(args.shell)?).map(|()| Exit::Success)
+            return output::print_bytes(&complete::script(args.shell)?).map(|()| Exit::Success);
         }
-        Command::Version => session.output.print(&VERSION).map(|()| Exit::Success),
-    }
-}
-
-/// One thread, which starts fastest: enough for administration.
-fn single_threaded() -> Result<tokio::runtime::Runtime, CliError> {
-    build(tokio::runtime::Builder::new_current_thread())
-}
-
-/// For moving data: this thread reads and writes files while others drive the sockets.
-fn multi_threaded() -> Result<tokio::runtime::Runtime, CliError> {
-    build(tokio::runtime::Builder::new_multi_thread())
-}
-
-fn build(mut builder: tokio::runtime::Builder) -> Result<tokio::runtime::Runtime, CliError> {
-    builder.enable_all().build().map_err(|error| CliError::error(format!("cannot start: {error}")))
+        Command::Version => return session.output.print(&VERSION).map(|()| Exit::Success),
+    };
+    // One thread starts fastest. To move records, it handles the files while others drive the sockets.
+    let mut builder =
+        if moves_records { Builder::new_multi_thread() } else { Builder::new_current_thread() };
+    let runtime = builder.enable_all().build();
+    runtime.map_err(|error| CliError::error(format!("cannot start: {error}")))?.block_on(running)
 }
 
 #[derive(Serialize)]

@@ -1,15 +1,12 @@
 //! The subcommands of `tidemark`, one module each.
 
 pub(crate) mod audit;
-pub(crate) mod bench;
 pub(crate) mod broker;
 pub(crate) mod bucket;
 pub(crate) mod cluster;
-pub(crate) mod consume;
 pub(crate) mod group;
 pub(crate) mod mirror;
 pub(crate) mod partition;
-pub(crate) mod produce;
 pub(crate) mod profile;
 pub(crate) mod quota;
 pub(crate) mod restore;
@@ -18,3 +15,5 @@ pub(crate) mod topic;
 pub(crate) mod txn;
 pub(crate) mod up;
 pub(crate) mod user;
+
+pub(crate) use tidemark_cli_core::commands::{Running, bench, consume, produce};

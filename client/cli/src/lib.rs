@@ -2,29 +2,24 @@
 //!
 //! Reading order: [`args`], [`session`], then [`commands`], which has one module per subcommand.
 //! The subcommands share replica [`placement`] and [`moves`], the [`position`] grammar, and the
-//! input and output formats in [`mod@format`].
+//! output formats in [`mod@format`]. `produce`, `consume` and `bench` are in `tidemark-cli-core`.
 
 mod args;
 mod commands;
 mod complete;
 mod confirm;
-mod exit;
 mod foreign;
-mod format;
 mod moves;
 mod names;
-mod pattern;
 mod placement;
 mod plugin;
-mod security;
-mod session;
-mod stop;
 mod watch;
 
 use std::process::ExitCode;
-use tidemark_formats::position;
 
 use clap::CommandFactory as _;
+use tidemark_cli_core::{exit, format, pattern, security, session, stop};
+use tidemark_formats::position;
 
 /// Runs `tidemark` with the process's arguments and environment.
 pub fn main() -> ExitCode {

@@ -4,16 +4,12 @@
 mod check;
 mod clean;
 mod list;
-mod source;
 mod status;
 mod verify;
 
-use std::sync::Arc;
-
 use clap::{Args, Subcommand};
-use tidemark_bucket::{Bucket, BucketError, BucketUrl, CloudStore};
+use tidemark_cli_core::backups::{Cluster, Source, open, parse};
 
-pub(crate) use self::source::Source;
 use crate::{
     exit::{CliError, Exit},
     session::Session,
@@ -45,19 +41,4 @@ pub(crate) async fn run(session: &Session, args: BucketArgs) -> Result<Exit, Cli
         Verb::Verify(args) => verify::run(session, &args).await,
         Verb::Clean(args) => clean::run(session, &args).await,
     }
-}
-
-impl From<BucketError> for CliError {
-    fn from(error: BucketError) -> Self {
-        Self::error(error.to_string())
-    }
-}
-
-/// Arguments are text, because the parser's own error would repeat a URL with credentials.
-fn parse(text: &str) -> Result<BucketUrl, CliError> {
-    text.parse().map_err(|error| CliError::usage(format!("the bucket's URL {error}")))
-}
-
-fn open(url: &BucketUrl) -> Result<Bucket, CliError> {
-    Ok(Bucket::new(Arc::new(CloudStore::open(url)?)))
 }

@@ -26,6 +26,7 @@ use tidemark_protocol::{
 use crate::{
     commands::restore,
     exit::{CliError, Exit},
+    format::parse_setting,
     placement::{self, Partition},
     session::{self, Session},
 };
@@ -186,16 +187,6 @@ impl Described {
     /// Bytes on disk of all partitions, one replica each.
     fn size_bytes(&self) -> u64 {
         self.extents().map(|it| it.size_bytes).sum()
-    }
-}
-
-/// Parses `name=value`. Names may have dots, as Kafka writes them.
-pub(crate) fn parse_setting(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.replace('.', "_"), value.to_owned())),
-        _ => {
-            Err(format!("`{text}` is not a setting; expected name=value, such as retention_ms=7d"))
-        }
     }
 }
 

@@ -70,7 +70,7 @@ pub(crate) struct UpArgs {
     secure: bool,
 
     /// Setting for all nodes, as in the configuration file; may be repeated
-    #[arg(short, long, value_name = "NAME=VALUE", value_parser = crate::commands::topic::parse_setting)]
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = crate::format::parse_setting)]
     set: Vec<(String, String)>,
 }
 

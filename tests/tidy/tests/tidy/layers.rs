@@ -19,7 +19,12 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ("client", "client", &["protocol", "tls"]),
     ("formats", "client/formats", &["client", "protocol", "schema"]),
     ("api", "broker/gateway", &["client", "formats", "protocol"]),
-    ("cli", "client/cli", &["bucket", "client", "formats", "protocol", "storage", "tls"]),
+    ("cli-core", "client/cli/core", &["bucket", "client", "formats", "protocol"]),
+    (
+        "cli",
+        "client/cli",
+        &["bucket", "cli-core", "client", "formats", "protocol", "storage", "tls"],
+    ),
     ("console", "broker/console", &["api", "client", "formats", "protocol"]),
     (
         "broker",

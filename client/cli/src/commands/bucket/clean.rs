@@ -6,7 +6,7 @@ use clap::Args;
 use serde::Serialize;
 use tidemark_bucket::{Bucket, Listed, Sweeper, layout, verify};
 
-use super::{Source, source::Cluster};
+use super::{Cluster, Source};
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},

@@ -11,9 +11,9 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    commands::topic::parse_setting,
     confirm::Consent,
     exit::{CliError, Exit},
+    format::parse_setting,
     format::{
         output::{self, Page, Report, Rows, Tone},
         quantity,

@@ -20,11 +20,11 @@ const ECHO: Duration = Duration::from_millis(500);
 /// Watches for the signals from its creation on. If the command does not attend to one, the next one ends the process, or
 /// [`GRACE_PERIOD`] does. That holds after this is dropped, too: the signals never get their usual effect back.
 #[derive(Debug)]
-pub(crate) struct Stop(mpsc::Receiver<Exit>);
+pub struct Stop(mpsc::Receiver<Exit>);
 
 impl Stop {
     #[expect(clippy::disallowed_methods, reason = "it ends with the process")]
-    pub(crate) fn new() -> Result<Self, CliError> {
+    pub fn new() -> Result<Self, CliError> {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(pass_on(Signals::new()?, sender));
         Ok(Self(receiver))
@@ -32,7 +32,7 @@ impl Stop {
 
     /// Waits for the next signal, and returns the exit code of a command that it interrupts.
     /// Dropping the future loses nothing.
-    pub(crate) async fn next(&mut self) -> Exit {
+    pub async fn next(&mut self) -> Exit {
         self.0.recv().await.expect("the task that sends never ends")
     }
 }

@@ -4,31 +4,28 @@ use std::collections::BTreeSet;
 
 use tidemark_client::Admin;
 use tidemark_protocol::is_internal_topic;
-pub(crate) use tidemark_protocol::wildcard::matches;
+pub use tidemark_protocol::wildcard::matches;
 
 use crate::exit::{CliError, Exit};
 
 /// Whether the name is a pattern. No topic has a `*` in its name.
-pub(crate) fn is_pattern(name: &str) -> bool {
+pub fn is_pattern(name: &str) -> bool {
     name.contains('*')
 }
 
 /// The names, with each pattern replaced by the topics that match it, apart from internal ones.
 /// Each name appears once. A pattern that matches no topic is an error.
-pub(crate) async fn expand(admin: &Admin, wanted: &[String]) -> Result<Vec<String>, CliError> {
+pub async fn expand(admin: &Admin, wanted: &[String]) -> Result<Vec<String>, CliError> {
     expand_among(&candidates(admin, wanted).await?, wanted)
 }
 
 /// As [`expand`], but leaves out a pattern that matches no topic.
-pub(crate) async fn expand_existing(
-    admin: &Admin,
-    wanted: &[String],
-) -> Result<Vec<String>, CliError> {
+pub async fn expand_existing(admin: &Admin, wanted: &[String]) -> Result<Vec<String>, CliError> {
     Ok(distinct(&candidates(admin, wanted).await?, wanted))
 }
 
 /// As [`expand`], for the topics that are known.
-pub(crate) fn expand_among(known: &[String], wanted: &[String]) -> Result<Vec<String>, CliError> {
+pub fn expand_among(known: &[String], wanted: &[String]) -> Result<Vec<String>, CliError> {
     if let Some(name) = wanted.iter().find(|name| meant(known, name).is_empty()) {
         let error = CliError::new(Exit::NotFound, format!("no topic matches `{name}`"));
         return Err(error.with_hint("`tidemark topic list` shows all topics"));
@@ -60,7 +57,7 @@ fn meant<'a>(known: &'a [String], name: &'a str) -> Vec<&'a str> {
 }
 
 /// A regular expression for whole names that match one of the patterns; `None` without patterns.
-pub(crate) fn regex(wanted: &[String]) -> Option<String> {
+pub fn regex(wanted: &[String]) -> Option<String> {
     let patterns = wanted.iter().filter(|name| is_pattern(name));
     let one =
         |pattern: &String| pattern.split('*').map(regex::escape).collect::<Vec<_>>().join(".*");

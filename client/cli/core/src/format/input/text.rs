@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Takes UTF-8, and UTF-16 with a byte-order mark. `-` is standard input.
-pub(crate) fn read_text(path: &Path, bytes_max: usize) -> Result<String, CliError> {
+pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, CliError> {
     let failed =
         |exit, why: String| CliError::new(exit, format!("cannot read {}: {why}", path.display()));
     let unreadable = |error: io::Error| {

@@ -23,11 +23,7 @@ pub(super) async fn warn(admin: &Admin, topic: &str, delay: Duration) {
 }
 
 /// The warning, if retention can delete records before they are due.
-pub(crate) async fn beyond_retention(
-    admin: &Admin,
-    topic: &str,
-    delay: Duration,
-) -> Option<String> {
+pub async fn beyond_retention(admin: &Admin, topic: &str, delay: Duration) -> Option<String> {
     let retention = super::retention(&admin.describe_topic(topic).await.ok()?.settings)?;
     (delay >= retention).then(|| {
         format!(

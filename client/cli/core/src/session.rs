@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The values of the global flags.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub struct Session {
     pub brokers: Vec<String>,
     /// `None`: the default of the verb.
     pub timeout: Option<Duration>,
@@ -35,7 +35,7 @@ pub(crate) struct Session {
 
 impl Session {
     /// Connects to the first broker that answers.
-    pub(crate) async fn client(&self) -> Result<Client, CliError> {
+    pub async fn client(&self) -> Result<Client, CliError> {
         let config = ClientConfig {
             bootstrap: self.brokers.clone(),
             client_id: "tidemark-cli".to_owned(),
@@ -52,26 +52,26 @@ impl Session {
     }
 
     /// How connections are protected. `--ca` overrides the login file.
-    pub(crate) fn security(&self) -> Result<Security, CliError> {
+    pub fn security(&self) -> Result<Security, CliError> {
         match (&self.login, self.ca.as_deref()) {
             (Some(login), None) => Ok(login.security.clone()),
             (_, ca) => security::find(ca),
         }
     }
 
-    pub(crate) async fn admin(&self) -> Result<Admin, CliError> {
+    pub async fn admin(&self) -> Result<Admin, CliError> {
         Ok(self.client().await?.admin())
     }
 }
 
 /// The current time, in milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> TimestampMs {
+pub fn now_ms() -> TimestampMs {
     jiff::Timestamp::now().as_millisecond()
 }
 
 /// Fetches a topic's partitions and leaders. If it does not exist, the error suggests similar
 /// names.
-pub(crate) async fn topic(admin: &Admin, name: &str) -> Result<TopicMetadata, CliError> {
+pub async fn topic(admin: &Admin, name: &str) -> Result<TopicMetadata, CliError> {
     let mut found = admin.metadata(Some(vec![name.to_owned()])).await?.topics;
     match found.pop() {
         Some(topic) => Ok(topic),
@@ -84,7 +84,7 @@ pub(crate) async fn topic(admin: &Admin, name: &str) -> Result<TopicMetadata, Cl
 }
 
 /// The error for a topic that does not exist, with similar names.
-pub(crate) fn unknown_topic(name: &str, known: &MetadataResponse) -> CliError {
+pub fn unknown_topic(name: &str, known: &MetadataResponse) -> CliError {
     let error = CliError::new(Exit::NotFound, format!("no topic `{name}`"));
     if name.contains([':', '@']) {
         return error.with_hint(format!("to give a position, write `--offset {name}`"));

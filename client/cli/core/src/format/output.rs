@@ -23,11 +23,11 @@ use crate::{
     format::{csv, escape},
 };
 use columns::Column;
-pub(crate) use columns::Rows;
+pub use columns::Rows;
 
 /// How a result is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub enum Format {
     /// Aligned columns, as many as fit the terminal.
     #[default]
     Table,
@@ -45,7 +45,7 @@ pub(crate) enum Format {
 
 /// When to use colour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Color {
+pub enum Color {
     /// On a terminal, unless `NO_COLOR` is set.
     #[default]
     Auto,
@@ -55,7 +55,7 @@ pub(crate) enum Color {
 
 /// How to print.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Output {
+pub struct Output {
     pub format: Format,
     pub headers: bool,
     /// Colour on standard output.
@@ -66,7 +66,7 @@ pub(crate) struct Output {
 
 /// A terminal that a text is written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Terminal {
+pub struct Terminal {
     /// Columns that tables may take; `None`: any number.
     width: Option<usize>,
 }
@@ -81,7 +81,7 @@ impl Terminal {
 }
 
 /// A result of a command.
-pub(crate) trait Report: Serialize {
+pub trait Report: Serialize {
     /// Name and version of the JSON form, `tidemark/<what>/<version>`.
     const SCHEMA: &'static str;
     /// The form for people.
@@ -98,7 +98,7 @@ struct Envelope<'a, R> {
 }
 
 impl Output {
-    pub(crate) fn new(format: Format, headers: bool, color: Color) -> Self {
+    pub fn new(format: Format, headers: bool, color: Color) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let color = match color {
             Color::Auto => io::stdout().is_terminal() && !no_color,
@@ -110,7 +110,7 @@ impl Output {
 
     /// Adapts to the terminal on standard output, if it is one.
     #[must_use]
-    pub(crate) fn for_stdout(self) -> Self {
+    pub fn for_stdout(self) -> Self {
         let terminal = Terminal::behind(&io::stdout());
         match self.format {
             Format::Wide => Self {
@@ -123,12 +123,12 @@ impl Output {
     }
 
     /// Prints one report to standard output.
-    pub(crate) fn print<R: Report>(self, report: &R) -> Result<(), CliError> {
+    pub fn print<R: Report>(self, report: &R) -> Result<(), CliError> {
         print_bytes(&self.render(report)?)
     }
 
     /// Prints a report in place of the last one if standard output is a terminal.
-    pub(crate) fn print_again<R: Report>(self, report: &R) -> Result<(), CliError> {
+    pub fn print_again<R: Report>(self, report: &R) -> Result<(), CliError> {
         let text = self.render(report)?;
         if self.terminal.is_none() {
             return print_bytes(&text);
@@ -139,7 +139,7 @@ impl Output {
         print_bytes(&[b"\x1b[H", &lines.concat()[..], b"\x1b[J"].concat())
     }
 
-    pub(crate) fn render<R: Report>(self, report: &R) -> Result<Vec<u8>, CliError> {
+    pub fn render<R: Report>(self, report: &R) -> Result<Vec<u8>, CliError> {
         Ok(match self.format {
             Format::Table | Format::Wide => {
                 let mut page = Page::new(self.headers, self.color, self.terminal);
@@ -169,7 +169,7 @@ impl Output {
 }
 
 /// A report as one JSON object, with a line end.
-pub(crate) fn json<R: Report>(report: &R) -> Result<Vec<u8>, CliError> {
+pub fn json<R: Report>(report: &R) -> Result<Vec<u8>, CliError> {
     let mut bytes = serde_json::to_vec_pretty(&Envelope { schema: R::SCHEMA, report })
         .map_err(|error| CliError::error(format!("cannot print: {error}")))?;
     bytes.push(b'\n');
@@ -177,7 +177,7 @@ pub(crate) fn json<R: Report>(report: &R) -> Result<Vec<u8>, CliError> {
 }
 
 /// Writes `bytes` to standard output. It is no error if the reader has closed it.
-pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
+pub fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -188,7 +188,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
 }
 
 /// Prints a line for the user, on standard error.
-pub(crate) fn note(line: impl std::fmt::Display) {
+pub fn note(line: impl std::fmt::Display) {
     let mut stderr = io::stderr();
     let line = line.to_string();
     let line = if stderr.is_terminal() { escape::visible(&line) } else { line.into() };
@@ -197,13 +197,13 @@ pub(crate) fn note(line: impl std::fmt::Display) {
 }
 
 /// Prints a label in white on a colour of the terminal, on standard error.
-pub(crate) fn paint_note(label: &str, background: u8) {
+pub fn paint_note(label: &str, background: u8) {
     drop(writeln!(io::stderr(), "\x1b[97;{background}m{}\x1b[0m", escape::visible(label)));
 }
 
 /// Reports why a list is incomplete: one line per reason, with the partitions of the internal
 /// `topic` to which it applies.
-pub(crate) fn report_missing<'a>(
+pub fn report_missing<'a>(
     what: &str,
     topic: &str,
     unavailable: impl Iterator<Item = (PartitionIndex, &'a Failure)>,
@@ -225,7 +225,7 @@ pub(crate) fn report_missing<'a>(
 }
 
 /// A table as text for standard error: what will happen, before the user is asked.
-pub(crate) fn plain_table(rows: &Rows) -> String {
+pub fn plain_table(rows: &Rows) -> String {
     let mut page = Page::new(true, false, Terminal::behind(&io::stderr()));
     page.table(rows);
     page.text
@@ -233,7 +233,7 @@ pub(crate) fn plain_table(rows: &Rows) -> String {
 
 /// The colour of a line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub enum Tone {
     #[default]
     Plain,
     Good,
@@ -242,7 +242,7 @@ pub(crate) enum Tone {
 
 /// The text of a report.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub struct Page {
     text: String,
     headers: bool,
     color: bool,
@@ -255,7 +255,7 @@ impl Page {
     }
 
     /// Whether names of columns are wanted, and so is text around tables that repeats them.
-    pub(crate) fn has_headers(&self) -> bool {
+    pub fn has_headers(&self) -> bool {
         self.headers
     }
 
@@ -265,14 +265,14 @@ impl Page {
     }
 
     /// Adds a line.
-    pub(crate) fn line(&mut self, text: &str, tone: Tone) {
+    pub fn line(&mut self, text: &str, tone: Tone) {
         let painted = self.paint(&self.shown(text), tone);
         self.text.push_str(&painted);
         self.text.push('\n');
     }
 
     /// Adds a title, after an empty line unless it is the first line.
-    pub(crate) fn title(&mut self, text: &str) {
+    pub fn title(&mut self, text: &str) {
         if !self.text.is_empty() {
             self.text.push('\n');
         }
@@ -283,7 +283,7 @@ impl Page {
     }
 
     /// Adds labels and values, one pair per line, indented.
-    pub(crate) fn fields(&mut self, fields: &[(&str, String)]) {
+    pub fn fields(&mut self, fields: &[(&str, String)]) {
         let width = fields.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
         for (label, value) in fields {
             let line = format!("  {label:width$}  {}\n", self.shown(value));
@@ -293,7 +293,7 @@ impl Page {
 
     /// Adds a table without borders, so that `awk` can cut it. On a terminal that is too narrow,
     /// some columns are left out.
-    pub(crate) fn table(&mut self, rows: &Rows) {
+    pub fn table(&mut self, rows: &Rows) {
         let fitted;
         let rows = match self.terminal {
             Some(terminal) => {

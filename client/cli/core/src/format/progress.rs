@@ -13,7 +13,7 @@ const REDRAW_EVERY: Duration = Duration::from_millis(100);
 
 /// A progress bar that may be hidden.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub struct Progress {
     bar: ProgressBar,
     started: Instant,
     redrawn: Instant,
@@ -23,7 +23,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// `total` has the unit of the position in [`Progress::update`]; `None` shows no time left.
-    pub(crate) fn new(total: Option<u64>) -> Self {
+    pub fn new(total: Option<u64>) -> Self {
         let (bar, template) = match total {
             Some(total) => {
                 (ProgressBar::new(total.max(1)), "{msg} [{wide_bar}] {percent:>3}% {eta} left")
@@ -38,14 +38,14 @@ impl Progress {
     }
 
     /// A bar that is never shown.
-    pub(crate) fn hidden() -> Self {
+    pub fn hidden() -> Self {
         let mut hidden = Self::new(None);
         hidden.shown = true;
         hidden
     }
 
     /// Updates the bar; cheap enough to call for every batch.
-    pub(crate) fn update(&mut self, position: u64, records: u64, bytes: u64) {
+    pub fn update(&mut self, position: u64, records: u64, bytes: u64) {
         let now = Instant::now();
         if now - self.redrawn < REDRAW_EVERY {
             return;
@@ -68,22 +68,23 @@ impl Progress {
     }
 
     /// Removes the bar, so that the summary starts on a clean line.
-    pub(crate) fn finish(&self) {
+    pub fn finish(&self) {
         self.bar.finish_and_clear();
     }
 }
 
 /// One line about something that is waited for, on standard error if that is a terminal.
 #[derive(Debug)]
-pub(crate) struct Status(ProgressBar);
+pub struct Status(ProgressBar);
 
 impl Status {
-    pub(crate) fn new() -> Self {
+    #[expect(clippy::new_without_default, reason = "it draws on the terminal")]
+    pub fn new() -> Self {
         let style = ProgressStyle::with_template("{msg}").expect("the template is a constant");
         Self(ProgressBar::no_length().with_style(style))
     }
 
-    pub(crate) fn show(&self, text: String) {
+    pub fn show(&self, text: String) {
         self.0.set_message(text);
         self.0.tick();
     }

@@ -3,7 +3,7 @@
 //! Input is sent unchanged: nothing is trimmed, decoded or added. Reading stops at the first
 //! failure; the records accepted before are still delivered and reported.
 
-pub(crate) mod delay;
+pub mod delay;
 mod encode;
 mod obstacle;
 mod send;
@@ -21,6 +21,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
+    commands::Running,
     exit::{CliError, Exit},
     format::{
         escape,
@@ -63,7 +64,7 @@ Examples:
   tidemark produce orders --csv --key-field id orders.csv
   tidemark produce orders -D '\\n\\n' --durability disk -v
   tidemark produce pictures --whole --key cat cat.png")]
-pub(crate) struct ProduceArgs {
+pub struct ProduceArgs {
     /// Name of the topic
     topic: String,
 
@@ -355,7 +356,11 @@ impl RecordTemplate {
     }
 }
 
-pub(crate) async fn run(session: &Session, args: ProduceArgs) -> Result<Exit, CliError> {
+pub fn run(session: &Session, args: ProduceArgs) -> Running<'_> {
+    Box::pin(produce(session, args))
+}
+
+async fn produce(session: &Session, args: ProduceArgs) -> Result<Exit, CliError> {
     let mut source = Source::open(&args.files, &args.input.values, args.skip)?;
     source.encoders = args.schemas.encoders(session, &args.topic, args.input.json).await?;
     if args.check {
@@ -475,7 +480,7 @@ impl Target {
 }
 
 /// The age at which a topic's records are deleted; `None`: never.
-pub(crate) fn retention(settings: &[SettingValue]) -> Option<Duration> {
+pub fn retention(settings: &[SettingValue]) -> Option<Duration> {
     let value = |name| Some(&*settings.iter().find(|it| it.name == name)?.value);
     if value("cleanup_policy").is_some_and(|policy| !policy.contains("delete")) {
         return None;

@@ -167,7 +167,7 @@ impl Slices {
 }
 
 /// Start and end of each partition, and the offsets of the range's times.
-pub(crate) async fn extents(
+pub async fn extents(
     admin: &Admin,
     topic: &str,
     partitions: &[PartitionIndex],

@@ -14,7 +14,7 @@ use tidemark_client::{LoginFile, Security};
 use crate::exit::CliError;
 
 /// Reads the login that the flag or the environment names; `None`: neither does.
-pub(crate) fn find_login(file: Option<&Path>) -> Result<Option<LoginFile>, CliError> {
+pub fn find_login(file: Option<&Path>) -> Result<Option<LoginFile>, CliError> {
     let Some(path) = file.map(Path::to_owned).or_else(|| variable("TIDEMARK_LOGIN")) else {
         return Ok(None);
     };
@@ -25,12 +25,12 @@ pub(crate) fn find_login(file: Option<&Path>) -> Result<Option<LoginFile>, CliEr
 }
 
 /// The path in an environment variable, unless it is unset or empty.
-pub(crate) fn variable(name: &str) -> Option<PathBuf> {
+pub fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// Reads the certificates that decide. With neither flag nor variable connections are plain.
-pub(crate) fn find(ca: Option<&Path>) -> Result<Security, CliError> {
+pub fn find(ca: Option<&Path>) -> Result<Security, CliError> {
     let ca = match ca {
         Some(path) => Some(path.to_owned()),
         None => match variable("TIDEMARK_SECURITY_DIR") {

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, iter::Peekable, str::Chars};
 
 /// Replaces the escapes in `text`.
-pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
+pub fn unescape(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -17,7 +17,7 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
 }
 
 /// The byte of an escape, after its backslash.
-pub(crate) fn escape(chars: &mut Peekable<Chars<'_>>) -> Result<u8, String> {
+pub fn escape(chars: &mut Peekable<Chars<'_>>) -> Result<u8, String> {
     Ok(match chars.next() {
         Some('n') => b'\n',
         Some('t') => b'\t',
@@ -44,7 +44,7 @@ pub(crate) fn escape(chars: &mut Peekable<Chars<'_>>) -> Result<u8, String> {
 
 /// The text with its control characters escaped, apart from line ends and tabs: a terminal would
 /// obey them.
-pub(crate) fn visible(text: &str) -> Cow<'_, str> {
+pub fn visible(text: &str) -> Cow<'_, str> {
     if !text.chars().any(is_obeyed) {
         return text.into();
     }
@@ -60,7 +60,7 @@ pub(crate) fn visible(text: &str) -> Cow<'_, str> {
 }
 
 /// Appends bytes for a terminal: as [`visible`], and with bytes that are not UTF-8 escaped.
-pub(crate) fn visible_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+pub fn visible_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     for chunk in bytes.utf8_chunks() {
         out.extend_from_slice(visible(chunk.valid()).as_bytes());
         for byte in chunk.invalid() {
@@ -70,14 +70,14 @@ pub(crate) fn visible_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// As [`visible`], for the bytes of a whole text.
-pub(crate) fn visible_text(text: &[u8]) -> Vec<u8> {
+pub fn visible_text(text: &[u8]) -> Vec<u8> {
     let mut shown = Vec::with_capacity(text.len());
     visible_bytes(text, &mut shown);
     shown
 }
 
 /// JSON escapes most control characters already, but not those from U+007F on.
-pub(crate) fn visible_json(json: Vec<u8>) -> Vec<u8> {
+pub fn visible_json(json: Vec<u8>) -> Vec<u8> {
     match std::str::from_utf8(&json) {
         Ok(text) if text.chars().any(is_obeyed) => text
             .chars()

@@ -25,7 +25,7 @@ pub(crate) use tidemark_formats::json::{InputRecord, Literal};
 use charset::{Mark, TextReader};
 use document::{Part, Scanner};
 pub(crate) use remark::Remark;
-pub(crate) use text::read_text;
+pub use text::read_text;
 
 /// Most bytes read from the input at once.
 const CHUNK_BYTES: usize = 256 << 10;

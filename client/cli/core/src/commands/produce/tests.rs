@@ -1,17 +1,18 @@
 //! Tests for the flags of `produce`.
 
-use clap::Parser as _;
+use clap::Parser;
 
 use super::*;
-use crate::args::{Cli, Command};
+
+#[derive(Debug, Parser)]
+struct Cli {
+    #[command(flatten)]
+    args: ProduceArgs,
+}
 
 fn parsed(line: &[&str]) -> ProduceArgs {
-    let cli = Cli::try_parse_from([&["tidemark", "produce", "t"], line].concat())
-        .unwrap_or_else(|error| panic!("{line:?}: {error}"));
-    match cli.command {
-        Command::Produce(args) => *args,
-        other => panic!("{other:?}"),
-    }
+    let cli = Cli::try_parse_from([&["produce", "t"], line].concat());
+    cli.unwrap_or_else(|error| panic!("{line:?}: {error}")).args
 }
 
 #[test]
@@ -48,7 +49,7 @@ fn flags_that_contradict_each_other_are_refused() {
         &["--keep-partitions"],
         &["--value", "v", "file"],
     ] {
-        let words = [&["tidemark", "produce", "t"], line].concat();
+        let words = [&["produce", "t"], line].concat();
         assert!(Cli::try_parse_from(&words).is_err(), "{line:?} was accepted");
     }
 }

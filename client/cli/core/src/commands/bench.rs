@@ -19,6 +19,7 @@ use clap::{Args, Subcommand};
 use tidemark_client::{Admin, Client, NewTopic};
 
 use crate::{
+    commands::Running,
     commands::produce::Tuning,
     exit::{CliError, Exit},
     format::{output, quantity},
@@ -31,7 +32,7 @@ use report::BenchReport;
 const RECORDS_DEFAULT: u64 = 500_000;
 
 #[derive(Debug, Args)]
-pub(crate) struct BenchArgs {
+pub struct BenchArgs {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -55,7 +56,7 @@ struct Setup {
     partitions: u32,
 
     /// A setting of the new topic, name=value; may be repeated
-    #[arg(short, long, value_name = "NAME=VALUE", value_parser = crate::commands::topic::parse_setting)]
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = crate::format::parse_setting)]
     #[arg(conflicts_with = "topic")]
     set: Vec<(String, String)>,
 
@@ -95,7 +96,11 @@ struct BenchTopic {
     created: bool,
 }
 
-pub(crate) async fn run(session: &Session, args: BenchArgs) -> Result<Exit, CliError> {
+pub fn run(session: &Session, args: BenchArgs) -> Running<'_> {
+    Box::pin(bench(session, args))
+}
+
+async fn bench(session: &Session, args: BenchArgs) -> Result<Exit, CliError> {
     let setup = match &args.verb {
         Verb::Produce(args) => &args.setup,
         Verb::Consume(args) => &args.setup,

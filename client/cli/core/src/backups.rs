@@ -1,35 +1,39 @@
 //! Finds the backups that a URL names, and reads their catalogs, cuts and manifests despite damage.
 
+use std::sync::Arc;
+
 use tidemark_bucket::{
-    Bucket, BucketError, Catalog, CatalogTopic, Cut, Intact, Manifest, layout, verify,
+    Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Manifest,
+    layout, verify,
 };
 use tidemark_protocol::{PartitionIndex, TopicPartition, is_internal_topic};
 
-use super::{open, parse};
 use crate::exit::{CliError, Exit};
 
 /// The backups that a URL names: all of a bucket, or that of one cluster.
-pub(crate) struct Source {
-    pub(crate) bucket: Bucket,
+#[derive(Debug)]
+pub struct Source {
+    pub bucket: Bucket,
     /// Whether the URL ends with a cluster's id.
-    pub(super) is_named: bool,
+    pub is_named: bool,
     /// Sorted by id. Never empty.
-    pub(super) clusters: Vec<Cluster>,
+    pub clusters: Vec<Cluster>,
 }
 
 /// The backup of one cluster.
-pub(crate) struct Cluster {
-    pub(crate) id: String,
+#[derive(Debug)]
+pub struct Cluster {
+    pub id: String,
     /// The newest one that can be read. Empty if there is none.
-    pub(crate) catalog: Catalog,
-    pub(crate) has_catalog: bool,
-    pub(super) cut: Cut,
+    pub catalog: Catalog,
+    pub has_catalog: bool,
+    pub cut: Cut,
     /// Why its newest catalog or cut cannot be read.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 impl Source {
-    pub(crate) async fn open(text: &str) -> Result<Self, CliError> {
+    pub async fn open(text: &str) -> Result<Self, CliError> {
         let url = parse(text)?;
         let bucket = open(&url)?;
         let ids = bucket.clusters().await?;
@@ -53,7 +57,7 @@ impl Source {
     }
 
     /// The cluster that the URL names, or the only one that may have topics.
-    pub(crate) fn one_cluster(&self) -> Result<&Cluster, CliError> {
+    pub fn one_cluster(&self) -> Result<&Cluster, CliError> {
         let has_topics = |it: &Cluster| {
             !it.has_catalog || it.catalog.topics.iter().any(|it| !is_internal_topic(&it.name))
         };
@@ -87,20 +91,18 @@ impl Cluster {
     }
 
     /// The partitions of all topics that can be restored.
-    pub(super) fn partitions(
-        &self,
-    ) -> impl Iterator<Item = (&CatalogTopic, PartitionIndex)> + Clone {
+    pub fn partitions(&self) -> impl Iterator<Item = (&CatalogTopic, PartitionIndex)> + Clone {
         let topics = self.catalog.topics.iter().filter(|topic| !topic.is_expired);
         topics.flat_map(|topic| (0..topic.partitions).map(move |partition| (topic, partition)))
     }
 
-    pub(crate) fn dir(&self, topic: &CatalogTopic, partition: PartitionIndex) -> String {
+    pub fn dir(&self, topic: &CatalogTopic, partition: PartitionIndex) -> String {
         layout::partition(&self.id, TopicPartition { topic_id: topic.id, partition })
     }
 
     /// The newest manifest of a partition that can be read, with the start after all trims, and why a
     /// newer one cannot be read.
-    pub(crate) async fn manifest(
+    pub async fn manifest(
         &self,
         bucket: &Bucket,
         topic: &CatalogTopic,
@@ -117,4 +119,19 @@ impl Cluster {
         }
         Ok((manifest, damage.map(|damage| format!("{}/{partition}: {damage}", topic.name))))
     }
+}
+
+impl From<BucketError> for CliError {
+    fn from(error: BucketError) -> Self {
+        Self::error(error.to_string())
+    }
+}
+
+/// Arguments are text, because the parser's own error would repeat a URL with credentials.
+pub fn parse(text: &str) -> Result<BucketUrl, CliError> {
+    text.parse().map_err(|error| CliError::usage(format!("the bucket's URL {error}")))
+}
+
+pub fn open(url: &BucketUrl) -> Result<Bucket, CliError> {
+    Ok(Bucket::new(Arc::new(CloudStore::open(url)?)))
 }

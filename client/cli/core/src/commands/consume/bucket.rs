@@ -13,7 +13,7 @@ use super::{
     slices::Slice,
 };
 use crate::{
-    commands::bucket::Source,
+    backups::Source,
     exit::{CliError, Exit},
     format::{output, progress::Progress},
     pattern,

@@ -11,7 +11,7 @@ const WRAPPED_WIDTH_MIN: usize = 12;
 
 /// Rows under named columns. Numbers are aligned to the right.
 #[derive(Clone, Debug)]
-pub(crate) struct Rows {
+pub struct Rows {
     pub(super) columns: Vec<Column>,
     pub(super) rows: Vec<(Vec<String>, Tone)>,
 }
@@ -27,7 +27,7 @@ pub(super) struct Column {
 impl Rows {
     /// Column names; a leading `>` aligns a column to the right. Before that, each `?` makes a
     /// column leave earlier where there is no room for all.
-    pub(crate) fn new(columns: &[&'static str]) -> Self {
+    pub fn new(columns: &[&'static str]) -> Self {
         let columns = columns.iter().map(|marked| {
             let name = marked.trim_start_matches('?');
             let spare = marked.len() - name.len();
@@ -39,11 +39,11 @@ impl Rows {
         Self { columns: columns.collect(), rows: Vec::new() }
     }
 
-    pub(crate) fn push(&mut self, cells: Vec<String>) {
+    pub fn push(&mut self, cells: Vec<String>) {
         self.push_toned(cells, Tone::Plain);
     }
 
-    pub(crate) fn push_toned(&mut self, cells: Vec<String>, tone: Tone) {
+    pub fn push_toned(&mut self, cells: Vec<String>, tone: Tone) {
         assert_eq!(cells.len(), self.columns.len(), "a cell for each column");
         // Keep each cell on one line, whatever a setting or a path contains.
         let cells = cells.into_iter().map(|cell| cell.replace(['\n', '\r'], " ")).collect();

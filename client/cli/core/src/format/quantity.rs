@@ -4,17 +4,17 @@
 
 use std::time::Duration;
 
-pub(crate) use tidemark_client::quantity::{bytes, count, counted};
+pub use tidemark_client::quantity::{bytes, count, counted};
 use tidemark_protocol::{TimestampMs, quantity};
 
 /// Parses a size in bytes: `512`, `64k` or `64KiB` (times 1024), `64KB` (times 1000), up to `T`.
-pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
     quantity::parse_bytes(text)
         .ok_or_else(|| format!("`{text}` is not a size; write it like 512, 64KiB, 1.5MiB or 1GB"))
 }
 
 /// Parses a count: `1000`, `10k` (times 1000), `5M`, `1_000_000`.
-pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
+pub fn parse_count(text: &str) -> Result<u64, String> {
     let problem = || format!("`{text}` is not a count; write it like 1000, 10k or 5M");
     let plain = text.replace('_', "");
     let (number, factor) = match plain.char_indices().last() {
@@ -27,14 +27,14 @@ pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration: `500ms`, `30s`, `5m`, `1h30m`, `2d`, `1w`, `0`. Other numbers need a unit.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     tidemark_formats::position::duration_ms(text).map(Duration::from_millis).ok_or_else(|| {
         format!("`{text}` is not a duration; write it like 500ms, 30s, 5m, 1h30m, 2d or 1w")
     })
 }
 
 /// A duration in its two largest units: `3d 4h`, `2m 5s`, `1.50s`, `12ms`.
-pub(crate) fn duration(duration: Duration) -> String {
+pub fn duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
         86_400.. => format!("{}d {}h", seconds / 86_400, seconds % 86_400 / 3_600),
@@ -48,7 +48,7 @@ pub(crate) fn duration(duration: Duration) -> String {
 }
 
 /// A duration as settings have it: `7d` rather than `7d 0h`.
-pub(crate) fn period(period: Duration) -> String {
+pub fn period(period: Duration) -> String {
     let text = duration(period);
     match text.split_once(" 0") {
         Some((whole, _)) => whole.to_owned(),
@@ -57,7 +57,7 @@ pub(crate) fn period(period: Duration) -> String {
 }
 
 /// RFC 3339 in UTC with milliseconds; empty for a missing timestamp.
-pub(crate) fn timestamp(timestamp_ms: TimestampMs) -> String {
+pub fn timestamp(timestamp_ms: TimestampMs) -> String {
     match jiff::Timestamp::from_millisecond(timestamp_ms) {
         Ok(timestamp) if timestamp_ms >= 0 => format!("{timestamp:.3}"),
         _ => String::new(),
@@ -65,7 +65,7 @@ pub(crate) fn timestamp(timestamp_ms: TimestampMs) -> String {
 }
 
 /// The distance to `now_ms`: `5m 2s ago`, or `in 3s` for the future.
-pub(crate) fn ago(timestamp_ms: TimestampMs, now_ms: TimestampMs) -> String {
+pub fn ago(timestamp_ms: TimestampMs, now_ms: TimestampMs) -> String {
     let apart = Duration::from_millis(now_ms.abs_diff(timestamp_ms));
     if timestamp_ms > now_ms {
         format!("in {}", duration(apart))
@@ -76,7 +76,7 @@ pub(crate) fn ago(timestamp_ms: TimestampMs, now_ms: TimestampMs) -> String {
 
 /// The amount per second; safe for an elapsed time of 0.
 #[expect(clippy::cast_precision_loss, reason = "a rate for a person or a report")]
-pub(crate) fn per_second(amount: u64, elapsed: Duration) -> f64 {
+pub fn per_second(amount: u64, elapsed: Duration) -> f64 {
     amount as f64 / elapsed.as_secs_f64().max(1e-9)
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn per_second(amount: u64, elapsed: Duration) -> f64 {
     clippy::cast_sign_loss,
     reason = "rates are small and positive"
 )]
-pub(crate) fn rate(per_second: f64) -> String {
+pub fn rate(per_second: f64) -> String {
     count(per_second.round() as u64)
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn rate(per_second: f64) -> String {
     clippy::cast_sign_loss,
     reason = "rates are positive and far below what a u64 holds"
 )]
-pub(crate) fn bytes_of_rate(per_second: f64) -> String {
+pub fn bytes_of_rate(per_second: f64) -> String {
     bytes(per_second.round() as u64)
 }
 

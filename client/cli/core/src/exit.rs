@@ -11,7 +11,7 @@ use crate::{format::output, position::PositionError};
 /// Exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Exit {
+pub enum Exit {
     /// The command succeeded.
     Success = 0,
     /// It failed for a reason without a code of its own.
@@ -44,7 +44,7 @@ impl From<Exit> for std::process::ExitCode {
 }
 
 /// Exit codes for the end of `--help`.
-pub(crate) const EXIT_CODES_HELP: &str = "\
+pub const EXIT_CODES_HELP: &str = "\
 Exit codes:
   0 success              4 conflict, or not confirmed
   1 error                5 timed out
@@ -54,7 +54,7 @@ Exit codes:
 /// Why a command failed, and what the user can do about it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct CliError {
+pub struct CliError {
     pub exit: Exit,
     pub message: String,
     /// What to do next, as a sentence without a full stop.
@@ -62,33 +62,33 @@ pub(crate) struct CliError {
 }
 
 impl CliError {
-    pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
+    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into(), hint: None }
     }
 
-    pub(crate) fn error(message: impl Into<String>) -> Self {
+    pub fn error(message: impl Into<String>) -> Self {
         Self::new(Exit::Error, message)
     }
 
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
 
     #[must_use]
-    pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
     /// Puts what was attempted in front of the message.
     #[must_use]
-    pub(crate) fn context(mut self, attempted: impl fmt::Display) -> Self {
+    pub fn context(mut self, attempted: impl fmt::Display) -> Self {
         self.message = format!("{attempted}: {}", self.message);
         self
     }
 
     /// Prints the error and its hint for the user.
-    pub(crate) fn report(&self) {
+    pub fn report(&self) {
         output::note(format_args!("error: {self}"));
         if let Some(hint) = &self.hint {
             output::note(format_args!("  hint: {hint}"));
@@ -96,7 +96,7 @@ impl CliError {
     }
 
     /// The error for a broker's refusal.
-    pub(crate) fn from_failure(failure: &Failure) -> Self {
+    pub fn from_failure(failure: &Failure) -> Self {
         let error = Self::new(exit_for(failure.code), failure.message.clone());
         match bucket_hint(failure).or_else(|| hint_for(failure.code)) {
             Some(hint) => error.with_hint(hint),

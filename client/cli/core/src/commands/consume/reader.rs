@@ -9,7 +9,7 @@ use tokio::{io::Interest, net::unix::pipe};
 
 /// Returns when the other end of the pipe on standard output is closed. Never returns if standard
 /// output is no pipe.
-pub(crate) async fn closed() {
+pub async fn closed() {
     // Unchecked, because the checked form makes the pipe non-blocking for every process that shares
     // it. Nothing is written through this handle. A regular file cannot be watched and fails here.
     let watched =

@@ -25,6 +25,7 @@ use tidemark_client::{Client, Consumer, ConsumerConfig, Isolation, Position};
 use tidemark_protocol::PartitionIndex;
 
 use crate::{
+    commands::Running,
     exit::{CliError, Exit},
     format::{
         output::{self, Format},
@@ -41,9 +42,10 @@ use decode::DecodeArgs;
 use filter::{Filter, FilterArgs};
 use last::LAST_MAX;
 use print::{Printed, Printer};
-pub(crate) use reader::closed as reader_closed;
+pub use reader::closed as reader_closed;
 use rows::Rows;
-pub(crate) use slices::{Ends, Slices, extents};
+pub use slices::extents;
+pub(crate) use slices::{Ends, Slices};
 
 /// Time limit of one poll; only the progress bar depends on it.
 const POLL_WAIT: Duration = Duration::from_millis(500);
@@ -90,7 +92,7 @@ Examples:
     after_long_help = format!("{EXAMPLES}\n\nPositions:\n{POSITIONS}\n{RANGES}\n\nFormats:\n{LANGUAGE}"),
 )]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
-pub(crate) struct ConsumeArgs {
+pub struct ConsumeArgs {
     /// Topic names; `*` is a wildcard
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
@@ -215,7 +217,11 @@ impl ConsumeArgs {
     }
 }
 
-pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliError> {
+pub fn run(session: &Session, args: ConsumeArgs) -> Running<'_> {
+    Box::pin(consume(session, args))
+}
+
+async fn consume(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliError> {
     let mut range = Range::parse(&args.offset, session::now_ms())?;
     let has_group = args.group.is_some() || args.queue.group.is_some();
     if args.exit_at_end && range.to.is_none() && !has_group || args.last.is_some() {
