@@ -6,6 +6,7 @@ import json
 import shutil
 import ssl
 import subprocess
+import time
 
 from apis import ROOT
 from confluent_kafka import Consumer, KafkaException, TopicPartition
@@ -152,7 +153,7 @@ def restarts(site: Site) -> None:
         found = report(nodes)
         assert "before the cluster reached feature level 4" in found["gaps"][0], found
         assert [changes(event) for event in found["events"]] == [{"feature_level": ("3", "4")}]
-        since = ["--since", str(found["events"][0]["time_ms"] + 1)]
+        since = ["--since", str(time.time_ns() // 1_000_000 + 1)]
 
         nodes.create_topic("kept")
         stop(nodes, 1)
