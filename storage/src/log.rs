@@ -419,22 +419,23 @@ impl<D: Disk> Log<D> {
 
 /// Deletes a log's directory and all files in it, in any state. Does nothing if there is none.
 ///
-/// It first deletes `partition.meta` and the epoch history, and makes that durable. So an
-/// interrupted deletion leaves either the whole log or a directory that belongs to no partition
-/// ([`crate::is_unowned_log_dir`]), but never a part of the log that could be taken for all of it.
+/// It first deletes the epoch history and then `partition.meta`, each durably. So an interrupted
+/// deletion leaves either the whole log or a directory that belongs to no partition
+/// ([`crate::is_unowned_log_dir`]). An epoch history without `partition.meta` would pass for the
+/// log of whichever partition uses the directory next.
 pub fn delete_log_dir<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
     if !disk.exists(dir)? {
         return Ok(());
     }
-    let (names, rest): (Vec<_>, Vec<_>) = disk
-        .list(dir)?
-        .into_iter()
-        .partition(|entry| !entry.is_dir && [META_FILE, EPOCHS_FILE].contains(&&*entry.name));
-    for entry in &names {
-        disk.unlink(&dir.join(&entry.name))?;
-    }
-    if !names.is_empty() && !rest.is_empty() {
-        disk.sync_dir(dir)?;
+    let mut rest = disk.list(dir)?;
+    for name in [EPOCHS_FILE, META_FILE] {
+        if let Some(at) = rest.iter().position(|entry| !entry.is_dir && entry.name == name) {
+            disk.unlink(&dir.join(rest.remove(at).name))?;
+        }
+        // Also if the file is gone: a process may have deleted it just before it crashed.
+        if !rest.is_empty() {
+            disk.sync_dir(dir)?;
+        }
     }
     for entry in rest {
         let path = dir.join(&entry.name);

@@ -165,6 +165,12 @@ impl<D: Disk> Opening<D> {
             quarantine::load(&shared);
             self.plan.apply_quarantine(&shared.quarantine.load());
         }
+        // The last process may have crashed before the file that calls for a removal was durable.
+        let is_cut =
+            self.plan.pending_truncation.is_some() || self.plan.truncations.restart.is_some();
+        if is_cut || !self.plan.obsolete.is_empty() || !self.plan.leftovers.is_empty() {
+            shared.disk().sync_dir(&shared.dir)?;
+        }
         for leftover in &self.plan.leftovers {
             shared.disk().unlink(&shared.path(leftover))?;
         }
@@ -531,6 +537,10 @@ impl<D: Disk> Opening<D> {
             self.complete_truncation()?;
         }
         let front = self.log.deletable_segments(false);
+        if front > 0 {
+            // The log start must be durable before the segments below it are deleted.
+            shared.disk().sync_dir(&shared.dir)?;
+        }
         self.log.delete_oldest(front)?;
         Ok(())
     }

@@ -88,7 +88,14 @@ fn restore<'a, D: Disk>(
     dir: &Path,
     entries: impl Iterator<Item = Entry<'a>>,
 ) -> Result<Option<Restored>, OpenError> {
-    let Some(log) = PartitionMeta::read_any(disk, dir)? else { return Ok(None) };
+    let Some(log) = PartitionMeta::read_any(disk, dir)? else {
+        // If a crash interrupted the deletion, a power loss could bring the log back without its
+        // entries.
+        return match disk.sync_dir(dir) {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            _ => Ok(None),
+        };
+    };
     let path = dir.join(TRUNCATIONS_FILE);
     let truncations = state_file::read(disk, &path, Kind::Truncations, TRUNCATIONS_BYTES_MAX)?;
     let truncations = truncations.as_ref().map_or(0, Truncations::count);

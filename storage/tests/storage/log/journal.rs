@@ -208,3 +208,21 @@ fn batches_that_the_page_cache_has_lost_are_not_journaled() {
     disk.bit_rot(&segment, node.logs[0].size_bytes() - 5, 0);
     assert_eq!(node.logs[0].write_to_journal(&node.journal, &mut Vec::new()), Journaled::Bypassed);
 }
+
+#[test]
+fn a_power_loss_during_a_deletion_leaves_the_whole_log_or_an_unowned_directory() {
+    for (seed, operations) in (0..16).flat_map(|seed| (0..8).map(move |count| (seed, count))) {
+        let disk = SimDisk::new(seed);
+        let mut node = Node::warm(&disk, 1);
+        let (dir, written) = (node.log_dir(0), records(&node.logs[0]));
+        disk.stop_at(disk.operations() + operations);
+        drop(node.logs.remove(0).delete());
+        drop(node);
+        disk.power_loss();
+        if !tidemark_storage::is_unowned_log_dir(&disk, &dir).unwrap() {
+            let owner = tidemark_storage::log_dir_owner(&disk, &dir).unwrap();
+            assert_eq!(owner, Some(node::id(0)), "seed {seed}, after {operations} operations");
+            assert_eq!(records(&Node::start(&disk, 1).unwrap().logs[0]), written);
+        }
+    }
+}

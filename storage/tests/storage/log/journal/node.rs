@@ -63,7 +63,8 @@ impl Node {
         let mut node = Self { dir, files, journal, logs: Vec::new(), replayed };
         for partition in 0..count {
             let (dir, checkpoint) = (node.log_dir(partition), known.remove(&id(partition)));
-            if checkpoint.is_none() && is_unowned_log_dir(disk, &dir)? {
+            let was_flushed = checkpoint.as_ref().is_some_and(|it| it.flushed_offset > 0);
+            if !was_flushed && is_unowned_log_dir(disk, &dir)? {
                 delete_log_dir(disk, &dir)?;
                 node.logs.push(node.create(partition)?);
                 continue;

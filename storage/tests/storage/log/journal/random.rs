@@ -214,6 +214,9 @@ impl World {
             // A trim on a full disk may stop at any segment, which a promise cannot express.
             self.disk.set_faults(Faults::default());
         }
+        if self.below(6) == 0 {
+            self.disk.stop_at(self.disk.operations() + self.rng.random_range(0..16));
+        }
         self.changing = Some((partition, after));
         let log = &mut process.node.logs[partition];
         match kind {
