@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_protocol::TopicPartition;
+use tidemark_protocol::{TopicPartition, ids::AUDIT_TOPIC};
 
 use super::Node;
 use crate::partitions::{problems::ProblemKind, view::PartitionView};
@@ -74,6 +74,9 @@ fn corruption(view: &PartitionView, has_peers: bool) -> Option<String> {
         (true, _) => "the broker repairs it from another replica; check the disk".to_owned(),
         (false, None) => {
             "there is no other replica: export the topic before this broker stops".into()
+        }
+        (false, Some(_)) if &*view.topic == AUDIT_TOPIC => {
+            "there is no other replica, and searches of the audit log report the gap".into()
         }
         (false, Some(last)) => format!(
             "there is no other replica: restore the topic from a backup, or give up the records \
