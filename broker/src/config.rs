@@ -219,7 +219,7 @@ fn check_together(values: &SettingValues, problems: &mut Vec<String>) {
     }
 }
 
-/// The configuration in force. Dereferences to its [`SettingValues`].
+/// The effective configuration. It dereferences to its [`SettingValues`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NodeConfig {
     pub(crate) values: SettingValues,

@@ -133,7 +133,7 @@ impl Workload {
         Ok(self.recorder.history())
     }
 
-    /// Adds a note about a fault to the history, for whoever reads it after a failure.
+    /// Adds a note about a fault to the history, to help diagnose a failed test.
     pub fn note(&self, what: impl Into<String>) {
         self.recorder.note(what.into());
     }

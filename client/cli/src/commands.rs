@@ -1,4 +1,4 @@
-//! The subcommands of `tidemark`, one module each.
+//! The subcommands of `tidemark`, one module each. Those that handle every record are re-exported.
 
 pub(crate) mod audit;
 pub(crate) mod broker;

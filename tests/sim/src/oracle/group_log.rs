@@ -228,7 +228,7 @@ impl GroupLog {
     }
 
     /// An offset may take effect only if its transaction committed. In the copiers' groups it then
-    /// must take effect, because nobody else commits or deletes their offsets. In other groups it
+    /// must take effect, because only they commit or delete their offsets. In other groups it
     /// may have been deleted just before, which leaves no record if the partition had no other
     /// offset.
     fn check_outcome(
