@@ -11,7 +11,10 @@ use tidemark_tests::{
     process::{BrokerConfig, Log},
 };
 
-use crate::addresses::{start_together, three_nodes};
+use crate::{
+    addresses::{start_together, three_nodes},
+    bucket::eventually,
+};
 
 const READ: [&str; 5] = ["consume", "orders", "--offset", "start", "--exit-at-end"];
 const HEALTHY: [&str; 4] = ["cluster", "health", "--wait", "50s"];
@@ -156,9 +159,10 @@ fn a_copy_with_other_controllers_stays_out_and_is_reported() -> Result<()> {
     let produce = ["produce", "orders", "--timeout", "5s"];
     ensure!(!Cli::new(&copy).pipe(&produce, b"stray\n").is_done(), "the copy serves metadata");
     assert_eq!(cli.done(&READ).text(), "first\n");
-    let health = cli.done(&HEALTHY);
-    ensure!(health.text().contains("a copy of node 3's data directory"), "{}", health.text());
-    Ok(())
+    // The copy is reported once it has started and has reached another node.
+    eventually("the report of the copy", || {
+        Ok(cli.done(&HEALTHY).text().contains("a copy of node 3's data directory"))
+    })
 }
 
 #[test]

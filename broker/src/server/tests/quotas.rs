@@ -28,6 +28,13 @@ use super::{
 /// At this rate, one request exceeds the burst of one second by a third of a second.
 const RATE: u32 = 30_000;
 const REQUEST_BYTES: usize = 40_000;
+const THROTTLE: Duration = Duration::from_millis(300);
+
+/// A produce request is charged when it arrives, so its own latency counts toward its throttle time.
+fn assert_throttled(started: Instant, throttle_time_ms: i32) {
+    let throttle = Duration::from_millis(throttle_time_ms.try_into().unwrap());
+    assert!(started.elapsed() + throttle >= THROTTLE, "throttled for {throttle:?}");
+}
 
 impl Kafka {
     /// Sets a rate in the default client quota. Returns the error code.
@@ -82,12 +89,11 @@ async fn a_client_over_its_quota_is_throttled_and_notified() {
     assert_ne!(client.set_rate("request_percentage", 50.0).await, 0, "nothing would keep it");
     assert_ne!(client.set_rate("producer_byte_rate", 0.5).await, 0);
 
-    let quarter = Duration::from_millis(250);
+    let started = Instant::now();
     let produced = client.produce_bytes().await;
-    assert!(produced.throttle_time_ms >= 250, "{produced:?}");
-    let begun = Instant::now();
+    assert_throttled(started, produced.throttle_time_ms);
     let fetched = client.fetch_bytes().await;
-    assert!(begun.elapsed() >= quarter, "the connection did not pause");
+    assert!(started.elapsed() >= THROTTLE, "the connection did not pause");
     assert!(fetched.throttle_time_ms >= 250, "{}", fetched.throttle_time_ms);
     assert_eq!(fetched.responses[0].partitions[0].error_code, 0);
 
@@ -128,12 +134,12 @@ async fn a_subscriber_over_its_quota_gets_its_records_later() {
         partitions: vec![from_start],
         isolation: Isolation::ReadUncommitted,
     };
+    let started = Instant::now();
     let correlation = client.send(&subscribe, Bytes::new()).await;
     client.receive::<SubscribeRequest>().await.0.unwrap();
     client.receive_push(correlation).await;
-    let first = Instant::now();
     let (second, _) = client.receive_push(correlation).await;
-    assert!(first.elapsed() >= Duration::from_millis(250), "{second:?}");
+    assert!(started.elapsed() >= THROTTLE, "{second:?}");
     broker.stop().await;
 }
 
@@ -155,8 +161,10 @@ async fn denied_requests_are_not_charged_to_a_quota() {
         assert_eq!(refused.responses[0].partition_responses[0].error_code, 29);
     }
     let mut client = Kafka::connect(broker.address).await.logged_in(ROOT).await;
+    let started = Instant::now();
     let produced = client.produce_bytes().await;
     assert_eq!(produced.responses[0].partition_responses[0].error_code, 0);
-    assert!((250..1000).contains(&produced.throttle_time_ms), "{produced:?}");
+    assert_throttled(started, produced.throttle_time_ms);
+    assert!(produced.throttle_time_ms < 1000, "{produced:?}");
     broker.stop().await;
 }
