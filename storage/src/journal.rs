@@ -11,6 +11,7 @@
 //!
 //! See `docs/design/journal.md`.
 
+mod commit_mark;
 mod files;
 pub(crate) mod format;
 mod replay;
@@ -20,13 +21,14 @@ use std::{
     fmt,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 pub use self::replay::Replayed;
 use self::{
+    commit_mark::CommitMark,
     files::Stored,
     format::{FRAME_BYTES_MAX, HEADER_BYTES, padded},
 };
@@ -42,6 +44,8 @@ const ENTRY_BYTES_MAX: u64 = 128 << 10;
 /// Most bytes that wait for a commit. Beyond it the disk is the bottleneck, and writing batches
 /// twice would make that worse.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// One frame is filled while another is committed.
+const SPARE_BUFFERS_MAX: usize = 2;
 
 /// The write-ahead journal of a data directory. Clones are handles to the same journal.
 #[derive(Clone)]
@@ -58,9 +62,13 @@ struct Shared<D: Disk> {
     state: Mutex<State<D>>,
     /// Held during I/O on the state file, and taken before `state`.
     stored: Mutex<Stored<D>>,
+    /// Created before the first file of frames.
+    commit_mark: OnceLock<D::File>,
     /// All frames below this sequence number are durable.
     committed: AtomicU64,
     committed_bytes: AtomicU64,
+    /// The tail in the state file.
+    stored_tail: AtomicU64,
     has_failed: AtomicBool,
 }
 
@@ -74,8 +82,8 @@ struct State<D: Disk> {
     queue: VecDeque<Frame<D>>,
     queued_bytes: usize,
     next_sequence: u64,
-    /// The buffer of the last committed frame, for reuse.
-    spare: Vec<u8>,
+    /// The buffers of committed frames, for reuse.
+    spare: Vec<Vec<u8>>,
     is_committing: bool,
     /// The number of pins for each sequence number.
     pins: BTreeMap<u64, usize>,
@@ -145,8 +153,10 @@ impl<D: Disk> Journal<D> {
             run_id,
             state: Mutex::new(state),
             stored: Mutex::new(Stored::new(run_id)),
+            commit_mark: OnceLock::new(),
             committed: AtomicU64::new(0),
             committed_bytes: AtomicU64::new(0),
+            stored_tail: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
         };
         Self { shared: Arc::new(shared) }
@@ -262,7 +272,7 @@ impl<D: Disk> State<D> {
         }
         let active = self.active.back_mut().expect("a file has room");
         active.last_sequence = sequence;
-        let mut bytes = std::mem::take(&mut self.spare);
+        let mut bytes = self.spare.pop().unwrap_or_default();
         bytes.clear();
         bytes.resize(HEADER_BYTES, 0);
         let (file, position) = (Arc::clone(&active.file.file), active.end);
@@ -336,12 +346,17 @@ impl<D: Disk> CommitJob<D> {
             return Err(error);
         }
         let Frame { sequence, entries, bytes, .. } = self.frame.take().expect("it was there");
+        let needed = shared.stored_tail.load(Ordering::Acquire)..sequence + 1;
+        let file = shared.commit_mark.get().expect("it is created before the first file");
+        CommitMark { run_id: shared.run_id, needed }.write(file);
         shared.committed_bytes.fetch_add(padded(length), Ordering::Relaxed);
         let before = shared.committed.swap(sequence + 1, Ordering::AcqRel);
         assert_eq!(before, sequence, "frames are committed in order");
         let mut state = self.journal.state();
         state.queued_bytes -= length - HEADER_BYTES;
-        state.spare = bytes;
+        if state.spare.len() < SPARE_BUFFERS_MAX {
+            state.spare.push(bytes);
+        }
         Ok(Committed { sequence, entries, bytes: (length - HEADER_BYTES) as u64 })
     }
 }

@@ -54,7 +54,10 @@ pub use log::{
     RetentionStats, Scrubbed, SummaryJob, delete_log_dir,
 };
 #[doc(hidden)]
-pub use log::{CompactionState, RepairError, RepairJob, RepairOutcome, RepairStep};
+pub use log::{
+    CompactionState, RepairError, RepairJob, RepairOutcome, RepairStep, WriteCacheMemory,
+    WritePolicy,
+};
 pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;
 pub use summary::{SUMMARY_BYTES_MAX, Summary};

@@ -26,6 +26,7 @@ mod retention;
 mod start;
 mod summary;
 mod truncate;
+mod write_cache;
 
 use std::{
     fmt,
@@ -48,6 +49,7 @@ pub use repair::{CompactionState, RepairError, RepairJob, RepairOutcome, RepairS
 pub use retention::RetentionStats;
 pub use summary::SummaryJob;
 use tidemark_protocol::{LeaderEpoch, Offset, TimestampMs, ids::NO_TIMESTAMP};
+pub use write_cache::{WriteCacheMemory, WritePolicy};
 
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
@@ -72,6 +74,8 @@ struct Shared<D: Disk> {
     files: SegmentFiles<D>,
     dir: PathBuf,
     segments: ArcSwap<SegmentList<D>>,
+    /// The batches after the end of the last segment.
+    cache: write_cache::WriteCache,
     log_start: AtomicU64,
     log_end: AtomicU64,
     flushed: AtomicU64,
@@ -114,6 +118,10 @@ impl<D: Disk> Shared<D> {
         self.fenced.load(Ordering::Acquire)
     }
 
+    fn size_bytes(&self) -> u64 {
+        self.segments.load().iter().map(|segment| segment.end()).sum::<u64>() + self.cache.bytes()
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -138,7 +146,7 @@ impl<D: Disk> fmt::Debug for Shared<D> {
     }
 }
 
-/// The last segment, and where in it the log ends.
+/// The last segment, and where its written batches end.
 struct Tail<D: Disk> {
     segment: Arc<Segment<D>>,
     /// The end of the last batch.
@@ -236,6 +244,7 @@ impl<D: Disk> Log<D> {
             files: files.clone(),
             dir: dir.to_owned(),
             segments: ArcSwap::default(),
+            cache: write_cache::WriteCache::default(),
             log_start: AtomicU64::new(0),
             log_end: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
@@ -315,7 +324,7 @@ impl<D: Disk> Log<D> {
 
     /// Bytes of batches in the log.
     pub fn size_bytes(&self) -> u64 {
-        self.shared.segments.load().iter().map(|segment| segment.end()).sum()
+        self.shared.size_bytes()
     }
 
     pub fn segment_count(&self) -> usize {
@@ -404,6 +413,7 @@ impl<D: Disk> Log<D> {
     /// it fails half-way, [`delete_log_dir`] completes it later.
     pub fn delete(mut self) -> Result<(), StorageError> {
         self.shared.segments.store(Arc::default());
+        self.shared.cache.clear();
         self.shared.state_files().deleted = true;
         let deleted = delete_log_dir(self.shared.disk(), &self.shared.dir);
         self.entries.clear();

@@ -17,7 +17,9 @@ use std::{
     },
 };
 
-use crate::{directories::Directories, disk::Disk, index::memory::IndexMemory};
+use crate::{
+    directories::Directories, disk::Disk, index::memory::IndexMemory, log::WriteCacheMemory,
+};
 
 /// The holder of an open file, which can close it and open it again.
 pub(crate) trait Closable: Send + Sync {
@@ -33,6 +35,7 @@ pub struct SegmentFiles<D: Disk> {
     open: Arc<OpenFiles>,
     pub(crate) directories: Arc<Directories>,
     pub(crate) indexes: Arc<IndexMemory>,
+    pub(crate) write_cache: Arc<WriteCacheMemory>,
     /// Above every incarnation that journal entries may name.
     incarnation_min: Arc<AtomicU64>,
 }
@@ -77,7 +80,15 @@ impl<D: Disk> SegmentFiles<D> {
             now_ms: AtomicU64::new(0),
         };
         let (directories, incarnation_min) = (Arc::default(), Arc::default());
-        Self { disk, open: Arc::new(open), directories, indexes: Arc::default(), incarnation_min }
+        let (indexes, write_cache) = (Arc::default(), Arc::default());
+        Self { disk, open: Arc::new(open), directories, indexes, write_cache, incarnation_min }
+    }
+
+    /// Lets logs cache batches in `memory`. Without it, every append is written at once.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_write_cache(self, memory: Arc<WriteCacheMemory>) -> Self {
+        Self { write_cache: memory, ..self }
     }
 
     /// Limits the memory of all segment indexes, apart from 12 KiB for each segment that is being

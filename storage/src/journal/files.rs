@@ -1,8 +1,9 @@
 //! The journal's files: creates them ahead of need, reuses them behind the tail, and removes them.
 //!
 //! ```text
-//! journal-state   run id, tail and file sizes; it exists exactly while a replay may be necessary
-//! journal/0000    frames
+//! journal-state       run id, tail and file sizes; it exists exactly while a replay may be necessary
+//! journal/0000        frames
+//! journal/committed   the commit mark
 //! ```
 //!
 //! Files are filled with zeros and synced before they are used. A commit then only overwrites
@@ -15,7 +16,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Journal, JournalFile, State};
+use super::{Journal, JournalFile, State, commit_mark};
 use crate::{
     DataDir,
     disk::{Disk, DiskError, DiskFile, PAGE_BYTES},
@@ -88,6 +89,7 @@ impl<D: Disk> Journal<D> {
         if tail > stored.state.tail {
             let advanced = StoredState { tail, ..stored.state.clone() };
             self.store(&mut stored, advanced)?;
+            self.shared.stored_tail.store(tail, Ordering::Release);
         }
         let mut state = self.state();
         while state.active.len() > 1 && state.active[0].last_sequence < tail {
@@ -160,6 +162,11 @@ impl<D: Disk> Journal<D> {
             Ok(()) | Err(DiskError::Exists { .. }) => {}
             Err(error) => return Err(error),
         }
+        if self.shared.commit_mark.get().is_none() {
+            unlink(disk, &commit_mark::path(root))?;
+            let mark = commit_mark::create(disk, root)?;
+            self.shared.commit_mark.get_or_init(|| mark);
+        }
         let path = file_path(root, number);
         // A failed attempt may have left it.
         unlink(disk, &path)?;
@@ -197,6 +204,12 @@ pub(crate) fn retire<D: Disk>(data_dir: &DataDir<D>, is_corrupt: bool) -> Result
     let (disk, root) = (data_dir.disk(), data_dir.root());
     let dir = root.join(DIR);
     let has_files = disk.exists(&dir)?;
+    if has_files {
+        // The mark goes first, because it would report the deleted files as lost.
+        unlink(disk, &commit_mark::path(root))?;
+        // Even if there was no mark: an earlier process may have been killed before this sync.
+        disk.sync_dir(&dir)?;
+    }
     if has_files || is_corrupt {
         unlink(disk, &root.join(STATE_FILE))?;
         // Even if there was none: an earlier process may have been killed before this sync.

@@ -3,7 +3,8 @@
 //!
 //! Every page boundary of every file is examined for a frame, so the order of the files does not
 //! matter and a bad frame hides no other. Only one frame is in flight at a time. A missing frame is
-//! therefore a torn write if it is the last one, and corruption if a later one exists.
+//! therefore a torn write if it is the last one, and corruption if a later one exists or the commit
+//! mark covers it.
 //!
 //! Without its state file, all intact frames of the journal are replayed. Those before the tail only
 //! write again what the segments already have.
@@ -13,6 +14,7 @@ use std::{collections::BTreeMap, panic::resume_unwind, path::Path, thread};
 use bytes::Bytes;
 
 use super::{
+    commit_mark::CommitMark,
     files::{CORRUPT_DIR, DIR, STATE_FILE, StoredState, file_path},
     format::{self, Entry, HEADER_BYTES, padded},
 };
@@ -38,7 +40,8 @@ pub struct Replayed {
     pub(crate) logs: Vec<Restored>,
     /// A file of the journal is corrupt, missing, too short or unreadable.
     pub(crate) has_lost_files: bool,
-    /// There was no usable state file, so a corrupt frame could not be told from an outdated one.
+    /// There was no usable state file, so only the commit mark could tell a corrupt frame from an
+    /// outdated one.
     pub(crate) is_unchecked: bool,
 }
 
@@ -92,18 +95,20 @@ pub(crate) fn replay<D: Disk>(
         tracing::error!(%fault, "the journal is damaged; replaying what is left of it");
     }
     let is_unchecked = stored.is_none() && !files.is_empty();
+    let mark = CommitMark::read(disk, root)?;
     let state = stored.unwrap_or_else(|| {
         // A file begins with a frame, never with the contents of a record.
-        let run_id = files.iter().find_map(|file| format::run_id(file)).unwrap_or(0);
+        let of_frame = || files.iter().find_map(|file| format::run_id(file));
+        let run_id = mark.as_ref().map(|mark| mark.run_id).or_else(of_frame).unwrap_or(0);
         StoredState { run_id, tail: 0, file_bytes: Vec::new() }
     });
     let frames: BTreeMap<u64, &[u8]> = files.iter().flat_map(|file| frames(file, &state)).collect();
-    let expected =
-        frames.keys().next_back().map_or(0, |last| (last - state.tail).saturating_add(1));
+    let mark = mark.filter(|mark| mark.run_id == state.run_id);
+    let tail = (!is_unchecked).then_some(state.tail);
     let mut replayed = Replayed {
         frames: frames.len() as u64,
         bytes: frames.values().map(|body| body.len() as u64).sum(),
-        corrupt_frames: if is_unchecked { 0 } else { expected - frames.len() as u64 },
+        corrupt_frames: missing_frames(&frames, tail, mark),
         logs: Vec::new(),
         has_lost_files,
         is_unchecked,
@@ -126,6 +131,19 @@ pub(crate) fn replay<D: Disk>(
         restore_or_defer(disk, &data_dir.log_dir(topic, *partition), entries)
     })?;
     Ok(replayed)
+}
+
+/// How many committed frames from the tail on are not among `frames`. `tail` is that of the state file.
+fn missing_frames(
+    frames: &BTreeMap<u64, &[u8]>,
+    tail: Option<u64>,
+    mark: Option<CommitMark>,
+) -> u64 {
+    let marked = mark.map(|mark| mark.needed);
+    let Some(tail) = tail.or(marked.as_ref().map(|marked| marked.start)) else { return 0 };
+    let found_end = frames.keys().next_back().map_or(0, |last| last.saturating_add(1));
+    let end = found_end.max(marked.map_or(0, |marked| marked.end));
+    end.saturating_sub(tail).saturating_sub(frames.range(tail..).count() as u64)
 }
 
 /// Adds to the error for a journal that cannot be read at all what the operator can do.

@@ -2,17 +2,18 @@
 //!
 //! The order matters. Space is allocated first, so that a full disk leaves the log unchanged. Then
 //! the batches are written, the segment's end is published, and finally the log end offset. Readers
-//! therefore never see an offset before its bytes.
+//! therefore never see an offset before its bytes. Small batches may go to the
+//! [write cache](super::write_cache) first.
 
 use std::sync::{Arc, atomic::Ordering};
 
 use smallvec::SmallVec;
 use tidemark_protocol::{
-    LeaderEpoch, Offset, TimestampMs,
+    LeaderEpoch, Offset,
     batch::{Batch, BatchHeader, stamp},
 };
 
-use super::{DirtyRange, Log, Tail, external_timestamp};
+use super::{DirtyRange, Log, Tail, WritePolicy, external_timestamp};
 use crate::{
     compaction::empty_from,
     config::{APPEND_BYTES_MAX, AppendOutcome},
@@ -38,6 +39,18 @@ impl<D: Disk> Log<D> {
         leader_epoch: LeaderEpoch,
         now_ms: u64,
     ) -> Result<AppendOutcome, AppendError> {
+        self.append_with(WritePolicy::Through, batches, leader_epoch, now_ms)
+    }
+
+    /// Like [`Self::append`], which always writes through.
+    #[doc(hidden)]
+    pub fn append_with(
+        &mut self,
+        policy: WritePolicy,
+        batches: &[Batch],
+        leader_epoch: LeaderEpoch,
+        now_ms: u64,
+    ) -> Result<AppendOutcome, AppendError> {
         let max_bytes = self.config.max_batch_bytes;
         for batch in batches {
             let bytes = batch.bytes().len() as u64;
@@ -45,13 +58,23 @@ impl<D: Disk> Log<D> {
                 return Err(AppendError::TooLarge { bytes, max_bytes });
             }
         }
-        self.append_of_any_size(batches, leader_epoch, now_ms)
+        self.append_as_leader(policy, batches, leader_epoch, now_ms)
     }
 
     /// Like [`Self::append`], without the limit on a batch's size, for batches that another cluster
     /// has accepted.
     pub fn append_of_any_size(
         &mut self,
+        batches: &[Batch],
+        leader_epoch: LeaderEpoch,
+        now_ms: u64,
+    ) -> Result<AppendOutcome, AppendError> {
+        self.append_as_leader(WritePolicy::Through, batches, leader_epoch, now_ms)
+    }
+
+    fn append_as_leader(
+        &mut self,
+        policy: WritePolicy,
         batches: &[Batch],
         leader_epoch: LeaderEpoch,
         now_ms: u64,
@@ -67,7 +90,7 @@ impl<D: Disk> Log<D> {
             next += u64::from(batch.header.last_offset_delta) + 1;
             PlacedBatch { batch, base, epoch: leader_epoch }
         });
-        self.write(&placed.collect::<PerBatch<_>>(), now_ms)
+        self.add(policy, &placed.collect::<PerBatch<_>>(), now_ms)
     }
 
     /// Appends batches as a follower, keeping their offsets and epochs. Appends all of them or
@@ -75,6 +98,17 @@ impl<D: Disk> Log<D> {
     /// decrease.
     pub fn append_as_follower(
         &mut self,
+        batches: &[Batch],
+        now_ms: u64,
+    ) -> Result<AppendOutcome, AppendError> {
+        self.append_as_follower_with(WritePolicy::Through, batches, now_ms)
+    }
+
+    /// Like [`Self::append_as_follower`], which always writes through.
+    #[doc(hidden)]
+    pub fn append_as_follower_with(
+        &mut self,
+        policy: WritePolicy,
         batches: &[Batch],
         now_ms: u64,
     ) -> Result<AppendOutcome, AppendError> {
@@ -95,16 +129,13 @@ impl<D: Disk> Log<D> {
             expected = header.next_offset();
             latest = header.leader_epoch;
         }
-        let placed = partial.iter().chain(rest).map(|batch| PlacedBatch {
-            batch,
-            base: batch.header.base_offset,
-            epoch: batch.header.leader_epoch,
-        });
-        self.write(&placed.collect::<PerBatch<_>>(), now_ms)
+        let placed = partial.iter().chain(rest).map(PlacedBatch::as_it_is);
+        self.add(policy, &placed.collect::<PerBatch<_>>(), now_ms)
     }
 
-    fn write(
+    fn add(
         &mut self,
+        policy: WritePolicy,
         placed: &[PlacedBatch<'_>],
         now_ms: u64,
     ) -> Result<AppendOutcome, AppendError> {
@@ -119,13 +150,41 @@ impl<D: Disk> Log<D> {
             return Err(AppendError::TooLarge { bytes, max_bytes: APPEND_BYTES_MAX });
         }
         let next_offset = last.next_offset();
+        if !(policy == WritePolicy::Behind && self.cache(placed, bytes, next_offset)?) {
+            self.write_cached()?;
+            self.write(placed, (bytes, next_offset), now_ms)?;
+        }
+        for placed in placed {
+            self.assign_epoch(placed.epoch, placed.base);
+        }
+        self.shared.log_end.store(next_offset, Ordering::Release);
+        let max_timestamp = placed.iter().map(|placed| placed.batch.header.max_timestamp).max();
+        Ok(AppendOutcome {
+            base_offset: first.base,
+            next_offset,
+            bytes,
+            leader_epoch: last.epoch,
+            max_timestamp_ms: external_timestamp(max_timestamp.unwrap_or(NO_MAX_TIMESTAMP)),
+        })
+    }
+
+    /// Writes new batches to the last segment, or to a new one. The write cache must be empty.
+    fn write(
+        &mut self,
+        placed: &[PlacedBatch<'_>],
+        (bytes, next_offset): (u64, Offset),
+        now_ms: u64,
+    ) -> Result<(), AppendError> {
         let file = self.tail_for(bytes, next_offset, now_ms)?;
         let tail = self.tail.as_ref().expect("`tail_for` leaves a tail");
         let (segment, start) = (Arc::clone(&tail.segment), tail.at.position);
         segment.allocate(&file, start + bytes)?;
-        if let Err(error) = copy(&file, start, placed, now_ms) {
+        if file.begins_append_period(now_ms) {
+            file.check_page_before(start);
+        }
+        if let Err(error) = copy(&file, start, placed) {
             if self.leave_unreadable_tail(&file, start) {
-                return self.write(placed, now_ms);
+                return self.write(placed, (bytes, next_offset), now_ms);
             }
             // Whole batches may have been written after the log end, where a recovery would accept
             // them.
@@ -134,23 +193,10 @@ impl<D: Disk> Log<D> {
             }
             return Err(error.into());
         }
-        file.mark_verified(start..start + bytes);
-        self.note_dirty(&segment, file, start);
-        let max_timestamp = self.index(placed);
-        for placed in placed {
-            self.assign_epoch(placed.epoch, placed.base);
-        }
-        let tail = self.tail.as_mut().expect("it was there");
-        tail.created_ms.get_or_insert(now_ms);
-        segment.publish(tail.at);
-        self.shared.log_end.store(next_offset, Ordering::Release);
-        Ok(AppendOutcome {
-            base_offset: first.base,
-            next_offset,
-            bytes,
-            leader_epoch: last.epoch,
-            max_timestamp_ms: external_timestamp(max_timestamp),
-        })
+        self.note_dirty(&segment, Arc::clone(&file), start);
+        self.written(&file, placed);
+        self.tail.as_mut().expect("it was there").created_ms.get_or_insert(now_ms);
+        Ok(())
     }
 
     /// A write into a partly filled page has to read that page first. If it is unreadable, nothing was
@@ -177,13 +223,8 @@ impl<D: Disk> Log<D> {
         now_ms: u64,
     ) -> Result<Arc<OpenFile<D>>, AppendError> {
         let limit = self.config.segment_limit();
-        if let Some(tail) = &self.tail {
-            let size = tail.at.position + bytes;
-            let full = size > limit.min(tail.segment.capacity_bytes());
-            let wide = next_offset - tail.segment.base > SEGMENT_OFFSETS_MAX;
-            if tail.at.position > 0 && (full || wide) {
-                self.roll();
-            }
+        if self.tail.as_ref().is_some_and(|tail| !self.fits(tail, bytes, next_offset)) {
+            self.roll();
         }
         match &self.tail {
             Some(tail) if !tail.rolled => match self.dirty.last() {
@@ -196,12 +237,19 @@ impl<D: Disk> Log<D> {
         }
     }
 
+    /// Whether the last segment has room for `bytes` after those that are written.
+    pub(super) fn fits(&self, tail: &Tail<D>, bytes: u64, next_offset: Offset) -> bool {
+        let limit = self.config.segment_limit().min(tail.segment.capacity_bytes());
+        tail.at.position + bytes <= limit && next_offset - tail.segment.base <= SEGMENT_OFFSETS_MAX
+    }
+
     pub(super) fn begin_segment(
         &mut self,
         bytes: u64,
         capacity_bytes: u64,
         now_ms: u64,
     ) -> Result<Arc<OpenFile<D>>, AppendError> {
+        assert_eq!(self.cached_bytes(), 0, "cached batches belong to the last segment");
         if !self.dir_exists {
             self.shared.create_dir()?;
             self.dir_exists = true;
@@ -231,8 +279,14 @@ impl<D: Disk> Log<D> {
         Ok(file)
     }
 
-    /// Rolls the last segment unless it is empty. The next append starts a new one.
+    /// Rolls the last segment unless it is empty, or its cached batches cannot be written. The next
+    /// append starts a new one.
     pub(super) fn roll(&mut self) {
+        if let Err(error) = self.write_cached() {
+            // The next flush reports it.
+            tracing::debug!(%error, "a segment is not rolled");
+            return;
+        }
         let Some(tail) = &mut self.tail else { return };
         if tail.rolled || tail.at.position == 0 {
             return;
@@ -264,12 +318,10 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Moves the tail past the batches and adds index entries. Returns the newest timestamp of the
-    /// batches.
-    fn index(&mut self, placed: &[PlacedBatch<'_>]) -> TimestampMs {
+    /// Moves the tail past batches that were just written to its file, indexes and publishes them.
+    pub(super) fn written(&mut self, file: &OpenFile<D>, placed: &[PlacedBatch<'_>]) {
         let tail = self.tail.as_mut().expect("there is a tail to append to");
-        let interval = self.config.index_interval_bytes;
-        let mut newest = NO_MAX_TIMESTAMP;
+        let (start, interval) = (tail.at.position, self.config.index_interval_bytes);
         for placed in placed {
             if tail.at.position >= tail.indexed + interval {
                 tail.segment.recent.push(tail.at);
@@ -277,7 +329,6 @@ impl<D: Disk> Log<D> {
             }
             tail.segment.recent.count(tail.at.position, &placed.batch.header);
             let timestamp = placed.batch.header.max_timestamp;
-            newest = newest.max(timestamp);
             tail.last_batch = tail.at.position;
             tail.at = IndexEntry {
                 offset: placed.next_offset(),
@@ -286,24 +337,30 @@ impl<D: Disk> Log<D> {
                 max_timestamp: tail.at.max_timestamp.max(timestamp),
             };
         }
-        newest
+        file.mark_verified(start..tail.at.position);
+        tail.segment.publish(tail.at);
     }
 }
 
 /// A batch with its assigned offset and epoch.
-struct PlacedBatch<'a> {
-    batch: &'a Batch,
+pub(super) struct PlacedBatch<'a> {
+    pub(super) batch: &'a Batch,
     base: Offset,
     epoch: LeaderEpoch,
 }
 
-impl PlacedBatch<'_> {
+impl<'a> PlacedBatch<'a> {
+    /// A batch that keeps the offset and epoch in its header.
+    pub(super) fn as_it_is(batch: &'a Batch) -> Self {
+        Self { batch, base: batch.header.base_offset, epoch: batch.header.leader_epoch }
+    }
+
     fn next_offset(&self) -> Offset {
         self.base + u64::from(self.batch.header.last_offset_delta) + 1
     }
 
     /// The header as it is written to disk.
-    fn header(&self) -> [u8; BatchHeader::BYTES] {
+    pub(super) fn header(&self) -> [u8; BatchHeader::BYTES] {
         let mut header = [0; BatchHeader::BYTES];
         header.copy_from_slice(&self.batch.bytes()[..BatchHeader::BYTES]);
         stamp(&mut header, self.base, self.epoch);
@@ -316,10 +373,9 @@ fn copy<D: Disk>(
     file: &OpenFile<D>,
     start: u64,
     placed: &[PlacedBatch<'_>],
-    now_ms: u64,
 ) -> Result<(), DiskError> {
     let headers: PerBatch<_> = placed.iter().map(PlacedBatch::header).collect();
     let payloads = placed.iter().map(|placed| &placed.batch.bytes()[BatchHeader::BYTES..]);
     let parts = headers.iter().zip(payloads).flat_map(|(header, payload)| [header, payload]);
-    file.append(start, &parts.collect::<SmallVec<[_; 4]>>(), now_ms)
+    file.file.append_at(start, &parts.collect::<SmallVec<[_; 4]>>())
 }

@@ -49,6 +49,8 @@ pub struct FlushJob<D: Disk> {
     sync_names: bool,
     recovery_point: Option<RecoveryPoint>,
     truncations: u64,
+    /// Why the cached batches could not be written. The job then only reports this error.
+    write_error: Option<DiskError>,
 }
 
 /// The unsynced bytes of one segment.
@@ -104,6 +106,9 @@ impl<D: Disk> FlushJob<D> {
     pub fn run(mut self) -> Result<FlushOutcome, FlushError> {
         if self.shared.is_fenced() {
             return Err(FlushError::Fenced);
+        }
+        if let Some(error) = self.write_error.take() {
+            return Err(self.fail(error));
         }
         self.make_durable().map_err(|error| self.fail(error))?;
         let parts = std::mem::take(&mut self.parts);
@@ -229,11 +234,12 @@ impl<D: Disk> Shared<D> {
 impl<D: Disk> Log<D> {
     /// Creates a job that syncs everything appended so far, including data that the journal has
     /// already made durable. Returns `None` if nothing is unsynced, the log is fenced, or an
-    /// earlier job's result has not been applied yet.
+    /// earlier job's result has not been applied yet. It writes the cached batches first.
     pub fn flush_job(&mut self) -> Option<FlushJob<D>> {
         if self.flushing.strong_count() > 0 || self.shared.is_fenced() {
             return None;
         }
+        let write_error = self.write_cached().err();
         self.release_entries_if_synced();
         // The epochs of journaled batches are saved already. Leaving later ones to the next job lets
         // this one succeed on a full disk.
@@ -256,6 +262,7 @@ impl<D: Disk> Log<D> {
             sync_names: self.names_created > self.names_synced,
             recovery_point: self.point_at_end(),
             truncations: self.truncations.count(),
+            write_error,
         })
     }
 

@@ -5,7 +5,7 @@
 //! and only the last segment has unsynced bytes. An entry starts where the last entry or sync
 //! ended, so entries and syncs both extend one durable prefix of the log.
 
-use std::sync::atomic::Ordering;
+use std::{ops::Range, sync::atomic::Ordering};
 
 use tidemark_protocol::{
     Offset,
@@ -109,14 +109,16 @@ impl<D: Disk> Log<D> {
         if needs_more_than_bytes || self.is_fenced() || journal.capacity_bytes() == 0 {
             return Journaled::Bypassed;
         }
-        let (segment_base, start, end) = (tail.segment.base, self.covered(dirty), tail.at);
-        if start == end.position {
+        let (segment_base, start) = (tail.segment.base, self.covered(dirty));
+        let (written, end) = (tail.at.position, tail.at.position + self.cached_bytes());
+        if start == end {
             return Journaled::Covered;
         }
-        if end.position - start >= journal.entry_bytes_max() {
+        if end - start >= journal.entry_bytes_max() {
             return Journaled::Bypassed;
         }
-        let (truncations, end_offset) = (self.truncations.count(), end.offset);
+        let end_offset = if end > written { self.log_end_offset() } else { tail.at.offset };
+        let truncations = self.truncations.count();
         let topic = self.shared.dir.parent().and_then(|dir| dir.file_name()?.to_str());
         let header = EntryHeader {
             topic: topic.unwrap_or_default(),
@@ -126,9 +128,13 @@ impl<D: Disk> Log<D> {
             position: start,
             end_offset,
         };
-        if encode(&header, &dirty.file.file, end.position, buffer).is_none() {
+        buffer.clear();
+        let bytes = usize::try_from(end - start).expect("an entry is small");
+        let encoded = header.encode(bytes, buffer);
+        if encoded.and_then(|()| read_back(&dirty.file.file, start..written, buffer)).is_none() {
             return Journaled::Bypassed;
         }
+        self.shared.cache.copy_last(end - start.max(written), buffer);
         let files = &self.shared.files;
         // A log that has pins keeps its file open.
         let pins_max = if self.entries.older.is_some() { usize::MAX } else { files.pinned_max() };
@@ -138,7 +144,7 @@ impl<D: Disk> Log<D> {
         let Some(sequence) = journal.append(buffer, &mut self.entries.newer, pins_max) else {
             return Journaled::NoRoom;
         };
-        self.entries.end = Some((segment_base, end.position));
+        self.entries.end = Some((segment_base, end));
         Journaled::Queued(JournalReceipt { sequence, truncations, end_offset })
     }
 
@@ -155,7 +161,14 @@ impl<D: Disk> Log<D> {
 
     /// Bytes of batches that neither a completed sync nor a journal entry covers.
     pub fn uncovered_bytes(&self) -> u64 {
-        self.dirty.iter().map(|dirty| dirty.segment.end().saturating_sub(self.covered(dirty))).sum()
+        // The cached batches continue the last dirty range.
+        let cached = std::iter::once(self.cached_bytes()).chain(std::iter::repeat(0));
+        let ranges = self.dirty.iter().rev().zip(cached);
+        ranges
+            .map(|(dirty, cached)| {
+                (dirty.segment.end() + cached).saturating_sub(self.covered(dirty))
+            })
+            .sum()
     }
 
     /// Whether the journal must keep entries of this log until its next [`super::FlushJob`].
@@ -197,21 +210,16 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Encodes an entry with the bytes of `file` up to `end`. `None`: they cannot be read, or are not
-/// the intact batches that were written. After a failed write-back the page cache may have lost
-/// them, and only an fsync of the segment reports that.
-fn encode(
-    header: &EntryHeader<'_>,
-    file: &impl DiskFile,
-    end: u64,
-    buffer: &mut Vec<u8>,
-) -> Option<()> {
-    let bytes = usize::try_from(end - header.position).ok()?;
-    buffer.clear();
-    header.encode(bytes, buffer)?;
+/// Appends the batches in a range of `file`, which may be empty or reversed, to `buffer`. `None`:
+/// they cannot be read, or are not the intact batches that were written. After a failed write-back
+/// the page cache may have lost them, and only an fsync of the segment reports that.
+fn read_back(file: &impl DiskFile, range: Range<u64>, buffer: &mut Vec<u8>) -> Option<()> {
+    if range.is_empty() {
+        return Some(());
+    }
     let start = buffer.len();
-    buffer.resize(start + bytes, 0);
-    file.read_at(header.position, &mut buffer[start..]).ok()?;
+    buffer.resize(start + usize::try_from(range.end - range.start).ok()?, 0);
+    file.read_at(range.start, &mut buffer[start..]).ok()?;
     let mut rest = &buffer[start..];
     while !rest.is_empty() {
         let parsed = BatchHeader::parse(rest).ok()?;

@@ -10,6 +10,7 @@
 //! verified (CRC, contiguity, checksum chain) before they are served. Corrupt or unreadable bytes are
 //! quarantined: recorded, rejected from then on, and never deleted by a read.
 
+mod cached;
 mod cold;
 mod damage;
 mod hot;
@@ -141,7 +142,7 @@ impl<D: Disk> LogReader<D> {
 
     /// Bytes of batches in the log.
     pub fn size_bytes(&self) -> u64 {
-        self.shared.segments.load().iter().map(|segment| segment.end()).sum()
+        self.shared.size_bytes()
     }
 
     pub fn segment_count(&self) -> usize {
@@ -157,10 +158,13 @@ impl<D: Disk> LogReader<D> {
 
     /// Newest timestamp in the log, [`NO_TIMESTAMP`] when there is none.
     pub fn max_timestamp_ms(&self) -> TimestampMs {
+        // The cache comes first: its batches may move to the last segment meanwhile.
+        let cached = self.shared.cache.max_timestamp();
         let segments = self.shared.segments.load();
         segments
             .iter()
             .map(|segment| segment.max_timestamp())
+            .chain(cached)
             .max()
             .map_or(NO_TIMESTAMP, external_timestamp)
     }
@@ -332,7 +336,10 @@ impl<D: Disk> LogReader<D> {
         if request.offset >= upper_bound {
             return Ok(nothing);
         }
-        let mut request = request;
+        let mut request = ReadRequest { upper_bound, ..request };
+        if let Some(outcome) = self.read_cached(request)? {
+            return Ok(outcome);
+        }
         let segments = self.shared.segments.load_full();
         let first = segments.partition_point(|segment| segment.base <= request.offset);
         if first == 0 {
@@ -348,7 +355,7 @@ impl<D: Disk> LogReader<D> {
             request.offset = request.offset.max(segment.base);
             request.upper_bound = self.sound_until(request.offset)?.min(upper_bound);
             if let Some(outcome) = self.read_segment(segment, request)? {
-                return Ok(outcome);
+                return Ok(self.continue_in_cache(outcome, request));
             }
         }
         Ok(nothing)
@@ -415,6 +422,9 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<TimestampSearch, AttemptError> {
         let upper_bound = upper_bound.min(self.log_end_offset());
         let log_start = self.log_start_offset();
+        // The cache comes first: its batches may move to the last segment meanwhile.
+        let cached = self.shared.cache.batches();
+        let search = |batch: &Batch| first_record(batch, timestamp, log_start, limit_bytes);
         let segments = self.shared.segments.load_full();
         for segment in segments.iter().take_while(|segment| segment.base < upper_bound) {
             if segment.max_timestamp() < timestamp {
@@ -441,22 +451,10 @@ impl<D: Disk> LogReader<D> {
                 if batch.verify_crc().is_err() {
                     return self.damage(segment, &file, position, batch.header.base_offset);
                 }
-                let is_before =
-                    |record: &Record| record.timestamp_ms < timestamp || record.offset < log_start;
-                let hit = batch.iter_records_within(limit_bytes).and_then(|mut records| {
-                    records.find(|record| !record.as_ref().is_ok_and(is_before)).transpose()
-                });
-                match hit {
+                match search(&batch) {
                     Ok(None) => {}
-                    Ok(Some(Record { offset, timestamp_ms, .. })) => {
-                        return Ok(Ok((offset < upper_bound).then_some((offset, timestamp_ms))));
-                    }
-                    Err(error)
-                        if error.exceeds_decompression_limit()
-                            && limit_bytes < BATCH_DECOMPRESSED_BYTES_MAX =>
-                    {
-                        return Ok(Err(error));
-                    }
+                    Ok(hit) => return Ok(Ok(hit.filter(|(offset, _)| *offset < upper_bound))),
+                    Err(error) if exceeds(&error, limit_bytes) => return Ok(Err(error)),
                     Err(_) => {
                         return self.damage(segment, &file, position, batch.header.base_offset);
                     }
@@ -464,8 +462,36 @@ impl<D: Disk> LogReader<D> {
                 expected = batch.header.next_offset();
             }
         }
+        for batch in cached.iter().filter(|batch| batch.header.max_timestamp >= timestamp) {
+            let range = batch.header.base_offset..batch.header.next_offset();
+            match search(batch) {
+                Ok(None) => {}
+                _ if range.start >= upper_bound => break,
+                Ok(hit) => return Ok(Ok(hit.filter(|(offset, _)| *offset < upper_bound))),
+                Err(error) if exceeds(&error, limit_bytes) => return Ok(Err(error)),
+                Err(_) => return Err(ReadError::Corrupt { range }.into()),
+            }
+        }
         Ok(Ok(None))
     }
+}
+
+/// The offset and timestamp of the batch's first record at or after both `timestamp` and `log_start`.
+fn first_record(
+    batch: &Batch,
+    timestamp: TimestampMs,
+    log_start: Offset,
+    limit_bytes: usize,
+) -> TimestampSearch {
+    let is_before = |record: &Record| record.timestamp_ms < timestamp || record.offset < log_start;
+    let mut records = batch.iter_records_within(limit_bytes)?;
+    let hit = records.find(|record| !record.as_ref().is_ok_and(is_before)).transpose()?;
+    Ok(hit.map(|record| (record.offset, record.timestamp_ms)))
+}
+
+/// Whether a batch failed only the caller's limit on decompression, and not the protocol's.
+fn exceeds(error: &BatchError, limit_bytes: usize) -> bool {
+    error.exceeds_decompression_limit() && limit_bytes < BATCH_DECOMPRESSED_BYTES_MAX
 }
 
 type TimestampSearch = Result<Option<(Offset, TimestampMs)>, BatchError>;

@@ -31,6 +31,7 @@ impl<D: Disk> Log<D> {
         if self.shared.is_fenced() {
             return Err(StorageError::Fenced);
         }
+        self.write_cached_or_fence()?;
         if !self.dir_exists {
             // The log is empty, but its start offset has to be stored.
             self.shared.create_dir()?;

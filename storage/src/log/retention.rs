@@ -82,6 +82,10 @@ impl<D: Disk> Log<D> {
     /// the disk is too full even for a start marker, segments are deleted one by one until it is
     /// possible. After a crash in between they count as missing, which is safe.
     fn trim_front(&mut self, start: Offset) -> Result<TrimOutcome, StorageError> {
+        if self.shared.cache.may_have(start.saturating_sub(1)) {
+            // The log start must not pass the end of the segments.
+            self.write_cached_or_fence()?;
+        }
         let mut recorded = self.record_higher_start(start);
         self.raise_log_start(start);
         if start == self.log_end_offset() {

@@ -73,6 +73,7 @@ impl<D: Disk> Log<D> {
             self.forget_epochs(offset);
             return Ok(self.save_own_epochs()?);
         }
+        self.write_cached_or_fence()?;
         let segments = self.shared.segments.load_full();
         // If the damage begins with a segment, nothing of it is kept: its file may be gone.
         let is_damaged = quarantine::first(&self.shared) == Some(offset);

@@ -138,19 +138,18 @@ impl<D: Disk> OpenFile<D> {
         }
     }
 
-    /// Writes `parts` at `position`, the end of the batches in the file.
-    pub(crate) fn append(
-        &self,
-        position: u64,
-        parts: &[&[u8]],
-        now_ms: u64,
-    ) -> Result<(), DiskError> {
-        // If the first page was evicted, the write reads the older batches in it from disk.
+    /// Whether an append at this time is the first after a pause or a sync.
+    pub(crate) fn begins_append_period(&self, now_ms: u64) -> bool {
         let period = now_ms / APPEND_PERIOD_MS;
-        if self.append_period.swap(period, Ordering::Relaxed) != period && position > 0 {
+        self.append_period.swap(period, Ordering::Relaxed) != period
+    }
+
+    /// Precedes a write at `position`. If its first page was evicted, the write reads the older
+    /// batches in that page from disk.
+    pub(crate) fn check_page_before(&self, position: u64) {
+        if position > 0 {
             self.is_resident(position - 1..position);
         }
-        self.file.append_at(position, parts)
     }
 
     /// See [`DiskFile::sync`]. The pages can be evicted afterwards.

@@ -4,6 +4,7 @@
 mod damage;
 mod node;
 mod random;
+mod write_cache;
 
 use tidemark_storage::{
     Disk, Journaled, OpenError, ReadOutcome, Residency,
@@ -43,14 +44,14 @@ fn fill(node: &mut Node) {
 }
 
 #[test]
-fn a_commit_is_one_write_and_one_sync_for_any_number_of_logs() {
+fn a_commit_is_two_writes_and_one_sync_for_any_number_of_logs() {
     for count in [1, 40] {
         let disk = SimDisk::new(1);
         let mut node = Node::warm(&disk, count);
         let before = disk.operations();
         node.commit(0..count, 1);
-        // Two writes for each append: header and records.
-        assert_eq!(disk.operations() - before, 2 * count as u64 + 2);
+        // Two writes for each append: header and records. The commit mark is not synced.
+        assert_eq!(disk.operations() - before, 2 * count as u64 + 3);
         assert!(node.logs.iter().all(|log| log.flushed_offset() == log.log_end_offset()));
     }
 }

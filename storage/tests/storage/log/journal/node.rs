@@ -1,6 +1,9 @@
 //! A data directory with a journal and a few logs, as one process has them.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use tidemark_protocol::{
     Offset, TopicId, TopicPartition,
@@ -9,7 +12,8 @@ use tidemark_protocol::{
 use tidemark_storage::{
     AppendError, Cleanup, DataDir, DataDirIdentity, Disk, DiskError, Journal, Journaled,
     LockedDataDir, Log, LogConfig, LogIdentity, OpenError, ReadOutcome, Replayed, Residency,
-    SegmentFiles, delete_log_dir, is_unowned_log_dir, testing::SimDisk,
+    SegmentFiles, WriteCacheMemory, WritePolicy, delete_log_dir, is_unowned_log_dir,
+    testing::SimDisk,
 };
 
 use crate::log::model::{flush, parse, small_config};
@@ -17,6 +21,8 @@ use crate::log::model::{flush, parse, small_config};
 pub(super) const ROOT: &str = "/data";
 /// Four files of four pages. Flushes of 8 KiB bypass it.
 pub(super) const JOURNAL_BYTES: u64 = 64 << 10;
+/// A few batches of each log fit.
+pub(super) const CACHE_BYTES: usize = 16 << 10;
 /// The clock stands still, so that it cannot tell two logs of one partition apart.
 pub(super) const NOW_MS: u64 = 1;
 /// The partition whose log is compacted.
@@ -31,6 +37,9 @@ pub(super) struct Node {
     pub journal: Journal<SimDisk>,
     pub logs: Vec<Log<SimDisk>>,
     pub replayed: Replayed,
+    pub cache: Arc<WriteCacheMemory>,
+    /// For the following appends.
+    pub policy: WritePolicy,
 }
 
 pub(super) fn id(partition: usize) -> TopicPartition {
@@ -57,10 +66,11 @@ impl Node {
         let dir = data_dir(disk)?;
         let mut checkpoints = dir.recover(1)?;
         let mut known = checkpoints.take_logs();
-        let files = SegmentFiles::new(disk.clone(), 64);
+        let (cache, policy) = (WriteCacheMemory::new(CACHE_BYTES), WritePolicy::Through);
+        let files = SegmentFiles::new(disk.clone(), 64).with_write_cache(Arc::clone(&cache));
         let journal = Journal::new(&dir, JOURNAL_BYTES, disk.operations());
         let replayed = checkpoints.replayed().clone();
-        let mut node = Self { dir, files, journal, logs: Vec::new(), replayed };
+        let mut node = Self { dir, files, journal, logs: Vec::new(), replayed, cache, policy };
         for partition in 0..count {
             let (dir, checkpoint) = (node.log_dir(partition), known.remove(&id(partition)));
             let was_flushed = checkpoint.as_ref().is_some_and(|it| it.flushed_offset > 0);
@@ -109,10 +119,15 @@ impl Node {
         words: usize,
     ) -> Result<(), AppendError> {
         let mut builder = BatchBuilder::new(Compression::None);
-        builder.push(1, Some(&[key]), Some(&number.to_be_bytes().repeat(words)), &[]);
+        builder.push(
+            1 + i64::from(number),
+            Some(&[key]),
+            Some(&number.to_be_bytes().repeat(words)),
+            &[],
+        );
         let log = &mut self.logs[partition];
         let epoch = log.epochs().latest().unwrap_or(0);
-        log.append(&[parse(builder.build().unwrap())], epoch, NOW_MS).map(drop)
+        log.append_with(self.policy, &[parse(builder.build().unwrap())], epoch, NOW_MS).map(drop)
     }
 
     /// Appends a record to each of these logs, and makes them durable with one frame.

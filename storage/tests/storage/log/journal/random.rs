@@ -1,13 +1,14 @@
 //! Random operations on three logs that share a journal, with commits and syncs in flight. After
 //! every step a copy of the disk may lose power, and each process ends with a fault. Nothing that
-//! was flushed may be missing afterwards, and nothing that was removed may return.
+//! was flushed may be missing afterwards, and nothing that was removed may return. Most appends may
+//! use the write cache, and the others must survive a kill.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use proptest::{prelude::*, test_runner::TestRng};
 use tidemark_protocol::Offset;
 use tidemark_storage::{
-    CommitJob, FlushJob, FlushOutcome, JournalReceipt, Journaled, Log,
+    CommitJob, FlushJob, FlushOutcome, JournalReceipt, Journaled, Log, WritePolicy,
     testing::{Faults, SimDisk},
 };
 
@@ -106,6 +107,15 @@ impl World {
         self.check(&Node::start(&copy, LOGS).unwrap());
     }
 
+    fn check_kill(&mut self, partition: usize, end: Offset) {
+        let copy = self.disk.fork(self.rng.next_u64());
+        copy.set_faults(Faults::default());
+        copy.crash();
+        let node = Node::start(&copy, LOGS).unwrap();
+        self.check(&node);
+        assert_eq!(node.logs[partition].log_end_offset(), end);
+    }
+
     /// Starts a process, after some attempts that are interrupted.
     fn start(&mut self) -> Process {
         self.disk.set_faults(Faults::default());
@@ -169,13 +179,20 @@ impl World {
                 let value = (u8::try_from(self.below(4)).unwrap(), self.next_number);
                 let end = process.node.logs[partition].log_end_offset();
                 self.promises[partition].records.insert(end, value);
+                let is_through = self.below(5) == 0;
+                process.node.policy =
+                    if is_through { WritePolicy::Through } else { WritePolicy::Behind };
                 process.node.append(partition, value, usize::try_from(words).unwrap())?;
+                if is_through && self.below(5) == 0 {
+                    self.check_kill(partition, end + 1);
+                }
                 if self.below(5) > 0 {
                     process.flush(partition)?;
                 }
             }
             40..66 => process.commit()?,
-            66..78 => process.sync(partition)?,
+            66..76 => process.sync(partition)?,
+            76..78 => process.node.logs[partition].write_cached()?,
             78..88 => process.node.maintain()?,
             88..91 => process.node.write_checkpoints()?,
             91 => {
