@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidemark_protocol::{ErrorCode, Failure, limits::BATCH_DECOMPRESSED_BYTES_MAX};
+use tidemark_storage::WriteCacheMemory;
 use tokio::sync::oneshot;
 
 pub(crate) use self::pool::{Claim, Lease, Pool};
@@ -55,6 +56,9 @@ pub(crate) struct Memory {
     pub(crate) queues: Pool,
     /// What other nodes have sent. No client can use it.
     pub(crate) replication: Pool,
+    /// Batches that are not in their segments yet, and responses with such batches. Nothing waits for
+    /// it: without it, each append is written at once.
+    pub(crate) write_cache: Arc<WriteCacheMemory>,
     /// Bodies, responses and streams of HTTP on the data port.
     pub(crate) api: Pool,
     /// The caches of schemas. Nothing waits for it: they evict to stay within it.
@@ -118,7 +122,8 @@ impl Memory {
             compaction: share(5, Queue::Fifo),
             fetch_sessions: share(5, Queue::Fifo),
             queues: share(10, Queue::Fifo),
-            replication: share(10, Queue::Fifo),
+            replication: share(5, Queue::Fifo),
+            write_cache: WriteCacheMemory::new(rest_bytes / 100 * 5),
             api: Pool::new(api_bytes, Queue::Fifo),
             schemas: Pool::new(schemas_bytes, Queue::Fifo),
             bucket_reads: bucket_share(55),
@@ -211,5 +216,9 @@ impl Memory {
             scrape.gauge(&table::MEMORY_LIMIT, &[purpose], pool.capacity_bytes() as u64);
             scrape.gauge(&table::MEMORY_WAITING, &[purpose], pool.waiting() as u64);
         }
+        let (purpose, cache) = (&["write_cache"], &self.write_cache);
+        scrape.gauge(&table::MEMORY_USED, purpose, cache.used_bytes() as u64);
+        scrape.gauge(&table::MEMORY_LIMIT, purpose, cache.limit_bytes() as u64);
+        scrape.gauge(&table::MEMORY_WAITING, purpose, 0);
     }
 }

@@ -29,7 +29,7 @@ use std::{
 
 use tidemark_protocol::{api::Api, messages::DescribeHistoryResponse};
 
-pub(crate) use self::requests::Timing;
+pub(crate) use self::requests::{FlushStage, Timing};
 use self::{
     api::GatewayMetrics, audit::AuditMetrics, bucket::BucketMetrics, cluster::ClusterMetrics,
     connections::ConnectionMetrics, groups::GroupMetrics, kafka::KafkaMetrics,

@@ -62,15 +62,15 @@ impl ReplicaNetwork {
 
 impl ReplicaPort for ReplicaNetwork {
     fn serve(&self, partition: TopicPartition, to: FetchId, offset: Offset) {
-        self.sessions.due(partition, ReplicaAnswer::new(to, Due::Batches { offset }));
+        self.sessions.due(partition, ReplicaAnswer::new(to, Due::Batches { offset }), Urgency::Now);
     }
 
-    fn share_watermark(&self, partition: TopicPartition, to: FetchId, moved: Moved) {
-        self.sessions.due(partition, ReplicaAnswer::new(to, Due::Moved(moved)));
+    fn share_watermark(&self, partition: TopicPartition, to: FetchId, moved: Moved, when: Urgency) {
+        self.sessions.due(partition, ReplicaAnswer::new(to, Due::Moved(moved)), when);
     }
 
     fn refuse(&self, partition: TopicPartition, to: FetchId, refusal: ReplicaRefusal) {
-        self.sessions.due(partition, ReplicaAnswer::new(to, Due::Refusal(refusal)));
+        self.sessions.due(partition, ReplicaAnswer::new(to, Due::Refusal(refusal)), Urgency::Now);
     }
 
     fn position(

@@ -35,6 +35,7 @@ pub struct DiskMetrics {
     fsync_seconds: Arc<Histogram>,
     fsync_batch_bytes: Arc<Histogram>,
     fsync_batch_partitions: Arc<Histogram>,
+    journal_commit_seconds: Arc<Histogram>,
     journal_written_bytes: Counter,
     journal_full: Counter,
     journal_used_bytes: Gauge,
@@ -63,6 +64,7 @@ impl DiskMetrics {
             fsync_seconds: registry.histogram(&table::FSYNC_SECONDS, &[]),
             fsync_batch_bytes: registry.histogram(&table::FSYNC_BATCH_BYTES, &[]),
             fsync_batch_partitions: registry.histogram(&table::FSYNC_BATCH_PARTITIONS, &[]),
+            journal_commit_seconds: registry.histogram(&table::JOURNAL_COMMIT_SECONDS, &[]),
             journal_written_bytes: registry.counter(&table::JOURNAL_WRITTEN_BYTES, &[]),
             journal_full: registry.counter(&table::JOURNAL_FULL, &[]),
             journal_used_bytes: registry.gauge(&table::JOURNAL_USED_BYTES, &[]),
@@ -91,6 +93,7 @@ impl DiskMetrics {
     /// Records a commit of the journal that succeeded.
     pub(crate) fn committed(&self, elapsed: Duration, bytes: u64, entries: usize) {
         self.flushed(elapsed, bytes, entries);
+        self.journal_commit_seconds.record(elapsed);
         self.journal_written_bytes.increment(bytes);
     }
 

@@ -48,6 +48,15 @@ impl Stage {
     }
 }
 
+/// A part of [`Stage::Flush`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FlushStage {
+    /// From the append until the leader's own fsync has ended.
+    Fsync,
+    /// From then until the followers have reported their copies.
+    Replicate,
+}
+
 /// When a request came, and when its answer was ready.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
@@ -63,6 +72,7 @@ pub struct ApiMetrics {
     requests: Counter,
     // Most APIs never reach most stages, so a histogram is registered by its first value.
     stages: [OnceLock<Arc<Histogram>>; Stage::COUNT],
+    flush_stages: [OnceLock<Arc<Histogram>>; 2],
 }
 
 impl fmt::Debug for ApiMetrics {
@@ -78,6 +88,7 @@ impl ApiMetrics {
             registry: Arc::clone(registry),
             requests: registry.counter(&table::REQUESTS, &[api.name()]),
             stages: Default::default(),
+            flush_stages: Default::default(),
         }
     }
 
@@ -88,11 +99,20 @@ impl ApiMetrics {
 
     /// Records how long a stage took.
     pub fn took(&self, stage: Stage, elapsed: Duration) {
-        let register = || {
-            let labels = [self.api.name(), stage.name()];
-            self.registry.histogram(&table::REQUEST_SECONDS, &labels)
+        self.stages[stage as usize].get_or_init(|| self.register(stage.name())).record(elapsed);
+    }
+
+    /// Records how long a part of [`Stage::Flush`] took.
+    pub(crate) fn flush_took(&self, stage: FlushStage, elapsed: Duration) {
+        let name = match stage {
+            FlushStage::Fsync => "fsync",
+            FlushStage::Replicate => "replicate",
         };
-        self.stages[stage as usize].get_or_init(register).record(elapsed);
+        self.flush_stages[stage as usize].get_or_init(|| self.register(name)).record(elapsed);
+    }
+
+    fn register(&self, stage: &str) -> Arc<Histogram> {
+        self.registry.histogram(&table::REQUEST_SECONDS, &[self.api.name(), stage])
     }
 
     /// Records the stages `Send` and `Total` of an answer that is on its way.

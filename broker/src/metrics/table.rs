@@ -160,7 +160,7 @@ metrics! {
     REQUEST_ERRORS = Kind::Counter, "tidemark_request_errors_total" ["api", "error"]
         "The same error responses, by API and error code. A series appears with its first error.";
     REQUEST_SECONDS = Kind::Histogram(SECONDS), "tidemark_request_seconds" ["api", "stage"]
-        "Request latency by stage: queue, append, flush, send, and total (including any wait that the client requested).";
+        "Request latency by stage: queue, append, flush, send, and total (including any wait that the client requested). A produce request's flush consists of fsync, on the leader, and replicate, the remaining wait for followers.";
     KAFKA_REQUESTS = Kind::Counter, "tidemark_kafka_requests_total" ["api", "version"]
         "Kafka protocol requests received, by API and version.";
     ACCESS_ENFORCED = Kind::Gauge, "tidemark_access_enforced" []
@@ -278,6 +278,8 @@ metrics! {
         "Bytes made durable by one group commit.";
     FSYNC_BATCH_PARTITIONS = Kind::Histogram(COUNTS), "tidemark_fsync_batch_partitions" []
         "Partitions made durable by one group commit.";
+    JOURNAL_COMMIT_SECONDS = Kind::Histogram(SECONDS), "tidemark_journal_commit_seconds" []
+        "Duration of one write and fsync of the write-ahead journal.";
     JOURNAL_WRITTEN_BYTES = Kind::Counter, "tidemark_journal_written_bytes_total" []
         "Bytes of entries committed to the write-ahead journal.";
     JOURNAL_FULL = Kind::Counter, "tidemark_journal_full_total" []

@@ -12,6 +12,7 @@ use std::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
+    thread::{self, ThreadId},
     time::Duration,
 };
 
@@ -53,6 +54,24 @@ struct State {
     /// The thread sleeps. Waking it costs a system call.
     is_idle: bool,
     is_closed: bool,
+    /// The threads that hold a [`Plug`].
+    plugged: Vec<ThreadId>,
+}
+
+/// While a thread holds it, that thread's requests do not wake the committer. So one frame takes the
+/// entries of all the shards that it runs meanwhile. The name is that of Linux's `blk_plug`.
+#[derive(Debug)]
+pub(crate) struct Plug<'a> {
+    committer: &'a Committer,
+    thread: ThreadId,
+}
+
+impl Drop for Plug<'_> {
+    fn drop(&mut self) {
+        let mut state = self.committer.lock();
+        state.plugged.retain(|thread| *thread != self.thread);
+        self.committer.wake_thread(state);
+    }
 }
 
 /// A shard with entries in the frames `first..=last`.
@@ -84,7 +103,19 @@ impl Committer {
             None => state.waiters.push(Waiter { shard: shard.clone(), first, last }),
         }
         state.has_request = true;
-        if std::mem::take(&mut state.is_idle) {
+        if !state.plugged.contains(&thread::current().id()) {
+            self.wake_thread(state);
+        }
+    }
+
+    pub(crate) fn plug(&self) -> Plug<'_> {
+        let thread = thread::current().id();
+        self.lock().plugged.push(thread);
+        Plug { committer: self, thread }
+    }
+
+    fn wake_thread(&self, mut state: MutexGuard<'_, State>) {
+        if state.has_request && std::mem::take(&mut state.is_idle) {
             drop(state);
             self.shared.requested.notify_one();
         }

@@ -78,7 +78,13 @@ impl ReplicaPort for Kept {
         self.lock().push(PortEffect::Serve { partition, to, offset });
     }
 
-    fn share_watermark(&self, partition: TopicPartition, to: FetchId, moved: Moved) {
+    fn share_watermark(
+        &self,
+        partition: TopicPartition,
+        to: FetchId,
+        moved: Moved,
+        _when: Urgency,
+    ) {
         let Moved { high_watermark, log_start_offset } = moved;
         let share = PortEffect::ShareWatermark { partition, to, high_watermark, log_start_offset };
         self.lock().push(share);

@@ -9,6 +9,7 @@ mod candidacy;
 mod closing;
 mod effects;
 mod executor;
+mod flush_times;
 mod group_append;
 mod handle;
 mod journaling;
@@ -24,6 +25,7 @@ mod replicate;
 mod snapshot;
 mod tiering;
 mod verification;
+mod write_behind;
 
 use std::{
     collections::HashMap,
@@ -60,7 +62,7 @@ pub(crate) use self::{
 };
 use self::{
     closing::Closing, journaling::Journaling, partition::Partition, produce::Awaiting,
-    replicate::Incoming,
+    replicate::Incoming, write_behind::CachedPartitions,
 };
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log, SummaryJob, watch::DiskWatch},
@@ -215,6 +217,7 @@ struct ShardContext {
     flusher: Flusher,
     flushed: FlushedSender,
     journaling: Journaling,
+    cached: CachedPartitions,
     port: Arc<dyn ReplicaPort>,
     /// The batches of the leader's answer that is being processed.
     incoming: Incoming,
@@ -277,6 +280,7 @@ impl Shard {
             flusher,
             flushed,
             journaling: Journaling::default(),
+            cached: CachedPartitions::default(),
             port,
             incoming: None,
             awaiting: HashMap::default(),
@@ -287,8 +291,12 @@ impl Shard {
             flush_again: Vec::new(),
             next_expiry_ms: u64::MAX,
         };
-        let handle =
-            ShardHandle { index: config.index, mailbox: sender, executor: Arc::clone(&executor) };
+        let handle = ShardHandle {
+            index: config.index,
+            mailbox: sender,
+            executor: Arc::clone(&executor),
+            committer: context.flusher.committer().cloned(),
+        };
         let shard = Self {
             config,
             mailbox,
@@ -501,7 +509,8 @@ impl Shard {
         if let Some(retry) = self.next_flush_retry {
             wake_at = wake_at.min(retry);
         }
-        if let Some(wake_in) = self.context.journaling.wake_in() {
+        let cached = self.context.cached.wake_in(self.context.now_ms);
+        if let Some(wake_in) = self.context.journaling.wake_in().into_iter().chain(cached).min() {
             wake_at = wake_at.min(self.context.now + wake_in);
         }
         if self.context.next_expiry_ms < u64::MAX {
@@ -554,6 +563,7 @@ impl Shard {
             }
         }
         self.commit_journal();
+        self.write_behind();
     }
 
     fn checkpoints(&mut self, ids: &[TopicPartition]) -> CheckpointBatch {

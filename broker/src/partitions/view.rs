@@ -15,7 +15,7 @@ use std::{
 };
 
 use tidemark_coordinator::producer_state::AbortedTransaction;
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition};
+use tidemark_protocol::{BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition};
 use tidemark_replication::{FollowerStatus, LagOrigin};
 use tokio::sync::Notify;
 
@@ -204,9 +204,11 @@ impl PartitionView {
         followed.map(|epoch| LeaderEpoch::try_from(epoch).expect("stored from an epoch"))
     }
 
-    /// Whether a fetch, a fetch session or a subscription watches the partition.
-    pub(crate) fn is_watched(&self) -> bool {
-        self.waiters.any.load(Ordering::Relaxed)
+    /// Whether a fetch, a fetch session or a subscription has watched the partition since the last
+    /// call. A consumer without a session does not watch it between two fetches.
+    pub(crate) fn take_watched(&self) -> bool {
+        self.waiters.was_added.swap(false, Ordering::Relaxed)
+            || self.waiters.any.load(Ordering::Relaxed)
     }
 
     /// The bytes that a follower has yet to copy, estimated. All of them until it reports.
@@ -269,6 +271,14 @@ impl PartitionView {
     /// The state of the followers. Empty if this broker is not the leader.
     pub(crate) fn followers(&self) -> Vec<FollowerStatus> {
         lock(&self.followers).iter().map(|(follower, _)| *follower).collect()
+    }
+
+    /// Whether the follower is in the ISR or proposed for it, so that commits wait for it.
+    pub(crate) fn waits_for(&self, follower: BrokerId) -> bool {
+        let is_it = |known: &FollowerStatus| {
+            known.id == follower && (known.is_in_sync || known.is_proposed)
+        };
+        lock(&self.followers).iter().any(|(known, _)| is_it(known))
     }
 
     /// An explanation if the ISR is below `min_insync_replicas`, so that the leader rejects writes.
@@ -524,6 +534,7 @@ impl Drop for Watching {
 #[derive(Debug, Default)]
 struct Waiters {
     any: AtomicBool,
+    was_added: AtomicBool,
     list: Mutex<Vec<(Arc<Waiter>, u32)>>,
 }
 
@@ -532,6 +543,7 @@ impl Waiters {
         let mut list = lock(&self.list);
         list.push((waiter, slot));
         self.any.store(true, Ordering::Relaxed);
+        self.was_added.store(true, Ordering::Relaxed);
         // Pairs with the fence in `for_each`: either the shard sees the waiter, or the waiter sees
         // the change.
         std::sync::atomic::fence(Ordering::SeqCst);

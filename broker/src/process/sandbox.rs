@@ -52,6 +52,9 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
     /// Replaces the limit on the memory of segment indexes.
     fn index_bytes_max(&self) -> Option<usize>;
 
+    /// Replaces the limit on the memory of write caches.
+    fn write_cache_bytes_max(&self) -> Option<usize>;
+
     /// Stands in for a random id.
     fn next_id(&self) -> Uuid;
 

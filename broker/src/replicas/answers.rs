@@ -1,6 +1,8 @@
 //! A leader's pending response to a follower, one per partition: decides which of two to keep, and
 //! reads its batches.
 
+use std::sync::Arc;
+
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
     messages::{ReplicaPush, ReplicaRefusal},
@@ -13,7 +15,6 @@ use crate::{
     metrics::Metrics,
     partitions::{
         reads::{self, ColdReads, Read},
-        registry::PartitionRegistry,
         shard::Moved,
         view::PartitionView,
     },
@@ -39,7 +40,8 @@ pub(crate) enum Due {
 /// The components from which responses are read.
 #[derive(Clone, Copy)]
 pub(crate) struct PushSource<'a> {
-    pub(crate) partitions: &'a PartitionRegistry,
+    /// `None` if the partition is not here. A response with only new offsets does not need it.
+    pub(crate) view: Option<&'a Arc<PartitionView>>,
     pub(crate) cold_reads: &'a ColdReads,
     pub(crate) metrics: &'a Metrics,
     /// Whether the follower checks the headers of batches. One of the first release does not.
@@ -51,11 +53,8 @@ impl ReplicaAnswer {
         Self { to, due }
     }
 
-    /// The partition is not here: it was deleted, or is not open yet. The follower asks again, or
-    /// learns it from the controller.
-    pub(crate) fn unknown_partition(to: FetchId) -> Self {
-        let code = ErrorCode::UnknownTopicOrPartition;
-        Self::new(to, Due::Refusal(ReplicaRefusal::Error { code }))
+    pub(super) fn is_moved(&self) -> bool {
+        matches!(self.due, Due::Moved(_))
     }
 
     pub(crate) fn follower(&self) -> ReplicaId {
@@ -70,8 +69,7 @@ impl ReplicaAnswer {
     pub(crate) fn stays(&self, newer: &Self) -> bool {
         let fetch = |answer: &Self| (answer.to.leader_epoch, answer.to.round);
         let (before, now) = (fetch(self), fetch(newer));
-        let is_moved = |answer: &Self| matches!(answer.due, Due::Moved(_));
-        before > now || before == now && is_moved(newer) && !is_moved(self)
+        before > now || before == now && newer.is_moved() && !self.is_moved()
     }
 
     /// Builds the response, with at least one batch and up to about `bytes_max` of them.
@@ -81,7 +79,7 @@ impl ReplicaAnswer {
         source: PushSource<'_>,
         bytes_max: usize,
     ) -> PushedAnswer {
-        let PushSource { partitions, cold_reads, metrics, follower_checks } = source;
+        let PushSource { view, cold_reads, metrics, follower_checks } = source;
         let push = ReplicaPush {
             partition,
             leader_epoch: self.to.leader_epoch,
@@ -105,7 +103,7 @@ impl ReplicaAnswer {
             }
             Due::Refusal(refusal) => return refused(refusal),
         };
-        let Some(view) = partitions.get(partition) else {
+        let Some(view) = view else {
             return refused(ReplicaRefusal::Error { code: ErrorCode::UnknownTopicOrPartition });
         };
         let served = |read: Read| {
@@ -123,12 +121,12 @@ impl ReplicaAnswer {
             Ok(with(push, read.bytes))
         };
         let (epoch, wanted) = (self.to.leader_epoch, (offset, bytes_max));
-        match reads::read_to_log_end(cold_reads, &view, epoch, wanted, metrics, served).await {
+        match reads::read_to_log_end(cold_reads, view, epoch, wanted, metrics, served).await {
             Ok(answer) => {
                 metrics.cluster().sent(answer.batches.len() as u64);
                 answer
             }
-            Err(failure) => refused(refusal(&view, &failure)),
+            Err(failure) => refused(refusal(view, &failure)),
         }
     }
 }

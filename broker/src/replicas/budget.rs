@@ -66,6 +66,10 @@ impl Budget {
         account.paid_at = Some(from + Duration::from_micros(micros).min(DEBT_MAX));
     }
 
+    pub(super) fn is_bounded(&self) -> bool {
+        self.lock().bound.is_some()
+    }
+
     /// Whether the next expense has to wait.
     pub(super) fn is_spent(&self) -> bool {
         self.spent_until().is_some()

@@ -2,8 +2,9 @@
 //! replace older ones, so the queue is bounded by the number of partitions, and a slow peer costs
 //! freshness instead of memory.
 //!
-//! A frame costs more than its entries: system calls and wake-ups on both nodes. A value that no
-//! request waits for is therefore *deferred*: it goes with the next frame, or after a short time.
+//! Each value costs both nodes a visit to its partition. A value that no request waits for is
+//! therefore *deferred*: it is sent after a short time, unless a newer one has replaced it by then,
+//! as happens in every busy partition.
 
 use std::{
     collections::BTreeMap,
@@ -17,8 +18,8 @@ use tokio::{sync::Notify, time::sleep};
 
 use crate::partitions::shard::Urgency;
 
-/// How long a deferred value waits for a frame that is sent anyway.
-const DEFERRAL_MAX: Duration = Duration::from_millis(25);
+/// The longest that a deferred value waits.
+const DEFERRAL_MAX: Duration = Duration::from_millis(100);
 
 /// The newest value per partition, until it is taken.
 #[derive(Debug)]
@@ -28,16 +29,16 @@ pub(super) struct Outbox<V> {
     deferred: Notify,
 }
 
+/// A partition is in at most one of the maps.
 #[derive(Debug)]
 struct State<V> {
-    values: BTreeMap<TopicPartition, V>,
-    /// Whether the values are to be sent now.
-    is_due: bool,
+    due: BTreeMap<TopicPartition, V>,
+    deferred: BTreeMap<TopicPartition, V>,
 }
 
 impl<V> Default for Outbox<V> {
     fn default() -> Self {
-        let state = Mutex::new(State { values: BTreeMap::new(), is_due: false });
+        let state = Mutex::new(State { due: BTreeMap::new(), deferred: BTreeMap::new() });
         Self { state, became_due: Notify::new(), deferred: Notify::new() }
     }
 }
@@ -62,16 +63,25 @@ impl<V> Outbox<V> {
         keeps: impl FnOnce(&V, &V) -> bool,
     ) {
         let mut state = self.lock();
-        if state.values.get(&partition).is_some_and(|older| keeps(older, &value)) {
+        let State { due, deferred } = &mut *state;
+        if due
+            .get(&partition)
+            .or(deferred.get(&partition))
+            .is_some_and(|older| keeps(older, &value))
+        {
             return;
         }
-        state.values.insert(partition, value);
-        match urgency {
-            Urgency::Now => self.make_due(state),
-            Urgency::Deferred => {
-                drop(state);
-                self.deferred.notify_one();
-            }
+        let (values, notify) = if urgency == Urgency::Now || due.contains_key(&partition) {
+            deferred.remove(&partition);
+            (due, &self.became_due)
+        } else {
+            (deferred, &self.deferred)
+        };
+        let is_first = values.is_empty();
+        values.insert(partition, value);
+        drop(state);
+        if is_first {
+            notify.notify_one();
         }
     }
 
@@ -79,21 +89,17 @@ impl<V> Outbox<V> {
     /// per value.
     pub(super) async fn expire_deferrals(&self) -> Infallible {
         loop {
-            self.deferred.notified().await;
+            while self.lock().deferred.is_empty() {
+                self.deferred.notified().await;
+            }
             sleep(DEFERRAL_MAX).await;
-            self.make_due(self.lock());
-        }
-    }
-
-    fn make_due(&self, mut state: MutexGuard<'_, State<V>>) {
-        if !state.values.is_empty() && !std::mem::replace(&mut state.is_due, true) {
-            drop(state);
+            let State { due, deferred } = &mut *self.lock();
+            due.append(deferred);
             self.became_due.notify_one();
         }
     }
 
-    /// Waits until a value is due, and takes up to `max` values, deferred ones included. Only one
-    /// task may await it at a time.
+    /// Waits until a value is due, and takes up to `max` values. Only one task may await it at a time.
     pub(super) async fn take(&self, max: usize) -> Vec<(TopicPartition, V)> {
         loop {
             let taken = self.take_due(max);
@@ -106,41 +112,37 @@ impl<V> Outbox<V> {
 
     /// Waits until a value is due. Must not be awaited beside [`Outbox::take`].
     pub(super) async fn filled(&self) {
-        while !self.lock().is_due {
+        while self.lock().due.is_empty() {
             self.became_due.notified().await;
         }
     }
 
     fn take_due(&self, max: usize) -> Vec<(TopicPartition, V)> {
         let mut state = self.lock();
-        let count = if state.is_due { state.values.len().min(max) } else { 0 };
+        let count = state.due.len().min(max);
         let mut taken = Vec::with_capacity(count);
-        taken.extend(std::iter::from_fn(|| state.values.pop_first()).take(count));
-        state.removed();
+        taken.extend(std::iter::from_fn(|| state.due.pop_first()).take(count));
         taken
     }
 
-    /// Takes the wanted values, without waiting.
+    /// Takes the wanted values among those that are due, without waiting.
     pub(super) fn take_those(
         &self,
         is_wanted: impl Fn(&TopicPartition) -> bool,
     ) -> Vec<(TopicPartition, V)> {
-        let mut state = self.lock();
-        let taken = state.values.extract_if(.., |partition, _| is_wanted(partition)).collect();
-        state.removed();
-        taken
+        self.lock().due.extract_if(.., |partition, _| is_wanted(partition)).collect()
     }
 
     pub(super) fn remove(&self, partition: TopicPartition) {
         let mut state = self.lock();
-        state.values.remove(&partition);
-        state.removed();
+        state.due.remove(&partition);
+        state.deferred.remove(&partition);
     }
 
     pub(super) fn clear(&self) {
         let mut state = self.lock();
-        state.values.clear();
-        state.removed();
+        state.due.clear();
+        state.deferred.clear();
     }
 
     fn lock(&self) -> MutexGuard<'_, State<V>> {
@@ -148,16 +150,10 @@ impl<V> Outbox<V> {
     }
 }
 
-impl<V> State<V> {
-    fn removed(&mut self) {
-        self.is_due &= !self.values.is_empty();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tidemark_protocol::TopicId;
-    use tokio::time::Instant;
+    use tokio::time::{Instant, timeout};
 
     use super::*;
 
@@ -176,13 +172,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_deferred_value_goes_with_the_next_frame() {
+    async fn a_partition_is_sent_once_and_as_early_as_any_of_its_values_asks() {
         let outbox = Outbox::default();
         put(&outbox, Urgency::Deferred, 1);
+        put(&outbox, Urgency::Deferred, 2);
         put(&outbox, Urgency::Now, 2);
+        put(&outbox, Urgency::Now, 3);
         put(&outbox, Urgency::Deferred, 3);
-        assert_eq!(next(&outbox, 2).await, (vec![1, 2], Duration::ZERO));
-        assert_eq!(next(&outbox, 2).await, (vec![3], Duration::ZERO));
+        assert_eq!(next(&outbox, 9).await, (vec![2, 3], Duration::ZERO));
+        assert_eq!(next(&outbox, 9).await, (vec![1], DEFERRAL_MAX));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deferred_value_outlasts_the_task_that_was_to_send_it() {
+        let outbox = Outbox::default();
+        put(&outbox, Urgency::Deferred, 1);
+        assert!(timeout(DEFERRAL_MAX / 2, outbox.expire_deferrals()).await.is_err());
+        assert_eq!(next(&outbox, 9).await, (vec![1], DEFERRAL_MAX));
     }
 
     #[tokio::test(start_paused = true)]

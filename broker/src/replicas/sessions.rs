@@ -12,7 +12,7 @@ use tidemark_protocol::{
     BrokerId, Offset, TopicPartition,
     messages::{AwaitedPositionsRequest, ReplicaPosition},
 };
-use tidemark_replication::{FetchId, FollowerStatus, ReplicaId};
+use tidemark_replication::ReplicaId;
 use tokio::sync::Notify;
 
 use super::{
@@ -23,7 +23,10 @@ use super::{
 };
 use crate::{
     node::Node,
-    partitions::shard::{Command, FollowerPosition, ShardBatch, Urgency},
+    partitions::{
+        shard::{Command, FollowerPosition, ShardBatch, Urgency},
+        view::PartitionView,
+    },
     process::tasks::Shutdown,
 };
 
@@ -68,12 +71,12 @@ pub(crate) trait ReplicaPushes: Send + Sync + 'static {
 impl Sessions {
     /// Notes what is due to a follower. Without a session it is dropped: a new one begins with new
     /// positions.
-    pub(super) fn due(&self, partition: TopicPartition, answer: ReplicaAnswer) {
+    pub(super) fn due(&self, partition: TopicPartition, answer: ReplicaAnswer, when: Urgency) {
         let follower = answer.follower();
         let session = self.lock().get(&follower.broker_id).cloned();
         if let Some(session) = session.filter(|session| session.follower == follower) {
-            let is_moved = matches!(answer.due, Due::Moved(_));
-            let may_wait = is_moved && !session.lock_awaited().contains(&partition);
+            let may_wait =
+                when == Urgency::Deferred && !session.lock_awaited().contains(&partition);
             let urgency = if may_wait { Urgency::Deferred } else { Urgency::Now };
             session.due.put_with(urgency, partition, answer, ReplicaAnswer::stays);
         }
@@ -130,19 +133,21 @@ impl Session {
         if positions.is_empty() {
             self.pinged.notify_one();
         }
+        self.note_partitions(&positions);
         let mut batch = ShardBatch::default();
         for ReplicaPosition { partition, position } in positions {
-            self.lock_partitions().entry(partition).or_default();
-            let Some(view) = node.partitions.get(partition) else {
-                let to = FetchId::new(self.follower, &position);
-                let answer = ReplicaAnswer::unknown_partition(to);
-                self.due.put(partition, answer, ReplicaAnswer::stays);
-                continue;
-            };
             let position = FollowerPosition { partition, follower: self.follower, position };
-            if batch.add(&view.shard, Command::FollowerPosition(position)).await.is_err() {
+            let shard = node.shard_of(partition);
+            if batch.add(shard, Command::FollowerPosition(position)).await.is_err() {
                 return;
             }
+        }
+    }
+
+    fn note_partitions(&self, positions: &[ReplicaPosition]) {
+        let mut partitions = self.lock_partitions();
+        for position in positions {
+            partitions.entry(position.partition).or_default();
         }
     }
 
@@ -195,13 +200,14 @@ impl Session {
             let mut push = Push::default();
             let is_ping = due.is_empty();
             for (partition, answer) in due {
-                if let Due::Batches { offset } = answer.due
-                    && self.is_copy(node, partition, offset)
+                let view = (!answer.is_moved()).then(|| node.partitions.get(partition)).flatten();
+                if let (Due::Batches { offset }, Some(view)) = (answer.due, &view)
+                    && self.is_copy(node, view, offset)
                 {
                     self.copies.put(partition, answer, ReplicaAnswer::stays);
                     continue;
                 }
-                push.add(self.read(node, partition, answer).await);
+                push.add(self.read(node, (partition, view), answer).await);
                 if push.payload_bytes() >= PUSH_BYTES_MAX && !pushes.push(take(&mut push)).await {
                     return;
                 }
@@ -219,7 +225,8 @@ impl Session {
             copying.room().await;
             for (partition, answer) in self.copies.take(1).await {
                 let mut push = Push::default();
-                push.add(self.read(node, partition, answer).await);
+                let view = node.partitions.get(partition);
+                push.add(self.read(node, (partition, view), answer).await);
                 copying.sent(push.payload_bytes());
                 if !pushes.push(push).await {
                     return;
@@ -230,33 +237,32 @@ impl Session {
 
     /// Whether the follower copies much there and no in-sync set waits for it: such a copy is
     /// throttled.
-    fn is_copy(&self, node: &Node, partition: TopicPartition, offset: Offset) -> bool {
-        let Some(view) = node.partitions.get(partition) else { return false };
-        let is_waited_for = |known: &FollowerStatus| known.is_in_sync || known.is_proposed;
-        view.bytes_from(offset) > partition_bytes_max(node) as u64
-            && !view
-                .followers()
-                .iter()
-                .any(|known| known.id == self.follower.broker_id && is_waited_for(known))
+    fn is_copy(&self, node: &Node, view: &PartitionView, offset: Offset) -> bool {
+        !view.waits_for(self.follower.broker_id)
+            && view.bytes_from(offset) > partition_bytes_max(node) as u64
     }
 
     async fn read(
         &self,
         node: &Node,
-        partition: TopicPartition,
+        (partition, view): (TopicPartition, Option<Arc<PartitionView>>),
         answer: ReplicaAnswer,
     ) -> PushedAnswer {
-        let Node { partitions, cold_reads, metrics, .. } = node;
+        let Node { cold_reads, metrics, .. } = node;
         // A follower that asks for the same batches again has refused them, perhaps for their
         // checksum. If they are corrupt here, this broker has to find out and give up the leadership.
         if let Due::Batches { offset } = answer.due
             && self.lock_partitions().insert(partition, Some(offset)) == Some(Some(offset))
-            && let Some(view) = partitions.get(partition)
+            && let Some(view) = &view
         {
             view.reader.verify_again(offset);
         }
-        let source =
-            PushSource { partitions, cold_reads, metrics, follower_checks: self.follower_checks };
+        let source = PushSource {
+            view: view.as_ref(),
+            cold_reads,
+            metrics,
+            follower_checks: self.follower_checks,
+        };
         answer.read(partition, source, partition_bytes_max(node)).await
     }
 
@@ -277,6 +283,7 @@ fn partition_bytes_max(node: &Node) -> usize {
 mod tests {
     use futures_util::FutureExt as _;
     use tidemark_protocol::{TopicId, messages::Position};
+    use tidemark_replication::FetchId;
 
     use super::*;
     use crate::partitions::shard::Moved;
@@ -299,7 +306,11 @@ mod tests {
         for is_awaited in [false, true, false] {
             let positions = vec![ReplicaPosition { partition, position }];
             session.note_awaited(&AwaitedPositionsRequest::new(1, positions, vec![is_awaited]));
-            sessions.due(partition, ReplicaAnswer::new(FetchId::new(follower, &position), moved));
+            sessions.due(
+                partition,
+                ReplicaAnswer::new(FetchId::new(follower, &position), moved),
+                Urgency::Deferred,
+            );
             assert_eq!(session.due.take(1).now_or_never().is_some(), is_awaited);
         }
     }

@@ -255,12 +255,12 @@ impl Stream {
     async fn deal_out(&self, node: &Node, frame: &Frame) -> Result<(), String> {
         let header = frame.message().map_err(|error| error.to_string())?;
         let payload = node.memory.hold_replicated(frame.payload.clone()).await;
-        let mut batch = ShardBatch::default();
+        node.metrics.cluster().received(payload.len() as u64);
+        let (mut batch, is_throttled) = (ShardBatch::default(), self.throttle.budget.is_bounded());
         for answer in Push::answers(header, payload)? {
             let PushedAnswer { push, batches: bytes, headers_crc } = answer;
-            node.metrics.cluster().received(bytes.len() as u64);
             // Only replicas that catch up count against the bound on copying.
-            if !bytes.is_empty() && !is_in_sync(node, push.partition) {
+            if is_throttled && !bytes.is_empty() && !is_in_sync(node, push.partition) {
                 self.throttle.budget.spend(bytes.len());
             }
             // Not by way of the partition's view, which is shown only after the shard serves it,
@@ -282,7 +282,7 @@ impl Connected {
         node: &Node,
         positions: Vec<(TopicPartition, Position)>,
     ) -> Result<(), Failure> {
-        let is_awaited = |id| node.partitions.get(id).is_some_and(|view| view.is_watched());
+        let is_awaited = |id| node.partitions.get(id).is_some_and(|view| view.take_watched());
         // No consumer is sent to a follower without a rack.
         let awaited = match node.config.rack {
             Some(_) => positions.iter().map(|(id, _)| is_awaited(*id)).collect(),

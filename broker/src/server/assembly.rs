@@ -6,7 +6,7 @@ use tidemark_bucket::Bucket;
 use tidemark_controller::IncarnationId;
 use tidemark_coordinator::{GroupCoordinator, RegistryCoordinator, TransactionCoordinator};
 use tidemark_protocol::{DirectoryId, messages::WantedState};
-use tidemark_storage::{Checkpoints, DataDir};
+use tidemark_storage::{Checkpoints, DataDir, WriteCacheMemory};
 use tokio::sync::watch;
 
 use super::{Server, ServerError, control_plane::ControlPlane, starting::Start};
@@ -35,6 +35,7 @@ use crate::{
         registry::PartitionRegistry,
         shard::{ReplicaPort, Shard, ShardConfig},
     },
+    process::sandbox::Sandbox,
     process::{
         clock::Clock,
         health::{Health, Reason},
@@ -168,8 +169,13 @@ impl Server {
 fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize, node: &Node) -> LogDirs {
     let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
     let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
-    let (files, state) = (SegmentFiles::new(disk.clone(), open_segments_max), &node.memory.state);
-    let simulated = node.tasks.sandbox.as_ref().and_then(|sandbox| sandbox.index_bytes_max());
+    let (sandbox, state) = (node.tasks.sandbox.as_deref(), &node.memory.state);
+    let write_cache = match sandbox.and_then(Sandbox::write_cache_bytes_max) {
+        Some(bytes) => WriteCacheMemory::new(bytes),
+        None => Arc::clone(&node.memory.write_cache),
+    };
+    let files = SegmentFiles::new(disk.clone(), open_segments_max).with_write_cache(write_cache);
+    let simulated = sandbox.and_then(Sandbox::index_bytes_max);
     files.limit_index_memory(simulated.unwrap_or(state.indexes.limit_bytes));
     LogDirs { files, topics_dir, orphans, producers: Arc::clone(&state.producers) }
 }

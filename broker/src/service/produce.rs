@@ -28,7 +28,7 @@ use crate::{
     cluster::presence::leaders_decided,
     metrics::Protocol,
     partitions::{
-        shard::{self, Batches, PendingWork, ProduceOutcome},
+        shard::{self, Batches, Command, ProduceOutcome, ShardBatch},
         view::{PartitionView, unknown_partition},
     },
 };
@@ -97,17 +97,16 @@ type Admitted = (Arc<PartitionView>, Batches, Option<SchemaRules>);
 
 enum Submitted {
     Refused(BatchRejection),
-    Queued {
-        work: Option<PendingWork>,
-        outcome: oneshot::Receiver<ProduceOutcome>,
-        append_time_ms: Option<TimestampMs>,
-    },
+    Queued { outcome: oneshot::Receiver<ProduceOutcome>, append_time_ms: Option<TimestampMs> },
 }
 
 /// A request that is queued in its shards' mailboxes. The shards start when its outcomes are
 /// awaited, or when it is dropped. By then the connection has started all requests that it has
 /// read, so they are appended together.
-pub(crate) struct Producing(PerPartition<(TopicPartition, Submitted)>);
+pub(crate) struct Producing {
+    partitions: PerPartition<(TopicPartition, Submitted)>,
+    work: ShardBatch,
+}
 
 /// Submits the batches to their shards, in call order. Waits only for room in the shards'
 /// mailboxes, for a pending leadership change to this broker, for the memory to decompress very large
@@ -124,6 +123,7 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
     let transactional_id = produce.transactional_id;
     let mut begun = PerPartition::with_capacity(produce.partition_data.len());
+    let mut work = ShardBatch::default();
     let request_bytes = produce.partition_data.iter().map(|data| data.batches.len()).sum();
     let mut expansion = Expansion::inline(&broker.memory, request_bytes);
     for (data, led) in produce.partition_data.iter().zip(led) {
@@ -172,13 +172,13 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
             queued_at,
             reply,
         };
-        let queued = match view.shard.enqueue(request).await {
-            Ok(work) => Submitted::Queued { work: Some(work), outcome, append_time_ms },
+        let queued = match work.add(&view.shard, Command::Produce(request)).await {
+            Ok(()) => Submitted::Queued { outcome, append_time_ms },
             Err(failure) => Submitted::Refused(failure.into()),
         };
         begun.push((id, queued));
     }
-    Producing(begun)
+    Producing { partitions: begun, work }
 }
 
 /// Waits for a pending leadership change to this broker, which a client may have learned of from
@@ -203,18 +203,14 @@ impl Producing {
     /// not store a second copy of it.
     pub(crate) async fn outcomes(&mut self) -> PerPartition<Outcome> {
         // Start all shards before waiting for any.
-        for (_, one) in &mut self.0 {
-            if let Submitted::Queued { work, .. } = one {
-                drop(work.take());
-            }
-        }
-        let mut outcomes = PerPartition::with_capacity(self.0.len());
-        for (partition, one) in self.0.drain(..) {
+        drop(std::mem::take(&mut self.work));
+        let mut outcomes = PerPartition::with_capacity(self.partitions.len());
+        for (partition, one) in self.partitions.drain(..) {
             let (result, refused_records, append_time_ms) = match one {
                 Submitted::Refused(BatchRejection { failure, records }) => {
                     (Err(failure), records, None)
                 }
-                Submitted::Queued { outcome, append_time_ms, .. } => {
+                Submitted::Queued { outcome, append_time_ms } => {
                     let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
                     (result, Vec::new(), append_time_ms)
                 }

@@ -126,6 +126,11 @@ impl Sandbox for SimSandbox {
         self.limits.seed.is_multiple_of(3).then_some(0)
     }
 
+    /// A quarter of the processes have room for only a few batches.
+    fn write_cache_bytes_max(&self) -> Option<usize> {
+        self.limits.seed.is_multiple_of(4).then_some(4 << 10)
+    }
+
     fn limits(&self) -> &Limits {
         &self.limits
     }

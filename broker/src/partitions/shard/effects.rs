@@ -47,7 +47,16 @@ pub(super) fn run(
             Effect::AlterIsr(change) => context.port.alter_isr(id, change),
             Effect::Serve { to, offset } => context.port.serve(id, to, offset),
             Effect::ShareWatermark { to, high_watermark, log_start_offset } => {
-                context.port.share_watermark(id, to, Moved { high_watermark, log_start_offset });
+                // A trim waits until the followers have the new log start.
+                let is_replicated =
+                    partition.replica.replicated_log_start() == Some(log_start_offset);
+                let when = if is_replicated { Urgency::Deferred } else { Urgency::Now };
+                context.port.share_watermark(
+                    id,
+                    to,
+                    Moved { high_watermark, log_start_offset },
+                    when,
+                );
             }
             Effect::Refuse { to, refusal } => context.port.refuse(id, to, refusal),
             Effect::Fetch { leader, position } => {

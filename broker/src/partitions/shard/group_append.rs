@@ -85,7 +85,7 @@ impl Partition {
         let Ok(Admitted::New) = self.producers.admit(self.view.id, &batches, None, false) else {
             return;
         };
-        match self.write(&batches, epoch, context) {
+        match self.write(&batches, (acks, epoch), context) {
             Ok(mut offset) => {
                 for request in group.drain(..) {
                     offset = self.appended(request, offset, began, context);

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{AppendRequest, Command, PendingWork, ShardExecutor};
+use super::{Command, PendingWork, ShardExecutor};
+use crate::partitions::committer::Committer;
 
 /// Sends commands to a shard. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -14,6 +16,7 @@ pub(crate) struct ShardHandle {
     pub(crate) index: usize,
     pub(super) mailbox: mpsc::Sender<Command>,
     pub(super) executor: Arc<ShardExecutor>,
+    pub(super) committer: Option<Committer>,
 }
 
 impl ShardHandle {
@@ -27,12 +30,6 @@ impl ShardHandle {
             self.executor.wake_thread();
         }
         Ok(())
-    }
-
-    /// Like [`Self::send`], but defers combining until the result is dropped, so that later requests can share the append.
-    pub(crate) async fn enqueue(&self, request: AppendRequest) -> Result<PendingWork, Failure> {
-        self.put(Command::Produce(request)).await?;
-        Ok(self.executor.combine_later())
     }
 
     async fn put(&self, command: Command) -> Result<(), Failure> {
@@ -60,10 +57,13 @@ impl ShardHandle {
     }
 }
 
-/// The commands of one frame. Each shard executes its share in one pass, when the batch is dropped.
+/// The commands of one request or frame. Each shard executes its share in one pass, when the batch is
+/// dropped, and one commit of the journal covers them all.
 #[derive(Debug, Default)]
 pub(crate) struct ShardBatch {
-    pending: Vec<PendingWork>,
+    /// One for each shard, with its index.
+    pending: SmallVec<[(usize, PendingWork); 1]>,
+    committer: Option<Committer>,
 }
 
 impl ShardBatch {
@@ -75,8 +75,22 @@ impl ShardBatch {
     ) -> Result<(), Failure> {
         assert!(command.is_combinable(), "{command:?} is for the shard's own thread");
         shard.put(command).await?;
-        self.pending.push(shard.executor.combine_later());
+        if self.pending.iter().any(|(index, _)| *index == shard.index) {
+            shard.executor.publish();
+            return Ok(());
+        }
+        self.pending.push((shard.index, shard.executor.combine_later()));
+        if self.pending.len() == 2 {
+            self.committer.clone_from(&shard.committer);
+        }
         Ok(())
+    }
+}
+
+impl Drop for ShardBatch {
+    fn drop(&mut self) {
+        let _plug = self.committer.as_ref().map(Committer::plug);
+        self.pending.clear();
     }
 }
 

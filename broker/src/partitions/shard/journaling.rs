@@ -27,6 +27,9 @@ const IDLE_WAKE: Duration = Duration::from_secs(1);
 /// A log that is written this fast bypasses the journal, until its rate has halved. Its own group
 /// commits are large enough, and writing it twice would cost bandwidth.
 const STREAM_BYTES_PER_SECOND: u64 = 8 << 20;
+/// A log is synced before its phase when it has journaled this much. Commits queue behind the sync in
+/// the device, so its size decides their tail latency.
+const UNSYNCED_BYTES_MAX: u64 = 1 << 20;
 const RATE_WINDOW_MS: u64 = 100;
 
 /// The journal entries of a shard's partitions.
@@ -93,7 +96,8 @@ impl Partition {
     /// Returns whether the journal will make everything durable that was appended so far.
     pub(super) fn write_to_journal(&mut self, context: &mut ShardContext) -> bool {
         let Some(committer) = context.flusher.committer() else { return false };
-        if self.rate.add(self.log.uncovered_bytes(), context.now_ms) {
+        let bytes = self.log.uncovered_bytes();
+        if self.rate.add(bytes, context.now_ms) {
             return false;
         }
         let journaling = &mut context.journaling;
@@ -102,6 +106,10 @@ impl Partition {
                 journaling.unrequested.get_or_insert(receipt.sequence());
                 journaling.receipts.push_back((self.view.id, self.token.clone(), receipt));
                 self.schedule_sync(context);
+                self.journaled_bytes += bytes;
+                if self.journaled_bytes >= UNSYNCED_BYTES_MAX {
+                    self.begin_sync(false, context);
+                }
                 true
             }
             Journaled::Covered => true,

@@ -10,8 +10,8 @@ use tidemark_replication::{Event, Replica, Settings, StorageDurability};
 use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig, StorageError};
 
 use super::{
-    ShardContext, effects, journaling::WriteRate, port::Urgency, produce::storage_failed,
-    verification::Unverified,
+    ShardContext, effects, flush_times::FlushTimes, journaling::WriteRate, port::Urgency,
+    produce::storage_failed, verification::Unverified,
 };
 use crate::{
     disk::{Log, SummaryJob, watch::DiskState},
@@ -50,9 +50,14 @@ pub(super) struct Partition {
     pub(super) flush_wanted: Offset,
     /// Whether the partition is in the shard's `flush_later`.
     flush_later: bool,
+    pub(super) flush_times: FlushTimes,
     pub(super) rate: WriteRate,
+    /// The bytes that went to the journal since the last sync began.
+    pub(super) journaled_bytes: u64,
     /// Whether a sync that frees the log's journal entries is scheduled.
     pub(super) is_sync_scheduled: bool,
+    /// When the write cache is due, if the partition is among the shard's `cached` ones.
+    pub(super) write_due_ms: Option<u64>,
     /// Number of in-sync replicas in the last assignment; 0 before the first.
     pub(super) isr_size: usize,
     /// The leader epoch of the last assignment.
@@ -87,8 +92,11 @@ impl Partition {
             sync: SegmentSync::None,
             flush_wanted: 0,
             flush_later: false,
+            flush_times: FlushTimes::default(),
             rate: WriteRate::default(),
+            journaled_bytes: 0,
             is_sync_scheduled: false,
+            write_due_ms: None,
             isr_size: 0,
             assigned_epoch: None,
             is_in_isr: false,
@@ -170,6 +178,7 @@ impl Partition {
 
     /// Marks appended data that no flush covers yet.
     pub(super) fn dirtied(&mut self, context: &mut ShardContext) {
+        self.schedule_write(context);
         if !self.flush_later {
             self.flush_later = true;
             context.flush_later.push(self.view.id);
@@ -204,6 +213,7 @@ impl Partition {
             return;
         }
         if let Some(job) = self.log.flush_job() {
+            self.journaled_bytes = 0;
             self.sync = if urgent { SegmentSync::Urgent } else { SegmentSync::Background };
             let (partition, log) = (self.view.id, self.token.clone());
             let done = context.flushed.clone();
@@ -259,6 +269,9 @@ impl Partition {
     /// Tells the replica the flushed offset, and flushes again if a request waits for more.
     pub(super) fn report_flushed(&mut self, context: &mut ShardContext) {
         let end_offset = self.log.flushed_offset();
+        if self.replica.leader_epoch().is_some() {
+            self.flush_times.flushed(end_offset, self.replica.high_watermark(), context.now);
+        }
         self.step(Event::Flushed { end_offset }, context);
         if self.flush_wanted > end_offset {
             context.flush_soon.push(self.view.id);

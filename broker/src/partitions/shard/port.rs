@@ -21,8 +21,8 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
     fn serve(&self, partition: TopicPartition, to: FetchId, offset: Offset);
 
     /// Tell this follower only the new high watermark and log start. Does not replace an earlier
-    /// [`Self::serve`]. It may be deferred unless a consumer waits for it at the follower.
-    fn share_watermark(&self, partition: TopicPartition, to: FetchId, moved: Moved);
+    /// [`Self::serve`]. It is not deferred if a consumer waits for it at the follower.
+    fn share_watermark(&self, partition: TopicPartition, to: FetchId, moved: Moved, when: Urgency);
 
     /// Tell this follower why it gets no records.
     fn refuse(&self, partition: TopicPartition, to: FetchId, refusal: ReplicaRefusal);
@@ -45,7 +45,7 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
 pub(crate) enum Urgency {
     #[default]
     Now,
-    /// With the next frame to the same node, or after a short time.
+    /// After a short time, unless a newer message about the partition replaces it.
     Deferred,
 }
 

@@ -11,13 +11,13 @@ use tidemark_protocol::{
     messages::{Acks, Durability, ProduceReceipt},
 };
 use tidemark_replication::{Event, Produced, Receipt};
-use tidemark_storage::AppendError;
+use tidemark_storage::{AppendError, WritePolicy};
 use tokio::sync::oneshot;
 
 use super::{Shard, ShardContext, partition::Partition};
 use crate::{
     disk::watch::DiskState,
-    metrics::{Flow, Protocol, Stage},
+    metrics::{Flow, FlushStage, Protocol, Stage},
     partitions::{
         producers::Admitted,
         view::{check_epoch, in_sync_of, unknown_partition},
@@ -89,7 +89,13 @@ impl Awaiting {
         let outcome = match outcome {
             Ok(receipt) => {
                 let waited = context.now.saturating_duration_since(self.appended_at);
-                context.metrics.requests().of(Api::Produce).took(Stage::Flush, waited);
+                let api = context.metrics.requests().of(Api::Produce);
+                api.took(Stage::Flush, waited);
+                let flushed_at = partition.flush_times.of(receipt.end_offset);
+                let fsync = flushed_at.map(|at| at.saturating_duration_since(self.appended_at));
+                let fsync = fsync.unwrap_or_default();
+                api.flush_took(FlushStage::Fsync, fsync);
+                api.flush_took(FlushStage::Replicate, waited.saturating_sub(fsync));
                 context.metrics.cluster().produce_committed(waited);
                 Ok(ProduceReceipt {
                     base_offset: receipt.base_offset,
@@ -239,20 +245,28 @@ impl Partition {
         self.producers.require_room(self.view.id, &produce.batches, context.now_ms)?;
         match self.producers.admit(self.view.id, &produce.batches, guard, produce.keeps_epoch)? {
             Admitted::New => {}
-            Admitted::Repeated(offsets) => return Ok(Taken::Repeated(offsets)),
+            Admitted::Repeated(offsets) => {
+                // The original may be cached, and this request may not wait for its flush.
+                if self.write_policy(produce.acks, context) == WritePolicy::Through {
+                    let written = self.log.write_cached();
+                    written.map_err(|error| self.not_appended(&error.into(), context))?;
+                }
+                return Ok(Taken::Repeated(offsets));
+            }
             Admitted::Unverified(guard) => return Ok(Taken::Unverified(guard)),
         }
-        self.write(&produce.batches, epoch, context).map(Taken::Appended)
+        self.write(&produce.batches, (produce.acks, epoch), context).map(Taken::Appended)
     }
 
     /// Appends admitted batches. Returns their base offset.
     pub(super) fn write(
         &mut self,
         batches: &[Batch],
-        epoch: LeaderEpoch,
+        (acks, epoch): (Acks, LeaderEpoch),
         context: &mut ShardContext,
     ) -> Result<Offset, Failure> {
-        let appended = self.log.append(batches, epoch, context.wall_ms);
+        let policy = self.write_policy(acks, context);
+        let appended = self.log.append_with(policy, batches, epoch, context.wall_ms);
         context.now = context.clock.now();
         let base_offset = appended.map_err(|error| self.not_appended(&error, context))?.base_offset;
         self.producers_wrote(|producers| producers.appended(batches, base_offset));

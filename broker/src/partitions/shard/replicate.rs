@@ -16,7 +16,7 @@ use tidemark_storage::{AppendError, ReadError, StorageError, disk::FileSlice};
 
 use super::{
     Shard, ShardContext, Urgency,
-    partition::{Partition, log_config, replica_settings},
+    partition::{Partition, log_config, replica_settings, storage_durability},
 };
 use crate::disk::{Log, watch::DiskState};
 
@@ -97,6 +97,7 @@ impl Shard {
         let Assigned { config, assignment } = assigned;
         if let Some(partition) = self.partitions.get_mut(&id) {
             partition.log.set_config(log_config(&config));
+            partition.write_cached_for(storage_durability(config.durability), &mut self.context);
             partition.assign(assignment, replica_settings(&config), &mut self.context);
         }
     }
@@ -348,7 +349,8 @@ impl Partition {
             let attempt = "taking note of what compaction has dropped";
             return self.cannot(attempt, &error, context).unwrap_or(Event::EffectRefused);
         }
-        match self.log.append_as_follower(batches, context.wall_ms) {
+        let policy = self.replicated_write_policy(context);
+        match self.log.append_as_follower_with(policy, batches, context.wall_ms) {
             Ok(appended) => {
                 self.producers_wrote(|producers| producers.followed(batches));
                 self.dirtied(context);

@@ -189,7 +189,8 @@ impl<W: Work> Executor<W> {
         self.shard.lock().expect("work on a shard does not panic")
     }
 
-    fn publish(&self) {
+    /// Announces a queued command to the thread that runs the shard, or will.
+    pub(crate) fn publish(&self) {
         self.has_work.set();
         // Pairs with the fence in `is_work_published`: either `try_lock` succeeds, or the lock's holder sees the flag.
         fence(Ordering::SeqCst);
