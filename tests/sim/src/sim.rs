@@ -26,6 +26,7 @@ pub mod figures;
 pub mod heal;
 pub mod hosts;
 mod incarnations;
+mod kill_images;
 mod lost_quorum;
 pub mod message;
 mod mirroring;

@@ -44,6 +44,9 @@ impl World {
         if !is_due && due.is_none() && !self.core.chance(CHECKED_PER_MILLE) {
             return Ok(());
         }
+        if self.core.chance(250) {
+            self.try_corrupt_frame(id, changed)?;
+        }
         self.check_crash_image(id, changed, false)
     }
 
@@ -83,12 +86,17 @@ impl World {
 
 fn replay_after_power_loss(disk: &SimDisk, node_id: NodeId) -> Result<Checkpoints> {
     disk.power_loss();
+    let checkpoints = open(disk, node_id)?;
+    ensure!(checkpoints.replayed().corrupt_frames == 0, "a torn journal frame counts as corrupt");
+    Ok(checkpoints)
+}
+
+/// Opens a data directory, and replays its journal.
+pub(super) fn open(disk: &SimDisk, node_id: NodeId) -> Result<Checkpoints> {
     let locked = LockedDataDir::lock(disk.clone(), root(), "an oracle")?;
     let unused = DataDirIdentity { cluster_id: String::new(), node_id, directory_id: [0; 16] };
     let identity = locked.claim(unused)?;
-    let checkpoints = locked.open(identity)?.recover(1)?;
-    ensure!(checkpoints.replayed().corrupt_frames == 0, "a torn journal frame counts as corrupt");
-    Ok(checkpoints)
+    Ok(locked.open(identity)?.recover(1)?)
 }
 
 pub(super) fn recover(

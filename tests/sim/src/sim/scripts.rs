@@ -10,6 +10,7 @@ mod model;
 mod trims;
 mod volumes;
 
+pub(super) use self::files::newest_frame;
 use std::collections::BTreeSet;
 
 use tidemark_protocol::NodeId;

@@ -449,7 +449,8 @@ impl World {
                 waiting::check((id, &process.broker), partition, fetch)?;
             }
         }
-        Ok(())
+        let receipts = std::mem::take(&mut process.served.receipts);
+        receipts.into_iter().try_for_each(|receipt| self.try_kill(id, receipt))
     }
 
     /// Runs the periodic checks, and the periodic actions of faults and the operator.

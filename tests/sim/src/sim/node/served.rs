@@ -62,6 +62,8 @@ pub struct Served {
     sessions: BTreeMap<ConnectionId, Session>,
     /// The end offsets of writes that were acknowledged with acks=all.
     pub acknowledged: Vec<(TopicPartition, Offset)>,
+    /// The end offsets of all acknowledged writes.
+    pub receipts: Vec<(TopicPartition, Offset, Granted)>,
     /// The last stable offsets that were reported to consumers.
     pub shown: Vec<(TopicPartition, Offset)>,
     pub decisions: Vec<Decision>,
@@ -159,6 +161,7 @@ impl Served {
         let operation = match asked.request.kind {
             Kind::Produce { is_for_all } => {
                 self.acknowledged.extend(promised.filter(|_| is_for_all));
+                self.receipts.extend(offset.map(|end| (partition, end, granted)));
                 Operation::Write
             }
             Kind::Fetch(_) => {

@@ -179,6 +179,13 @@ pub(super) fn content(disk: &SimDisk, path: &Path) -> Vec<u8> {
     disk.read_file(path, FILE_BYTES_MAX).ok().flatten().unwrap_or_default()
 }
 
+/// The file and the bytes of the newest frame in a node's journal.
+pub(in crate::sim) fn newest_frame(disk: &SimDisk) -> Option<(PathBuf, Range<u64>)> {
+    let paths = disk.files().into_iter().map(|(path, _)| path);
+    let paths: Vec<_> = paths.filter(|path| kind_of(path) == JOURNAL).collect();
+    frames(disk, &paths).pop().map(|frame| (frame.path, frame.bytes))
+}
+
 /// The frames in the files of a journal, oldest first.
 fn frames(disk: &SimDisk, paths: &[PathBuf]) -> Vec<Target> {
     let mut frames = BTreeMap::new();
