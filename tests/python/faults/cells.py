@@ -15,8 +15,19 @@ EXTRA_DAMAGES = ("flip-first", "empty")
 # The blackouts are named after its place in the order of return.
 CLEAN_STOPS = ("clean", "clean-all")
 BLACKOUTS = ("blackout-first", "blackout-last", "blackout-together")
+# `kill -9` while the journal is the only local copy of acknowledged records: of the damaged node, of all nodes, of a single node.
+KILLS = KILL_ONE, KILL_ALL, KILL_SINGLE = ("kill", "kill-all", "kill-single")
 ROLES = ("leader", "follower")
-# The only kind that consists of two files, and the only damage after which a node may refuse to start.
+COMMIT_MARK, MIDDLE_FRAME, LAST_FRAME = "journal/committed", "journal/{middle-frame}", "journal/{last-frame}"
+# The damage after those kills. `zero` erases a frame and all later ones, `truncate` and `delete` apply to the frame's file.
+JOURNAL_DAMAGES = {
+    LAST_FRAME: ("flip", "zero", "truncate", "delete"),
+    MIDDLE_FRAME: ("flip", "zero"),
+    "journal/": ("delete",),
+    "journal-state": ("flip", "delete"),
+    COMMIT_MARK: ("flip", "delete"),
+}
+# The only kind that consists of two files, and the only damage after which a node of a cluster may refuse to start.
 IDENTITY = "format+format.copy"
 
 
@@ -105,10 +116,26 @@ def cells_of(after_stop: dict[str, bool], after_blackout: dict[str, bool], damag
     )
 
 
+def kill_cells() -> list[Cell]:
+    return [
+        Cell(kind, damage, role, stop)
+        for kind, damages in JOURNAL_DAMAGES.items()
+        for damage in damages
+        for stop in KILLS
+        for role in ROLES
+        if role == "leader" or stop != KILL_SINGLE
+    ]
+
+
 def live_position(path: Path) -> int:
     """The position of a byte that is in use, about three quarters into the content."""
     content = used_bytes(path)
     return len(content) - len(content[len(content) * 3 // 4 :].lstrip(b"\0"))
+
+
+def flip_bit(path: Path, position: int) -> None:
+    with path.open("r+b", buffering=0) as file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, position)[0] ^ 1]), position)
 
 
 def damage_file(path: Path, damage: str) -> None:
@@ -123,8 +150,6 @@ def damage_file(path: Path, damage: str) -> None:
         case "empty":
             os.truncate(path, 0)
         case "flip" | "flip-first":
-            position = live_position(path) if damage == "flip" else 0
-            with path.open("r+b", buffering=0) as file:
-                os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, position)[0] ^ 1]), position)
+            flip_bit(path, live_position(path) if damage == "flip" else 0)
         case _:
             raise ValueError(f"unknown damage {damage}")

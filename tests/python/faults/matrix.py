@@ -1,5 +1,7 @@
 """Damages each kind of file on one node of three, and checks that nothing is lost and that the cluster repairs itself.
 
+It also damages the journal of a single node after `kill -9`, and checks that no loss is silent.
+
 The kinds of file come from a listing of a real data directory. A cell is named KIND:DAMAGE:ROLE:STOP. Needs root,
 confluent-kafka, iproute2, e2fsprogs and btrfs-progs, with tests/python and tests/python/bucket on PYTHONPATH.
 """
@@ -24,10 +26,25 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from cells import BLACKOUTS, CLEAN_STOPS, DAMAGES, EXTRA_DAMAGES, IDENTITY, ROLES, Cell, cells_of
+from cells import (
+    BLACKOUTS,
+    CLEAN_STOPS,
+    DAMAGES,
+    EXTRA_DAMAGES,
+    IDENTITY,
+    KILL_ALL,
+    KILL_ONE,
+    KILL_SINGLE,
+    KILLS,
+    ROLES,
+    Cell,
+    cells_of,
+    kill_cells,
+)
 from local_cluster import Failure, enter_namespaces, run
 from matrix_load import TOPICS
 from matrix_round import Setup, Template, build_template, list_files, play
+from matrix_single import play_single
 from processes import die_with_parent
 
 ROUND_DEADLINE_S = 600
@@ -105,11 +122,16 @@ class Runner:
 def is_sampled(cell: Cell, seed: int) -> bool:
     """A file of the whole node needs a round of its own, so each damage to it gets one clean stop and one blackout.
 
-    The node is the active controller in one of the two. The seed decides in which, and the order of return.
+    The node is the active controller in one of the two. The seed decides in which, and the order of return. The two kills
+    in a cluster get opposite roles in the same way.
     """
-    if cell.topic:
+    if cell.damage in EXTRA_DAMAGES:
+        return False
+    if cell.topic or cell.stop == KILL_SINGLE:
         return True
     choice = zlib.crc32(f"{cell.kind} {cell.damage}".encode()) + seed
+    if cell.stop in KILLS:
+        return (cell.role, cell.stop) in ((ROLES[choice % 2], KILL_ONE), (ROLES[1 - choice % 2], KILL_ALL))
     return (cell.role, cell.stop) in ((ROLES[choice % 2], "clean"), (ROLES[1 - choice % 2], BLACKOUTS[choice % 3]))
 
 
@@ -131,16 +153,16 @@ def partitions_needed(rounds: dict[str, list[Cell]]) -> dict[str, int]:
 
 
 def print_table(cells: list[Cell], failures: dict[Cell, str]) -> None:
-    damages = [damage for damage in (*DAMAGES, *EXTRA_DAMAGES, "none") if any(cell.damage == damage for cell in cells)]
+    damages = [damage for damage in (*DAMAGES, *EXTRA_DAMAGES, "zero", "none") if any(cell.damage == damage for cell in cells)]
     tested, width = set(cells), max(len(cell.kind) for cell in cells)
-    stops = (*CLEAN_STOPS, *BLACKOUTS)
+    stops = (*CLEAN_STOPS, *BLACKOUTS, *KILLS)
 
     def marks(kind: str, damage: str, role: str) -> str:
         row = [Cell(kind, damage, role, stop) for stop in stops]
         return "".join("F" if cell in failures else "+" if cell in tested else "." for cell in row)
 
     print(f"\n+ passed, F failed, . not run. As leader, then as follower; each after {', '.join(stops)}.\n")
-    print(" " * width, *(damage.ljust(11) for damage in damages), sep="   ")
+    print(" " * width, *(damage.ljust(2 * len(stops) + 1) for damage in damages), sep="   ")
     for kind in sorted({cell.kind for cell in cells}):
         print(kind.ljust(width), *(" ".join(marks(kind, damage, role) for role in ROLES) for damage in damages), sep="   ")
 
@@ -155,13 +177,13 @@ def run_matrix(arguments: argparse.Namespace, runner: Runner) -> bool:
 
     if "format.copy" in after_stop:
         after_stop[IDENTITY] = after_blackout[IDENTITY] = True
-    cells = UNDAMAGED + cells_of(after_stop, after_blackout, DAMAGES + EXTRA_DAMAGES)
+    cells = UNDAMAGED + cells_of(after_stop, after_blackout, DAMAGES + EXTRA_DAMAGES) + kill_cells()
     if unknown := [pattern for pattern in arguments.only if not any(matches(cell, [pattern]) for cell in cells)]:
         sys.exit(f"no cell matches {', '.join(unknown)}; --list --all names the cells")
     if arguments.only:
         cells = [cell for cell in cells if matches(cell, arguments.only)]
     elif not arguments.all:
-        cells = [cell for cell in cells if cell in UNDAMAGED or cell.damage in DAMAGES and is_sampled(cell, arguments.seed)]
+        cells = [cell for cell in cells if cell in UNDAMAGED or is_sampled(cell, arguments.seed)]
     if arguments.list:
         print(*cells, sep="\n")
         return True
@@ -174,6 +196,7 @@ def run_matrix(arguments: argparse.Namespace, runner: Runner) -> bool:
         name: partial(play, template=large if len(members) > 1 else small, stop=members[0].stop, cells=members)
         for name, members in rounds.items()
     }
+    tasks |= {str(cell): partial(play_single, cell=cell) for cell in cells if cell.stop == KILL_SINGLE}
     failures: dict[Cell, str] = {}
     for number, (name, outcome) in enumerate(runner.outcomes(tasks), 1):
         wrong = dict.fromkeys(rounds[name], str(outcome)) if isinstance(outcome, Failure) else outcome

@@ -81,6 +81,11 @@ def record_of(message: Any) -> Record:
     return message.key(), None if message.value() is None else zlib.crc32(message.value())
 
 
+def value_prefix(partition: Partition, key: str) -> bytes:
+    """How a record's value begins, by which it can be found in a file."""
+    return f"{partition[0]}/{partition[1]} {key} ".encode()
+
+
 class Workload:
     def __init__(self, cluster: Cluster, ledger: Ledger) -> None:
         self.cluster, self.ledger = cluster, ledger
@@ -110,7 +115,7 @@ class Workload:
                 records[message.offset()] = record_of(message)
 
         for key, (topic, index) in itertools.product(keys, partitions):
-            value = None if size is None else f"{topic}/{index} {key} {time.time_ns()}".encode().ljust(size, b".")
+            value = None if size is None else (value_prefix((topic, index), key) + b"%d" % time.time_ns()).ljust(size, b".")
             producer.produce(topic, value, key.encode(), index, on_delivery=delivered)
         if producer.flush(PATIENCE_S) or errors:
             raise Failure(f"a write has failed: {errors[0] if errors else 'it is not acknowledged'}")
@@ -138,12 +143,16 @@ class Workload:
     def bump_epoch(self, transactional_id: str) -> tuple[int, int] | None:
         return next(filter(None, (init_producer(node, transactional_id) for node in self.cluster.nodes)), None)
 
+    def create_topics(self) -> None:
+        counts, replicas = self.ledger.partition_counts, len(self.cluster.nodes)
+        topics = [NewTopic(name, counts[name], replicas, config=settings) for name, settings in TOPICS.items()]
+        for future in self.admin.create_topics(topics, request_timeout=PATIENCE_S).values():
+            future.result()
+
     def populate(self, flags: list[str]) -> None:
         """Fills a new cluster. Node 1 is restarted with `flags` on the way."""
         ledger, first = self.ledger, self.cluster.nodes[0]
-        topics = [NewTopic(name, ledger.partition_counts[name], 3, config=settings) for name, settings in TOPICS.items()]
-        for future in self.admin.create_topics(topics, request_timeout=PATIENCE_S).values():
-            future.result()
+        self.create_topics()
         events, table = ledger.partitions("events"), ledger.partitions("table")
         self.write(ledger.partitions(), ["first"])
 

@@ -10,8 +10,21 @@ from pathlib import Path
 from typing import Any
 
 import tidemark_client
-from cells import BLACKOUTS, IDENTITY, Cell, damage_file, listing, live_position, node_files, partition_files
+from cells import (
+    BLACKOUTS,
+    COMMIT_MARK,
+    IDENTITY,
+    KILL_ALL,
+    KILLS,
+    Cell,
+    damage_file,
+    listing,
+    live_position,
+    node_files,
+    partition_files,
+)
 from local_cluster import Cluster, Failure, Node, freeze, run
+from matrix_journal import SoleCopies, kill_with_sole_copies
 from matrix_load import Ledger, Partition, Workload
 from processes import HOST, PATIENCE_S, wait_until
 from volumes import Volume
@@ -73,8 +86,10 @@ class Round:
         self.setup, self.cluster, self.stop, self.cells = setup, cluster, stop, cells
         self.victim = cluster.nodes[0]
         self.node_cell = next((cell for cell in cells if cell.topic is None), None)
-        # After `kill -9` the page cache has all that the journal has. Only a power cut makes the journal the only copy.
-        cuts_power = self.node_cell and self.node_cell.kind.startswith("journal") and stop in BLACKOUTS
+        # After `kill -9` the segments lack only the newest records. After a power cut they lack older ones too.
+        # But that erases the commit mark, which is never synced, and would leave nothing of it to damage.
+        kind = self.node_cell.kind if self.node_cell else ""
+        cuts_power = kind.startswith("journal") and kind != COMMIT_MARK and stop in BLACKOUTS
         self.volumes = {node: Volume(node.volume, "ext4") for node in cluster.nodes if cuts_power}
         for node in cluster.nodes:
             copy(template.directory / str(node.number) / "data", node.data)
@@ -86,6 +101,7 @@ class Round:
         self.workload = Workload(cluster, template.ledger)
         self.targets: dict[Cell, Partition] = {}
         self.problems: dict[Partition, str] = {}
+        self.sole_copies: SoleCopies | None = None
 
     def metadata(self) -> Any:
         for node in self.cluster.nodes:
@@ -130,6 +146,10 @@ class Round:
         self.workload.write_recent()
         self.cluster.await_health()
         nodes = self.cluster.nodes
+        if self.stop in KILLS:
+            killed = nodes if self.stop == KILL_ALL else [self.victim]
+            self.sole_copies = kill_with_sole_copies(self.workload, self.victim, killed)
+            return
         if self.stop in BLACKOUTS:
             freeze(nodes)
             for volume in self.volumes.values():
@@ -146,6 +166,8 @@ class Round:
 
     def choose_files(self) -> dict[Cell, list[Path]]:
         """Gives each cell a partition of its own that has the file. Omits a cell if there is none."""
+        if self.sole_copies:
+            return {cell: [self.sole_copies.path(cell)] for cell in self.cells if self.sole_copies.path(cell).exists()}
         data, chosen = self.victim.data, {}
         files = {
             (path.parent.name, int(path.name)): partition_files(data, path.parent.name, int(path.name))
@@ -168,6 +190,10 @@ class Round:
         victim, files = self.victim, [(cell, path) for cell, paths in chosen.items() for path in paths]
         report = "".join(f"{cell} {path.relative_to(victim.data)}\n" for cell, path in files)
         (self.setup.logs / "damage.txt").write_text(f"node {victim.number}\n{report}")
+        if self.sole_copies:
+            for cell in chosen:
+                self.sole_copies.damage(cell)
+            return
         if not any(cell.damage == "unreadable" for cell in chosen):
             for cell, path in files:
                 damage_file(path, cell.damage)
@@ -186,7 +212,7 @@ class Round:
         stopped = [node for node in self.cluster.nodes if node.process is None and node is not self.victim]
         order = [*stopped, self.victim] if self.stop == "blackout-last" else [self.victim, *stopped]
         for node in order:
-            if node is order[-1] and self.stop in ("clean-all", "blackout-first", "blackout-last"):
+            if node is order[-1] and self.stop in ("clean-all", "blackout-first", "blackout-last", KILL_ALL):
                 time.sleep(HEAD_START_S)
             node.start(*AFTER_FAULT)
 

@@ -1,10 +1,16 @@
 //! Reads the logs of paused or stopped nodes directly from their segment files, as any external
 //! tool could: the files contain only consecutive batches.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use tidemark_client::OffsetSpec;
 use tidemark_protocol::{NodeId, Offset, batch::batches};
 
 use crate::{
@@ -12,11 +18,17 @@ use crate::{
     history::{Partition, Read, ReplicaLog},
 };
 
+const WRITTEN_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Pauses every node, reads the logs of all in-sync replicas of a topic, and kills the nodes. Call
 /// it after all producers have stopped.
 pub fn collect(cluster: &mut Cluster, topic: &str) -> Result<Vec<ReplicaLog>> {
     let metadata = cluster.metadata()?;
     let partitions = &view::find(&metadata, topic).context("no such topic")?.partitions;
+    for (index, known) in (0..).zip(partitions) {
+        await_written(cluster, &Partition::new(topic, index), &known.isr)?;
+    }
     for id in cluster.ids() {
         cluster.pause(id)?;
     }
@@ -33,6 +45,25 @@ pub fn collect(cluster: &mut Cluster, topic: &str) -> Result<Vec<ReplicaLog>> {
         cluster.kill(id)?;
     }
     Ok(logs)
+}
+
+/// Waits until the segments of these replicas have the committed records, the newest of which are in
+/// write caches for a few seconds. What is still missing at the deadline is for the checker to report.
+fn await_written(cluster: &Cluster, partition: &Partition, nodes: &[NodeId]) -> Result<()> {
+    let latest = [(&*partition.topic, partition.index, OffsetSpec::Latest)];
+    let end =
+        cluster.ask(async |admin| Ok(admin.list_offsets(&latest).await?.remove(0)?.offset))?;
+    let deadline = Instant::now() + WRITTEN_TIMEOUT;
+    for node in nodes {
+        let files = cluster.files(*node)?;
+        // A read can fail because it meets a write in progress.
+        let is_written =
+            || matches!(read(*node, &files, partition, true), Ok(Some(log)) if log.end >= end);
+        while !is_written() && Instant::now() < deadline {
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+    Ok(())
 }
 
 /// Reads the log of one partition from a node's data directory. Returns `None` if the node has no

@@ -86,8 +86,18 @@ fn data_directory_1_opens_with_all_that_it_holds() -> Result<()> {
 /// partition are only in the journal.
 #[test]
 fn records_that_only_the_journal_holds_are_restored() -> Result<()> {
+    restores_five_orders("journal")
+}
+
+/// The broker was killed with records in its write cache, and its journal has a commit mark.
+#[test]
+fn records_of_a_lost_write_cache_are_restored() -> Result<()> {
+    restores_five_orders("killed")
+}
+
+fn restores_five_orders(fixture: &str) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let config = unpack("journal", dir.path())?;
+    let config = unpack(fixture, dir.path())?;
     // The second start has no journal any more.
     for _ in 0..2 {
         let broker = config.start()?;
