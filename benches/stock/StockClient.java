@@ -13,6 +13,8 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.errors.WakeupException;
+import org.apache.kafka.common.metrics.Metrics;
+import org.apache.kafka.common.metrics.stats.CumulativeCount;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
@@ -54,14 +56,17 @@ public final class StockClient {
     private long[] sent;
     private long[] acknowledged;
     private int count;
+    private CumulativeCount batches;
+    private long reportedBatches;
 
     @Override
-    public void execute(String[] command) throws IOException {
+    public void execute(String[] command) throws IOException, ReflectiveOperationException {
       switch (command[0]) {
         case "open" -> {
           Map<String, Object> settings = Map.of("bootstrap.servers", command[1]);
           producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer());
           topic = command[2];
+          countBatches();
           System.out.println(0);
         }
         case "send" -> {
@@ -75,7 +80,9 @@ public final class StockClient {
         }
         case "flush" -> {
           producer.flush();
-          System.out.println(0);
+          long total = (long) batches.measure(null, 0);
+          System.out.println(total - reportedBatches);
+          reportedBatches = total;
           writeTimes(sent, count);
           writeTimes(acknowledged, count);
         }
@@ -85,6 +92,16 @@ public final class StockClient {
         }
         default -> throw new IllegalArgumentException("unknown command " + command[0]);
       }
+    }
+
+    /** The public metrics average over a sliding window, so this adds a counter to the sensor that sees every batch. */
+    private void countBatches() throws ReflectiveOperationException {
+      var field = KafkaProducer.class.getDeclaredField("metrics");
+      field.setAccessible(true);
+      var metrics = (Metrics) field.get(producer);
+      batches = new CumulativeCount();
+      reportedBatches = 0;
+      metrics.getSensor("batch-size").add(metrics.metricName("batch-total", "stock"), batches);
     }
 
     private void send(int run, int limit, int rate, long until, int partitions) {

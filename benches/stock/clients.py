@@ -8,7 +8,8 @@ command per line on standard input, and answers each with a line that holds a nu
     send RUN COUNT RATE UNTIL PARTITIONS    producer: sends COUNT records, or as many as it can before the time UNTIL, and
                                             answers how many. RATE 0 is unthrottled. Records go to the first PARTITIONS
                                             partitions in turn, or with 0 wherever their random key hashes to
-    flush                                   producer: awaits all acknowledgements, then appends the send and acknowledgement times
+    flush                                   producer: awaits all acknowledgements, answers with the number of batches since the
+                                            last flush (0 if unknown), then appends the send and acknowledgement times
     expect RUN COUNT                        consumer: records the arrival of this run's records from now on
     collect COUNT                           consumer: awaits COUNT records or a stall, answers with the number of duplicates,
                                             then appends the arrival times

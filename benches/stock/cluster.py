@@ -1,4 +1,4 @@
-"""Three-node clusters of Apache Kafka or Tidemark on loopback."""
+"""Three-node clusters of Apache Kafka, Tidemark or the stand-in on loopback."""
 
 import contextlib
 import glob
@@ -108,7 +108,22 @@ class Tidemark:
         return f"topics/{topic}/*"
 
 
-System = Kafka | Tidemark
+@dataclass(frozen=True)
+class StandIn:
+    """One process that answers as all three brokers, acknowledges at once, and has no files."""
+
+    program: Path
+    topic_config: dict[str, str] = field(default_factory=dict)
+
+    def prepare(self, _node: int, _data: Path, port: int) -> list[str]:
+        """Returns the command line."""
+        return [str(self.program), str(port)]
+
+    def partition_glob(self, topic: str) -> str:
+        return topic
+
+
+System = Kafka | Tidemark | StandIn
 
 
 class Cluster:
@@ -118,7 +133,7 @@ class Cluster:
         self.admin = AdminClient({"bootstrap.servers": self.bootstrap, "reconnect.backoff.max.ms": 200, "log_level": 0})
 
     def check_alive(self) -> None:
-        for node, broker in zip(NODES, self.brokers, strict=True):
+        for node, broker in zip(NODES, self.brokers, strict=False):
             if broker.poll() is not None:
                 log = tail(self.directory / f"{node}.log")
                 raise BenchmarkError(f"broker {node} exited with code {broker.returncode}:\n{log}")
@@ -161,14 +176,15 @@ class Cluster:
 @contextlib.contextmanager
 def running_cluster(system: System, directory: Path, port: int, cgroups: Sequence[IoCgroup]) -> Iterator[Cluster]:
     check_ports(port)
+    nodes = NODES[:1] if isinstance(system, StandIn) else NODES
     with contextlib.ExitStack() as cleanup:
         directory.mkdir()
         cleanup.callback(shutil.rmtree, directory)
         with ThreadPoolExecutor() as pool:
-            commands = list(pool.map(lambda node: system.prepare(node, directory / str(node), port), NODES))
+            commands = list(pool.map(lambda node: system.prepare(node, directory / str(node), port), nodes))
         brokers = [
             cleanup.enter_context(child(command, directory / f"{node}.log"))
-            for node, command in zip(NODES, commands, strict=True)
+            for node, command in zip(nodes, commands, strict=True)
         ]
         for cgroup, broker in zip(cgroups, brokers, strict=False):
             cgroup.add(broker.pid)

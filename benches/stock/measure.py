@@ -18,6 +18,8 @@ SECOND = 10**9
 SATURATED = 0.9
 # The JVMs count as warm when their JIT compilers use less than this share of the machine.
 JIT_QUIET = 0.05
+# Percentiles come from an evenly spaced sample of at most this many records, because sorting millions takes seconds.
+LATENCY_SAMPLES = 250_000
 RUN_IDS = itertools.count()
 
 Metrics = dict[str, float]
@@ -44,6 +46,8 @@ class Trace:
     acknowledged: Sequence[int]
     received: Sequence[int]
     duplicates: int
+    # How many batches the producer sent; 0 if it cannot tell.
+    batches: int = 0
 
 
 @dataclass(frozen=True)
@@ -76,8 +80,10 @@ def trace_metrics(trace: Trace, start: int, end: int) -> Metrics:
     """Rates count the events within the window. Latencies cover the records sent within it, however late they arrived."""
     seconds = (end - start) / SECOND
     acknowledged = sum(start <= at < end for at in trace.acknowledged)
-    window = slice(bisect_left(trace.sent, start), bisect_left(trace.sent, end))
-    if not acknowledged or not trace.sent[window]:
+    first, last = bisect_left(trace.sent, start), bisect_left(trace.sent, end)
+    # An odd step does not keep hitting the same position in batches or polls whose size is a power of two.
+    window = slice(first, last, math.ceil((last - first) / LATENCY_SAMPLES) | 1)
+    if not acknowledged or first == last:
         raise NothingMeasured(f"no record was sent and acknowledged within {seconds:.1f} s; raise --seconds")
     metrics = {
         "seconds": seconds,
@@ -87,6 +93,8 @@ def trace_metrics(trace: Trace, start: int, end: int) -> Metrics:
         "verified_records": len(trace.sent),
         "duplicates": trace.duplicates,
     }
+    if trace.batches:
+        metrics["records_per_batch"] = len(trace.sent) / trace.batches
     for name, times in (("ack", trace.acknowledged), ("end_to_end", trace.received)):
         latencies = sorted(done - sent for sent, done in zip(trace.sent[window], times[window], strict=True))
         metrics |= {f"{name}_p{percent}_ms": percentile(latencies, percent) / 1e6 for percent in (50, 99)}
@@ -177,7 +185,7 @@ class Rig:
         self.start(load, until=time.monotonic_ns() + int((ramp + seconds + 0.1) * SECOND))
         if producer.has_reply(ramp):
             self.finish()
-            raise NothingMeasured("the round used its share of the disk space during the ramp-up; raise --disk-gib")
+            raise NothingMeasured("the round used all its disk space during the ramp-up; raise --disk-gib")
         before = self.snapshot()
         producer.has_reply(seconds)
         after = self.snapshot()
@@ -194,10 +202,10 @@ class Rig:
         producer, consumer = self.clients.producer, self.clients.consumer
         self.cluster.check_alive()
         count = producer.reply()
-        producer.ask("flush")
+        batches = producer.ask("flush")
         sent, acknowledged = producer.times(count), producer.times(count)
         duplicates = consumer.ask("collect", count)
-        trace = Trace(sent, acknowledged, consumer.times(count), duplicates)
+        trace = Trace(sent, acknowledged, consumer.times(count), duplicates, batches)
         verify(trace)
         return trace
 

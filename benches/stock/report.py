@@ -13,6 +13,7 @@ from measure import Metrics, bottleneck
 RATIOS = (
     ("tidemark", "kafka"),
     ("tidemark-memory", "kafka"),
+    ("tidemark", "stand-in"),
     ("tidemark", "tidemark-memory"),
     ("tidemark", "earlier"),
     ("tidemark-memory", "earlier-memory"),
@@ -25,6 +26,7 @@ LATENCY = {
     "ack_p99_ms": "Ack p99, ms",
 }
 COST = {
+    "records_per_batch": "Records per batch",
     "broker_cpu_us": "Brokers' CPU, µs/record",
     "producer_cpu_us": "Producer CPU, µs/record",
     "consumer_cpu_us": "Consumer CPU, µs/record",

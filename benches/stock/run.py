@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -28,18 +29,22 @@ except ImportError:
     sys.exit("error: this benchmark needs librdkafka; run `pip install confluent-kafka`")
 
 from clients import CLIENTS, ClientPair, client_pair
-from cluster import NODES, REPOSITORY, Cluster, Kafka, System, Tidemark, kafka_classpath, running_cluster
+from cluster import NODES, REPOSITORY, Cluster, Kafka, StandIn, System, Tidemark, kafka_classpath, running_cluster
 from disk import Device, IoCgroup, io_cgroup, probe, sync_filesystem
 from host import BenchmarkError, describe_host, run_tool, wait_until
 from measure import JIT_QUIET, Load, NothingMeasured, Rig, caveats
 from report import Case, Result, Results, markdown
 
-SYSTEMS = ("kafka", "tidemark", "tidemark-memory", "earlier", "earlier-memory")
+SYSTEMS = ("kafka", "tidemark", "tidemark-memory", "earlier", "earlier-memory", "stand-in")
 LOADS = ("fixed", "peak", "idle")
 # Disk space of one record on all replicas, if it is alone in its batch.
 STORED_RECORD_BYTES = 1110 * len(NODES)
 # For preallocated segments, journals and metadata logs.
 DISK_MARGIN_GIB = 3
+# Records per second for which the first peak round of a case needs room in its topic.
+EXPECTED_PEAK_RATE = 200_000
+# The stand-in needs no disk space. This rate only sizes the clients' arrays of times.
+STAND_IN_RATE = 600_000
 IDLE_RATE = 200
 WARM_UP_PARTITIONS = 100
 WARM_UP_STEP_SECONDS = 2
@@ -88,7 +93,7 @@ def parse_options() -> argparse.Namespace:
     def option(name: str, parse: Callable[[str], object], default: str | None, text: str) -> None:
         parser.add_argument(name, type=parse, default=default, help=text + (" [%(default)s]" if default else ""))
 
-    option("--systems", list_of(one_of(SYSTEMS)), None, f"of {','.join(SYSTEMS)} [the first three; with --earlier, four]")
+    option("--systems", list_of(one_of(SYSTEMS)), None, f"of {','.join(SYSTEMS)} [the first three, and those given a path]")
     option("--clients", list_of(one_of(CLIENTS)), ",".join(CLIENTS), "client libraries")
     option("--partitions", list_of(count), "12,100,1000", "partition counts of the fixed and peak loads")
     option("--loads", list_of(one_of(LOADS)), ",".join(LOADS), "loads")
@@ -101,6 +106,7 @@ def parse_options() -> argparse.Namespace:
     option("--idle-partitions", count, "2000", "partitions of the idle load")
     option("--tidemarkd", Path, str(REPOSITORY / "target/release/tidemarkd"), "the broker to measure")
     option("--earlier", Path, None, "another tidemarkd to compare with")
+    option("--stand-in", Path, None, "the stand-in program, which shows the limit of the clients")
     option("--dir", Path, str(REPOSITORY / "target/stock"), "where the brokers store their data")
     option("--disk-gib", amount, "24", "most record data on disk at a time, over all replicas")
     option("--port", count, "19092", "first of six ports on 127.0.0.1")
@@ -108,7 +114,10 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--append", action="store_true", help="add to the results that are already in --output")
     options = parser.parse_args()
 
-    options.systems = options.systems or SYSTEMS[: 4 if options.earlier else 3]
+    given = [name for name, path in (("earlier", options.earlier), ("stand-in", options.stand_in)) if path]
+    options.systems = options.systems or [*SYSTEMS[:3], *given]
+    if not options.stand_in and "stand-in" in options.systems:
+        parser.error("the system stand-in needs --stand-in PATH")
     if not options.earlier and any(name.startswith("earlier") for name in options.systems):
         parser.error("the systems earlier and earlier-memory need --earlier PATH")
     if options.seconds < 0.5:
@@ -148,13 +157,18 @@ class Benchmark:
         self.clients: dict[str, ClientPair] = {}
         self.topic_ids = itertools.count()
         self.topic: str | None = None
+        # The most records that the rounds so far may have left in the topic.
+        self.stored_records = 0
 
     def system(self, name: str) -> System:
         if name == "kafka":
             return Kafka(self.classpath)
-        program = self.options.earlier if name.startswith("earlier") else self.options.tidemarkd
+        paths = {"tidemark": self.options.tidemarkd, "earlier": self.options.earlier, "stand-in": self.options.stand_in}
+        program = paths[name.removesuffix("-memory")]
         if not program.is_file():
-            raise BenchmarkError(f"{program} does not exist; build it with `cargo build --release`, or correct the path")
+            raise BenchmarkError(f"{program} does not exist; run `cargo build --release --workspace`, or correct the path")
+        if name == "stand-in":
+            return StandIn(program.resolve())
         return Tidemark(program.resolve(), {"durability": "memory"} if name.endswith("-memory") else {})
 
     def describe(self) -> dict[str, str]:
@@ -215,17 +229,30 @@ class Benchmark:
 
     @contextlib.contextmanager
     def new_topic(self, cluster: Cluster, client: str, partitions: int, replicated: bool = True) -> Iterator[Rig]:
-        """Replaces the previous topic, and connects the clients to the new one."""
-        if self.topic:
-            cluster.delete_topic(self.topic)
-        self.topic = f"stock{next(self.topic_ids)}"
-        cluster.create_topic(self.topic, partitions, replicated)
         rig = Rig(cluster, self.clients[client], self.device, self.cgroups)
-        rig.clients.ask_both("open", cluster.bootstrap, self.topic)
-        rig.prime(partitions)
-        progress(f"{partitions} partitions are ready")
+        self.replace_topic(rig, partitions, replicated)
         yield rig
         rig.clients.ask_both("close")
+
+    def replace_topic(self, rig: Rig, partitions: int, replicated: bool) -> None:
+        """Deletes the previous topic, and connects the clients, which must be closed, to a new one."""
+        if self.topic:
+            rig.cluster.delete_topic(self.topic)
+        self.topic, self.stored_records = f"stock{next(self.topic_ids)}", 0
+        rig.cluster.create_topic(self.topic, partitions, replicated)
+        rig.clients.ask_both("open", rig.cluster.bootstrap, self.topic)
+        rig.prime(partitions)
+        progress(f"{partitions} partitions are ready")
+
+    def make_room(self, rig: Rig, case: Case, largest_round: int) -> Load:
+        """Replaces the topic if the next round might not fit beside its records. Returns the load of that round."""
+        load, budget = self.loads[case.load], record_budget(self.options)
+        if isinstance(rig.cluster.system, StandIn):
+            return load if load.rate else Load(0, STAND_IN_RATE * round_seconds(self.options))
+        if self.stored_records and self.stored_records + expected_records(load, self.options, largest_round) > budget:
+            rig.clients.ask_both("close")
+            self.replace_topic(rig, case.partitions, replicated=case.load != "idle")
+        return replace(load, max_records=min(load.max_records, budget - self.stored_records))
 
     def warm_up(self, rig: Rig, loads: list[Load], limit: float) -> None:
         """Alternates the loads until the JIT compilers of brokers and clients are quiet under each."""
@@ -240,20 +267,25 @@ class Benchmark:
         progress(f"warmed up for {time.monotonic() - started:.0f} s; JIT compilers now use {jit_share:.0%} of the CPUs")
 
     def measure(self, rig: Rig, system: str, case: Case) -> None:
-        options, topic = self.options, self.topic
-        assert topic
+        options, largest_round = self.options, 0
         label = f"{system}, {case.title()}, {case.partitions} partitions"
         for _ in range(options.rounds):
-            wait_until(lambda: rig.cluster.is_in_sync(topic), "all replicas to be in sync")
+            load = self.make_room(rig, case, largest_round)
+            assert self.topic
+            wait_until(partial(rig.cluster.is_in_sync, self.topic), "all replicas to be in sync")
             sync_filesystem(self.directory)
             try:
                 with capped(self.cgroups, case.cap):
-                    metrics = rig.run(self.loads[case.load], options.ramp, options.seconds)
+                    metrics = rig.run(load, options.ramp, options.seconds)
             except NothingMeasured as error:
                 self.record_failure(f"{label}: {error}")
+                self.stored_records += load.max_records
                 continue
+            records = int(metrics["verified_records"])
+            self.stored_records += records
+            largest_round = max(largest_round, records)
             notes = caveats(metrics, case.rate, options.seconds)
-            if not rig.cluster.is_in_sync(topic):
+            if not rig.cluster.is_in_sync(self.topic):
                 notes.append("replicas left the ISR")
             self.results.rounds.append(Result(case, system, metrics, notes))
             self.results.save(options.output)
@@ -268,15 +300,26 @@ def record_budget(options: argparse.Namespace) -> int:
     return int(options.disk_gib * 2**30) // STORED_RECORD_BYTES
 
 
+def round_seconds(options: argparse.Namespace) -> int:
+    """An upper bound on how long the producer sends in one round."""
+    seconds: float = options.ramp + options.seconds
+    return math.ceil(seconds) + 1
+
+
+def expected_records(load: Load, options: argparse.Namespace, largest_round: int) -> int:
+    """The room that a round needs. `largest_round` is the most records that a round of this case has sent so far."""
+    if load.rate:
+        return load.max_records
+    return 2 * largest_round or EXPECTED_PEAK_RATE * round_seconds(options)
+
+
 def plan_loads(options: argparse.Namespace) -> dict[str, Load]:
-    """The peak rounds of a topic share the disk space that its fixed-rate rounds leave."""
-    duration = math.ceil(options.ramp + options.seconds) + 1
-    rounds = options.rounds * len(options.caps)
+    """A peak round may use all the disk space."""
+    duration, budget = round_seconds(options), record_budget(options)
     fixed = Load(options.rate, options.rate * duration)
-    peak_records = record_budget(options) // rounds - (fixed.max_records if "fixed" in options.loads else 0)
-    if peak_records < 1000:
-        raise BenchmarkError(f"{options.disk_gib:g} GiB is too little for these rounds; raise --disk-gib")
-    return {"fixed": fixed, "peak": Load(0, peak_records), "idle": Load(IDLE_RATE, IDLE_RATE * duration, partitions=1)}
+    if budget < max(fixed.max_records if "fixed" in options.loads else 0, 1000):
+        raise BenchmarkError(f"{options.disk_gib:g} GiB is too little for a round; raise --disk-gib")
+    return {"fixed": fixed, "peak": Load(0, budget), "idle": Load(IDLE_RATE, IDLE_RATE * duration, partitions=1)}
 
 
 @contextlib.contextmanager

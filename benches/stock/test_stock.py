@@ -29,6 +29,17 @@ class Traces(unittest.TestCase):
         self.assertEqual((metrics["ack_p50_ms"], metrics["ack_p99_ms"]), (20, 2000))
         self.assertEqual((metrics["end_to_end_p50_ms"], metrics["end_to_end_p99_ms"]), (1500, 3000))
 
+    def test_records_per_batch_are_reported_only_if_the_producer_counts_batches(self) -> None:
+        trace = Trace([1, 2, 3], [4, 4, 5], [6, 6, 7], 0)
+        self.assertNotIn("records_per_batch", trace_metrics(trace, 0, SECOND))
+        self.assertEqual(trace_metrics(replace(trace, batches=2), 0, SECOND)["records_per_batch"], 1.5)
+
+    def test_the_percentiles_of_a_long_trace_are_sampled_evenly(self) -> None:
+        sent, done = range(1, 600_001), range(2, 1_200_001, 2)
+        metrics = trace_metrics(Trace(sent, done, done, 0), 0, SECOND)
+        self.assertAlmostEqual(metrics["ack_p50_ms"], 0.3, places=4)
+        self.assertAlmostEqual(metrics["ack_p99_ms"], 0.594, places=4)
+
     def test_an_empty_window_is_an_error(self) -> None:
         with self.assertRaisesRegex(BenchmarkError, "raise --seconds"):
             trace_metrics(Trace([1], [2], [3], 0), SECOND, 2 * SECOND)
@@ -102,7 +113,7 @@ class Reports(unittest.TestCase):
 
     def test_ratios_divide_medians_of_the_same_case(self) -> None:
         ratios = [line for line in markdown(self.results).splitlines() if "÷" in line]
-        self.assertEqual(ratios, ["| 100 | **tidemark ÷ kafka** |  | 0.50" + " | n/a" * 9 + " |"])
+        self.assertEqual(ratios, ["| 100 | **tidemark ÷ kafka** |  | 0.50" + " | n/a" * 10 + " |"])
 
     def test_saved_results_load_unchanged(self) -> None:
         with tempfile.TemporaryDirectory() as name:

@@ -6,9 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cargo;
 
 /// Benchmarks measure with the features of a release, and tidy must compile quickly in a fresh
-/// clone. The other two have no tests.
-const EXEMPT: &[&str] =
-    &["tidemark-benches", "tidemark-tidy", "tidemark-contents", "tidemark-test-features"];
+/// clone. `tidemark-contents` and `tidemark-test-features` have no tests.
+const EXEMPT: &[&str] = &[
+    "tidemark-benches",
+    "tidemark-stand-in",
+    "tidemark-tidy",
+    "tidemark-contents",
+    "tidemark-test-features",
+];
 
 /// Cargo resolves the features of a package twice: for build scripts and procedural macros, and for
 /// all other code.

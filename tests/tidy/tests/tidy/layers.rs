@@ -26,6 +26,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
         &["bucket", "cli-core", "client", "formats", "protocol", "storage", "tls"],
     ),
     ("console", "broker/console", &["api", "client", "formats", "protocol"]),
+    ("stand-in", "benches/stand-in", &["protocol"]),
     (
         "broker",
         "broker",
