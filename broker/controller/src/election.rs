@@ -386,14 +386,18 @@ impl<'a> Comparison<'a> {
             return Err(Failure::new(ErrorCode::NotReady, message));
         }
         let logs = || self.logs.iter().filter(|it| live.contains(&it.broker));
+        // Only committed records are deleted. A log that has deleted all of them may have no epoch.
+        let starts = self.present().into_iter().map(|it| it.log.log_start_offset);
+        let committed = starts.fold(self.committed, Offset::max);
         // A replica outside the ISR may have a higher epoch and still lack committed records.
         let likelihood = |it: &&Reported| {
-            let is_candidate = self.candidates.contains(&it.broker) && it.log.last_epoch.is_some();
+            let was_written = it.log.last_epoch.is_some() || it.log.log_end_offset > 0;
+            let is_candidate = self.candidates.contains(&it.broker) && was_written;
             let is_last = self.partition.last_known_leader == Some(it.broker);
             let intact_end = it.log.corrupt.map_or(it.log.log_end_offset, |(start, _)| start);
             let end = if it.has_intact_end() { it.log.log_end_offset } else { intact_end };
             let rank = (is_candidate && !it.may_be_short(), it.log.last_epoch, end);
-            (end.min(self.committed), rank, it.is_intact(), is_last, self.preference(it.broker))
+            (end.min(committed), rank, it.is_intact(), is_last, self.preference(it.broker))
         };
         let Some(likely) = logs().max_by_key(likelihood) else { return Ok(None) };
         // Within one epoch, a longer log contains a shorter one.

@@ -71,6 +71,21 @@ fn a_higher_epoch_wins_over_a_longer_log() {
     assert_eq!(cluster.state(), "leader 2 isr [2] elr [1, 3] last -");
 }
 
+/// Recovery leaves an empty log without a leader epoch.
+#[test]
+fn a_candidate_whose_records_have_all_been_deleted_wins_over_stale_logs() {
+    // The stale log ends below the deleted records, or has diverged and is longer.
+    for stale_end in [11, 70] {
+        let mut cluster = failed_in_turn(&[("min_insync_replicas", "1"), ("durability", "memory")]);
+        cluster.set_log(1, ends_at(stale_end));
+        cluster.set_log(3, |log| {
+            (log.log_start_offset, log.log_end_offset, log.last_epoch) = (56, 56, None);
+        });
+        come_back(&mut cluster, &[1, 3]);
+        assert_eq!(cluster.partition().leader, Some(3), "beside a log that ends at {stale_end}");
+    }
+}
+
 #[test]
 fn a_replica_that_had_left_the_isr_is_no_second_candidate() {
     let mut cluster = failed_in_turn(&[MIN_ISR_2]);
