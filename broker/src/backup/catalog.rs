@@ -1,6 +1,6 @@
 //! On the active controller's node: copies the metadata to the catalog, and then advances the cut.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter};
 use tidemark_controller::{DefaultSource, Image, Topic};
@@ -71,6 +71,17 @@ async fn keep_current(context: Context<'_>, expired: &Expired) {
     }
 }
 
+/// The metadata with everything that this node's controller has committed. Older metadata may lack
+/// both a topic and its leader, and the cut would then claim records that nobody was asked about.
+/// `None`: the node is stopping.
+async fn committed_image(node: &Node) -> Option<Arc<Image>> {
+    let committed =
+        node.control.local().map_or(0, |local| local.images().borrow().metadata_index());
+    let mut images = node.images.clone();
+    let image = images.wait_for(|image| image.metadata_index() >= committed).await.ok()?;
+    Some(Arc::clone(&image))
+}
+
 struct Keeper {
     writer: CatalogWriter,
     cutter: Cutter,
@@ -99,7 +110,8 @@ impl Keeper {
             keeper.cutter.renew();
         }
         for is_last in [false, true] {
-            let (began, began_ms, image) = (node.clock.now(), node.clock.wall_ms(), node.image());
+            let (began, began_ms) = (node.clock.now(), node.clock.wall_ms());
+            let Some(image) = committed_image(node).await else { return Ok(()) };
             keeper.update(context, &image, expired).await?;
             handle.state().cataloged = Some((keeper.compared_index, began));
             let round = (&*image, keeper.writer.catalog(), (began, began_ms));
