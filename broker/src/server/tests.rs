@@ -404,6 +404,28 @@ async fn an_oversized_fetch_is_limited_to_one_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn records_that_a_read_leaves_behind_count_for_the_minimum_of_a_fetch() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start(dir.path()).await;
+    let mut client = broker.connect().await;
+    let topic = client.create_topic("orders", 1).await;
+    // The first is too large to be joined with the last ones, which stay in the write cache.
+    for bytes in [300_000, 1_000, 1_000, 1_000, 1_000, 30_000] {
+        client.produce(topic, batch(&[&"x".repeat(bytes)])).await.unwrap();
+    }
+    // The second limit ends the read within the minimum.
+    for partition_max_bytes in [1 << 20, 320_000] {
+        let mut request = fetch_request(topic, 0, 60_000);
+        (request.min_bytes, request.partitions[0].max_bytes) = (320_000, partition_max_bytes);
+        let response = client.call(&request, Bytes::new());
+        let (_, payload) =
+            tokio::time::timeout(Duration::from_secs(30), response).await.expect("now");
+        assert!(!values(payload).is_empty());
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_topic_ends_its_fetches_and_subscriptions_and_frees_its_name() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;

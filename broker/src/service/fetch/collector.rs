@@ -47,6 +47,10 @@ pub(super) struct Collector<'a> {
     max_bytes: usize,
     fetched: Fetched,
     bytes: usize,
+    /// The room that is left at each place whose read has stopped before the readable end: at a size
+    /// limit, or at the end of a segment or of its written part. As in Kafka, it counts for
+    /// `min_bytes`, because waiting would not add these records.
+    left_behind: BTreeMap<usize, usize>,
     /// Whether a batch did not fit `max_bytes`. Further partitions are not read then.
     is_full: bool,
     has_error: bool,
@@ -118,6 +122,7 @@ impl<'a> Collector<'a> {
                 redirects: BTreeMap::new(),
             },
             bytes: 0,
+            left_behind: BTreeMap::new(),
             is_full: false,
             has_error: false,
             is_overdue: false,
@@ -129,7 +134,9 @@ impl<'a> Collector<'a> {
     pub(super) fn is_complete(&self) -> bool {
         let min_bytes = (self.fetch.request.min_bytes as usize).min(self.max_bytes);
         let is_urgent = self.has_error || !self.fetched.redirects.is_empty();
-        self.bytes >= min_bytes || self.is_full || is_urgent || self.is_overdue
+        let is_enough = self.bytes >= min_bytes
+            || self.bytes + self.left_behind.values().sum::<usize>() >= min_bytes;
+        is_enough || self.is_full || is_urgent || self.is_overdue
     }
 
     /// Reads every queued partition, including the records that were acknowledged before their
@@ -389,6 +396,11 @@ impl<'a> Collector<'a> {
         let (partition, records) = match outcome {
             Ok(mut read) => {
                 self.note_unflushed(place, &read);
+                if !read.bytes.is_empty() && !read.unread().is_empty() {
+                    self.left_behind.insert(place, room.saturating_sub(read.bytes.len()));
+                } else {
+                    self.left_behind.remove(&place);
+                }
                 read.end_before_omitted_barrier(self.wanted(place).offset);
                 // Storage returns at least one batch, which only the first partition may oversize.
                 if read.bytes.len() > room && other_bytes > 0 {
