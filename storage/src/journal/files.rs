@@ -27,6 +27,8 @@ pub(super) const STATE_FILE: &str = "journal-state";
 pub(super) const DIR: &str = "journal";
 /// Where the files of a corrupt journal are kept, for inspection.
 pub(super) const CORRUPT_DIR: &str = "journal-corrupt";
+/// An operator creates it to let a single broker start with what is left of a damaged journal.
+pub(super) const ACCEPT_LOSS_FILE: &str = "accept-journal-loss";
 const FILE_BYTES_MIN: u64 = 16 << 10;
 /// Zeros are synced in pieces of this size, so that commits never queue behind a large write.
 const FILL_BYTES: u64 = 1 << 20;
@@ -223,6 +225,11 @@ pub(crate) fn retire<D: Disk>(data_dir: &DataDir<D>, is_corrupt: bool) -> Result
             remove_files(disk, &dir)?;
         }
         // Files that came back would be replayed.
+        disk.sync_dir(root)?;
+    }
+    if disk.exists(&root.join(ACCEPT_LOSS_FILE))? {
+        // It must not apply to a later journal.
+        unlink(disk, &root.join(ACCEPT_LOSS_FILE))?;
         disk.sync_dir(root)?;
     }
     match data_dir.unmark_journaled() {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::{
     commit_mark::CommitMark,
-    files::{CORRUPT_DIR, DIR, STATE_FILE, StoredState, file_path},
+    files::{ACCEPT_LOSS_FILE, CORRUPT_DIR, DIR, STATE_FILE, StoredState, file_path},
     format::{self, Entry, HEADER_BYTES, padded},
 };
 use crate::{
@@ -59,7 +59,8 @@ impl Replayed {
 }
 
 /// Writes all entries to their segments and syncs those, on up to `threads` threads. The journal
-/// itself is left unchanged. Unless `may_salvage`, it fails if a file of the journal is damaged.
+/// itself is left unchanged. It fails if a file of the journal is damaged, unless `may_salvage` or
+/// the operator has accepted the loss.
 pub(crate) fn replay<D: Disk>(
     data_dir: &DataDir<D>,
     threads: usize,
@@ -81,7 +82,7 @@ pub(crate) fn replay<D: Disk>(
             files.push(load(disk, &file_path(root, number), *bytes, &mut faults)?);
         }
     } else if disk.exists(&root.join(DIR))? {
-        // The journal was being created or removed, or an operator has accepted its loss.
+        // The journal was being created or removed, or its state file was deleted.
         for entry in disk.list(&root.join(DIR))?.into_iter().filter(|entry| !entry.is_dir) {
             let path = root.join(DIR).join(entry.name);
             files.push(load(disk, &path, entry.bytes, &mut Vec::new())?);
@@ -89,7 +90,7 @@ pub(crate) fn replay<D: Disk>(
     }
     let has_lost_files = !faults.is_empty();
     for fault in faults {
-        if !may_salvage {
+        if !may_salvage && !disk.exists(&root.join(ACCEPT_LOSS_FILE))? {
             return Err(with_cure(fault));
         }
         tracing::error!(%fault, "the journal is damaged; replaying what is left of it");
@@ -154,9 +155,9 @@ fn with_cure(error: OpenError) -> OpenError {
         other => return other,
     };
     let reason = format!(
-        "{reason}. The journal may hold acknowledged records. Restore it, or delete `{STATE_FILE}` in \
-         the data directory to start with what is left of it. The rest is then lost unless other \
-         replicas have it"
+        "{reason}. The journal may hold acknowledged records. Restore it, or create an empty file \
+         `{ACCEPT_LOSS_FILE}` in the data directory to start with what is left of it. The rest is \
+         then lost"
     );
     OpenError::Damaged { path, reason }
 }

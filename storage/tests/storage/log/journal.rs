@@ -160,7 +160,8 @@ fn a_replay_lifts_the_quarantine_of_what_it_restores_and_of_nothing_else() {
 
 #[test]
 fn a_journal_that_cannot_be_read_stops_the_start_and_names_the_cure() {
-    let harms: [fn(&SimDisk); 3] = [
+    let harms: [fn(&SimDisk); 4] = [
+        |disk| disk.delete(&path("journal")),
         |disk| disk.unlink(&path("journal/0000")).unwrap(),
         |disk| disk.shrink(&path("journal/0000"), 4096).unwrap(),
         |disk| disk.bit_rot(&path("journal-state"), 14, 0),
@@ -169,9 +170,17 @@ fn a_journal_that_cannot_be_read_stops_the_start_and_names_the_cure() {
         let disk = crashed(1);
         harm(&disk);
         let error = data_dir(&disk).unwrap().recover(1).unwrap_err();
-        assert!(error.to_string().contains("delete `journal-state`"), "{error}");
-        disk.unlink(&path("journal-state")).unwrap();
-        assert!(numbers(&Node::start(&disk, 2).unwrap(), 1).starts_with(&[0]));
+        assert!(error.to_string().contains("empty file `accept-journal-loss`"), "{error}");
+
+        // The cure of earlier releases still works.
+        let copy = disk.fork(1);
+        copy.unlink(&path("journal-state")).unwrap();
+        assert!(numbers(&Node::start(&copy, 2).unwrap(), 1).starts_with(&[0]));
+
+        drop(disk.create(&path("accept-journal-loss"), 0, 0).unwrap());
+        let node = Node::start(&disk, 2).unwrap();
+        assert!(node.logs.iter().all(|log| log.reader().is_incomplete()), "the loss is reported");
+        assert!(!disk.exists(&path("accept-journal-loss")).unwrap());
     }
 }
 
