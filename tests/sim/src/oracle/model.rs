@@ -428,6 +428,11 @@ impl Model {
         }
     }
 
+    /// Whether a failed flush of an earlier process has left records of this replica unflushed.
+    pub fn has_lost_unflushed(&self, key: ReplicaKey) -> bool {
+        self.unflushed.get(&key).is_some_and(|offsets| !offsets.is_empty())
+    }
+
     /// Checks that a log's unreadable records are justified, either by a damaged disk or by a
     /// failed flush of records after the last durable offset.
     fn check_readable(&self, key: ReplicaKey, from: Offset, held: &Held) -> Verdict {

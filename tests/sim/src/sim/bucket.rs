@@ -202,8 +202,8 @@ impl World {
     }
 
     fn apply(&mut self, write: Write, state: &mut State) -> Verdict {
-        let (Write { node, change, sent_ms, done }, now_ms) = (write, state.now_ms());
-        let State { objects, damaged, confirmed, failures, .. } = state;
+        let (Write { node, change, sent_ms, failures, done }, now_ms) = (write, state.now_ms());
+        let State { objects, damaged, confirmed, .. } = state;
         let has_model = self.quorum_leaders.is_none();
         let Self { backup, core, model, .. } = self;
         let Backup { chains, tiers, uploads, .. } = backup.as_mut().expect("the run has a bucket");
@@ -228,7 +228,6 @@ impl World {
                         tiers.cut(model, chains, &cut)?;
                     }
                 } else if has_model {
-                    let failures = failures.get(&node).copied().unwrap_or(0);
                     uploads.created(model, (node, failures), (&name, sent_ms))?;
                 }
             }

@@ -1,7 +1,7 @@
 //! Tries power losses without disturbing the run: cuts the power of a copy of a node's disk, and
 //! runs the production journal replay and log recovery on it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use bytes::BytesMut;
@@ -56,6 +56,17 @@ impl World {
         (0..TEARS).try_for_each(|_| self.check_crash_image(id, &held, true))
     }
 
+    /// Whether a replica's log must open without damage. One that has lost quarantined records after a
+    /// failed fsync counts as incomplete until it has caught up, although they were never flushed.
+    pub(super) fn expects_intact(&self, id: NodeId, partition: TopicPartition) -> bool {
+        let is_marked = |dir: PathBuf| {
+            self.nodes[&id].disk.files().iter().any(|it| it.0 == dir.join("incomplete"))
+        };
+        let is_excused = self.model.has_lost_unflushed((id, partition))
+            && self.log_dir(partition).is_some_and(is_marked);
+        self.model.expects_intact((id, partition)) && !is_excused
+    }
+
     fn check_crash_image(
         &mut self,
         id: NodeId,
@@ -74,7 +85,7 @@ impl World {
             checkpoints = replay_after_power_loss(&disk, id).map_err(failed)?;
         }
         let mut checkpoints = checkpoints.take_logs();
-        for partition in partitions.iter().filter(|it| self.model.expects_intact((id, **it))) {
+        for partition in partitions.iter().filter(|it| self.expects_intact(id, **it)) {
             let Some(dir) = self.log_dir(*partition) else { continue };
             let recovered = recover(&disk, &dir, *partition, checkpoints.remove(partition));
             let recovered = recovered.map_err(failed)?;

@@ -77,7 +77,7 @@ impl World {
             });
         }
         let mut checkpoints = checkpoints.take_logs();
-        for &(partition, end) in owed.iter().filter(|it| self.model.expects_intact((id, it.0))) {
+        for &(partition, end) in owed.iter().filter(|it| self.expects_intact(id, it.0)) {
             let Some(dir) = self.log_dir(partition) else { continue };
             let log =
                 recover(disk, &dir, partition, checkpoints.remove(&partition)).map_err(failed)?;

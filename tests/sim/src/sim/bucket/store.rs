@@ -60,6 +60,8 @@ pub(super) struct Write {
     pub(super) node: NodeId,
     pub(super) change: Change,
     pub(super) sent_ms: TimestampMs,
+    /// The node's count of failures when it sent the write.
+    pub(super) failures: u64,
     /// Receives whether the object was new.
     pub(super) done: oneshot::Sender<bool>,
 }
@@ -92,8 +94,8 @@ pub(super) struct State {
     /// link becomes free.
     pub(super) bandwidth: Option<u64>,
     busy_until: BTreeMap<NodeId, Instant>,
-    /// How many requests of each node may have failed.
-    pub(super) failures: BTreeMap<NodeId, u64>,
+    /// Rises for a node when one of its requests is about to fail, and again when it learns of that.
+    failures: BTreeMap<NodeId, u64>,
     pub(super) figures: Figures,
     /// The pending writes, ordered by their due time and then by their sequence number.
     pub(super) queued: BTreeMap<(Instant, u64), Write>,
@@ -213,7 +215,8 @@ impl State {
     ) -> oneshot::Receiver<bool> {
         let (done, outcome) = oneshot::channel();
         self.writes += 1;
-        let write = Write { node, change, sent_ms: self.now_ms(), done };
+        let failures = self.failures.get(&node).copied().unwrap_or(0);
+        let write = Write { node, change, sent_ms: self.now_ms(), failures, done };
         self.queued.insert((Instant::now() + delay, self.writes), write);
         outcome
     }
@@ -250,6 +253,7 @@ impl Access {
         let found = query(&mut self.store.lock());
         sleep(back).await;
         if matches!(request_outcome, RequestOutcome::Dropped | RequestOutcome::Unanswered) {
+            self.store.lock().count_failure(self.node);
             failed()
         } else {
             Ok(found)
@@ -257,6 +261,14 @@ impl Access {
     }
 
     async fn write(&self, change: Change) -> Result<bool, BucketError> {
+        let outcome = self.try_write(change).await;
+        if !matches!(outcome, Ok(true)) {
+            self.store.lock().count_failure(self.node);
+        }
+        outcome
+    }
+
+    async fn try_write(&self, change: Change) -> Result<bool, BucketError> {
         if self.disk.is_stopped() {
             return pending().await;
         }
