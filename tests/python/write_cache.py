@@ -236,8 +236,13 @@ def memory_is_bounded(programs: Path, data: Path, options: argparse.Namespace) -
             print(f"{name}: the cache has at most {used / KIB:.0f} of {limit / KIB:.0f} KiB; anonymous RSS {rss / MIB:.0f} MiB")
             assert limit / 4 < used <= limit, f"{name}: the write cache is hardly used, or exceeds its limit"
             assert rss <= min(active + MEMORY_BYTES + SLACK, rss_max), f"{name}: the broker exceeds its memory"
-        # These leave cached batches for the kill, however long the last scrape took.
-        for _ in range(2):
+        # The kill needs cached batches, and nothing stays cached while the consumers hold the memory.
+        consumers.close()
+        deadline = time.monotonic() + PATIENCE_S
+        while broker.metric(USED) > limit / 4:
+            assert time.monotonic() < deadline, "the write cache does not get its memory back"
+            time.sleep(0.2)
+        for _ in range(3):
             ledger.produce(line, requests[-1][-100:], ALL)
     assert ledger.missing_from_segments(data, requests[-1][-100:]), "the kill has not hit any cached batch"
 
