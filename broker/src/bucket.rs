@@ -75,6 +75,8 @@ pub(crate) struct NodeState {
     pub(crate) key_problem: Option<String>,
     /// When this node last saw the controller's cut in its bucket.
     pub(crate) cut_seen_at: Option<Instant>,
+    /// The id of the last cut writer that is known to use this node's store.
+    pub(crate) cut_writer: String,
     /// When a cut that this node had seen was last found missing. All sweeps are due then.
     pub(crate) lost_at: Option<Instant>,
     /// When each broker last saw an object of this one.

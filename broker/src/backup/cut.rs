@@ -154,6 +154,7 @@ impl Cutter {
         let Context { node, handle } = context;
         let mut request = BackupProgressRequest::default();
         (request.object, request.cut_ms) = (self.writer.name(), Some(self.effective_ms));
+        self.writer.id().clone_into(&mut request.cut_writer);
         request.lists_manifests = image.partition_count() <= NUMBERED_MAX;
         let running = image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
         let asking =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidemark_bucket::{BackupKey, layout};
+use tidemark_bucket::{BackupKey, Cut, layout};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TopicPartition,
     messages::{BackupProgressRequest, BackupProgressResponse},
@@ -29,9 +29,12 @@ pub(crate) async fn report(
     }
     if let Some(handle) = &node.bucket {
         if let Some(cut_ms) = request.cut_ms {
-            response.sees_object = sees_cut(node, handle, &request.object).await?;
+            response.sees_object = sees_cut(node, handle, request).await?;
             let mut state = handle.state();
-            state.cut_ms = state.cut_ms.max(cut_ms);
+            // A cut in another store says nothing about what this one has.
+            if response.sees_object && state.cut_writer == request.cut_writer {
+                state.cut_ms = state.cut_ms.max(cut_ms);
+            }
             drop(state);
             add_partitions((node, handle), request.lists_manifests, &mut response);
         } else {
@@ -44,13 +47,30 @@ pub(crate) async fn report(
     Ok(response)
 }
 
-async fn sees_cut(node: &Node, handle: &BucketHandle, name: &str) -> Result<bool, Failure> {
-    let seen_at = handle.state().cut_seen_at;
+/// Whether this node's store has the controller's cut. Cuts are numbered, so the name alone proves
+/// nothing until the content of one has shown who wrote it.
+async fn sees_cut(
+    node: &Node,
+    handle: &BucketHandle,
+    request: &BackupProgressRequest,
+) -> Result<bool, Failure> {
+    let (name, writer) = (&request.object, &request.cut_writer);
+    let is_known = handle.state().cut_writer == *writer;
+    let seen_at = handle.state().cut_seen_at.filter(|_| is_known);
     if seen_at.is_some_and(|at| node.clock.since(at) < handle.timing.lag / 2) {
         return Ok(true);
     }
-    let is_seen = handle.bucket.store().size(name.to_owned()).await?.is_some();
+    // An unreadable cut must not fail the response, which also reports a wrong key.
+    let is_by_writer =
+        if is_known { None } else { Cut::is_by(&handle.bucket, name, writer).await.ok() };
+    let is_seen = match is_by_writer {
+        Some(is_by_writer) => is_by_writer,
+        None => handle.bucket.store().size(name.clone()).await?.is_some(),
+    };
     let mut state = handle.state();
+    if is_by_writer == Some(true) {
+        state.cut_writer.clone_from(writer);
+    }
     if !is_seen && state.cut_seen_at.is_some() {
         state.lost_at = Some(node.clock.now());
     }

@@ -15,6 +15,8 @@ pub struct BackupProgressRequest {
     /// `sees_object`.
     pub cut_ms: Option<TimestampMs>,
     pub lists_manifests: bool,
+    /// With `cut_ms`: identifies the writer of the cut. Another store can have an object of that name.
+    pub cut_writer: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -26,7 +26,7 @@ pub type Trims = Vec<(TimestampMs, Offset)>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Cut {
-    /// Unique to each attempt to commit.
+    /// Unique to each attempt to commit. It begins with [`CutWriter::id`].
     pub(crate) writer: String,
     /// The bucket has all that was committed before any broker's clock showed this time. 0 until the
     /// first copy is complete. `None`: some brokers run an earlier release.
@@ -57,6 +57,15 @@ impl Cut {
     /// The newest one of a cluster that can be read.
     pub async fn load(bucket: &Bucket, cluster_id: &str) -> Result<Intact<Self>, BucketError> {
         chain::newest_intact(bucket, &layout::cuts(cluster_id), Self::decode).await
+    }
+
+    /// Whether the object exists and was written by the [`CutWriter`] with that id.
+    #[doc(hidden)]
+    pub async fn is_by(bucket: &Bucket, name: &str, writer_id: &str) -> Result<bool, BucketError> {
+        match bucket.get(name, document::BYTES_MAX).await {
+            Err(BucketError::Missing { .. }) => Ok(false),
+            bytes => Ok(Self::decode(name, &bytes?)?.writer.starts_with(writer_id)),
+        }
     }
 
     /// Decodes and validates the object of that name. The bytes may be anything.
@@ -100,6 +109,7 @@ pub struct CutWriter {
     dir: String,
     chain: Chain,
     cut: Cut,
+    id: String,
 }
 
 impl CutWriter {
@@ -109,13 +119,20 @@ impl CutWriter {
             (Cut::load(bucket, cluster_id).await?, layout::cuts(cluster_id));
         let cut = document.map(|(cut, _)| cut).unwrap_or_default();
         let (chain, first) = (Chain::new(dir.clone(), number), cut.clone());
-        let mut writer = Self { bucket: bucket.clone(), dir, chain, cut };
+        let mut writer = Self { bucket: bucket.clone(), dir, chain, cut, id: String::new() };
         writer.commit(first).await?;
+        writer.id.clone_from(&writer.cut.writer);
         Ok(writer)
     }
 
     pub fn cut(&self) -> &Cut {
         &self.cut
+    }
+
+    /// Tells this writer's cuts from all others, including those of the same name in another store.
+    #[doc(hidden)]
+    pub fn id(&self) -> &str {
+        &self.id
     }
 
     /// The name of the newest document.
@@ -125,7 +142,7 @@ impl CutWriter {
 
     /// Makes `next` the newest cut.
     pub async fn commit(&mut self, mut next: Cut) -> Result<(), BucketError> {
-        next.writer = self.bucket.unique();
+        next.writer = format!("{}{}", self.id, self.bucket.unique());
         let (idle, began) = (self.chain.since_append(), tokio::time::Instant::now());
         self.chain.append(&self.bucket, document::encode(&next)).await?;
         let cleans_up = self.chain.number.is_multiple_of(COMMITS_PER_CLEANUP);

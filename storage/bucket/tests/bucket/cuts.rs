@@ -32,6 +32,19 @@ fn a_cut_keeps_the_last_trim_before_it_and_the_newest() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cut_is_attributed_only_to_its_writer() {
+    let (bucket, _store) = bucket();
+    let mut writer = CutWriter::take_over(&bucket, "c").await.unwrap();
+    let other = CutWriter::take_over(&bucket, "d").await.unwrap();
+    for at_ms in 1..=2 {
+        assert!(Cut::is_by(&bucket, &writer.name(), writer.id()).await.unwrap());
+        assert!(!Cut::is_by(&bucket, &writer.name(), other.id()).await.unwrap());
+        writer.commit(cut_at(at_ms)).await.unwrap();
+    }
+    assert!(!Cut::is_by(&bucket, "e/cuts/1.json", writer.id()).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn cuts_have_one_writer_and_old_ones_are_deleted() {
     let (bucket, store) = bucket();
     let mut stalled = CutWriter::take_over(&bucket, "c").await.unwrap();
