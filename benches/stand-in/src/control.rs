@@ -1,6 +1,7 @@
 //! The requests that carry no records: versions, metadata, topics, offsets and groups.
 //!
-//! Groups have no state. Whoever joins is the leader and only member, and commits are discarded.
+//! Groups have no state. Each member that joins is made the leader of a group of one, and
+//! offset commits are discarded.
 
 use anyhow::{Context, Error, Result, bail};
 use bytes::Bytes;

@@ -72,7 +72,7 @@ async fn keep_current(context: Context<'_>, expired: &Expired) {
 }
 
 /// The metadata with everything that this node's controller has committed. Older metadata may lack
-/// both a topic and its leader, and the cut would then claim records that nobody was asked about.
+/// both a topic and its leader, and the cut would then cover a partition whose leader was not polled.
 /// `None`: the node is stopping.
 async fn committed_image(node: &Node) -> Option<Arc<Image>> {
     let committed =
