@@ -10,6 +10,7 @@
 //! controller    the node has been a controller with this directory, so `metadata/` must exist
 //! enforced      internode connections require TLS; maintained by the broker
 //! journal-state, journal/   the write-ahead journal, while a process runs or after it has crashed
+//! needs-replay  marks that the journal exists
 //! metadata/     the controller's log
 //! topics/<topic name>/<partition>/
 //! ```
@@ -374,6 +375,11 @@ impl<D: Disk> DataDir<D> {
         self.recover(1)
     }
 
+    /// Whether the marker of a clean shutdown exists, which it does only until the recovery.
+    pub(crate) fn is_marked_clean(&self) -> Result<bool, DiskError> {
+        self.disk.exists(&self.root.join(CLEAN_FILE))
+    }
+
     fn read_checkpoints(&self) -> Result<Checkpoints, OpenError> {
         let clean_path = self.root.join(CLEAN_FILE);
         let marker: Option<CleanMarker> = state_file::read_cache(
@@ -382,7 +388,7 @@ impl<D: Disk> DataDir<D> {
             Kind::CleanMarker,
             SMALL_FILE_BYTES_MAX,
         );
-        if self.disk.exists(&clean_path)? {
+        if self.is_marked_clean()? {
             self.disk.unlink(&clean_path)?;
             self.disk.sync_dir(&self.root)?;
         }

@@ -4,6 +4,7 @@
 //! journal-state       run id, tail and file sizes; it exists exactly while a replay may be necessary
 //! journal/0000        frames
 //! journal/committed   the commit mark
+//! needs-replay        an empty file that exists only together with the files in `journal/`
 //! ```
 //!
 //! Files are filled with zeros and synced before they are used. A commit then only overwrites
@@ -25,6 +26,9 @@ use crate::{
 
 pub(super) const STATE_FILE: &str = "journal-state";
 pub(super) const DIR: &str = "journal";
+/// Shows that there was a journal after it has been deleted whole. Its name does not match
+/// `journal*`, so that such a pattern in a command or in a copy's exclusions leaves it in place.
+pub(super) const MARKER_FILE: &str = "needs-replay";
 /// Where the files of a corrupt journal are kept, for inspection.
 pub(super) const CORRUPT_DIR: &str = "journal-corrupt";
 /// An operator creates it to let a single broker start with what is left of a damaged journal.
@@ -183,6 +187,7 @@ impl<D: Disk> Journal<D> {
         disk.sync_dir(&root.join(DIR))?;
         if number == 0 {
             disk.sync_dir(root)?;
+            disk.write_file(&root.join(MARKER_FILE), &[])?;
         }
         Ok(JournalFile { file: Arc::new(file), bytes })
     }
@@ -212,7 +217,8 @@ pub(crate) fn retire<D: Disk>(data_dir: &DataDir<D>, is_corrupt: bool) -> Result
         // Even if there was no mark: an earlier process may have been killed before this sync.
         disk.sync_dir(&dir)?;
     }
-    if has_files || is_corrupt {
+    if has_files || is_corrupt || disk.exists(&root.join(MARKER_FILE))? {
+        unlink(disk, &root.join(MARKER_FILE))?;
         unlink(disk, &root.join(STATE_FILE))?;
         // Even if there was none: an earlier process may have been killed before this sync.
         disk.sync_dir(root)?;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::{
     commit_mark::CommitMark,
-    files::{ACCEPT_LOSS_FILE, CORRUPT_DIR, DIR, STATE_FILE, StoredState, file_path},
+    files::{ACCEPT_LOSS_FILE, CORRUPT_DIR, DIR, MARKER_FILE, STATE_FILE, StoredState, file_path},
     format::{self, Entry, HEADER_BYTES, padded},
 };
 use crate::{
@@ -88,7 +88,8 @@ pub(crate) fn replay<D: Disk>(
             files.push(load(disk, &path, entry.bytes, &mut Vec::new())?);
         }
     }
-    let has_lost_files = !faults.is_empty();
+    let is_deleted = stored.is_none() && files.is_empty() && was_deleted(data_dir)?;
+    let has_lost_files = is_deleted || !faults.is_empty();
     for fault in faults {
         if !may_salvage && !disk.exists(&root.join(ACCEPT_LOSS_FILE))? {
             return Err(with_cure(fault));
@@ -132,6 +133,20 @@ pub(crate) fn replay<D: Disk>(
         restore_or_defer(disk, &data_dir.log_dir(topic, *partition), entries)
     })?;
     Ok(replayed)
+}
+
+/// Whether the last process left a journal, of which no file exists now. That does not stop the
+/// start: in earlier releases, deleting the journal is how an operator accepts its loss.
+fn was_deleted<D: Disk>(data_dir: &DataDir<D>) -> Result<bool, DiskError> {
+    // An earlier release replays the journal without removing the marker.
+    let was_deleted = data_dir.disk().exists(&data_dir.root().join(MARKER_FILE))?
+        && !data_dir.is_marked_clean()?;
+    if was_deleted {
+        tracing::error!(
+            "the journal was deleted after a crash; records that the segments lack are repaired from other replicas, or lost if there are none"
+        );
+    }
+    Ok(was_deleted)
 }
 
 /// How many committed frames from the tail on are not among `frames`. `tail` is that of the state file.

@@ -19,11 +19,13 @@ BLACKOUTS = ("blackout-first", "blackout-last", "blackout-together")
 KILLS = KILL_ONE, KILL_ALL, KILL_SINGLE = ("kill", "kill-all", "kill-single")
 ROLES = ("leader", "follower")
 COMMIT_MARK, MIDDLE_FRAME, LAST_FRAME = "journal/committed", "journal/{middle-frame}", "journal/{last-frame}"
+WHOLE_JOURNAL = "journal*"
 # The damage after those kills. `zero` erases a frame and all later ones, `truncate` and `delete` apply to the frame's file.
 JOURNAL_DAMAGES = {
     LAST_FRAME: ("flip", "zero", "truncate", "delete"),
     MIDDLE_FRAME: ("flip", "zero"),
     "journal/": ("delete",),
+    WHOLE_JOURNAL: ("delete",),
     "journal-state": ("flip", "delete"),
     COMMIT_MARK: ("flip", "delete"),
 }

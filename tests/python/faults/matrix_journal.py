@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cells import LAST_FRAME, MIDDLE_FRAME, Cell, damage_file, flip_bit
+from cells import LAST_FRAME, MIDDLE_FRAME, WHOLE_JOURNAL, Cell, damage_file, flip_bit
 from local_cluster import Failure, Node, freeze
 from matrix_load import Partition, Workload, numbered, value_prefix
 
@@ -55,12 +55,15 @@ class SoleCopies:
             self.frames = {MIDDLE_FRAME: holders[(len(holders) - 1) // 2], LAST_FRAME: holders[-1]}
 
     def path(self, cell: Cell) -> Path:
-        return self.frames[cell.kind].path if cell.kind in self.frames else self.data / cell.kind
+        return self.frames[cell.kind].path if cell.kind in self.frames else self.data / cell.kind.removesuffix("*")
 
     def damage(self, cell: Cell) -> set[Partition]:
         """Returns the partitions of which the node no longer has every acknowledged record."""
         frame = self.frames.get(cell.kind)
-        if frame is None or cell.damage == "delete":
+        if cell.kind == WHOLE_JOURNAL:
+            for name in ("journal", "journal-state"):
+                damage_file(self.data / name, cell.damage)
+        elif frame is None or cell.damage == "delete":
             damage_file(self.path(cell), cell.damage)
         elif cell.damage == "flip":
             flip_bit(frame.path, frame.position + FRAME_HEADER.size + len(frame.body) // 2)

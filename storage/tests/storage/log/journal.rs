@@ -185,6 +185,29 @@ fn a_journal_that_cannot_be_read_stops_the_start_and_names_the_cure() {
 }
 
 #[test]
+fn a_journal_that_was_deleted_with_its_state_file_is_reported() {
+    let disk = crashed(1);
+    disk.delete(&path("journal"));
+    disk.delete(&path("journal-state"));
+    let node = Node::start(&disk, 2).unwrap();
+    assert!(node.logs.iter().all(|log| log.reader().is_incomplete()));
+    drop(node);
+    assert!(!Node::start(&disk, 2).unwrap().replayed.is_damaged(), "it is found only once");
+}
+
+#[test]
+fn a_journal_that_an_earlier_release_has_replayed_is_not_reported_as_deleted() {
+    let disk = crashed(1);
+    let node = Node::start(&disk, 2).unwrap();
+    // That release does not know the marker, and leaves it behind.
+    disk.write_file(&path("needs-replay"), b"").unwrap();
+    node.dir.close(&[], None, 0).unwrap();
+    for _ in 0..2 {
+        assert!(!Node::start(&disk, 2).unwrap().replayed.is_damaged());
+    }
+}
+
+#[test]
 fn a_log_that_cannot_be_replayed_keeps_its_entries_and_stops_no_other() {
     for seed in 0..10 {
         let disk = crashed(seed);
