@@ -17,6 +17,7 @@ public final class Main {
             Map.entry("feed", new Feed()),
             Map.entry("follow", new Follow()),
             Map.entry("groups", new Groups()),
+            Map.entry("instances", new Instances()),
             Map.entry("logins", new Logins()),
             Map.entry("member", new Member()),
             Map.entry("pipeline", new Pipeline()),

@@ -37,7 +37,7 @@ final class Tools implements Scenario {
     private static final Pattern LOGGED = Pattern.compile(
             "(?:\\[.*\\] ERROR org\\.apache\\.kafka\\.tools\\S* - |java\\.util\\.).*?(org\\.apache\\.kafka\\.common\\.errors\\.\\w+).*");
 
-    private static final Map<String, String> CLASSES = Map.ofEntries(
+    static final Map<String, String> CLASSES = Map.ofEntries(
             Map.entry("kafka-acls", "AclCommand"),
             Map.entry("kafka-broker-api-versions", "BrokerApiVersionsCommand"),
             Map.entry("kafka-client-compatibility-test", "ClientCompatibilityTest"),
@@ -214,7 +214,7 @@ final class Tools implements Scenario {
     }
 
     /** The end of a tool, where the Java machine goes on. */
-    private static final class Ended extends Error {
+    static final class Ended extends Error {
         private static final long serialVersionUID = 1;
     }
 }

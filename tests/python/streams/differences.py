@@ -1,0 +1,47 @@
+"""Where Tidemark may differ from Kafka. docs/kafka.md must describe each entry."""
+
+import re
+from typing import NamedTuple
+
+
+class Difference(NamedTuple):
+    """In the steps whose `SCENARIO: STEP` matches `step`, Tidemark has `tidemark` where Kafka's lines match `kafka`."""
+
+    step: str
+    kafka: str
+    tidemark: str
+    reason: str
+
+    def apply(self, lines: list[str]) -> list[str]:
+        """Lines that become empty are dropped."""
+        return [line for line in re.sub(self.kafka, self.tidemark, "\n".join(lines), flags=re.MULTILINE).splitlines() if line]
+
+
+KAFKA_FAILS_WITH_ENDPOINT = "Kafka 4.4 fails to build the response for a member with an endpoint while topics do not fit."
+
+ALLOWED = [
+    Difference(
+        step="it stays missing, with application.server",
+        kafka="UnknownServerException",
+        tidemark="MissingSourceTopicException\nnames never.customers",
+        reason=KAFKA_FAILS_WITH_ENDPOINT,
+    ),
+    Difference(
+        step="sources of 3 and 4 partitions, with application.server",
+        kafka="UnknownServerException",
+        tidemark="TopologyException\nnames uneven.orders\nnames uneven.customers",
+        reason=KAFKA_FAILS_WITH_ENDPOINT,
+    ),
+    Difference(
+        step="a changelog with too few partitions, with application.server",
+        kafka="UnknownServerException",
+        tidemark="TopologyException\nnames narrow-totals-changelog",
+        reason=KAFKA_FAILS_WITH_ENDPOINT,
+    ),
+    Difference(
+        step="kafka-features disable",
+        kafka=r"exit code 0\nstreams.version can be disabled\.",
+        tidemark="exit code 1\n1 out of 1 operation(s) failed.\nCan not disable streams.version",
+        reason="Feature levels are fixed.",
+    ),
+]
