@@ -2,6 +2,7 @@
 //! logs.
 
 pub(crate) mod assignments;
+pub(crate) mod balancer;
 pub(crate) mod compactor;
 pub(crate) mod damage_watch;
 pub(crate) mod deleted_files;

@@ -12,6 +12,7 @@ use tidemark_protocol::Failure;
 use crate::{
     access::{AnonymousAccess, Caller, ConnectionSlot, ConnectionSlots, Identity, Refusals},
     audit::AuditLog,
+    background::balancer::BalancerStatus,
     connection::BufferPool,
     coordinators::Coordinators,
     lag::LagWatch,
@@ -35,6 +36,7 @@ pub(crate) struct Broker {
     pub(crate) coordinators: Arc<Coordinators>,
     /// Measures the lag of consumer groups.
     pub(crate) lag: Arc<LagWatch>,
+    pub(crate) balancer: Arc<BalancerStatus>,
     pub(crate) mirrors: Arc<Mirrors>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) queues: Arc<Queues>,

@@ -15,6 +15,7 @@ mod histogram;
 pub mod kafka;
 pub mod logins;
 mod process;
+mod racks;
 mod registry;
 pub mod requests;
 pub mod scrape;
@@ -29,11 +30,11 @@ use std::{
 
 use tidemark_protocol::{api::Api, messages::DescribeHistoryResponse};
 
-pub(crate) use self::requests::{FlushStage, Timing};
 use self::{
     api::GatewayMetrics, audit::AuditMetrics, bucket::BucketMetrics, cluster::ClusterMetrics,
     connections::ConnectionMetrics, groups::GroupMetrics, kafka::KafkaMetrics,
-    logins::LoginMetrics, registry::Registry, traffic::Topics, transactions::TransactionMetrics,
+    logins::LoginMetrics, racks::RackMetrics, registry::Registry, traffic::Topics,
+    transactions::TransactionMetrics,
 };
 pub use self::{
     disk::DiskMetrics,
@@ -41,6 +42,10 @@ pub use self::{
     scrape::{Scrape, ScrapeDetail, ScrapeSource},
     traffic::{Flow, Protocol, TopicMetrics},
     transactions::TransactionEnd,
+};
+pub(crate) use self::{
+    racks::RackBytes,
+    requests::{FlushStage, Timing},
 };
 use crate::process::{
     clock::Clock,
@@ -69,6 +74,7 @@ struct Inner {
     api: GatewayMetrics,
     bucket: BucketMetrics,
     cluster: ClusterMetrics,
+    racks: RackMetrics,
     groups: GroupMetrics,
     transactions: TransactionMetrics,
     topics: Topics,
@@ -98,6 +104,7 @@ impl Metrics {
             api: GatewayMetrics::new(&registry),
             bucket: BucketMetrics::new(&registry),
             cluster: ClusterMetrics::new(&registry),
+            racks: RackMetrics::default(),
             groups: GroupMetrics::new(&registry),
             transactions: TransactionMetrics::new(&registry),
             topics: Topics::default(),
@@ -143,6 +150,10 @@ impl Metrics {
 
     pub fn cluster(&self) -> &ClusterMetrics {
         &self.inner.cluster
+    }
+
+    pub(crate) fn racks(&self) -> &RackMetrics {
+        &self.inner.racks
     }
 
     pub fn groups(&self) -> &GroupMetrics {

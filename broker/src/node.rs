@@ -28,7 +28,7 @@ use crate::{
     config::{NodeConfig, listeners::Listener},
     disk::watch::DiskWatch,
     memory::Memory,
-    metrics::Metrics,
+    metrics::{Metrics, RackBytes},
     partitions::{
         reads::ColdReads,
         registry::PartitionRegistry,
@@ -158,6 +158,11 @@ impl Node {
         let is_behind = *self.assigned.borrow() < self.image().metadata_index();
         let since = is_behind.then(|| *self.behind_since.borrow()).flatten();
         since.map_or(Duration::ZERO, |since| self.clock.since(since))
+    }
+
+    /// The counters of the bytes between this broker and a rack. An empty name stands for none.
+    pub(crate) fn rack_bytes(&self, rack: &str) -> Arc<RackBytes> {
+        self.metrics.racks().of(rack, || rack.is_empty() || self.image().has_rack(rack))
     }
 
     /// A connection number that is new in this process.

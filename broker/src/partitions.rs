@@ -17,4 +17,5 @@ pub(crate) mod reads;
 pub(crate) mod registry;
 pub(crate) mod remote;
 pub(crate) mod shard;
+mod traffic;
 pub(crate) mod view;

@@ -19,8 +19,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemark_controller::{ChangeTopicDefaults, Feature, Image, Submission, VoterChange};
-use tidemark_protocol::{TimestampMs, TopicPartition};
+use tidemark_controller::{
+    ChangeTopicDefaults, Feature, Image, Submission, VoterChange, balancing::ChangeBalancing,
+};
+use tidemark_protocol::{TimestampMs, TopicPartition, messages::BalancerRequest};
 use tokio::sync::{mpsc, watch};
 
 pub use self::{
@@ -33,6 +35,7 @@ use self::{
     sandbox::{SimSandbox, lock},
 };
 use crate::{
+    background::balancer,
     broker::Broker,
     cluster::controller::Runner,
     disk::CommitJob,
@@ -199,6 +202,19 @@ impl SimBroker {
             let is_done = (node.images.clone(), |image: &Image| image.has_defaults_change(&change));
             let wait = Duration::from_millis(timeout_ms.into());
             shutdown.or_stop(node.control.submit_until(&submission, is_done, wait)).await;
+        });
+    }
+
+    /// Submits a change of the balancer's settings. The outcome shows in the metadata.
+    #[doc(hidden)]
+    pub fn configure_balancer(&mut self, request: BalancerRequest) {
+        let (node, shutdown) =
+            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+        self.broker.tasks.spawn("operator", async move {
+            let wait = Duration::from_millis(request.timeout_ms.into());
+            shutdown
+                .or_stop(balancer::submit(&node, ChangeBalancing::Configure(request), wait))
+                .await;
         });
     }
 

@@ -4,6 +4,7 @@
 
 mod access;
 mod audit;
+mod balancing;
 mod bucket;
 mod copies;
 mod damage;

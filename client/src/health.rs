@@ -1,6 +1,7 @@
 //! Checks whether a cluster is healthy, and describes any problems.
 
 mod backup;
+mod balancing;
 mod damage;
 mod elections;
 pub(crate) mod levels;
@@ -75,11 +76,12 @@ impl Admin {
         );
         let copies = call.copies_of(&metadata);
         let inactive = Box::pin(async {
-            let (levels, defaults) = tokio::join!(
+            let (levels, defaults, balancing) = tokio::join!(
                 levels::notes(call, &metadata),
-                topic_defaults::notes(call, &metadata)
+                topic_defaults::notes(call, &metadata),
+                balancing::notes(call, &metadata)
             );
-            [levels, defaults].concat()
+            [levels, defaults, balancing].concat()
         });
         // A broker responds in order, so the requests that may wait for a controller come last.
         let (brokers, backup, copies, quorum, mirrors, inactive) =

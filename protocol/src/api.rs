@@ -269,4 +269,10 @@ apis! {
     TopicDefaults = 142, "topic_defaults": TopicDefaultsRequest => TopicDefaultsResponse;
     /// Store which dead letters were redriven.
     MarkRedriven = 144, "mark_redriven": MarkRedrivenRequest => MarkRedrivenResponse;
+    /// The disk space of a broker, and the size and traffic of its replicas.
+    ReportLoad = 150, "report_load": ReportLoadRequest => ReportLoadResponse;
+    /// The moves that would balance the cluster, with their reasons.
+    PlanBalance = 151, "plan_balance": PlanBalanceRequest => PlanBalanceResponse;
+    /// Configure or describe the continuous balancer.
+    Balancer = 152, "balancer": BalancerRequest => BalancerResponse;
 }

@@ -23,6 +23,7 @@ mod mirror;
 mod nodes;
 mod object_stores;
 mod overload;
+mod placement;
 mod prometheus;
 mod queues;
 mod refusals;

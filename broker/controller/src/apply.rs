@@ -128,6 +128,7 @@ impl Image {
             Record::TopicDefaultsChanged(defaults) => {
                 self.set_topic_defaults(defaults.clone()).map_err(rejected(index))?;
             }
+            Record::BalancingChanged(record) => self.apply_balancing(record),
             Record::InheritedAtSource { topic_id, names } => {
                 self.mirrored(*topic_id).ok_or_else(|| unknown(index, *topic_id))?;
                 self.set_inherited_at_source(*topic_id, names.clone());
@@ -252,6 +253,7 @@ impl Image {
         self.forget_tiering(&topic);
         self.forget_mirroring(&topic);
         self.forget_losses(&topic);
+        Arc::make_mut(&mut self.balancing).forget(&topic);
         self.partition_count -= topic.partition_count();
         Ok(())
     }

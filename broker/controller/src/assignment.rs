@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, PartitionIndex};
 
-use crate::image::{Broker, Image};
+use crate::{
+    image::{Broker, Image},
+    leader_racks::LeaderRacks,
+};
 
 /// A broker that may get replicas. Brokers without a rack count as one rack.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +72,9 @@ pub(crate) fn candidates_for(image: &Image, replicas: usize) -> Result<Vec<Candi
 /// only if no other broker is left, but lead as many partitions as the others: leaders are even
 /// once all brokers are back.
 ///
+/// With `leader_racks`, only the brokers of the best rack take turns, and followers go to the other
+/// listed racks first.
+///
 /// # Panics
 /// If `replication_factor` is 0 or exceeds the number of candidates; callers check that.
 pub(crate) fn assign(
@@ -76,16 +82,20 @@ pub(crate) fn assign(
     partitions: std::ops::Range<PartitionIndex>,
     replication_factor: usize,
     seed: u64,
+    leader_racks: LeaderRacks<'_>,
 ) -> Vec<Vec<BrokerId>> {
     let count = candidates.len();
     assert!((1..=count).contains(&replication_factor), "{replication_factor} of {count} brokers");
     let (order, racks) = interleave_racks(candidates);
     let start = usize::try_from(seed % count as u64).expect("less than a usize");
+    let ranks: Vec<_> = order.iter().map(|it| leader_racks.rank(it.rack.as_deref())).collect();
+    let best = ranks.iter().min();
+    let leaders: Vec<_> = (0..count).filter(|index| ranks.get(*index) == best).collect();
     let mut loads = vec![0_u32; count];
     let mut assigned = Vec::with_capacity(partitions.len());
     for partition in partitions {
-        let (leader, round) =
-            ((start + partition as usize) % count, (start + partition as usize) / count);
+        let turn = start + partition as usize;
+        let (leader, round) = (leaders[turn % leaders.len()], turn / leaders.len());
         let mut chosen = vec![leader];
         while chosen.len() < replication_factor {
             let distance =
@@ -93,7 +103,8 @@ pub(crate) fn assign(
             let in_rack =
                 |index: usize| chosen.iter().filter(|one| racks[**one] == racks[index]).count();
             let next = (0..count).filter(|index| !chosen.contains(index)).min_by_key(|index| {
-                (!order[*index].is_eligible, in_rack(*index), loads[*index], distance(*index))
+                let rank = (in_rack(*index) == 0).then_some(ranks[*index]);
+                (!order[*index].is_eligible, in_rack(*index), rank, loads[*index], distance(*index))
             });
             chosen.push(next.expect("fewer brokers are chosen than there are"));
         }
@@ -138,6 +149,15 @@ mod tests {
         racks.iter().map(index).collect()
     }
 
+    fn spread(
+        candidates: &[Candidate],
+        partitions: std::ops::Range<PartitionIndex>,
+        replication_factor: usize,
+        seed: u64,
+    ) -> Vec<Vec<BrokerId>> {
+        assign(candidates, partitions, replication_factor, seed, LeaderRacks::default())
+    }
+
     fn brokers(ids: &[BrokerId]) -> Vec<Candidate> {
         candidates(&ids.iter().map(|id| (*id, None)).collect::<Vec<_>>())
     }
@@ -154,7 +174,7 @@ mod tests {
     fn replicas_are_distinct_and_even_and_so_are_leaders() {
         let brokers = brokers(&[1, 2, 3, 5, 8]);
         for (replication_factor, seed) in [(1, 0), (3, 7), (5, u64::MAX)] {
-            let assigned = assign(&brokers, 0..50, replication_factor, seed);
+            let assigned = spread(&brokers, 0..50, replication_factor, seed);
             for replicas in &assigned {
                 assert_eq!(replicas.iter().collect::<BTreeSet<_>>().len(), replication_factor);
             }
@@ -171,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_followers_of_one_leader_are_spread_over_all_others() {
-        let followers: BTreeSet<BrokerId> = assign(&brokers(&[1, 2, 3, 4]), 0..16, 2, 0)
+        let followers: BTreeSet<BrokerId> = spread(&brokers(&[1, 2, 3, 4]), 0..16, 2, 0)
             .into_iter()
             .filter(|replicas| replicas[0] == 1)
             .map(|replicas| replicas[1])
@@ -192,7 +212,7 @@ mod tests {
         let rack =
             |id: BrokerId| candidates.iter().find(|index| index.broker == id).unwrap().rack.clone();
         for replication_factor in 2..=6 {
-            let assigned = assign(&candidates, 0..60, replication_factor, 4);
+            let assigned = spread(&candidates, 0..60, replication_factor, 4);
             for replicas in &assigned {
                 let racks: BTreeSet<_> = replicas.iter().map(|id| rack(*id)).collect();
                 assert_eq!(racks.len(), replication_factor.min(3), "{replicas:?}");
@@ -200,7 +220,7 @@ mod tests {
             let led = counts(assigned.iter().map(|replicas| replicas[0]));
             assert!(led.len() == 6 && led.values().all(|count| *count == 10), "{led:?}");
         }
-        for replicas in assign(&candidates, 0..60, 4, 0) {
+        for replicas in spread(&candidates, 0..60, 4, 0) {
             let in_c = replicas.iter().filter(|id| **id == 6).count();
             let in_b = replicas.iter().filter(|id| [4, 5].contains(id)).count();
             assert!(in_c == 1 && (1..=2).contains(&in_b), "no rack has two more than another");
@@ -213,7 +233,7 @@ mod tests {
         for away in [0, 2] {
             brokers[away].is_eligible = false;
         }
-        let assigned = assign(&brokers, 0..40, 3, 0);
+        let assigned = spread(&brokers, 0..40, 3, 0);
         for replicas in &assigned {
             assert!(replicas.contains(&2) && replicas.contains(&4), "{replicas:?}");
         }
@@ -223,6 +243,6 @@ mod tests {
 
     #[test]
     fn one_broker_holds_everything() {
-        assert_eq!(assign(&brokers(&[7]), 3..5, 1, 99), vec![vec![7], vec![7]]);
+        assert_eq!(spread(&brokers(&[7]), 3..5, 1, 99), vec![vec![7], vec![7]]);
     }
 }

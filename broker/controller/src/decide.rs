@@ -14,7 +14,7 @@ mod delete_topic;
 pub(crate) mod elect_compared;
 mod elect_leaders;
 mod placement;
-mod reassign;
+pub(crate) mod reassign;
 pub(crate) mod register_broker;
 mod unregister_broker;
 pub(crate) mod upgrade;
@@ -30,6 +30,7 @@ use self::change::{Change, ChangedPartition};
 use crate::{
     command::{Answer, Command},
     image::{Broker, Image, Partition, Topic},
+    leader_racks::LeaderRacks,
     names::quote,
     record::{self, PartitionChange, Record},
     settings::TopicConfig,
@@ -169,12 +170,13 @@ impl Changes {
 /// in the same entry.
 fn new_partitions(
     image: &Image,
-    (topic_id, config): (TopicId, &TopicConfig),
+    (topic_id, config, racks): (TopicId, &TopicConfig, LeaderRacks<'_>),
     first_partition: PartitionIndex,
-    replicas: Vec<Vec<BrokerId>>,
+    mut replicas: Vec<Vec<BrokerId>>,
 ) -> impl Iterator<Item = Record> + use<> {
     let mut changes = Changes::default();
-    for (partition, replicas) in (first_partition..).zip(&replicas) {
+    for (partition, replicas) in (first_partition..).zip(&mut replicas) {
+        racks.sort(image, replicas);
         let fresh = Partition::new(replicas.clone());
         changes.add(topic_id, partition, Change::of(image, config, &fresh).build());
     }

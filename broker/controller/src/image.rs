@@ -21,6 +21,7 @@ use tidemark_protocol::{
 pub use crate::definitions::REPLICAS_MAX;
 use crate::{
     access::Access,
+    balancing::Balancing,
     definitions::IncarnationId,
     feature_level::{Feature, FeatureLevel},
     listeners::Listeners,
@@ -136,6 +137,7 @@ pub struct Image {
     pub(crate) topic_defaults: Arc<TopicDefaults>,
     /// For a mirror's copy, the settings that its source inherits and that have a default here.
     pub(crate) inherited_at_source: SharedMap<TopicId, BTreeSet<String>>,
+    pub(crate) balancing: Arc<Balancing>,
 }
 
 impl Image {

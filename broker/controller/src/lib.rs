@@ -14,6 +14,8 @@
 pub mod access;
 pub mod apply;
 mod assignment;
+#[doc(hidden)]
+pub mod balancing;
 pub mod command;
 mod compat;
 pub mod decide;
@@ -23,6 +25,7 @@ pub mod election;
 pub mod feature_level;
 mod group_settings;
 pub mod image;
+mod leader_racks;
 mod listeners;
 mod losses;
 pub mod machine;
@@ -50,6 +53,8 @@ pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, REPLICAS_MAX};
 pub use feature_level::{Feature, FeatureLevel};
 pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS};
 pub use image::{Broker, Image, Partition, Topic};
+#[doc(hidden)]
+pub use leader_racks::{LeaderRacks, RACK_PREFERENCE};
 pub use listeners::{LISTENERS_MAX, Listeners, SetListeners};
 pub use machine::{
     ControllerMachine, NodeSupport,

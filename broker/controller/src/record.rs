@@ -27,8 +27,9 @@ pub use self::entry::LogEntry;
 pub use self::released::{MetadataRecord, decode_entry, encode_entry};
 pub use crate::definitions::IncarnationId;
 use crate::{
-    access::AccessChange, command::Answer, feature_level::FeatureLevel, image::Partition,
-    listeners::Listeners, mirror::MirrorRecord, tiering::Tiering, topic_defaults::TopicDefaults,
+    access::AccessChange, balancing::BalancingRecord, command::Answer, feature_level::FeatureLevel,
+    image::Partition, listeners::Listeners, mirror::MirrorRecord, tiering::Tiering,
+    topic_defaults::TopicDefaults,
 };
 
 /// Records to commit together, and the response to send afterwards. Without records nothing changes.
@@ -117,6 +118,8 @@ pub(crate) enum Record {
     TopicDefaultsChanged(TopicDefaults),
     /// The settings that the source of a mirror's copy inherits, after a change.
     InheritedAtSource { topic_id: TopicId, names: BTreeSet<String> },
+    /// The continuous balancer is configured, has begun or cancelled moves, or must leave partitions alone.
+    BalancingChanged(BalancingRecord),
 }
 
 impl Record {

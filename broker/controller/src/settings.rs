@@ -20,6 +20,8 @@ use tidemark_protocol::{
     messages::{SettingValue, TopicSettings},
 };
 
+#[doc(hidden)]
+pub use self::table::LEADER_RACKS;
 use self::table::{
     CLEANUP_POLICY, LOG_APPEND_TIME, LONGEST, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS,
     MIN_CLEANABLE_DIRTY_RATIO, MIN_COMPACTION_LAG_MS, ORIGINAL, RETENTION_BYTES, RETENTION_MS,

@@ -24,6 +24,7 @@ use tidemark_storage::envelope;
 use self::positional::Positional;
 use crate::{
     access::Access,
+    balancing::{Balancing, SnapshotBalancing},
     decide::upgrade::level_of_settings,
     definitions::CLUSTER_PARTITIONS_MAX,
     feature_level::FeatureLevel,
@@ -87,6 +88,7 @@ enum Section<'a> {
     CopiedUsers(Cow<'a, CopiedUsers>),
     TopicDefaults(Cow<'a, TopicDefaults>),
     InheritedAtSource(Vec<(TopicId, BTreeSet<String>)>),
+    Balancing(SnapshotBalancing),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -146,6 +148,7 @@ impl Image {
             has_promoted,
             topic_defaults,
             inherited_at_source,
+            balancing,
         } = self;
         let groups = self.configured_groups().map(|(name, it)| (name.into(), Cow::Borrowed(it)));
         let mut sections = vec![
@@ -173,6 +176,7 @@ impl Image {
         }
         let copies: Vec<_> = inherited_at_source.iter().map(|(id, it)| (*id, it.clone())).collect();
         sections.extend((!copies.is_empty()).then_some(Section::InheritedAtSource(copies)));
+        sections.extend(balancing.to_snapshot().map(Section::Balancing));
         sections
     }
 
@@ -219,6 +223,7 @@ impl Image {
                     self.set_inherited_at_source(id, names);
                 }
             }
+            Section::Balancing(state) => self.balancing = Arc::new(Balancing::from_snapshot(state)),
             Section::LossEpochs(partitions) => {
                 for (id, epoch) in partitions {
                     let problem = "has an accepted loss in a partition that does not exist";

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemark_controller::{
-    Command, Image, Partition,
+    Command, Image, LeaderRacks, Partition,
     command::{ElectLeaders, Election},
 };
 use tidemark_protocol::{BrokerId, TopicPartition};
@@ -61,13 +61,13 @@ async fn successors(node: &Node, is_full: bool) -> BTreeMap<BrokerId, Vec<TopicP
     let image = node.image();
     let (mut successors, mut count) = (BTreeMap::<_, Vec<_>>::new(), 0);
     let mut replicas = OtherReplicas::new(node);
-    for (state, id) in led(&image, node.id) {
+    for (state, id, racks) in led(&image, node.id) {
         let damaged_from = node.partitions.get(id).and_then(|view| view.reader.damaged_from());
         if !is_full && damaged_from.is_none() {
             continue;
         }
         let eligible = state.isr.iter().copied().filter(|other| image.is_eligible(*other));
-        for other in ring_after(node.id, eligible) {
+        for other in ring_after(node.id, eligible, |it| racks.rank_of(&image, it)) {
             let is_suitable = match damaged_from.filter(|_| !is_full) {
                 Some(offset) => replicas.is_intact(other, id, offset).await,
                 None => true,
@@ -86,21 +86,27 @@ async fn successors(node: &Node, is_full: bool) -> BTreeMap<BrokerId, Vec<TopicP
 }
 
 /// The partitions that `me` leads.
-fn led(image: &Image, me: BrokerId) -> Vec<(&Arc<Partition>, TopicPartition)> {
+fn led(image: &Image, me: BrokerId) -> Vec<(&Arc<Partition>, TopicPartition, LeaderRacks<'_>)> {
     let all = image.topics().flat_map(|topic| {
-        let topic_id = topic.id;
-        let id = move |partition| TopicPartition { topic_id, partition };
-        topic.partitions.iter().zip((0..).map(id))
+        let (topic_id, racks) = (topic.id, image.leader_racks(topic));
+        let numbered = topic.partitions.iter().zip(0..);
+        numbered
+            .map(move |(state, partition)| (state, TopicPartition { topic_id, partition }, racks))
     });
-    all.filter(|(state, _)| state.leader == Some(me)).collect()
+    all.filter(|(state, ..)| state.leader == Some(me)).collect()
 }
 
-/// The other brokers, from the next higher id on and then from the lowest. The successor's disk may
-/// be full too: in a ring the leadership reaches every broker, whereas the first two of a list
-/// would pass it back and forth.
-fn ring_after(me: BrokerId, brokers: impl Iterator<Item = BrokerId>) -> Vec<BrokerId> {
+/// The other brokers by the rank of their rack and by id, from the next after `me` on and then from the
+/// first. The successor's disk may be full too: in a ring the leadership reaches every broker, whereas
+/// the first two of a list would pass it back and forth.
+fn ring_after(
+    me: BrokerId,
+    brokers: impl Iterator<Item = BrokerId>,
+    rank: impl Fn(BrokerId) -> usize,
+) -> Vec<BrokerId> {
     let mut others: Vec<_> = brokers.filter(|broker| *broker != me).collect();
-    others.sort_unstable_by_key(|broker| (*broker < me, *broker));
+    let position = |broker| (rank(broker), broker);
+    others.sort_unstable_by_key(|broker| (position(*broker) < position(me), position(*broker)));
     others
 }
 
@@ -110,8 +116,10 @@ mod tests {
 
     #[test]
     fn the_other_brokers_are_tried_in_a_ring() {
-        assert_eq!(ring_after(4, [4, 1, 7, 2].into_iter()), [7, 1, 2]);
-        assert_eq!(ring_after(7, [4, 1, 7, 2].into_iter()), [1, 2, 4]);
-        assert!(ring_after(4, [4].into_iter()).is_empty());
+        assert_eq!(ring_after(4, [4, 1, 7, 2].into_iter(), |_| 0), [7, 1, 2]);
+        assert_eq!(ring_after(7, [4, 1, 7, 2].into_iter(), |_| 0), [1, 2, 4]);
+        let rank = |broker| [4, 2].iter().position(|it| *it == broker).unwrap_or(usize::MAX);
+        assert_eq!(ring_after(4, [4, 1, 7, 2].into_iter(), rank), [2, 1, 7]);
+        assert!(ring_after(4, [4].into_iter(), |_| 0).is_empty());
     }
 }

@@ -8,6 +8,7 @@
 mod access;
 mod groups;
 mod internal;
+mod leader_racks;
 mod partition;
 pub(crate) mod queues;
 mod report;

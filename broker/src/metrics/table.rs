@@ -119,6 +119,18 @@ metrics! {
         "Approximate total size of the replicas that ongoing reassignments add to partitions led by this broker.";
     REASSIGNING_REMAINING_BYTES = Kind::Gauge, "tidemark_reassigning_remaining_bytes" []
         "Approximate bytes that those reassignments have yet to copy.";
+    BALANCER_STATE = Kind::Gauge, "tidemark_balancer_state" ["state"]
+        "1 for the state of the continuous balancer, otherwise 0: off, paused, moving, balanced, limited. Reported by the active controller, which adds the next five once the balancer has been used.";
+    BALANCER_PAUSED = Kind::Gauge, "tidemark_balancer_paused" ["reason"]
+        "1 for the reason why the balancer is paused, otherwise 0: broker_down, draining, under_replicated, reassigning, damage, no_report, stale_reports, settling.";
+    BALANCER_MOVES = Kind::Counter, "tidemark_balancer_moves_total" ["goal"]
+        "Moves of replicas and preferred leaders that the balancer on this node has begun, by goal: full_disk, leader_racks, disk, traffic, replicas, leaders.";
+    BALANCER_CANCELLED = Kind::Counter, "tidemark_balancer_cancelled_moves_total" []
+        "Moves that the balancer on this node has cancelled.";
+    BALANCER_RUNNING = Kind::Gauge, "tidemark_balancer_running_moves" []
+        "Replicas that are being copied for the balancer.";
+    BALANCER_IMBALANCE = Kind::Gauge, "tidemark_balancer_imbalance_ratio" ["resource"]
+        "The load of the most loaded broker after the running moves, divided by the mean, by resource: disk, traffic. Absent while the balancer is paused or off.";
     LEADER_CHANGES = Kind::Counter, "tidemark_leader_changes_total" []
         "Number of times this broker became the leader of a partition.";
     UNCLEAN_ELECTIONS = Kind::Counter, "tidemark_unclean_elections_total" []
@@ -146,6 +158,8 @@ metrics! {
         "Bytes of record batches sent to consumers.";
     RACK_BYTES_OUT = Kind::Counter, "tidemark_rack_bytes_out_total" ["role", "locality"]
         "The part of tidemark_bytes_out_total sent to consumers that name their rack, by this broker's role (leader, follower) and by locality: local (the consumer is in this broker's rack), remote.";
+    RACK_TRAFFIC = Kind::Counter, "tidemark_rack_traffic_bytes_total" ["traffic", "source_rack", "destination_rack"]
+        "Bytes of record batches between racks and within them, by traffic: replication (counted by the follower), consume (to consumers that name their rack). A rack that no broker has is `other`.";
     RECORDS_OUT = Kind::Counter, "tidemark_records_out_total" ["topic", "protocol"]
         "Records sent to consumers, counted in whole batches.";
     BATCHES_OUT = Kind::Counter, "tidemark_batches_out_total" ["topic", "protocol"]

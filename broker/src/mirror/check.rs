@@ -59,6 +59,7 @@ const OWN_SETTINGS: &[&str] = &[
     settings::MIN_INSYNC_REPLICAS,
     "unclean_leader_election",
     "durability",
+    settings::LEADER_RACKS,
     "copy_to_bucket",
     "remote.storage.enable",
 ];
@@ -444,7 +445,10 @@ fn configs_of_topic(configs: &[Config], mut report: impl FnMut(String)) {
     }
     for config in configs.iter().filter(|it| !it.is_default) {
         let Ok(setting) = settings::find(&config.name) else { continue };
-        let differs = config.value.as_deref().is_some_and(|value| value != setting.default);
+        let differs = config
+            .value
+            .as_deref()
+            .is_some_and(|value| !value.is_empty() && value != setting.default);
         if differs && OWN_SETTINGS.contains(&setting.name) {
             let value = quote(config.value.as_deref().unwrap_or_default());
             report(format!(

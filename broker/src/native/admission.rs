@@ -133,6 +133,8 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::ChangeBroker
         | Api::ReassignPartitions
         | Api::PlanMoves
+        | Api::PlanBalance
+        | Api::Balancer
         | Api::ElectLeaders
         | Api::PlanElections
         | Api::DescribeReplicas => (Senders::Anyone, Needs::Metadata),
@@ -157,6 +159,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         // Without the ACLs, a starting node cannot tell whether other nodes need a certificate.
         Api::ReadReplica
         | Api::AuditStore
+        | Api::ReportLoad
         | Api::BackupProgress
         | Api::RecordTrims
         | Api::RestoreQueue

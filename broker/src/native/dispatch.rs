@@ -17,6 +17,7 @@ use super::{
     subscribe,
 };
 use crate::{
+    background::balancer::reports,
     backup::{self, describe::describe_bucket, restore},
     connection::{Pending, ProtocolHandler as _, Started},
     coordinators::markers::write_markers,
@@ -27,6 +28,7 @@ use crate::{
         access::{change_access, describe_access},
         audit::{search::search, store as audit_store},
         cluster::{
+            balancing::{balancer, plan_balance},
             change_broker::change_broker,
             describe_broker::describe_broker,
             describe_damage::describe_damage,
@@ -215,6 +217,17 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::PlanElections => replier.respond(&frame, plan_elections),
         Api::DescribeReplicas => replier.respond(&frame, describe_replicas),
         Api::PlanMoves => replier.respond_now(&frame, |request| plan_moves(broker, &request)),
+        Api::PlanBalance => replier
+            .respond(&frame, async |broker, request| Box::pin(plan_balance(broker, request)).await),
+        Api::Balancer => {
+            let is_forwarded = !handler.is_introduced;
+            replier.respond(&frame, move |broker, request| {
+                Box::pin(balancer(broker, request, is_forwarded))
+            })
+        }
+        Api::ReportLoad => {
+            replier.respond_now(&frame, |request| Ok(reports::report(broker, &request)))
+        }
         Api::RaiseLevel => {
             replier.respond(&frame, async |broker, request| raise_level(&broker, request).await)
         }

@@ -395,6 +395,7 @@ pub(crate) fn count(view: &PartitionView, bytes: &FileSlice, protocol: Protocol)
     let Tally { batches, records } = bytes.tally();
     let flow = Flow { batches: batches.into(), records: records.into(), bytes: bytes.len() as u64 };
     view.metrics.consumed(protocol, flow);
+    view.traffic.read(flow.bytes);
 }
 
 #[cfg(test)]

@@ -22,7 +22,10 @@ use tokio::sync::Notify;
 use crate::{
     disk::Reader,
     metrics::TopicMetrics,
-    partitions::{candidacy::Candidacy, problems::Problems, remote::Remote, shard::ShardHandle},
+    partitions::{
+        candidacy::Candidacy, problems::Problems, remote::Remote, shard::ShardHandle,
+        traffic::TrafficMeter,
+    },
 };
 
 /// Value of `PartitionView::leadership` while this broker does not lead the partition.
@@ -38,6 +41,7 @@ pub(crate) struct PartitionView {
     pub(crate) id: TopicPartition,
     pub(crate) topic: Arc<str>,
     pub(crate) metrics: Arc<TopicMetrics>,
+    pub(crate) traffic: TrafficMeter,
     /// The local log. Older records may be in the bucket.
     pub(crate) reader: Reader,
     pub(crate) remote: Remote,
@@ -97,6 +101,7 @@ impl PartitionView {
             id,
             topic,
             metrics,
+            traffic: TrafficMeter::default(),
             reader,
             remote: Remote::default(),
             problems: Problems::default(),

@@ -220,6 +220,9 @@ impl Stream {
         let mut ping = interval(PING_INTERVAL);
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard = Instant::now();
+        let leaders_rack =
+            || node.rack_bytes(node.image().rack_of(self.leader).unwrap_or_default());
+        let mut rack = leaders_rack();
         let mut superseded = pin!(node.registration_ended(connected.broker_epoch));
         let mut deferrals = pin!(self.outbox.expire_deferrals());
         loop {
@@ -233,12 +236,15 @@ impl Stream {
                 push = connected.pushes.recv() => {
                     heard = Instant::now();
                     let Some(frame) = push else { return };
+                    rack.replicated(frame.payload.len());
                     if let Err(problem) = self.deal_out(node, &frame).await {
                         tracing::warn!(leader = self.leader, problem, "a push cannot be used");
                         return;
                     }
                 }
                 _ = ping.tick() => {
+                    // The leader may have restarted in another rack before this broker knew that.
+                    rack = leaders_rack();
                     if heard.elapsed() > SILENCE_MAX || connected.send(node, Vec::new()).await.is_err() {
                         return;
                     }

@@ -239,6 +239,7 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         node,
         coordinators,
         lag,
+        balancer: Arc::default(),
         sessions,
         quotas,
         refusals,

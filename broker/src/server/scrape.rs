@@ -56,6 +56,8 @@ impl ScrapeSource for Broker {
         self.scrape_moves(scrape, &views);
         self.scrape_cluster(scrape);
         self.scrape_coordinators(scrape);
+        self.balancer.scrape(scrape, &self.image());
+        self.metrics.racks().scrape(scrape, self.config.rack.as_deref().unwrap_or_default());
         self.memory.scrape(scrape);
         self.mirrors.scrape(scrape);
         self.queues.scrape(scrape);

@@ -12,8 +12,8 @@ use super::Server;
 use crate::{
     background::{
         assignments::AssignmentsTask,
-        compactor, damage_watch, deleted_files, directory_version, journal, leader_handoff,
-        listeners, log_clock,
+        balancer, compactor, damage_watch, deleted_files, directory_version, journal,
+        leader_handoff, listeners, log_clock,
         maintenance::{self, Maintenance},
         quorum_repair, readiness,
         registration::RegistrationTask,
@@ -180,6 +180,8 @@ impl Server {
         tasks.spawn("quorum-repair", quorum_repair::run(node(), shutdown()));
         if broker.control.local().is_some() {
             tasks.spawn("elections", elections::task::run(node(), shutdown()));
+            let outlets = (Arc::clone(&broker.balancer), Arc::clone(&broker.audit_log));
+            tasks.spawn("balancer", balancer::run(node(), outlets, shutdown()));
         }
         tasks.spawn("compactor", compactor::run(node(), shutdown()));
         tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));

@@ -1,6 +1,7 @@
 //! Cluster administration (brokers, reassignments, elections, the controller quorum) and requests
 //! between nodes.
 
+pub(crate) mod balancing;
 pub(crate) mod change_broker;
 pub(crate) mod describe_broker;
 pub(crate) mod describe_damage;

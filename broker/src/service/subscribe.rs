@@ -33,7 +33,7 @@ use super::{
     throttle::FetchThrottle,
 };
 use crate::{
-    metrics::Protocol,
+    metrics::{Protocol, RackBytes},
     partitions::{
         reads::{self, Read, Wanted, in_sync},
         view::{PartitionView, Waiter, Watching},
@@ -101,9 +101,9 @@ pub(crate) struct Subscription {
     credit: Arc<Credit>,
     max_push_bytes: u32,
     isolation: Isolation,
-    /// Whether the subscriber is in this broker's rack. `None`: it names no rack, and reads only
-    /// from leaders.
-    is_local: Option<bool>,
+    /// Whether the subscriber is in this broker's rack, and the counters of its rack. `None`: it names
+    /// no rack, and reads only from leaders.
+    rack: Option<(bool, Arc<RackBytes>)>,
     waiter: Arc<Waiter>,
     /// By slot; `None` after an error.
     members: Vec<Option<Member>>,
@@ -127,12 +127,13 @@ pub(crate) fn subscribe(
     let mut images = broker.images.clone();
     let image = Arc::clone(&images.borrow_and_update());
     credit.add(request.credit_bytes);
-    let is_local = rack.filter(|rack| !rack.is_empty()).map(|rack| is_local(broker, rack));
+    let rack = rack.filter(|rack| !rack.is_empty());
+    let rack = rack.map(|rack| (is_local(broker, rack), broker.rack_bytes(rack)));
     let waiter = Arc::new(Waiter::default());
     let mut outcomes = Vec::with_capacity(request.partitions.len());
     let mut members = Vec::with_capacity(request.partitions.len());
     for (wanted, slot) in request.partitions.iter().zip(0..) {
-        let admitted = admit(broker, &image, wanted, is_local.is_some(), &waiter, slot);
+        let admitted = admit(broker, &image, wanted, rack.is_some(), &waiter, slot);
         let (outcome, member) = match admitted {
             Ok((subscribed, member)) => (Ok(subscribed), Some(member)),
             Err(failure) => (Err(failure), None),
@@ -151,7 +152,7 @@ pub(crate) fn subscribe(
         credit,
         max_push_bytes,
         isolation,
-        is_local,
+        rack,
         waiter,
         members,
     };
@@ -275,7 +276,7 @@ impl Subscription {
             isolation: self.isolation,
         };
         let (pool, metrics) = (&self.broker.cold_reads, &self.broker.metrics);
-        let read = if self.is_local.is_some() {
+        let read = if self.rack.is_some() {
             in_sync::read(pool, &member.view, wanted, metrics).await
         } else {
             reads::read(pool, &member.view, wanted, metrics).await
@@ -301,8 +302,9 @@ impl Subscription {
         let more = !read.unread().is_empty();
         self.credit.spend(read.bytes.len());
         reads::count(&member.view, &read.bytes, Protocol::Native);
-        if let Some(is_local) = self.is_local {
-            count_for_rack(&self.broker, &member.view, is_local, &read.bytes);
+        if let Some((is_local, bytes)) = &self.rack {
+            count_for_rack(&self.broker, &member.view, *is_local, &read.bytes);
+            bytes.consumed(read.bytes.len());
         }
         let pushed = FetchedPartition {
             high_watermark: read.high_watermark,

@@ -46,7 +46,8 @@ Where to find:
   ISR, under-replication       tidemark partition list, tidemark partition describe
   fsync before acknowledging   tidemark topic alter --set durability=disk
   reassign partitions          tidemark partition move
-  rebalance replicas           tidemark partition balance
+  rebalance replicas           tidemark partition balance, tidemark cluster balancer
+  leaders by rack or zone      tidemark topic alter --set leader_racks=RACK
   preferred leader election    tidemark partition elect
   decommission a broker        tidemark broker drain, tidemark broker remove
   consumer lag, rebalances     tidemark group lag, tidemark group describe

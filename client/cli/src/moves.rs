@@ -66,6 +66,9 @@ pub(crate) struct Move {
     pub(crate) status: Status,
     /// Why the move was refused or did not complete.
     pub(crate) error: Option<String>,
+    /// Why `partition balance` plans it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reasons: Vec<String>,
     #[serde(skip)]
     pub(crate) id: TopicPartition,
 }
@@ -137,18 +140,21 @@ impl Plan {
     }
 
     fn rows(&self) -> Rows {
-        let mut rows = Rows::new(&["PARTITION", "FROM", "TO", ">TO COPY", "STATUS"]);
+        let headers = ["PARTITION", "FROM", "TO", ">TO COPY", "STATUS", "REASON"];
+        let has_reasons = self.moves.iter().any(|it| !it.reasons.is_empty());
+        let columns = headers.len() - usize::from(!has_reasons);
+        let mut rows = Rows::new(&headers[..columns]);
         for it in &self.moves {
-            rows.push_toned(
-                vec![
-                    format!("{}/{}", it.topic, it.partition),
-                    placement::ids(&it.from),
-                    placement::ids(&it.to),
-                    it.bytes_to_copy.map_or_else(|| "?".to_owned(), quantity::bytes),
-                    it.status.text(self.dry_run).to_owned(),
-                ],
-                if it.error.is_some() { Tone::Bad } else { Tone::Plain },
-            );
+            let cells = [
+                format!("{}/{}", it.topic, it.partition),
+                placement::ids(&it.from),
+                placement::ids(&it.to),
+                it.bytes_to_copy.map_or_else(|| "?".to_owned(), quantity::bytes),
+                it.status.text(self.dry_run).to_owned(),
+                it.reasons.join("; "),
+            ];
+            let tone = if it.error.is_some() { Tone::Bad } else { Tone::Plain };
+            rows.push_toned(cells.into_iter().take(columns).collect(), tone);
         }
         rows
     }
@@ -228,11 +234,32 @@ impl Plan {
             return Ok(());
         }
         let is_going = |it: &Partition| {
-            it.is_moving() && moving.get(&it.id()).is_some_and(|to| **to == it.target())
+            it.is_moving()
+                && moving.get(&it.id()).is_some_and(|to| are_same_brokers(to, &it.target()))
         };
         let metadata = watch::while_going(admin, |_, it| is_going(it)).await?;
-        self.end(&metadata.topics, |it, now| now.target() == it.to);
+        self.end(&metadata.topics, |it, now| are_same_brokers(&it.to, &now.target()));
+        self.show_final_order(&metadata.topics);
         Ok(())
+    }
+
+    /// The controller sorts the replicas of a topic that has `leader_racks`.
+    fn show_final_order(&mut self, topics: &[TopicMetadata]) {
+        let now = placement::partitions(topics);
+        let now: BTreeMap<_, _> = now.iter().map(|it| (it.id(), it.target())).collect();
+        let mut reordered = 0;
+        for it in self.moves.iter_mut().filter(|it| it.status == Status::Moved) {
+            if let Some(order) = now.get(&it.id).filter(|order| **order != it.to) {
+                it.to.clone_from(order);
+                reordered += 1;
+            }
+        }
+        if reordered > 0 {
+            output::note(format_args!(
+                "the replicas of {} are not in the requested order; `leader_racks` takes precedence",
+                quantity::counted(reordered, "partition")
+            ));
+        }
     }
 
     /// Marks the planned moves as started: the cluster carries them out.
@@ -315,6 +342,7 @@ pub(crate) fn planned(
             to: it.to,
             status: Status::Planned,
             error: None,
+            reasons: Vec::new(),
             id: it.partition,
         }
     };
@@ -336,9 +364,14 @@ impl Move {
             to,
             status: Status::Planned,
             error: None,
+            reasons: Vec::new(),
             id: partition.id(),
         }
     }
+}
+
+fn are_same_brokers(one: &[BrokerId], other: &[BrokerId]) -> bool {
+    one.len() == other.len() && one.iter().all(|id| other.contains(id))
 }
 
 fn bytes_to_copy(from: &[BrokerId], to: &[BrokerId], size: &PartitionReplicas) -> u64 {

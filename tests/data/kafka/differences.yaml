@@ -8,10 +8,11 @@
 - {at: "DescribeConfigs.results.configs.value", kafka: "1048588", tidemark: "1048576"}
 - {at: "DescribeConfigs.results.configs.value", kafka: "1073741824", tidemark: "268435456"}
 
-"`durability`, `copy_to_bucket`":
+"`durability`, `copy_to_bucket`, `leader_racks`":
 - {at: "CreateTopics.topics.configs", kafka: missing, tidemark: there}
 - {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="durability"]'}
 - {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="copy_to_bucket"]'}
+- {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="leader_racks"]'}
 
 "Broker settings":
 - {at: 'DescribeConfigs.results[resourceName="1"].configs[name="default.replication.factor"].value', kafka: "1", tidemark: "3"}

@@ -124,6 +124,7 @@ def native_cluster(steps: Walk) -> None:
     cli("change_access", "user delete shop --yes", "user.delete", "shop")
     values = {"max_batch_bytes": ("1048576", "2097152")}
     cli("topic_defaults", "cluster defaults --set max_batch_bytes=2MiB --yes", "cluster.defaults", "cluster", values)
+    cli("balancer", "cluster balancer --max-moves 5", "cluster.balancer", "cluster")
     cli("change_broker", "broker undrain 1", "broker.undrain", "1")
     with steps.expect("native raise_level", "cluster.upgrade", "cluster", {"feature_level": ("4", "4")}):
         steps.native(124, [4, 30_000])

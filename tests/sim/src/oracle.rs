@@ -38,6 +38,7 @@ mod metadata_matching;
 mod min_isr_gate;
 mod model;
 mod no_loss;
+mod placement;
 mod producer_fencing;
 mod quorum_superset;
 mod raft;

@@ -11,6 +11,7 @@ use tidemark_protocol::{
 use super::{Command, encode};
 use crate::{
     ControllerMachine, Quorum,
+    balancing::{BALANCING, ChangeBalancing},
     election::ElectCompared,
     feature_level::{Feature, FeatureLevel},
     group_settings::{ChangeGroupSettings, SHARE_GROUPS},
@@ -43,6 +44,9 @@ pub enum Submission {
     /// See [`ControllerMachine::change_topic_defaults`](crate::ControllerMachine::change_topic_defaults).
     #[doc(hidden)]
     ChangeTopicDefaults(ChangeTopicDefaults),
+    /// See [`ControllerMachine::change_balancing`](crate::ControllerMachine::change_balancing).
+    #[doc(hidden)]
+    ChangeBalancing(ChangeBalancing),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -65,6 +69,7 @@ impl Submission {
             Self::ChangeMirror(_) => Some(MIRRORS),
             Self::ChangeGroupSettings(_) => Some(SHARE_GROUPS),
             Self::ChangeTopicDefaults(_) => Some(TOPIC_DEFAULTS),
+            Self::ChangeBalancing(_) => Some(BALANCING),
             Self::ElectCompared(_) => None,
         }
     }
@@ -107,6 +112,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             Submission::ChangeMirror(change) => self.change_mirror(now_ms, change),
             Submission::ChangeGroupSettings(change) => self.change_group_settings(now_ms, change),
             Submission::ChangeTopicDefaults(change) => self.change_topic_defaults(now_ms, change),
+            Submission::ChangeBalancing(change) => self.change_balancing(now_ms, change),
             Submission::ElectCompared(command) => self.elect_compared(now_ms, command),
             Submission::Command(_) => {
                 let message = format!("the controller does not handle {submission:?}");

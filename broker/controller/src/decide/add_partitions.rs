@@ -23,9 +23,10 @@ pub(super) fn decide(image: &Image, command: &AddPartitions) -> Result<Decision,
     }
     image.check_partition_count(wanted, wanted - present)?;
     let replication_factor = usize::from(topic.replication_factor());
+    let racks = image.leader_racks(topic);
     let replicas = if command.replicas.is_empty() {
         let places = candidates_for(image, replication_factor)?;
-        assign(&places, present..wanted, replication_factor, command.seed)
+        assign(&places, present..wanted, replication_factor, command.seed, racks)
     } else {
         let new = (present, wanted - present);
         placement::check_new(image, &command.replicas, new, replication_factor)?;
@@ -35,6 +36,6 @@ pub(super) fn decide(image: &Image, command: &AddPartitions) -> Result<Decision,
     if wanted == present || command.validate_only {
         return Ok((Vec::new(), answer));
     }
-    let records = new_partitions(image, (topic.id, &topic.config), present, replicas);
+    let records = new_partitions(image, (topic.id, &topic.config, racks), present, replicas);
     Ok((records.collect(), answer))
 }

@@ -7,6 +7,7 @@ use super::{Changes, change::Change};
 use crate::{
     command::{AlterTopic, Answer},
     image::{Image, Topic},
+    leader_racks::LeaderRacks,
     record::{Decision, Record},
     settings::{self, SettingChanges, TopicConfig},
 };
@@ -25,6 +26,7 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     let mut given = topic.given.clone();
     given.retain(|name, _| !is_unset(name));
     given.extend(changes.into_iter().filter_map(|(name, value)| Some((name, value?))));
+    image.require_rack_preference(&given)?;
     let settings = settings::in_force(&given, minimum);
     let effective = image.with_inherited((topic.id, &topic.name), &settings, &given);
     effective.check_together()?;
@@ -35,7 +37,8 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     if is_changed && !command.validate_only {
         let (topic_id, given) = (topic.id, Some(given));
         records.push(Record::TopicSettingsChanged { topic_id, settings, given });
-        records.extend(partition_records(image, topic, &effective.config()?));
+        let racks = LeaderRacks::of(&effective.given);
+        records.extend(partition_records(image, topic, &effective.config()?, racks));
     }
     Ok((records, Answer::TopicAltered(answer)))
 }
@@ -58,14 +61,17 @@ pub(crate) fn partition_records(
     image: &Image,
     topic: &Topic,
     config: &TopicConfig,
+    racks: LeaderRacks<'_>,
 ) -> impl Iterator<Item = Record> + use<> {
     let mut changes = Changes::default();
     let is_more_unclean = config.unclean_leader_election && !topic.config.unclean_leader_election;
     for (index, partition) in (0..).zip(&topic.partitions) {
-        let change = Change::of(image, config, partition);
+        let change = Change::of(image, config, partition).with_leader_racks(racks);
         if partition.min_insync_replicas(config) != partition.min_insync_replicas(&topic.config) {
             changes.add(topic.id, index, change.force().build());
-        } else if is_more_unclean && !image.has_writable_leader(partition) {
+        } else if !racks.is_sorted(image, partition)
+            || (is_more_unclean && !image.has_writable_leader(partition))
+        {
             changes.add(topic.id, index, change.build());
         }
     }

@@ -10,6 +10,7 @@ use tidemark_protocol::BrokerId;
 
 use crate::{
     image::{Image, Partition},
+    leader_racks::LeaderRacks,
     settings::TopicConfig,
 };
 
@@ -136,6 +137,15 @@ impl<'a> Change<'a> {
         self.replicas.retain(|id| !self.before.adding.contains(id));
         self.adding.clear();
         self.removing.clear();
+        self
+    }
+
+    /// Sorts the replicas by the rank of their racks. Call it after anything else that changes them.
+    pub(super) fn with_leader_racks(mut self, racks: LeaderRacks<'_>) -> Self {
+        if !racks.is_empty() {
+            let Self { image, replicas, removing, .. } = &mut self;
+            replicas.sort_by_key(|id| (removing.contains(id), racks.rank_of(image, *id)));
+        }
         self
     }
 

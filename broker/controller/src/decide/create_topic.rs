@@ -11,6 +11,7 @@ use crate::{
     definitions::REPLICAS_MAX,
     feature_level::FeatureLevel,
     image::{Image, Topic},
+    leader_racks::LeaderRacks,
     names::check_topic_name,
     record::{Decision, Record},
     settings,
@@ -40,18 +41,20 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
             format!("a partition must have 1 to {REPLICAS_MAX} replicas, not {replication_factor}");
         return Err(Failure::new(ErrorCode::InvalidPartitions, message));
     }
+    let given = settings::canonical(command.given.as_ref().unwrap_or(&command.settings))?;
+    image.require_rack_preference(&given)?;
+    let minimum = settings::default_minimum((*replication_factor).into());
+    let settings = settings::in_force(&given, minimum);
+    let effective = image.with_inherited((*id, name), &settings, &given);
+    let racks = LeaderRacks::of(&effective.given);
     let replicas = if command.replicas.is_empty() {
         let places = candidates_for(image, (*replication_factor).into())?;
-        assign(&places, 0..*partitions, (*replication_factor).into(), command.seed)
+        assign(&places, 0..*partitions, (*replication_factor).into(), command.seed, racks)
     } else {
         let (new, factor) = ((0, *partitions), (*replication_factor).into());
         placement::check_new(image, &command.replicas, new, factor)?;
         command.replicas.clone()
     };
-    let given = settings::canonical(command.given.as_ref().unwrap_or(&command.settings))?;
-    let minimum = settings::default_minimum((*replication_factor).into());
-    let settings = settings::in_force(&given, minimum);
-    let effective = image.with_inherited((*id, name), &settings, &given);
     effective.check_together()?;
     let mut response = CreateTopicResponse {
         id: TopicId::ZERO,
@@ -66,7 +69,7 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
     let config = effective.config()?;
     let (name, given) = (name.clone(), Some(given));
     let mut records = vec![Record::TopicCreated { id: *id, name, settings, given }];
-    records.extend(new_partitions(image, (*id, &config), 0, replicas));
+    records.extend(new_partitions(image, (*id, &config, racks), 0, replicas));
     Ok((records, Answer::TopicCreated(response)))
 }
 

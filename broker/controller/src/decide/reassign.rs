@@ -16,27 +16,36 @@ use super::{
 use crate::{
     command::{Answer, Reassign, ReassignPartition},
     image::{Image, Partition},
-    record::Decision,
+    record::{Decision, Record},
 };
 
 pub(super) fn decide(image: &Image, command: &Reassign) -> Result<Decision, Failure> {
     check_request_partitions(command.changes.len())?;
-    let mut seen = BTreeSet::new();
-    let mut changes = Changes::default();
-    let mut outcomes = Vec::with_capacity(command.changes.len());
-    for change in &command.changes {
-        let keeps_count = command.keeps_replica_count;
-        let outcome = reassign(image, change, keeps_count, &mut seen);
-        outcomes.push(outcome.map(|after| {
-            changes.add(change.partition.topic_id, change.partition.partition, after);
-        }));
-    }
+    let (changed, outcomes) = reassign_each(image, &command.changes, command.keeps_replica_count);
     let limit = command.throttle_bytes_per_second;
     // 0 removes the throttle.
     let bound = limit.filter(|limit| *limit > 0);
     let mut records: Vec<_> = limit.and_then(|_| throttle(image, bound)).into_iter().collect();
-    records.extend(changes.into_records());
+    records.extend(changed);
+    let accepted = command.changes.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
+    records.extend(image.hold_reassigned(accepted.map(|(change, _)| change)));
     Ok((records, Answer::Reassigned(outcomes)))
+}
+
+/// The records of the reassignments that are possible, and the outcome of each.
+pub(crate) fn reassign_each(
+    image: &Image,
+    wanted: &[ReassignPartition],
+    keeps_count: bool,
+) -> (Vec<Record>, Vec<Result<(), Failure>>) {
+    let (mut seen, mut changes) = (BTreeSet::new(), Changes::default());
+    let mut outcomes = Vec::with_capacity(wanted.len());
+    for change in wanted {
+        outcomes.push(reassign(image, change, keeps_count, &mut seen).map(|after| {
+            changes.add(change.partition.topic_id, change.partition.partition, after);
+        }));
+    }
+    (changes.into_records().collect(), outcomes)
 }
 
 fn reassign(
@@ -51,18 +60,18 @@ fn reassign(
     }
     let may_be_unclean = topic.config.unclean_leader_election;
     let base = Change::of(image, &topic.config, partition);
-    let after = match &change.replicas {
+    let changed = match &change.replicas {
         Some(target) => {
             check_target(image, partition, target)?;
             if keeps_count {
                 check_count(partition, target)?;
             }
-            base.reassign_to(target).build()
+            base.reassign_to(target)
         }
-        None if partition.is_reassigning() => base.cancel_reassignment().build(),
+        None if partition.is_reassigning() => base.cancel_reassignment(),
         None => return Err(invalid("the partition is not being reassigned".to_owned())),
     };
-    match after {
+    match changed.with_leader_racks(image.leader_racks(topic)).build() {
         Some(after) if !may_be_unclean && loses_all(partition, &after.state) => {
             Err(invalid(format!(
                 "this would remove every replica with all committed records, {:?}; keep one of \

@@ -69,9 +69,11 @@ fn partition_changes(
     let is_wiped = command.directory != known.directory;
     let is_clean = !is_wiped && command.previous_broker_epoch == Some(known.epoch);
     let is_comparable = !is_wiped && command.previous_broker_epoch.is_none() && describes_logs;
-    let after = image.with_brokers([Broker { fenced: true, ..known.clone() }]);
+    let after =
+        image.with_brokers([Broker { fenced: true, rack: command.rack.clone(), ..known.clone() }]);
     let mut changes = Changes::default();
     for (topic, index, partition) in image.partitions() {
+        let racks = image.leader_racks(topic);
         let is_known_for = |id: &_| partition.isr.contains(id) || partition.elr.contains(id);
         if is_known_for(&known.id) || partition.last_known_leader == Some(known.id) {
             let is_fsynced = topic.config.durability == TopicDurability::Disk;
@@ -79,7 +81,10 @@ fn partition_changes(
                 is_clean || (is_comparable && is_fsynced && partition.replicas.len() > 1);
             let restart = Restart { broker_id: known.id, stays_eligible, is_wiped };
             let change = Change::of(&after, &topic.config, partition).with_restart(restart);
-            changes.add(topic.id, index, change.build());
+            changes.add(topic.id, index, change.with_leader_racks(racks).build());
+        } else if known.rack != command.rack && !racks.is_sorted(&after, partition) {
+            let change = Change::of(&after, &topic.config, partition);
+            changes.add(topic.id, index, change.with_leader_racks(racks).build());
         }
     }
     changes

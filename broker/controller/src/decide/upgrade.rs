@@ -6,10 +6,12 @@ use tidemark_protocol::{BrokerId, Failure, messages::TopicSettings};
 use super::alter_topic;
 use crate::{
     access::{AccessChange, USER_NAME_BYTES_MAX},
+    balancing::BALANCING,
     command::Command,
     feature_level::{Feature, FeatureLevel},
     group_settings::SHARE_GROUPS,
     image::Image,
+    leader_racks::RACK_PREFERENCE,
     listeners::LISTENERS,
     record::Record,
     settings,
@@ -33,6 +35,9 @@ fn of_access_change(change: &AccessChange) -> Feature {
 
 /// The feature that a topic setting needs. Takes its canonical name and value.
 fn of_setting(setting: (String, String)) -> Option<Feature> {
+    if setting.0 == settings::LEADER_RACKS {
+        return Some(RACK_PREFERENCE);
+    }
     if settings::needs_tiering(&setting.0, &setting.1) {
         return Some(Feature::setting(TIERING.level(), setting.0));
     }
@@ -87,6 +92,7 @@ impl Record {
             Self::MirrorChanged(record) => record.required_level(),
             Self::Founded { .. } | Self::FirstPromotion => FeatureLevel::V4,
             Self::TopicDefaultsChanged(_) | Self::InheritedAtSource { .. } => TOPIC_DEFAULTS.level(),
+            Self::BalancingChanged(_) => BALANCING.level(),
             Self::GroupSettingsChanged { .. } => SHARE_GROUPS.level(),
             Self::BrokerRegistered { .. }
             | Self::BrokerChanged { .. }

@@ -11,6 +11,7 @@ use tidemark_protocol::{ErrorCode, Failure, NodeId, messages::VoterId};
 
 use super::{Active, ControllerMachine};
 use crate::{
+    balancing::ChangeBalancing,
     command::RegisterBroker,
     feature_level::{Feature, FeatureLevel},
     group_settings::{ChangeGroupSettings, SHARE_GROUPS},
@@ -186,6 +187,16 @@ impl<Q: Quorum> ControllerMachine<Q> {
         change: &ChangeTopicDefaults,
     ) -> Result<(), Failure> {
         self.propose_decided(now_ms, None, |image| image.decide_topic_defaults(change))
+    }
+
+    /// Like [`Self::set_listeners`], for the continuous balancer. It never raises the level.
+    #[doc(hidden)]
+    pub fn change_balancing(
+        &mut self,
+        now_ms: u64,
+        change: &ChangeBalancing,
+    ) -> Result<(), Failure> {
+        self.propose_decided(now_ms, None, |image| image.decide_balancing(change))
     }
 
     /// Proposes the records of `decide`, if there are any and all nodes support their feature.

@@ -69,14 +69,19 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
         active.maintenance.elected_ms.retain(|_, elected_ms| now_ms - *elected_ms < REELECTION_MS);
         let elected_ms = &active.maintenance.elected_ms;
-        let mut due = not_led_by_first_replica(active).filter(|id| !elected_ms.contains_key(id));
+        let mut due = better_leaders(active).filter(|(id, _)| !elected_ms.contains_key(id));
         let partitions: Vec<_> = due.by_ref().take(LEADERS_MOVED_MAX).collect();
         let pause_ms = if due.next().is_some() { LEADERS_MOVED_PAUSE_MS } else { interval_ms };
         drop(due);
         active.maintenance.next_balance_ms = now_ms.saturating_add(pause_ms);
-        active.maintenance.elected_ms.extend(partitions.iter().map(|id| (*id, now_ms)));
-        if !partitions.is_empty() {
-            let (election, partitions) = (Election::Preferred, Some(partitions));
+        active.maintenance.elected_ms.extend(partitions.iter().map(|(id, _)| (*id, now_ms)));
+        let mut by_leader: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (id, leader) in partitions {
+            by_leader.entry(leader).or_default().push(id);
+        }
+        for (leader, partitions) in by_leader {
+            let election = leader.map_or(Election::Preferred, |to| Election::Transfer { to });
+            let partitions = Some(partitions);
             self.decide_internal(&Command::ElectLeaders(ElectLeaders { election, partitions }));
         }
     }
@@ -107,22 +112,26 @@ impl<Q: Quorum> ControllerMachine<Q> {
     }
 }
 
-/// Partitions that are not led by their first replica although it could lead. One with a full disk
-/// is left out: it would hand them over again.
-fn not_led_by_first_replica(
+/// The partitions that should have another leader: their first replica (`None`), or while that cannot
+/// lead, one in a rack that `leader_racks` prefers to the leader's. A broker with a full disk is left
+/// out: it would hand them over again.
+fn better_leaders(
     Active { image, sessions, maintenance, .. }: &Active,
-) -> impl Iterator<Item = TopicPartition> {
-    let may_lead = |partition: &Partition| {
-        let first = partition.replicas[0];
-        partition.leader.is_some_and(|leader| leader != first)
-            && partition.isr.contains(&first)
-            && !maintenance.last_fenced_ms.contains_key(&first)
-            && !sessions.get(first).is_some_and(|session| session.is_full)
-            && image.broker(first).is_some_and(|broker| broker.is_eligible() && !broker.draining)
-            && !partition.is_reassigning()
+) -> impl Iterator<Item = (TopicPartition, Option<BrokerId>)> {
+    let may_lead = |partition: &Partition, id: BrokerId| {
+        partition.isr.contains(&id)
+            && !maintenance.last_fenced_ms.contains_key(&id)
+            && !sessions.get(id).is_some_and(|session| session.is_full)
+            && image.broker(id).is_some_and(|broker| broker.is_eligible() && !broker.draining)
     };
-    image
-        .partitions()
-        .filter(move |(_, _, partition)| may_lead(partition))
-        .map(|(topic, partition, _)| TopicPartition { topic_id: topic.id, partition })
+    image.partitions().filter_map(move |(topic, index, partition)| {
+        let (id, first) = ((topic.id, index).into(), partition.replicas[0]);
+        let leader = partition.leader.filter(|it| *it != first && !partition.is_reassigning())?;
+        if may_lead(partition, first) {
+            return Some((id, None));
+        }
+        let rank = |broker| image.leader_racks(topic).rank_of(image, broker);
+        let mut better = partition.replicas.iter().take_while(|it| rank(**it) < rank(leader));
+        better.find(|it| may_lead(partition, **it)).map(|to| (id, Some(*to)))
+    })
 }

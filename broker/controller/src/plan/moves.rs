@@ -1,6 +1,5 @@
-//! Plans replica moves off draining brokers, or from brokers with many replicas to brokers with
-//! few. It minimizes the number of moves, and never reduces the number of racks that a partition
-//! spans. The same image gives the same plan.
+//! Plans replica moves off draining brokers, and chooses the brokers that get replicas: by racks first,
+//! and then by their numbers of replicas. The same image gives the same plan.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +8,9 @@ use tidemark_protocol::{BrokerId, TopicId, TopicPartition};
 use crate::{
     command::ReassignPartition,
     image::{Image, Partition},
+    leader_racks::LeaderRacks,
 };
 
-/// Most passes over all partitions for one plan. A few suffice; the next plan finds what is left.
-const ROUNDS_MAX: usize = 10;
 /// Most partitions at a time whose running move gets another destination.
 const REDIRECTED_MAX: usize = 50;
 
@@ -37,16 +35,12 @@ impl Moves {
 }
 
 /// Replicas and leaders per broker, as they will be after all running and planned moves.
-pub(super) struct PlannedLoad {
+pub(super) struct PlannedLoad<'a> {
+    image: &'a Image,
     /// Contains the brokers that may get replicas.
     all: Counts,
     /// The same for single topics, where a plan needs it.
     topics: BTreeMap<TopicId, Counts>,
-    racks: BTreeMap<BrokerId, Option<String>>,
-    /// Replicas per broker if they were spread evenly: between `fewest` and `most`, which differ by
-    /// at most one.
-    fewest: u32,
-    most: u32,
 }
 
 /// Replicas and leaders per broker.
@@ -67,9 +61,9 @@ impl Counts {
     }
 }
 
-impl PlannedLoad {
+impl<'a> PlannedLoad<'a> {
     /// Also counts the topics of `selected` by themselves.
-    pub(super) fn of(image: &Image, selected: &[TopicPartition]) -> Self {
+    pub(super) fn of(image: &'a Image, selected: &[TopicPartition]) -> Self {
         let none: BTreeMap<_, _> =
             image.assignable_brokers().map(|broker| (broker.id, 0)).collect();
         let none = Counts { replicas: none.clone(), leaders: none };
@@ -77,17 +71,11 @@ impl PlannedLoad {
         for id in selected {
             topics.entry(id.topic_id).or_insert_with(|| none.clone());
         }
-        let racks = image.brokers().map(|broker| (broker.id, broker.rack.clone())).collect();
-        let mut load = Self { all: none, topics, racks, fewest: 0, most: 0 };
+        let mut load = Self { image, all: none, topics };
         for (id, partition) in partitions(image) {
             let target: Vec<_> = partition.target_replicas().collect();
             load.count(id.topic_id, &target, 1);
         }
-        let total: u32 = load.all.replicas.values().sum();
-        let brokers = u32::try_from(load.all.replicas.len())
-            .expect("there are no more brokers than broker ids");
-        load.fewest = total / brokers.max(1);
-        load.most = total.div_ceil(brokers.max(1));
         load
     }
 
@@ -113,19 +101,13 @@ impl PlannedLoad {
 
     /// Number of the replicas that are in the broker's rack.
     fn in_rack(&self, replicas: &[BrokerId], broker: BrokerId) -> usize {
-        let rack = self.racks.get(&broker);
-        replicas.iter().filter(|id| self.racks.get(id) == rack).count()
+        let rack = self.image.rack_of(broker);
+        replicas.iter().filter(|id| self.image.rack_of(**id) == rack).count()
     }
 
-    /// The benefit of moving a replica between two brokers; `None` if a later plan would have to
-    /// undo the move. Only a broker with fewer replicas of the same topic qualifies, so that a new
-    /// broker gets some partitions of each topic, not all of one.
-    fn gain(&self, topic: TopicId, from: BrokerId, to: BrokerId) -> Option<u32> {
-        let ((gives_here, gives), (takes_here, takes)) =
-            (self.replica_counts(topic, from)?, self.replica_counts(topic, to)?);
-        let is_needed = (gives > self.most && takes < self.most)
-            || (gives > self.fewest && takes < self.fewest);
-        (is_needed && gives_here > takes_here).then(|| gives - takes)
+    pub(super) fn leader_racks(&self, topic: TopicId) -> LeaderRacks<'a> {
+        let topic = self.image.topic_by_id(topic);
+        topic.map(|topic| self.image.leader_racks(topic)).unwrap_or_default()
     }
 
     /// Chooses the candidate that gets a replica next to those on `others`: by racks first, then by
@@ -138,24 +120,31 @@ impl PlannedLoad {
         leads: bool,
     ) -> Option<BrokerId> {
         let free = candidates.iter().copied().filter(|id| !others.contains(id));
+        let racks = self.leader_racks(topic);
         free.min_by_key(|id| {
-            let led = leads.then(|| self.leader_counts(topic, *id));
-            (self.in_rack(others, *id), led, self.replica_counts(topic, *id))
+            let (in_rack, led) =
+                (self.in_rack(others, *id), leads.then(|| self.leader_counts(topic, *id)));
+            let rank = (in_rack == 0).then(|| racks.rank_of(self.image, *id));
+            (in_rack, rank, led, self.replica_counts(topic, *id))
         })
     }
 
     /// Chooses the replica to remove if there are too many: by racks first, then by load. Of equal
     /// ones, the last; never the preferred leader.
     pub(super) fn choose_removal(&self, topic: TopicId, replicas: &[BrokerId]) -> Option<usize> {
-        let key = |id| (self.in_rack(replicas, id), self.replica_counts(topic, id));
+        let rank = |id| self.leader_racks(topic).rank_of(self.image, id);
+        let key = |id| (self.in_rack(replicas, id), rank(id), self.replica_counts(topic, id));
         (1..replicas.len()).max_by_key(|at| key(replicas[*at]))
     }
 
     /// Moves the broker that leads fewest partitions to the front, if that evens out leaders.
-    /// `replicas` must not be counted at the moment.
+    /// `leader_racks` comes first. `replicas` must not be counted at the moment.
     pub(super) fn put_leader_first(&self, topic: TopicId, replicas: &mut [BrokerId]) {
+        let racks = self.leader_racks(topic);
+        racks.sort(self.image, replicas);
+        let rank = |at: usize| racks.rank_of(self.image, replicas[at]);
         let led = |at: usize| self.leader_counts(topic, replicas[at]);
-        let may_lead = (0..replicas.len()).filter_map(|at| Some((led(at)?, at)));
+        let may_lead = (0..replicas.len()).filter_map(|at| Some(((rank(at), led(at)?), at)));
         match may_lead.min() {
             // If the preferred leader is not alive now, it keeps its place until it is back.
             Some((_, at)) if led(0).is_some() => replicas[..=at].rotate_right(1),
@@ -225,85 +214,12 @@ pub(crate) fn drain_partitions<'a>(
             continue;
         }
         *count += 1;
+        load.leader_racks(id.topic_id).sort(image, &mut target);
         load.count(id.topic_id, &before, -1);
         load.count(id.topic_id, &target, 1);
         moves.changes.push(ReassignPartition { partition: id, replicas: Some(target) });
     }
     moves
-}
-
-/// Plans at most `moves_max` moves of `selected` partitions, so that the numbers of replicas and
-/// leaders per broker differ by at most one. Other partitions count, but do not move.
-pub fn balance(image: &Image, selected: &[TopicPartition], moves_max: usize) -> Moves {
-    let mut load = PlannedLoad::of(image, selected);
-    let mut idle: Vec<_> = existing(image, selected)
-        .filter(|(_, partition)| !partition.is_reassigning())
-        .map(|(id, partition)| (id, partition.replicas.clone()))
-        .collect();
-    repeat(&mut idle, |id, replicas| {
-        let Some(improved) = improved(&load, id.topic_id, replicas) else { return false };
-        load.count(id.topic_id, replicas, -1);
-        load.count(id.topic_id, &improved, 1);
-        *replicas = improved;
-        true
-    });
-    // Another order of preference moves no data.
-    repeat(&mut idle, |id, replicas| {
-        let first = replicas.first().copied();
-        load.count(id.topic_id, replicas, -1);
-        load.put_leader_first(id.topic_id, replicas);
-        load.count(id.topic_id, replicas, 1);
-        replicas.first().copied() != first
-    });
-    let is_new = |(id, replicas): &(TopicPartition, Vec<_>)| {
-        image.partition(*id).is_some_and(|partition| partition.replicas != *replicas)
-    };
-    let change = |(partition, target)| ReassignPartition { partition, replicas: Some(target) };
-    let changes = idle.into_iter().filter(is_new).map(change).collect();
-    Moves { changes, ..Moves::default() }.at_most(moves_max)
-}
-
-/// Repeats passes over the partitions until `improve` changes none of them.
-fn repeat(
-    partitions: &mut [(TopicPartition, Vec<BrokerId>)],
-    mut improve: impl FnMut(TopicPartition, &mut Vec<BrokerId>) -> bool,
-) {
-    for _ in 0..ROUNDS_MAX {
-        let mut has_changed = false;
-        for (id, replicas) in &mut *partitions {
-            has_changed |= improve(*id, replicas);
-        }
-        if !has_changed {
-            return;
-        }
-    }
-}
-
-/// Moves one of the replicas from a broker with too many to one with too few, if there is such a
-/// pair and the partition stays in as many racks.
-fn improved(load: &PlannedLoad, topic: TopicId, replicas: &[BrokerId]) -> Option<Vec<BrokerId>> {
-    let mut best: Option<((u32, u8), usize, BrokerId)> = None;
-    for (place, from) in replicas.iter().copied().enumerate() {
-        let others: Vec<_> = replicas.iter().copied().filter(|id| *id != from).collect();
-        for to in load.all.replicas.keys().copied().filter(|id| !replicas.contains(id)) {
-            let is_in_as_many_racks = load.in_rack(&others, to) <= load.in_rack(&others, from);
-            let gain = load.gain(topic, from, to).filter(|_| is_in_as_many_racks);
-            let Some(gain) = gain else { continue };
-            let even_leaders = match place {
-                0 if load.all.leaders[&from] >= load.all.leaders[&to] + 2 => 2,
-                0 => 0,
-                _ => 1,
-            };
-            // Keeps the first of equals, to change the order of preference as little as possible.
-            if best.is_none_or(|(known, _, _)| known < (gain, even_leaders)) {
-                best = Some(((gain, even_leaders), place, to));
-            }
-        }
-    }
-    let (_, place, to) = best?;
-    let mut target = replicas.to_vec();
-    target[place] = to;
-    Some(target)
 }
 
 /// The `selected` partitions that exist.

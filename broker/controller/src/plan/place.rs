@@ -53,7 +53,7 @@ pub fn place(
 /// The brokers for a partition that is on `present` and needs `wanted` replicas on `candidates`.
 /// `turn` counts the partitions.
 fn target_replicas(
-    load: &PlannedLoad,
+    load: &PlannedLoad<'_>,
     candidates: &[Candidate],
     (topic, present): (TopicId, &[BrokerId]),
     (wanted, turn): (usize, PartitionIndex),
@@ -69,7 +69,9 @@ fn target_replicas(
     }
     // Assigns as if the partition were new. `turn` varies the first broker, which decides between
     // equal ones.
-    let fresh = assign(candidates, turn..turn + 1, wanted, 0).into_iter().flatten();
+    let fresh = assign(candidates, turn..turn + 1, wanted, 0, load.leader_racks(topic))
+        .into_iter()
+        .flatten();
     let candidates: Vec<_> = fresh.chain(candidates.iter().map(|place| place.broker)).collect();
     while target.len() < wanted {
         let choose_broker = load.choose_broker(topic, &candidates, &target, target.is_empty());

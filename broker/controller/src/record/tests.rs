@@ -3,7 +3,8 @@
 //! Commit f786c966 wrote `tests/data/metadata-3.entries`, a log with every kind of record, and
 //! `metadata-3.snapshot`, its result. The files of level 4 hold the same history after a raise to
 //! that level, followed by an unclean election. The `metadata-4-mirror` files continue that history with
-//! what level 4 adds to mirrors. Each entry is preceded by its length.
+//! what level 4 adds to mirrors, and the `metadata-4-balancing` files with the balancer's records. Each
+//! entry is preceded by its length.
 
 use std::{env, fs, path::PathBuf};
 
@@ -14,7 +15,11 @@ use tidemark_protocol::{
 };
 
 use super::*;
-use crate::image::Image;
+use crate::{
+    balancing::{Cancellation, Settings},
+    image::Image,
+    plan::{Goal, Kind, Step},
+};
 
 const ORDERS: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 1 };
 
@@ -141,6 +146,32 @@ fn level_4_keeps_the_history_and_the_users_of_mirrors() {
     assert_eq!(opened.unwrap(), image);
     assert!(image.has_promoted() && image.is_deleted_after_promotion("east", "gone"));
     assert_eq!(image.mirrors.users["shop"], (mirror(), 7));
+}
+
+#[test]
+fn level_4_keeps_the_settings_and_the_moves_of_the_balancer() {
+    let settings = Settings { is_enabled: true, exclude: vec!["a*".into()], ..Settings::default() };
+    let (partition, kind, goal) = (ORDERS, Kind::Replica, Goal::Disk);
+    let begun = vec![Step { partition, kind, from: 1, to: 4, bytes: 9, goal, levels: (130, 5) }];
+    let cancelled = vec![(ORDERS, Cancellation::Stalled)];
+    let records = [
+        BalancingRecord::Configured(settings),
+        BalancingRecord::Round { now_ms: 1_000, begun, cancelled: Vec::new() },
+        BalancingRecord::Round { now_ms: 2_000, begun: Vec::new(), cancelled },
+        BalancingRecord::Held(vec![ORDERS]),
+    ];
+    let (records, mut image) = (records.map(Record::BalancingChanged).to_vec(), replay(4));
+    let (entry, snapshot) = (commit(&mut image, records.clone()), image.to_snapshot());
+    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-4-balancing.entries").exists() {
+        let length = u32::try_from(entry.len()).unwrap().to_be_bytes();
+        fs::write(path("metadata-4-balancing.entries"), [&length[..], &entry].concat()).unwrap();
+        fs::write(path("metadata-4-balancing.snapshot"), &snapshot).unwrap();
+    }
+    let stored = entries_of("metadata-4-balancing.entries").remove(0);
+    assert_eq!(LogEntry::decode(&stored).unwrap().records, records);
+    let opened = Image::from_snapshot(&fs::read(path("metadata-4-balancing.snapshot")).unwrap());
+    assert_eq!(opened.unwrap(), image);
+    assert_eq!(image.status_of_move(image.balancing().moves().next().unwrap()), "cancelled");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::quantity;
 
 /// No limit, as Tidemark writes it. Kafka writes -1.
 pub const UNLIMITED: &str = "unlimited";
-/// An empty list of cleanup policies, as Tidemark writes it.
+/// An empty list of cleanup policies or racks, as Tidemark writes it.
 pub const NONE: &str = "none";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,11 +50,14 @@ pub(super) enum Kind {
     Policies,
     /// Replicas as `partition:broker`, or `*`.
     Replicas,
+    /// Names of racks, in order.
+    Racks,
     /// Any text of up to [`TEXT_BYTES_MAX`].
     Text,
 }
 
 const TEXT_BYTES_MAX: usize = 256;
+const RACKS_MAX: usize = 16;
 /// Enough for every replica of the largest topic that tools move at once.
 const REPLICAS_BYTES_MAX: usize = 1 << 20;
 
@@ -101,6 +104,7 @@ impl Kind {
                 chosen.map(ToString::to_string)
             }
             Self::Policies => policies(text),
+            Self::Racks => racks(text),
             Self::Replicas => {
                 let is_replica = |one: &str| {
                     let pair = one.trim().split_once(':');
@@ -144,7 +148,7 @@ impl Kind {
             Self::Ratio => ValueType::Double,
             Self::OneOf(["false", ..]) => ValueType::Boolean,
             Self::OneOf(_) | Self::Text => ValueType::String,
-            Self::Policies | Self::Replicas => ValueType::List,
+            Self::Policies | Self::Replicas | Self::Racks => ValueType::List,
         }
     }
 }
@@ -165,6 +169,25 @@ fn policies(text: &str) -> Option<String> {
         }
     }
     Some(words.join(","))
+}
+
+/// Keeps the order and drops repetitions.
+fn racks(text: &str) -> Option<String> {
+    if text.is_empty() || text == NONE {
+        return Some(NONE.to_owned());
+    }
+    let mut names = Vec::new();
+    for name in text.split(',').map(str::trim) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+        let is_name =
+            (1..=TEXT_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
+        if !is_name || name == NONE || names.len() > RACKS_MAX {
+            return None;
+        }
+    }
+    Some(names.join(","))
 }
 
 impl fmt::Display for Kind {
@@ -194,6 +217,7 @@ impl fmt::Display for Kind {
             }
             Self::Policies => out.write_str("delete, compact or compact,delete"),
             Self::Replicas => out.write_str("* or replicas as in 0:1,0:2 (partition:broker)"),
+            Self::Racks => write!(out, "up to {RACKS_MAX} racks, as in zone-a,zone-b, or none"),
             Self::Text => write!(out, "a string of up to {TEXT_BYTES_MAX} bytes"),
         }
     }

@@ -1,7 +1,7 @@
 //! The single table of topic settings: Tidemark's own with their Kafka names, and the remaining
 //! settings of Kafka 4.4.
 
-use super::kind::{Kind, Unit};
+use super::kind::{Kind, NONE, Unit};
 use crate::definitions::REPLICAS_MAX;
 
 /// Longest span of time that is in force as it was given: 100 years, and far from overflowing a
@@ -14,6 +14,7 @@ pub(super) const LONGEST: &str = "9223372036854775807";
 
 /// The only setting whose default depends on the number of replicas.
 pub const MIN_INSYNC_REPLICAS: &str = "min_insync_replicas";
+pub const LEADER_RACKS: &str = "leader_racks";
 pub(super) const SEGMENT_BYTES: &str = "segment_bytes";
 pub(super) const MAX_BATCH_BYTES: &str = "max_batch_bytes";
 pub(super) const CLEANUP_POLICY: &str = "cleanup_policy";
@@ -219,6 +220,15 @@ pub const SETTINGS: &[Setting] = &[
         default: "0.5",
         doc: "A log is compacted when this fraction of it has not been compacted yet. From 0 to 1.",
         kind: Kind::Ratio,
+    },
+    Setting {
+        name: LEADER_RACKS,
+        kafka: "",
+        server: "",
+        default: NONE,
+        doc: "The racks that should lead the partitions, in order, as in `zone-a,zone-b`. If none of \
+              them has an in-sync replica, another rack leads.",
+        kind: Kind::Racks,
     },
 ];
 

@@ -63,6 +63,7 @@ impl<'a> From<Snapshot<'a>> for Positional<'a> {
                 | Section::HasPromoted(_)
                 | Section::TopicDefaults(_)
                 | Section::InheritedAtSource(_)
+                | Section::Balancing(_)
                 | Section::CopiedUsers(_) => {
                     unreachable!("it needs level 4")
                 }

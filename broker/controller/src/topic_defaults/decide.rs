@@ -14,7 +14,7 @@ use crate::{
     mirror::is_mirrored_setting,
     names::quote,
     record::Record,
-    settings::{self, MIN_INSYNC_REPLICAS, SettingChanges},
+    settings::{self, LEADER_RACKS, MIN_INSYNC_REPLICAS, SettingChanges},
 };
 
 /// A change of the values from one [source](super::DefaultSource).
@@ -106,9 +106,21 @@ impl Image {
         self.require_topic_defaults()?;
         let mut records = self.raised_minimums(&after.topic_defaults);
         records.push(Record::TopicDefaultsChanged(TopicDefaults::clone(&after.topic_defaults)));
-        for changed in after.topics_unshared(self) {
+        // The racks are not part of a topic's configuration, so their change copies no topic.
+        let changed =
+            if after.topic_defaults.get(LEADER_RACKS) == self.topic_defaults.get(LEADER_RACKS) {
+                after.topics_unshared(self)
+            } else {
+                after.topics_by_id().collect()
+            };
+        for changed in changed {
             let topic = self.topic_by_id(changed.id).expect("both images have the same topics");
-            records.extend(partition_records(self, topic, &changed.config));
+            records.extend(partition_records(
+                self,
+                topic,
+                &changed.config,
+                after.leader_racks(changed),
+            ));
         }
         Ok(records)
     }

@@ -1,8 +1,10 @@
 //! The controller's state machine over a quorum that the tests control.
 
+mod balancing;
 mod blackouts;
 mod brokers;
 mod commands;
+mod leader_racks;
 mod levels;
 mod maintenance;
 mod rig;

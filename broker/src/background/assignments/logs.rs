@@ -147,6 +147,7 @@ impl Logs<'_> {
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
         view.remote.set_tiering(tiering.0, tiering.1);
         view.candidacy.set_accepted_loss(accepted_loss);
+        view.traffic.start(self.clock.monotonic_ms());
         let view = Arc::new(view);
         let replica = roles::config(self.broker_id, &topic, self.replica_lag_ms);
         let view_of_shard = Arc::clone(&view);

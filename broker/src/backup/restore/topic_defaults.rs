@@ -3,11 +3,11 @@
 use tidemark_bucket::CatalogTopic;
 use tidemark_controller::{
     ChangeTopicDefaults, DefaultSource, TopicDefaults,
-    settings::{self, MIN_INSYNC_REPLICAS},
+    settings::{self, LEADER_RACKS, MIN_INSYNC_REPLICAS},
 };
 use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
 
-use super::Restore;
+use super::{Restore, leader_racks};
 use crate::{
     audit::Action,
     service::{
@@ -38,7 +38,9 @@ pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
     }
     let image = latest_image(broker, request.timeout_ms).await?;
     let (mut changes, here) = (settings::SettingChanges::new(), image.topic_defaults());
-    for (name, value) in theirs {
+    let mut theirs = theirs.clone();
+    leader_racks::adapt(restore, &image, "the set of topic defaults", &mut theirs);
+    for (name, value) in &theirs {
         let was_dynamic = catalog.dynamic_topic_defaults.contains(name);
         match here.values(name).next() {
             Some((_, ours)) if ours == value => {}
@@ -95,5 +97,8 @@ pub(super) fn preserve(
     let has_effect = |name: &str| TopicDefaults::settings_with_effect().any(|it| it.name == name);
     let settings =
         TopicDefaults::settings().filter(|it| has_effect(it.name) || inherited.contains(it.name));
+    // A topic without racks of its own takes those of this cluster.
+    let has_racks = given.contains_key(LEADER_RACKS);
+    let settings = settings.filter(|it| it.name != LEADER_RACKS || has_racks);
     defaults.preserve(given, settings, |name| inherited.contains(name));
 }

@@ -13,7 +13,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX,
+    PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, leader_racks,
     partition::{self, Outline},
     topic_defaults,
 };
@@ -133,6 +133,7 @@ async fn one(
     require_disk(broker)?;
     let then = request.at_ms.map_or(&source.settings, |at_ms| source.settings_at(at_ms));
     let mut given = settings::canonical(then)?;
+    leader_racks::adapt(restore, &image, format_args!("topic {}", quote(name)), &mut given);
     let not_copied = given.remove_entry("copy_to_bucket").filter(|(_, value)| value == "false");
     let is_imported = !BucketConfig::of(&given).may_offload;
     let new_id =

@@ -86,6 +86,7 @@ impl Partition {
         };
         let appended = self.log.append_of_any_size(&batches, epoch, context.wall_ms);
         appended.map_err(|error| self.not_appended(&error, context))?;
+        self.view.traffic.written(batches.iter().map(|batch| batch.bytes().len() as u64).sum());
         self.producers_wrote(|producers| producers.replay(|it| it.appended(&batches, end)));
         self.dirtied(context);
         Ok(())

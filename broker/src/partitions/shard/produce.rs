@@ -180,6 +180,7 @@ impl Partition {
             produce.batches.iter().map(|batch| u64::from(batch.header.last_offset_delta) + 1).sum();
         let flow = Flow { batches: produce.batches.len() as u64, records, bytes: produce.bytes() };
         self.view.metrics.produced(produce.protocol, flow);
+        self.view.traffic.written(flow.bytes);
         self.dirtied(context);
         let offsets = base_offset..base_offset + records;
         let produced = self.await_acks(produce, offsets, context);

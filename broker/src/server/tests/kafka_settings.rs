@@ -147,7 +147,7 @@ async fn kafka_topic_settings_are_accepted_and_described_unchanged() {
     assert_eq!(own, [(Some("zstd"), 1), (Some("producer"), 5)], "what a deletion brings back");
     assert_eq!(value(&described, "flush.ms"), ("9223372036854775807".to_owned(), 5));
     assert!(described["durability"].read_only, "MirrorMaker would copy it to a Kafka");
-    assert_eq!(described.len(), 39, "those of Kafka 4.4, and two of ours");
+    assert_eq!(described.len(), 40, "those of Kafka 4.4, and three of ours");
 
     let (code, why) = client.create("tiered", &[("remote.storage.enable", "true")]).await;
     assert_eq!(code, INVALID_CONFIG, "{why}");

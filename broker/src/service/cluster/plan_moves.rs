@@ -21,7 +21,11 @@ pub(crate) fn plan_moves(
 ) -> Result<PlanMovesResponse, Failure> {
     broker.require(Operation::Describe, CLUSTER)?;
     let image = broker.image();
-    let asked = asked_for(broker, &image, request)?;
+    let asked = if request.partitions.is_empty() {
+        partitions_of(broker, &image, &request.topics)?
+    } else {
+        request.partitions.clone()
+    };
     let Moves { changes, stuck, .. } = match request.goal {
         PlanGoal::Balance => plan::balance(&image, &asked, REQUEST_PARTITIONS_MAX),
         PlanGoal::Evacuate if request.brokers.is_empty() => {
@@ -39,24 +43,22 @@ pub(crate) fn plan_moves(
     Ok(PlanMovesResponse { moves: planned(&image, changes), stuck })
 }
 
-fn asked_for(
+/// The partitions of these topics, or of all that are listed.
+pub(super) fn partitions_of(
     broker: &Guarded,
     image: &Image,
-    request: &PlanMovesRequest,
+    topics: &[String],
 ) -> Result<Vec<TopicPartition>, Failure> {
-    if !request.partitions.is_empty() {
-        return Ok(request.partitions.clone());
-    }
     let all = |topic: &Topic| {
         let topic_id = topic.id;
         (0..topic.partition_count()).map(move |partition| TopicPartition { topic_id, partition })
     };
-    if request.topics.is_empty() {
+    if topics.is_empty() {
         let listed = image.topics().filter(|topic| is_listed(&topic.name));
         return Ok(listed.flat_map(|topic| all(topic)).collect());
     }
     let mut asked = Vec::new();
-    for name in &request.topics {
+    for name in topics {
         asked.extend(all(broker.find_topic(image, name)?));
     }
     Ok(asked)

@@ -121,6 +121,7 @@ fn describe(
         }
     }
     response.warnings = after.configured_defaults_warnings();
+    response.warnings.extend(after.default_rack_warnings());
     response.warnings.extend(after.disputed_defaults().into_iter().filter_map(|(name, value)| {
         let deletions = deletions(broker, after, [(name, value)])?;
         Some(format!("{name}={value} takes effect if the brokers agree on it. It {deletions}"))

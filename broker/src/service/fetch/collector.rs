@@ -202,6 +202,12 @@ impl<'a> Collector<'a> {
                 }
             }
         }
+        if let ReadFrom::InSyncReplica { rack, .. } = from
+            && let bytes @ 1.. =
+                self.fetched.payload.iter().map(|records| records.len()).sum::<usize>()
+        {
+            broker.rack_bytes(rack).consumed(bytes);
+        }
         if let ReadFrom::InSyncReplica { redirects: Some(redirects), .. } = from {
             for &place in self.fetched.redirects.keys() {
                 let &FetchPartition { partition, offset, .. } = self.wanted(place);

@@ -1,6 +1,7 @@
 //! `tidemark cluster`: the cluster's nodes, health and controllers. One file per subject.
 
 pub(crate) mod access;
+mod balancer;
 mod defaults;
 mod health;
 mod info;
@@ -30,6 +31,7 @@ enum Verb {
     AddController(quorum::AddArgs),
     RemoveController(quorum::RemoveArgs),
     Defaults(defaults::DefaultsArgs),
+    Balancer(balancer::BalancerArgs),
     Upgrade(upgrade::UpgradeArgs),
     Restore(restore::ClusterArgs),
     Secure(secure::SecureArgs),
@@ -45,6 +47,7 @@ pub(crate) async fn run(session: &Session, args: ClusterArgs) -> Result<Exit, Cl
         Verb::AddController(args) => quorum::add(session, args).await,
         Verb::RemoveController(args) => quorum::remove(session, args).await,
         Verb::Defaults(args) => defaults::run(session, &args).await,
+        Verb::Balancer(args) => balancer::run(session, args).await,
         Verb::Upgrade(args) => upgrade::run(session, &args).await,
         Verb::Restore(args) => restore::cluster(session, args).await,
         Verb::Secure(args) => secure::run(session, &args),

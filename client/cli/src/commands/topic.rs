@@ -26,6 +26,7 @@ use tidemark_protocol::{
 use crate::{
     commands::restore,
     exit::{CliError, Exit},
+    format::output,
     format::parse_setting,
     placement::{self, Partition},
     session::{self, Session},
@@ -33,6 +34,8 @@ use crate::{
 
 /// Time limit for a broker to describe its logs. A silent broker is reported elsewhere.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
+
+const LEADER_RACKS: &str = "leader_racks";
 
 #[derive(Debug, Args)]
 pub(crate) struct TopicArgs {
@@ -199,6 +202,19 @@ fn settings(pairs: Vec<(String, String)>) -> Result<TopicSettings, CliError> {
         }
     }
     Ok(settings)
+}
+
+/// Warns of names in `leader_racks` that no broker has. They are accepted, because brokers may follow.
+async fn warn_of_unknown_racks(admin: &Admin, settings: &TopicSettings) {
+    let Some(racks) = settings.get(LEADER_RACKS).filter(|it| it.trim() != "none") else { return };
+    // The change has been made, so a failure here must not fail the command.
+    let Ok(metadata) = admin.metadata(Some(Vec::new())).await else { return };
+    let known: BTreeSet<_> = metadata.brokers.iter().filter_map(|it| it.rack.as_deref()).collect();
+    for rack in racks.split(',').map(str::trim).filter(|it| !it.is_empty() && !known.contains(it)) {
+        output::note(format_args!(
+            "warning: no broker has the rack {rack:?}; theirs are {known:?}"
+        ));
+    }
 }
 
 /// The result of a verb over several topics. If nothing was done and there is a single error,

@@ -19,6 +19,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     mirrors(all);
     registry(all);
     topic_defaults(all);
+    balancing(all);
     let elect = ElectLeadersRequest {
         election: Election::Transfer,
         partitions: vec![PARTITION],
@@ -363,5 +364,27 @@ fn topic_defaults(all: &mut Vec<Sample>) {
     part(all, &topic);
     let mut response = TopicDefaultsResponse::default();
     (response.defaults, response.at_risk) = (vec![default], vec![topic]);
+    api(all, &request, response);
+}
+
+fn balancing(all: &mut Vec<Sample>) {
+    let (replica, mut report) = (ReplicaLoad::new(PARTITION), ReportLoadResponse::default());
+    part(all, &replica);
+    report.replicas.push(replica);
+    api(all, &ReportLoadRequest::default(), report);
+
+    let mut explained = ExplainedMove::new(PARTITION, vec![1, 2], vec![3, 2]);
+    explained.reasons.push("broker 1 has 9 replicas, 3 has 0".to_owned());
+    part(all, &explained);
+    let mut plan = PlanBalanceResponse::default();
+    plan.moves.push(explained);
+    api(all, &PlanBalanceRequest::default(), plan);
+
+    let (mut request, mut response) = (BalancerRequest::default(), BalancerResponse::default());
+    request.exclude = Some(vec!["orders-*".to_owned()]);
+    (response.brokers, response.moves) =
+        (vec![BrokerUsage::default()], vec![BalancerMove::default()]);
+    part(all, &response.brokers[0]);
+    part(all, &response.moves[0]);
     api(all, &request, response);
 }

@@ -84,6 +84,7 @@ impl Goals {
             .or_else(|| unanswered_produces(world))
             .or_else(|| unequal_replicas(world))
             .or_else(|| overlong_queues(world))
+            .or_else(|| super::placement::misplaced_leader(world))
     }
 }
 

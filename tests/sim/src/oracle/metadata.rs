@@ -79,6 +79,7 @@ impl Model {
         self.metadata.image = Arc::clone(&after);
         let changed = isr_cas::check((&before, &after), &entry.records, &self.unclean, figures)?;
         self.levels.check((&before, &after), &self.loss, figures)?;
+        super::placement::check((&before, &after), figures)?;
         super::topic_defaults::check((&before, &after), figures)?;
         figures.check("metadata entries");
         self.check_isr(&after, &changed, figures);

@@ -6,6 +6,7 @@ mod addresses;
 mod guarantees;
 mod levels;
 mod page_cache;
+mod placement;
 mod quorum;
 mod rules;
 mod targeted;
@@ -100,13 +101,13 @@ impl World {
             FaultClass::LeadershipReturns | FaultClass::LateResponse => self.get_ahead(class),
             FaultClass::Corruption => {
                 self.injected(class, 0);
-                let messages = self.core.draw(1, 4);
-                self.net.corrupt(messages);
+                self.net.corrupt(self.core.draw(1, 4));
                 Ok(())
             }
             FaultClass::LateChange => self.fall_behind(JoinFault::LateChange),
             FaultClass::Release => self.change_release(id),
             FaultClass::TopicDefaults => self.change_defaults(id),
+            FaultClass::Placement => self.change_placement(id),
             FaultClass::Rules => self.change_rules(),
             FaultClass::PowerLossAtVote => self.lose_power_at_vote(),
             FaultClass::PowerLossAtCommit => self.lose_power_at_commit(),

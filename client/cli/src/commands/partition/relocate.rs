@@ -3,11 +3,13 @@
 //!
 //! If reassignments are already in progress, both commands show their progress.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use tidemark_client::{Admin, Reassignment};
 use tidemark_protocol::{
-    BrokerId,
-    messages::{PlanGoal, PlanMovesRequest},
+    BrokerId, ErrorCode,
+    messages::{ExplainedMove, PlanGoal, PlanMovesRequest},
 };
 
 use crate::{
@@ -69,7 +71,9 @@ pub(crate) struct MoveArgs {
 
 /// Rebalance replicas and leaders across the brokers, with as few moves as possible
 ///
-/// Shows the plan, asks for confirmation, and reports progress.
+/// It relieves nearly full disks, honours `leader_racks`, and evens out disk use, traffic, and the
+/// numbers of replicas and leaders, in that order. Shows the plan with a reason for each move, asks for
+/// confirmation, and reports progress. `tidemark cluster balancer --on` does this continuously.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rebalance",
@@ -161,17 +165,40 @@ pub(super) async fn balance(session: &Session, args: BalanceArgs) -> Result<Exit
     let selections: Result<Vec<Selection>, _> =
         args.topics.iter().map(|name| name.parse::<Selection>()).collect();
     let chosen = super::selected(&admin, &selections.map_err(CliError::usage)?).await?;
-    let request = PlanMovesRequest {
-        goal: PlanGoal::Balance,
-        topics: args.topics,
-        partitions: Vec::new(),
-        brokers: Vec::new(),
-        replication_factor: None,
-    };
-    let planned = admin.plan_moves(&request).await?.moves;
     let sizes = moves::progress(&admin, &chosen).await?;
-    let plan = Plan::new(moves::planned(planned, &sizes), args.consent.dry_run);
+    let planned = match admin.plan_balance(args.topics.clone()).await {
+        Ok(plan) => {
+            plan.notes.iter().for_each(output::note);
+            explained(plan.moves, &chosen, &sizes)
+        }
+        Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => {
+            output::note(
+                "the plan only counts replicas and leaders: a broker runs an earlier release",
+            );
+            let request = PlanMovesRequest {
+                goal: PlanGoal::Balance,
+                topics: args.topics,
+                partitions: Vec::new(),
+                brokers: Vec::new(),
+                replication_factor: None,
+            };
+            moves::planned(admin.plan_moves(&request).await?.moves, &sizes)
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let plan = Plan::new(planned, args.consent.dry_run);
     carry_out(session, &admin, plan, &chosen, (args.pace, args.consent)).await
+}
+
+/// Converts a plan. It leaves out topics that the user may not describe, and those that are newer than
+/// `chosen`.
+fn explained(planned: Vec<ExplainedMove>, chosen: &[Partition], sizes: &Sizes) -> Vec<Move> {
+    let chosen: BTreeMap<_, _> = chosen.iter().map(|it| (it.id(), it)).collect();
+    let convert = |it: ExplainedMove| {
+        let plain = Move::new(chosen.get(&it.partition)?, it.from, it.to, sizes.get(&it.partition));
+        Some(Move { reasons: it.reasons, ..plain })
+    };
+    planned.into_iter().filter_map(convert).collect()
 }
 
 /// Starts the planned moves and watches them. If there are none, watches those of `chosen` that are
@@ -226,10 +253,8 @@ async fn show_under_way(
     Ok(plan.exit())
 }
 
-type Sizes = std::collections::BTreeMap<
-    tidemark_protocol::TopicPartition,
-    tidemark_protocol::messages::PartitionReplicas,
->;
+type Sizes =
+    BTreeMap<tidemark_protocol::TopicPartition, tidemark_protocol::messages::PartitionReplicas>;
 
 /// The moves that are under way, as a plan.
 fn under_way(partitions: &[Partition], sizes: &Sizes) -> Vec<Move> {

@@ -87,6 +87,7 @@ pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliE
     let before = super::described(&admin, &args.name).await?.description.settings;
     let changes = TopicChanges { set, unset: args.unset, validate_only: args.dry_run };
     let after = admin.alter_topic(&args.name, changes.clone()).await?.settings;
+    super::warn_of_unknown_racks(&admin, &changes.set).await;
     let changes = compare(&changes, &before, &after);
     session.output.print(&Altered { topic: args.name, dry_run: args.dry_run, changes })?;
     Ok(Exit::Success)

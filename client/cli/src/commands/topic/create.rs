@@ -110,6 +110,7 @@ pub(super) async fn run(session: &Session, args: CreateArgs) -> Result<Exit, Cli
         }
     }
     if !created.topics.is_empty() {
+        super::warn_of_unknown_racks(&admin, &settings).await;
         session.output.print(&created)?;
     }
     super::conclude(created.topics.len(), &errors)

@@ -59,7 +59,7 @@ impl World {
         let assigned = self.model.metadata.partition(partition).expect("it was just listed");
         let node =
             if self.core.chance(200) { *self.core.random.pick(&assigned.isr) } else { leader };
-        let rack = (node != leader).then(|| rack_name(node));
+        let rack = (node != leader).then(|| rack_name(self.shape.rack_of(node)));
         let replica = self.model.replicas.get(&(node, partition));
         let (local_start, held_end) = replica.map_or((0, 0), |it| (it.start, it.high_watermark));
         let deleted = self.backup().tiers.deleted(partition).min(local_start);

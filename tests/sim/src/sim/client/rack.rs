@@ -1,4 +1,4 @@
-//! Follower reads: which replica a consumer with a rack fetches from. Each node has its own rack.
+//! Follower reads: which replica a consumer with a rack fetches from. Most nodes have their own rack.
 
 use std::collections::BTreeMap;
 

@@ -24,7 +24,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("dead_broker_timeout", &format!("{}ms", shape.dead_broker_ms)),
         ("initial_feature_level", &shape.initial_level.to_string()),
         ("topic_defaults", topic_defaults(io)),
-        ("rack", &rack_name(node.id)),
+        ("rack", &rack_name(shape.rack_of(node.id))),
         ("network_threads", "1"),
         ("shard_threads", &shape.shards.to_string()),
         ("flush_interval", "200ms"),

@@ -5,7 +5,7 @@ use tidemark_client::{Admin, TopicChanges};
 use tidemark_protocol::messages::TopicSettings;
 
 use super::fill::{Plan, is_postponed};
-use crate::exit::CliError;
+use crate::{commands::topic::LEADER_RACKS, exit::CliError};
 
 /// The built-in value depends on the replication factor, which is the target's choice.
 const MIN_INSYNC_REPLICAS: &str = "min_insync_replicas";
@@ -16,8 +16,10 @@ const MIN_INSYNC_REPLICAS: &str = "min_insync_replicas";
 pub(super) async fn override_inherited(admin: &Admin, plan: &mut Plan) -> Result<(), CliError> {
     // Empty for a user who may not read settings.
     let mut described = admin.describe_topic(&plan.topic).await?.settings;
-    // Those with Kafka's names neither delete nor refuse records.
-    described.retain(|it| it.name != MIN_INSYNC_REPLICAS && !it.name.contains('.'));
+    // Those with Kafka's names neither delete nor refuse records, and racks are each cluster's own.
+    described.retain(|it| {
+        ![MIN_INSYNC_REPLICAS, LEADER_RACKS].contains(&it.name.as_str()) && !it.name.contains('.')
+    });
     let postponed = described.iter().map(|it| it.name.clone()).filter(|name| is_postponed(name));
     let unset: Vec<_> = postponed.collect();
     if unset.is_empty() {

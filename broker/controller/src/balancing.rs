@@ -1,0 +1,317 @@
+//! Continuous balancing. See `docs/design/balancing.md`.
+//!
+//! The metadata holds its settings and its recent moves, so that a new active controller neither
+//! loses a running move nor reverses a finished one. [`Balancer`] proposes each round, and `decide`
+//! checks it against the latest metadata.
+
+mod balancer;
+mod decide;
+mod pause;
+
+use std::{fmt, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::{TimestampMs, TopicPartition, wildcard};
+
+pub use self::{
+    balancer::{Balancer, Measurement, Outcome, State},
+    decide::{ChangeBalancing, Round},
+    pause::Pause,
+};
+use crate::{
+    feature_level::{Feature, FeatureLevel},
+    image::{Image, Partition, Topic},
+    plan::{Goal, Kind, Step},
+    shared_map::SharedMap,
+};
+
+pub const BALANCING: Feature = Feature::new(FeatureLevel::V4, "continuous balancing");
+
+/// How long a move is remembered and not reversed, and how long an operator's placement is kept.
+const MEMORY_MS: TimestampMs = 24 * 60 * 60 * 1000;
+/// For so many intervals a new replica or leader stays, and a cancelled move is not tried again.
+const STAY_INTERVALS: u64 = 60;
+
+/// What an operator can set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Settings {
+    pub is_enabled: bool,
+    /// Most replicas that are copied at a time.
+    pub moves_max: u32,
+    /// The time between two rounds. Most other periods are multiples of it.
+    pub interval_ms: u64,
+    /// Patterns for the topics that never move.
+    pub exclude: Vec<String>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { is_enabled: false, moves_max: 10, interval_ms: 30_000, exclude: Vec::new() }
+    }
+}
+
+/// A step that the balancer has begun. Its `Display` is the reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Move {
+    pub step: Step,
+    pub begun_ms: TimestampMs,
+    pub cancelled: Option<(TimestampMs, Cancellation)>,
+}
+
+impl fmt::Display for Move {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.step.fmt(out)?;
+        self.cancelled.map_or(Ok(()), |(_, cause)| write!(out, "; cancelled because {cause}"))
+    }
+}
+
+/// Why the balancer has given up a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Cancellation {
+    BrokerDown,
+    DestinationFull,
+    Stalled,
+}
+
+impl fmt::Display for Cancellation {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::BrokerDown => "a broker that it needs stayed down",
+            Self::DestinationFull => "the destination's disk became nearly full",
+            Self::Stalled => "the copy did not catch up",
+        })
+    }
+}
+
+/// The balancer's part of the metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Balancing {
+    settings: Arc<Settings>,
+    /// The time of the latest round. It only increases.
+    round_ms: TimestampMs,
+    /// The moves within [`MEMORY_MS`], the oldest first.
+    moves: SharedMap<TopicPartition, Vec<Move>>,
+    /// The partitions that an operator has reassigned. The controller has no wall clock, so the time is
+    /// that of the next round.
+    held: SharedMap<TopicPartition, Option<TimestampMs>>,
+}
+
+/// One change of [`Balancing`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum BalancingRecord {
+    Configured(Settings),
+    /// It follows the changes of the partitions in its entry.
+    Round {
+        now_ms: TimestampMs,
+        begun: Vec<Step>,
+        cancelled: Vec<(TopicPartition, Cancellation)>,
+    },
+    Held(Vec<TopicPartition>),
+}
+
+/// [`Balancing`] in a snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SnapshotBalancing {
+    settings: Settings,
+    round_ms: TimestampMs,
+    moves: Vec<(TopicPartition, Vec<Move>)>,
+    held: Vec<(TopicPartition, Option<TimestampMs>)>,
+}
+
+impl Balancing {
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub fn round_ms(&self) -> TimestampMs {
+        self.round_ms
+    }
+
+    /// The remembered moves, by partition and then from the oldest.
+    pub fn moves(&self) -> impl Iterator<Item = &Move> {
+        self.moves.iter().flat_map(|(_, moves)| moves)
+    }
+
+    /// Whether a step at this time would neither reverse nor repeat a recent one.
+    fn permits(&self, step: &Step, now_ms: TimestampMs) -> bool {
+        let stay_ms = (self.settings.interval_ms * STAY_INTERVALS).cast_signed();
+        let forbids = |earlier: &Move| {
+            if let Some((cancelled_ms, _)) = earlier.cancelled {
+                return now_ms.saturating_sub(cancelled_ms) < stay_ms;
+            }
+            let age_ms = now_ms.saturating_sub(earlier.begun_ms);
+            let returns = earlier.step.kind == step.kind && earlier.step.from == step.to;
+            let moves_on = earlier.step.kind == step.kind && earlier.step.to == step.from;
+            (returns && age_ms < MEMORY_MS)
+                || (moves_on && age_ms < stay_ms && step.goal != Goal::FullDisk)
+        };
+        !self.moves.get(&step.partition).is_some_and(|moves| moves.iter().any(forbids))
+    }
+
+    /// Whether a round has to date an operator's reassignment, or to end a hold that is over.
+    fn has_due_holds(&self, now_ms: TimestampMs) -> bool {
+        self.held.iter().any(|(_, since_ms)| since_ms.is_none_or(|it| has_expired(it, now_ms)))
+    }
+
+    pub(crate) fn to_snapshot(&self) -> Option<SnapshotBalancing> {
+        (*self != Self::default()).then(|| SnapshotBalancing {
+            settings: Settings::clone(&self.settings),
+            round_ms: self.round_ms,
+            moves: self.moves.iter().map(|(id, moves)| (*id, moves.clone())).collect(),
+            held: self.held.iter().map(|(id, since_ms)| (*id, *since_ms)).collect(),
+        })
+    }
+
+    pub(crate) fn from_snapshot(snapshot: SnapshotBalancing) -> Self {
+        let SnapshotBalancing { settings, round_ms, moves, held } = snapshot;
+        let mut this = Self { settings: Arc::new(settings), round_ms, ..Self::default() };
+        for (id, moves) in moves {
+            this.moves.insert(id, moves);
+        }
+        for (id, since_ms) in held {
+            this.held.insert(id, since_ms);
+        }
+        this
+    }
+
+    pub(crate) fn forget(&mut self, topic: &Topic) {
+        for partition in 0..topic.partition_count() {
+            let id = TopicPartition { topic_id: topic.id, partition };
+            if self.moves.contains_key(&id) {
+                self.moves.remove(&id);
+            }
+            if self.held.contains_key(&id) {
+                self.held.remove(&id);
+            }
+        }
+    }
+}
+
+fn has_expired(since_ms: TimestampMs, now_ms: TimestampMs) -> bool {
+    now_ms.saturating_sub(since_ms) >= MEMORY_MS
+}
+
+impl Image {
+    #[doc(hidden)]
+    pub fn balancing(&self) -> &Balancing {
+        &self.balancing
+    }
+
+    /// The balancer's move, if that is the reassignment which the partition is undergoing.
+    #[doc(hidden)]
+    pub fn running_move(&self, id: TopicPartition) -> Option<&Move> {
+        let (last, state) = (self.balancing.moves.get(&id)?.last()?, self.partition(id)?);
+        let is_running = state.adding == [last.step.to]
+            && state.removing == [last.step.from]
+            && last.cancelled.is_none()
+            && !self.balancing.held.contains_key(&id);
+        is_running.then_some(last)
+    }
+
+    #[doc(hidden)]
+    pub fn running_moves(&self) -> impl Iterator<Item = &Move> {
+        self.balancing.moves.iter().filter_map(|(id, _)| self.running_move(*id))
+    }
+
+    /// `moving`, `moved`, `cancelled`, or `replaced` if an operator or a drain has interfered.
+    #[doc(hidden)]
+    pub fn status_of_move(&self, one: &Move) -> &'static str {
+        let Step { partition: id, kind, to, .. } = one.step;
+        let is_last = self.balancing.moves.get(&id).and_then(|moves| moves.last()) == Some(one);
+        let is_there =
+            |state: &Arc<Partition>| state.replicas.contains(&to) && !state.adding.contains(&to);
+        if one.cancelled.is_some() {
+            "cancelled"
+        } else if self.running_move(id) == Some(one) {
+            "moving"
+        } else if is_last && kind == Kind::Replica && !self.partition(id).is_some_and(is_there) {
+            "replaced"
+        } else {
+            "moved"
+        }
+    }
+
+    /// Whether the balancer may touch the partition at all.
+    fn is_balanced_automatically(&self, topic: &Topic, id: TopicPartition) -> bool {
+        let Some(state) = topic.partition(id.partition) else { return false };
+        let is_excluded = |pattern: &String| wildcard::matches(pattern, &topic.name);
+        // The minimum is capped by the number of replicas, so an added one would block writes.
+        usize::from(topic.config.min_insync_replicas) <= state.replicas.len()
+            && !state.is_reassigning()
+            && !self.tiering(id).is_importing
+            && !self.balancing.held.contains_key(&id)
+            && !self.balancing.settings.exclude.iter().any(is_excluded)
+    }
+
+    /// Whether the balancer may take this step in a partition that it may touch. All replicas that stay
+    /// must be in sync, or the move could not complete.
+    fn permits_step(&self, step: &Step, now_ms: TimestampMs) -> bool {
+        let is_ready = |state: &Arc<Partition>| {
+            self.has_writable_leader(state)
+                && state.replicas.iter().all(|id| *id == step.from || state.isr.contains(id))
+        };
+        self.balancing.permits(step, now_ms) && self.partition(step.partition).is_some_and(is_ready)
+    }
+
+    /// Whether the partition is as safe and as available without the replica that a move is adding.
+    fn may_cancel(&self, step: &Step) -> bool {
+        let Ok((topic, state)) = self.require_partition(step.partition) else { return false };
+        let counts = state.isr.contains(&step.to) || state.elr.contains(&step.to);
+        let is_spare = state.isr.contains(&step.from)
+            && state.isr.len() > usize::from(topic.config.min_insync_replicas);
+        self.has_writable_leader(state) && (!counts || is_spare)
+    }
+
+    pub(crate) fn apply_balancing(&mut self, record: &BalancingRecord) {
+        match record {
+            BalancingRecord::Configured(settings) => {
+                Arc::make_mut(&mut self.balancing).settings = Arc::new(settings.clone());
+            }
+            BalancingRecord::Held(partitions) => {
+                for id in partitions {
+                    Arc::make_mut(&mut self.balancing).held.insert(*id, None);
+                }
+            }
+            BalancingRecord::Round { now_ms, begun, cancelled } => {
+                self.expire_balancing(*now_ms);
+                let Balancing { moves, round_ms, .. } = Arc::make_mut(&mut self.balancing);
+                *round_ms = *now_ms;
+                for (id, cause) in cancelled {
+                    if let Some(last) = moves.get_mut(id).and_then(|all| all.last_mut()) {
+                        last.cancelled = Some((*now_ms, *cause));
+                    }
+                }
+                for step in begun {
+                    let mut all = moves.get(&step.partition).cloned().unwrap_or_default();
+                    all.push(Move { step: *step, begun_ms: *now_ms, cancelled: None });
+                    moves.insert(step.partition, all);
+                }
+            }
+        }
+    }
+
+    fn expire_balancing(&mut self, now_ms: TimestampMs) {
+        let mut next = Balancing::clone(&self.balancing);
+        for (id, moves) in self.balancing.moves.iter() {
+            let is_old = |one: &Move| has_expired(one.begun_ms, now_ms);
+            if moves.iter().all(is_old) && self.running_move(*id).is_none() {
+                next.moves.remove(id);
+            } else if let old @ 1.. =
+                moves.partition_point(is_old).min(moves.len().saturating_sub(1))
+            {
+                next.moves.insert(*id, moves[old..].to_vec());
+            }
+        }
+        for (id, since_ms) in self.balancing.held.iter() {
+            match since_ms {
+                None => drop(next.held.insert(*id, Some(now_ms))),
+                Some(since_ms) if has_expired(*since_ms, now_ms) => drop(next.held.remove(id)),
+                Some(_) => {}
+            }
+        }
+        self.balancing = Arc::new(next);
+    }
+}

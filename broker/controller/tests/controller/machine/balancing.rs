@@ -1,0 +1,191 @@
+//! Continuous balancing, in a seeded simulation. `BALANCING_SEEDS=N` runs the large one with N seeds.
+
+mod world;
+
+use tidemark_controller::{
+    Command, Reassign, ReassignPartition, SetDraining,
+    balancing::{Cancellation, ChangeBalancing, Pause, State},
+    plan::{Goal, Kind},
+};
+use tidemark_protocol::{BrokerId, TopicPartition, messages::BalancerRequest};
+
+use self::world::{GIB, World};
+use super::rig::Rig;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// 90 brokers with disks of two sizes and skewed partitions, and 10 empty brokers.
+fn large(seed: u64) -> World {
+    let mut world = World::new(seed);
+    for id in 0..90 {
+        world.add_broker(if id % 5 == 0 { 2_000 * GIB } else { 1_000 * GIB });
+    }
+    for topic in 0..12 {
+        world.add_topic(&format!("topic-{topic}"), 50, (0, 0));
+    }
+    for id in world.loads.keys().copied().collect::<Vec<_>>() {
+        // A few partitions are almost twenty times as large or as busy as most.
+        let mut skewed = || 10_000 / (60 + world.below(1_000));
+        let load = (skewed() * GIB / 8, skewed() << 15);
+        world.loads.insert(id, load);
+    }
+    for _ in 0..10 {
+        world.add_broker(1_000 * GIB);
+    }
+    world.switch(true, 100);
+    world
+}
+
+/// Three brokers with 60 partitions, and three empty ones.
+fn small() -> World {
+    let mut world = World::new(1);
+    (0..3).for_each(|_| world.add_broker(1_000 * GIB));
+    world.add_topic("t", 60, (5 * GIB, 0));
+    (0..3).for_each(|_| world.add_broker(1_000 * GIB));
+    world.switch(true, 4);
+    world
+}
+
+/// The largest disk use in percent of the mean.
+fn worst(world: &World) -> u64 {
+    let fill = world.fill();
+    let used: u64 = fill.iter().map(|(id, fill)| fill * (world.capacities[id] / GIB)).sum();
+    let capacity: u64 = world.capacities.values().map(|it| it / GIB).sum();
+    fill.values().max().unwrap() * 100 * capacity / used
+}
+
+fn reassign(rig: &mut Rig, partition: TopicPartition, replicas: &[BrokerId]) {
+    let changes = vec![ReassignPartition { partition, replicas: Some(replicas.to_vec()) }];
+    let command = Reassign { changes, throttle_bytes_per_second: None, keeps_replica_count: false };
+    rig.run(Command::Reassign(command)).unwrap();
+}
+
+#[test]
+fn a_hundred_brokers_converge_despite_failures_and_then_stay_still() {
+    for seed in 0..std::env::var("BALANCING_SEEDS").map_or(1, |it| it.parse().unwrap()) {
+        let mut world = large(seed);
+        let before = worst(&world);
+        for _ in 0..2 {
+            world.until(40, |state| *state == State::Moving);
+            let destination = world.image().running_moves().next().map(|it| it.step.to);
+            let other = u32::try_from(world.below(100)).unwrap() + 1;
+            world.down.extend(destination.into_iter().chain([other]));
+            world.round();
+            world.fail_over();
+            world.stays_still(16);
+            assert_eq!(world.image().running_moves().count(), 0, "no move waits for the dead");
+            world.down.clear();
+        }
+        let state = world.converge();
+        let (after, moves) = (worst(&world), world.begun.len());
+        let rounds = world.rounds;
+        println!("seed {seed}: {before}% to {after}% in {moves} moves, {rounds} rounds; {state}");
+        assert!(before > 150 && after <= 110, "seed {seed}: from {before}% to {after}%");
+        world.stays_still(20);
+        world.down.insert(5);
+        world.stays_still(5);
+        world.down.clear();
+        world.fail_over();
+        world.stays_still(30);
+    }
+}
+
+#[test]
+fn new_brokers_fill_and_nothing_moves_once_the_moves_are_forgotten() {
+    let mut world = small();
+    world.loads.values_mut().for_each(|load| load.1 = 4 << 20);
+    assert_eq!(world.converge(), State::Balanced);
+    assert!(worst(&world) <= 105, "{:?}", world.fill());
+    assert_eq!(world.begun[0].to_string().split(" has ").count(), 3, "{}", world.begun[0]);
+    world.clock_ms += 2 * DAY_MS;
+    world.stays_still(200);
+}
+
+#[test]
+fn a_nearly_full_disk_is_relieved_first_and_a_small_one_is_not_filled() {
+    let mut world = small();
+    world.capacities.extend([(1, 310 * GIB), (5, 20 * GIB)]);
+    world.converge();
+    assert_eq!((world.begun[0].step.goal, world.begun[0].step.from), (Goal::FullDisk, 1));
+    assert!(world.fill().values().all(|fill| *fill < 800), "{:?}", world.fill());
+}
+
+#[test]
+fn it_is_off_by_default_and_begins_nothing_once_it_is_switched_off() {
+    assert!(!Rig::new().machine.image().balancing().settings().is_enabled);
+    let mut world = small();
+    world.until(20, |state| *state == State::Moving);
+    world.switch(false, 4);
+    world.stays_still(30);
+    assert_eq!((world.round(), world.image().running_moves().count()), (State::Off, 0));
+}
+
+#[test]
+fn it_pauses_without_current_reports_and_during_a_drain() {
+    let mut world = small();
+    assert!(matches!(world.round(), State::Paused(Pause::Settling { .. })));
+    world.silent.insert(2);
+    world.stays_still(20);
+    assert_eq!(world.round(), State::Paused(Pause::NoReport(2)));
+    (world.silent, world.report_age_ms) = ([].into(), 20_000);
+    world.stays_still(20);
+    assert_eq!(world.round(), State::Paused(Pause::StaleReports));
+    (world.report_age_ms, world.copy_percent) = (0, 0);
+    world.rig.run(Command::SetDraining(SetDraining { broker_id: 1, draining: true })).unwrap();
+    world.stays_still(20);
+    assert_eq!(world.round(), State::Paused(Pause::Draining(1)));
+    world.copy_percent = 100;
+    world.converge();
+    assert_eq!(world.fill()[&1], 0);
+}
+
+#[test]
+fn an_operators_reassignment_is_awaited_and_kept() {
+    let mut world = small();
+    world.copy_percent = 0;
+    let ids = world.rig.ids("t");
+    for id in &ids[..50] {
+        reassign(&mut world.rig, *id, &[4, 2, 3]);
+    }
+    world.stays_still(20);
+    assert_eq!(world.round(), State::Paused(Pause::Reassigning(50)));
+    world.copy_percent = 100;
+    assert!(matches!(world.converge(), State::Limited(_)));
+    assert!(ids[..50].iter().all(|id| world.rig.partition(*id).replicas == [4, 2, 3]));
+    world.clock_ms += DAY_MS;
+    world.until(5, |state| *state == State::Moving);
+    assert_eq!(world.converge(), State::Balanced);
+}
+
+#[test]
+fn an_excluded_topic_stays() {
+    let mut world = small();
+    let mut request = BalancerRequest::default();
+    request.exclude = Some(vec!["t*".to_owned()]);
+    world.submit(&ChangeBalancing::Configure(request));
+    world.stays_still(30);
+}
+
+#[test]
+fn a_copy_that_does_not_advance_is_cancelled() {
+    let mut world = small();
+    world.copy_percent = 0;
+    world.until(20, |state| *state == State::Moving);
+    let first = world.begun.iter().find(|it| it.step.kind == Kind::Replica).unwrap().step;
+    for _ in 0..62 {
+        world.round();
+    }
+    let cancelled =
+        world.image().balancing().moves().find(|it| it.step == first).unwrap().cancelled;
+    assert_eq!(cancelled.unwrap().1, Cancellation::Stalled);
+    assert!(!world.rig.partition(first.partition).replicas.contains(&first.to));
+}
+
+#[test]
+fn it_stays_off_below_its_feature_level() {
+    let mut rig = Rig::with_brokers(3);
+    let mut request = BalancerRequest::default();
+    request.enabled = Some(true);
+    let refused = rig.machine.change_balancing(rig.now_ms, &ChangeBalancing::Configure(request));
+    assert!(refused.unwrap_err().message.contains("tidemark cluster upgrade"));
+}
