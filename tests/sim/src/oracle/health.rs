@@ -2,8 +2,9 @@
 //! outstanding. A replica outside the ISR makes it unhealthy anyway. For one inside, its broker has
 //! to report the damage within [`REPORT_US`].
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
+use tidemark_protocol::Offset;
 use tidemark_storage::disk::Disk as _;
 
 use super::{ReplicaKey, Verdict, require};
@@ -36,18 +37,22 @@ pub fn check(world: &mut World) -> Verdict {
 }
 
 /// Whether the broker reports its damage. Returns `None` unless the replica is in sync, and its
-/// broker has quarantined offsets or has had a read error on one of its segments.
+/// broker has quarantined offsets or has had a read error on a segment without deleted records.
 fn is_reported(world: &World, (id, partition): ReplicaKey) -> Option<bool> {
     let node = &world.nodes[&id];
     let broker = &node.process().filter(|_| !node.is_paused())?.broker;
     world.model.metadata.partition(partition).filter(|it| it.isr.contains(&id))?;
     let dir = world.log_dir(partition)?;
     let mut files = node.disk.list(&dir).ok()?.into_iter().map(|entry| dir.join(entry.name));
-    // Only runs with damage scripts track repairs, and a repair may leave the bad sectors below the
-    // log start.
+    let log_start = world.model.replicas.get(&(id, partition))?.start;
+    // A read passes over the deleted records of its segment, and bad sectors among them are no damage.
+    // A repair may leave some there too.
     let has_failed_read = world.shape.survives_damage
-        && files.any(|it| {
-            it.extension().is_some_and(|it| it == "log") && node.disk.has_failed_read(&it)
-        });
+        && files.any(|it| segment_base(&it) >= Some(log_start) && node.disk.has_failed_read(&it));
     (has_failed_read || broker.damaged_from(partition).is_some()).then(|| broker.reports_damage())
+}
+
+/// The first offset of a segment. `None` for any other file.
+fn segment_base(path: &Path) -> Option<Offset> {
+    path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok()
 }
