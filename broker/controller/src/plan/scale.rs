@@ -42,6 +42,8 @@ pub(super) struct Scale {
     pub(super) tolerance: f64,
     /// Half of the tolerance of [`Precision::Close`].
     margin: f64,
+    /// How much less than the difference an overshoot must be. At rest, more than noise can explain.
+    gain: f64,
     negligible: f64,
 }
 
@@ -49,15 +51,16 @@ impl Scale {
     pub(super) fn of(model: &Model<'_>, resource: Resource, precision: Precision) -> Self {
         let mean = model.mean(resource, None);
         let racks = model.brokers.iter().map(|broker| broker.rack + 1).max().unwrap_or(0);
+        let tolerance = precision.tolerance(resource, mean);
+        let margin = tolerance.min(Precision::Close.tolerance(resource, mean)) / 2.0;
+        let is_noisy = precision == Precision::Loose && resource == Resource::Traffic;
         Self {
             resource,
             mean,
             rack_means: (0..racks).map(|rack| model.mean(resource, Some(rack))).collect(),
-            tolerance: precision.tolerance(resource, mean),
-            margin: precision
-                .tolerance(resource, mean)
-                .min(Precision::Close.tolerance(resource, mean))
-                / 2.0,
+            tolerance,
+            margin,
+            gain: if is_noisy { 2.0 * tolerance } else { margin },
             negligible: NEGLIGIBLE * mean / model.mean(Resource::Replicas, None).max(1.0),
         }
     }
@@ -78,7 +81,7 @@ impl Scale {
     /// so much smaller that noise does not call for the opposite shift.
     pub(super) fn is_improved(&self, model: &Model<'_>, shift: Shift) -> bool {
         let Some([before, after]) = self.levels(model, shift) else { return false };
-        after.1 - after.0 <= before.0 - before.1 - self.margin
+        after.1 - after.0 <= before.0 - before.1 - self.gain
     }
 
     /// Whether a shift for a later goal would give this one new work: it takes its brokers further apart,

@@ -68,7 +68,8 @@ fn a_hundred_brokers_converge_despite_failures_and_then_stay_still() {
         for _ in 0..2 {
             world.until(40, |state| *state == State::Moving);
             let destination = world.image().running_moves().next().map(|it| it.step.to);
-            let other = u32::try_from(world.below(100)).unwrap() + 1;
+            // One with replicas, because an empty broker that is down causes no pause.
+            let other = u32::try_from(world.below(90)).unwrap() + 1;
             world.down.extend(destination.into_iter().chain([other]));
             world.round();
             world.fail_over();
