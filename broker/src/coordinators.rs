@@ -8,6 +8,7 @@
 //! the log. Only [`groups`], [`transactions`] and [`registry`] know about their kinds.
 
 pub(crate) mod active;
+pub(crate) mod group_settings;
 pub(crate) mod groups;
 mod held_heartbeats;
 pub(crate) mod host;

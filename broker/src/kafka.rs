@@ -40,7 +40,7 @@ use tidemark_protocol::{
     TopicId, TopicPartition,
     kafka::{
         Decodable, Encodable, HeaderVersion, Message, Request, RequestError, ResponseError,
-        StrBytes, decode_request, messages::ApiKey,
+        StrBytes, decode_request, messages::ApiKey, streams,
     },
     messages::{Isolation, MetadataRequest, MetadataResponse, Operation, WantedState},
 };
@@ -81,6 +81,8 @@ pub(crate) struct KafkaHandler {
     is_mirror: bool,
     is_encrypted: bool,
     request_bytes_max: usize,
+    /// When the connection was opened, on the monotonic clock.
+    opened_ms: u64,
     /// The quota that is reserved for the next request.
     reservation: Option<Reservation>,
     fetch_session: fetch::SessionSlot,
@@ -103,6 +105,7 @@ impl KafkaHandler {
         let request_bytes_max =
             usize::try_from(broker.config.max_kafka_request_bytes).unwrap_or(usize::MAX);
         Self {
+            opened_ms: broker.clock.monotonic_ms(),
             broker: Guarded::naming_resources(broker, caller),
             logins: sasl::Logins::default(),
             client_id: StrBytes::default(),
@@ -206,6 +209,15 @@ impl KafkaHandler {
         Started::Reply { held_bytes: 0, pending: Pending::Ready(Reply::closing(reason)) }
     }
 
+    fn framing_error(&self, error: &RequestError) -> FramingError {
+        if let RequestError::UnknownApi(key) = error {
+            self.broker.metrics.requests().unsupported(format!("kafka {key}"));
+        }
+        let reason = error.to_string();
+        self.log_closing(&reason);
+        FramingError(reason)
+    }
+
     /// The client cannot be told, so the log is.
     fn log_closing(&self, reason: &str) {
         let client = self.broker.caller().peer_ip;
@@ -286,14 +298,12 @@ impl ProtocolHandler for KafkaHandler {
         if let Some(request) = standby::decode(buffer) {
             return request.map(|request| request.map(Incoming::State));
         }
-        let mut request = decode_request(buffer, self.request_bytes_max).map_err(|error| {
-            if let RequestError::UnknownApi(key) = error {
-                self.broker.metrics.requests().unsupported(format!("kafka {key}"));
-            }
-            let reason = error.to_string();
-            self.log_closing(&reason);
-            FramingError(reason)
-        })?;
+        if let Some(request) = streams::decode_request(buffer, self.request_bytes_max) {
+            let request = request.map_err(|error| self.framing_error(&error))?;
+            return Ok(request.map(Incoming::Streams));
+        }
+        let request = decode_request(buffer, self.request_bytes_max);
+        let mut request = request.map_err(|error| self.framing_error(&error))?;
         if let Some(id) = request.as_mut().and_then(|request| request.client_id.as_mut()) {
             if *id != self.client_id {
                 // A slice would keep all that was received with it, for as long as a request waits for its flush.

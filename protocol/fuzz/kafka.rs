@@ -1,6 +1,8 @@
 //! Entry points for Kafka requests and message sets, shared by the `kafka` fuzz target and the
 //! regular tests.
 
+use std::fmt::Debug;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use tidemark_protocol::{
     batch::batches,
@@ -13,6 +15,7 @@ use tidemark_protocol::{
             ShareAcknowledgeRequest, ShareFetchRequest,
         },
         share::acknowledgements,
+        streams::{self, DescribeRequest, HeartbeatRequest, Wire},
     },
     limits,
 };
@@ -33,6 +36,12 @@ fn read_request(data: &[u8]) {
     let mut frame = BytesMut::new();
     frame.put_u32(u32::try_from(data.len()).expect("fuzz inputs are small"));
     frame.put_slice(data);
+    if let Some(Ok(Some(request))) = streams::decode_request(&mut frame, REQUEST_BYTES_MAX) {
+        return match request.api {
+            streams::Api::StreamsGroupHeartbeat => read_again::<HeartbeatRequest>(&request),
+            _ => read_again::<DescribeRequest>(&request),
+        };
+    }
     let Ok(Some(request)) = decode_request(&mut frame, REQUEST_BYTES_MAX) else { return };
     let decode: fn(Request) -> bool = match request.api.key {
         ApiKey::Produce => |request| request.decode::<ProduceRequest>().is_ok(),
@@ -51,6 +60,19 @@ fn read_request(data: &[u8]) {
         _ => return,
     };
     decode(request);
+}
+
+/// A request of a Streams group is the same after it is encoded and decoded again.
+fn read_again<M: Wire + Debug + PartialEq>(request: &streams::Request) {
+    // The encoder cuts longer strings, and an invalid byte takes three after decoding.
+    const UNCUT_BYTES_MAX: usize = 10_000;
+    let Ok(message) = request.decode::<M>() else { return };
+    let again = streams::encode_request((request.api, request.version), 0, "", &message);
+    let again = streams::decode_request(&mut again.expect("it is small").into(), usize::MAX);
+    let again = again.and_then(Result::ok).flatten().expect("it was written here");
+    if request.wire_bytes <= UNCUT_BYTES_MAX {
+        assert_eq!(again.decode(), Ok(message));
+    }
 }
 
 /// Acknowledgements ascend, and are no more than the types that were sent.

@@ -3,7 +3,8 @@
 //! The message types come from the `kafka-protocol` crate. This module adds framing, headers,
 //! validation of every length before allocation ([`layout`]), zero-copy fetch responses
 //! ([`fetch`]), a fast path for [`produce`], and the versions that the crate does not support:
-//! `rewrite` for their messages, and [`message_set`] for their records.
+//! `rewrite` for their messages, and [`message_set`] for their records. The APIs of Streams groups are
+//! entirely in [`streams`].
 
 pub mod apis;
 mod consumer_protocol;
@@ -14,6 +15,8 @@ pub mod message_set;
 pub mod produce;
 mod rewrite;
 pub mod share;
+#[doc(hidden)]
+pub mod streams;
 #[doc(hidden)]
 pub mod writer;
 
@@ -120,6 +123,15 @@ pub fn decode_next_request(
     bytes_max: usize,
     last_bytes: usize,
 ) -> Result<Option<Request>, RequestError> {
+    cut_frame(buffer, bytes_max, last_bytes)?.map(open).transpose()
+}
+
+/// The next request without its prefix, once it is whole.
+fn cut_frame(
+    buffer: &mut BytesMut,
+    bytes_max: usize,
+    last_bytes: usize,
+) -> Result<Option<Bytes>, RequestError> {
     let Some(prefix) = buffer.first_chunk() else { return Ok(None) };
     let claimed = i32::from_be_bytes(*prefix);
     let length = usize::try_from(claimed).ok().filter(|length| *length <= bytes_max);
@@ -131,10 +143,11 @@ pub fn decode_next_request(
     }
     let mut frame = buffer.split_to(wire_bytes).freeze();
     frame.advance(PREFIX_BYTES);
-    open(frame, wire_bytes).map(Some)
+    Ok(Some(frame))
 }
 
-fn open(mut frame: Bytes, wire_bytes: usize) -> Result<Request, RequestError> {
+fn open(mut frame: Bytes) -> Result<Request, RequestError> {
+    let wire_bytes = PREFIX_BYTES + frame.len();
     let Some(head) = frame.first_chunk::<HEAD_BYTES>() else {
         return Err(RequestError::Header(format!("truncated at {} bytes", frame.len())));
     };

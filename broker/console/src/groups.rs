@@ -10,7 +10,10 @@ use tidemark_client::{
     Admin, AdminError,
     protocol::{
         TopicId, TopicPartition,
-        messages::{GroupLag, GroupSeek, MemberDescription, OffsetChange, RemovalReason},
+        messages::{
+            GroupLag, GroupSeek, GroupState, MemberDescription, OffsetChange, RemovalReason,
+            STREAMS,
+        },
         queue::SHARE,
     },
 };
@@ -134,6 +137,9 @@ struct Described {
     state: &'static str,
     coordinator: u32,
     is_share_group: bool,
+    is_streams_group: bool,
+    /// Whether it is a Streams group whose topics are missing or wrongly partitioned.
+    awaits_topics: bool,
     members: Vec<Member>,
     partitions: Vec<PartitionLag>,
     lag: Sum,
@@ -214,7 +220,10 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome
     let mut partitions: Vec<_> = lags.iter().map(|lag| partition(lag, &names)).collect();
     partitions
         .sort_by(|left, right| (&left.topic, left.partition).cmp(&(&right.topic, right.partition)));
+    let is_streams_group = !group.is_classic && group.protocol.as_deref() == Some(STREAMS);
     respond(&Described {
+        is_streams_group,
+        awaits_topics: is_streams_group && group.state == GroupState::PreparingRebalance,
         name: group.group,
         state: state_name(group.state),
         coordinator: group.coordinator,

@@ -153,13 +153,14 @@ export function Group({ name, cluster }) {
   return html`
     <div class="title">
       <div>${title}
-        <p class="about"><${State} of=${group.state} /> ${group.members.length > 0 && `${counted(group.members.length, 'member')}, `}lag ${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
+        <p class="about"><${State} of=${group.state} /> ${group.is_streams_group && 'Kafka Streams, '}${group.members.length > 0 && `${counted(group.members.length, 'member')}, `}lag ${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
       </div>
       ${canWrite && html`<span>${group.members.length > 0 && html`<small>stop the group's consumers to reset offsets</small> `}
         <button type="button" disabled=${group.members.length > 0 || topics.length === 0} onClick=${() => setSeeking(true)}>Reset offsets…</button></span>`}
     </div>
     <${Problem} text=${error} />
     ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group consumed them.</p>`}
+    ${group.awaits_topics && html`<p class="bad">This group gets no tasks until its topics exist and have matching partition counts. The application's log names them.</p>`}
     <${LastHour} name=${name} />
     ${group.is_share_group && html`<${Queue} name=${name} cluster=${cluster} />`}
     <h2>Partitions</h2>

@@ -1,4 +1,4 @@
-//! The settings of share groups. They are in the metadata because every partition leader needs them,
+//! The settings of share groups and Streams groups. They are in the metadata because every partition leader needs them,
 //! also before the group exists.
 //!
 //! The controller only bounds them: brokers know their names and values.
@@ -16,6 +16,9 @@ use crate::{
 
 /// Share groups have records of their own, in the metadata and in `__groups`.
 pub const SHARE_GROUPS: Feature = Feature::new(FeatureLevel::V3, "share groups");
+/// Streams groups have records of their own in `__groups`.
+#[doc(hidden)]
+pub const STREAMS_GROUPS: Feature = Feature::new(FeatureLevel::V4, "Streams groups");
 /// Most groups with settings.
 const GROUPS_MAX: usize = 10_000;
 /// Most bytes of a group's name and all its settings.

@@ -51,7 +51,7 @@ pub use command::{
 pub use decide::Decision;
 pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, REPLICAS_MAX};
 pub use feature_level::{Feature, FeatureLevel};
-pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS};
+pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS, STREAMS_GROUPS};
 pub use image::{Broker, Image, Partition, Topic};
 #[doc(hidden)]
 pub use leader_racks::{LeaderRacks, RACK_PREFERENCE};

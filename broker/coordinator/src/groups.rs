@@ -1,6 +1,6 @@
 //! The group coordinator: one for each partition of the internal topic of groups.
 //!
-//! [`GroupCoordinator`] loads the log, and routes each request and timer to one of five parts:
+//! [`GroupCoordinator`] loads the log, and routes each request and timer to one of six parts:
 //!
 //! | Part | Responsibility |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | `ConsumerMembership` | groups with server-side assignment (KIP-848), and protocol changes |
 //! | `OffsetManager` | committed offsets: plain and transactional commits, resets, expiry |
 //! | [`ShareGroups`] | share groups: members, and the progress that partition leaders store |
+//! | `StreamsMembership` | Streams groups (KIP-1071): topologies, and the assignment of tasks |
 //! | `Inspector` | lists and describes groups |
 //!
 //! All parts write to one log and one decision, so each borrows the shared `Context` for the length
@@ -21,11 +22,15 @@ mod describe;
 mod embedded;
 mod footprint;
 mod offsets;
+mod reconcile;
 pub mod record;
 pub mod request;
+mod sessions;
 mod share;
 pub mod signed_offset;
 pub mod state;
+#[doc(hidden)]
+pub mod streams;
 mod subscription;
 
 use std::sync::Arc;
@@ -42,10 +47,11 @@ pub use self::{
 use self::{
     classic::ClassicMembership,
     consumer::ConsumerMembership,
-    context::{Context, Timer},
+    context::{Cause, Context, Timer},
     describe::Inspector,
     offsets::{Guards, OffsetManager},
     record::Change,
+    streams::StreamsMembership,
 };
 use crate::{
     ProducerEpoch, ProducerId,
@@ -151,6 +157,7 @@ impl GroupLoader {
         coordinator.consumer().restore(now);
         coordinator.classic().restore(now);
         coordinator.shares(now).restore();
+        coordinator.streams().restore(now);
         coordinator.offsets().schedule_expiry(now);
         let decision = coordinator.on_topics(topics);
         Ok((coordinator, decision))
@@ -280,7 +287,10 @@ impl GroupCoordinator {
             }
             _ => return false,
         };
-        let is_due = age_ms >= age_ms_max;
+        self.reserve_proof_if(age_ms >= age_ms_max)
+    }
+
+    fn reserve_proof_if(&mut self, is_due: bool) -> bool {
         self.context.out.base_offset += Offset::from(is_due);
         is_due
     }
@@ -302,6 +312,10 @@ impl GroupCoordinator {
         {
             match timer {
                 Timer::Session { group, member } => self.session_expired(now, &group, &member),
+                Timer::Revocation { group, member } if self.context.streams(&group).is_some() => {
+                    let reason = RemovalReason::MissedRebalanceDeadline;
+                    self.streams().expire(now, &group, &member, reason);
+                }
                 Timer::Revocation { group, member } => {
                     self.consumer().revocation_expired(now, &group, &member);
                 }
@@ -309,6 +323,9 @@ impl GroupCoordinator {
                 Timer::Sync { group } => self.classic().sync_expired(now, &group),
                 Timer::PendingJoin { group, member } => {
                     self.classic().pending_join_expired(now, &group, &member);
+                }
+                Timer::FirstAssignment { group } => {
+                    self.context.stale_targets.insert(group, Cause::Members);
                 }
                 Timer::Expire => {
                     self.offsets().expire(now);
@@ -318,7 +335,7 @@ impl GroupCoordinator {
                 Timer::Backlog => self.offsets().drop_offsets_of_deleted_topics(),
             }
         }
-        self.consumer().update_stale_targets();
+        self.update_stale_targets();
         self.context.finish_decision()
     }
 
@@ -332,9 +349,24 @@ impl GroupCoordinator {
             self.offsets().drop_offsets_of_deleted_topics();
             self.context.schedule_share_sweep();
         }
-        self.consumer().invalidate_targets();
-        self.consumer().update_stale_targets();
+        self.context.invalidate_targets();
+        self.update_stale_targets();
         self.context.finish_decision()
+    }
+
+    /// Updates outdated targets, for as many groups as fit the decision.
+    fn update_stale_targets(&mut self) {
+        while !self.context.out.is_full() {
+            let Some((group, cause)) = self.context.stale_targets.pop_first() else { return };
+            if self.context.streams(&group).is_some() {
+                self.streams().update_targets(&group, cause, None);
+            } else {
+                self.consumer().update_targets(&group, cause);
+            }
+        }
+        if !self.context.stale_targets.is_empty() {
+            self.context.schedule_backlog();
+        }
     }
 
     fn dispatch(&mut self, now: Now, token: Token, request: GroupRequest) -> Outcome {
@@ -397,6 +429,7 @@ impl GroupCoordinator {
 
     fn join_group(&mut self, now: Now, token: Token, join: JoinGroup) -> Outcome {
         self.classic().check_join(&join)?;
+        self.context.check_no_streams_members(&join.group)?;
         if self.context.is_mixed(&join.group) {
             return self.consumer().join_mixed(now, token, join);
         }
@@ -428,6 +461,9 @@ impl GroupCoordinator {
         if self.context.is_classic(&leave.group) {
             return Ok(self.classic().leave_group(now, leave));
         }
+        if self.context.streams(&leave.group).is_some() {
+            return Ok(self.streams().remove_members(now, leave));
+        }
         Ok(self.consumer().leave_mixed(now, leave))
     }
 
@@ -435,6 +471,9 @@ impl GroupCoordinator {
         let RemoveMember { group, member } = remove;
         if self.context.is_classic(group) {
             return self.classic().remove_member(now, group, member);
+        }
+        if self.context.streams(group).is_some() {
+            return self.streams().remove_member(now, group, member);
         }
         self.consumer().remove_member(now, group, member)
     }
@@ -445,6 +484,8 @@ impl GroupCoordinator {
             let removed =
                 self.shares(now).remove_member(group, member, RemovalReason::SessionTimedOut);
             removed.expect("it is a member");
+        } else if self.context.streams(group).is_some() {
+            self.streams().expire(now, group, member, RemovalReason::SessionTimedOut);
         } else if state.group(group).is_some_and(|group| group.members.contains_key(member)) {
             self.consumer().session_expired(now, group, member);
         } else {
@@ -466,6 +507,10 @@ impl GroupCoordinator {
 
     fn shares(&mut self, now: Now) -> ShareGroups<'_> {
         ShareGroups::new(&mut self.context, now)
+    }
+
+    fn streams(&mut self) -> StreamsMembership<'_> {
+        StreamsMembership::new(&mut self.context)
     }
 
     fn inspector(&self) -> Inspector<'_> {

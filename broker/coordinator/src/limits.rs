@@ -33,6 +33,19 @@ pub const CLASSIC_MEMBER_BYTES_MAX: usize = 1 << 20;
 pub const CLASSIC_GROUP_BYTES_MAX: usize = 16 << 20;
 /// Most protocols a classic member may offer.
 pub const CLASSIC_PROTOCOLS_MAX: usize = 100;
+/// Most subtopologies of a Streams group.
+pub(crate) const SUBTOPOLOGIES_MAX: usize = 1_000;
+/// Most topics of a topology. A topic counts each time that it is named.
+pub(crate) const TOPOLOGY_TOPICS_MAX: usize = 10_000;
+/// Most bytes of a topology's record.
+pub(crate) const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
+/// Most active tasks of a Streams group. The targets of all members have to fit one decision.
+pub(crate) const TASKS_MAX: usize = 20_000;
+/// Most standby replicas of a task.
+#[doc(hidden)]
+pub const STANDBY_REPLICAS_MAX: u32 = 8;
+/// Most client tags of a Streams member.
+pub(crate) const CLIENT_TAGS_MAX: usize = 32;
 /// Most transactional ids in one coordinator. Beyond it, those that have been idle longest are
 /// forgotten.
 pub const TRANSACTIONS_MAX: usize = 100_000;

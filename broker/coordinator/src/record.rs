@@ -42,6 +42,12 @@ impl Record {
         decode_key::<String>(&self.key).is_ok_and(|key| key == OPENING)
     }
 
+    /// Whether the key is an enum's variant whose name begins like this.
+    pub(crate) fn key_starts_with(&self, prefix: &[u8]) -> bool {
+        // The name follows the version, a map's marker and a string's marker.
+        self.key.get(3..).is_some_and(|name| name.starts_with(prefix))
+    }
+
     /// Length of key and value, in bytes.
     pub fn bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Vec::len)

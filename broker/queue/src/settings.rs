@@ -35,9 +35,19 @@ pub enum Kind {
     OneOf(&'static [&'static str]),
     Start,
     Topic,
+    /// Words with commas between them.
+    #[doc(hidden)]
+    List,
 }
 
-const fn row(name: &'static str, default: &'static str, kind: Kind, doc: &'static str) -> Setting {
+/// A row of a table of settings.
+#[doc(hidden)]
+pub const fn row(
+    name: &'static str,
+    default: &'static str,
+    kind: Kind,
+    doc: &'static str,
+) -> Setting {
     Setting { name, default, kind, doc }
 }
 
@@ -193,6 +203,9 @@ impl Setting {
             Kind::OneOf(words) => words.join(" or "),
             Kind::Start => "earliest, latest, or a duration such as by_duration:PT1H".to_owned(),
             Kind::Topic => "the name of a topic that does not start with __".to_owned(),
+            Kind::List => {
+                format!("names with commas between them, of {TOPIC_NAME_BYTES_MAX} bytes in all")
+            }
         }
     }
 
@@ -208,6 +221,10 @@ impl Setting {
             Kind::OneOf(words) => words.contains(&&*lower).then_some(lower),
             Kind::Start => parse_start(value).map(|_| value.to_owned()),
             Kind::Topic => (!value.starts_with("__")).then(|| value.to_owned()),
+            Kind::List => {
+                let words: Vec<_> = value.split(',').map(str::trim).collect();
+                (value.is_empty() || !words.contains(&"")).then(|| words.join(","))
+            }
         };
         canonical.ok_or_else(|| {
             let value = &value[..value.floor_char_boundary(100)];

@@ -7,11 +7,15 @@ use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 use tidemark_controller::Image;
 use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
-    groups::{CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets, ShareGroups},
+    groups::{
+        CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets, ShareGroups,
+        streams::{StreamsHeartbeat, StreamsOutcome},
+    },
     memory::MemoryUse,
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, Offset, PartitionIndex, TopicPartition, kafka::decode_assignment,
+    ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
+    kafka::{decode_assignment, streams::DescribedGroup},
     quantity::millis,
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -19,8 +23,8 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, topics};
 use crate::{access::readers, memory::state::Share, node::Node};
 
-/// Longest wait until a decision about share groups is committed.
-const SHARE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait until a decision about share groups or Streams groups is committed.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a group coordinator is asked.
 #[derive(Debug)]
@@ -29,6 +33,16 @@ pub(crate) enum GroupCall {
     Request(GroupRequest),
     Mirror(MirrorOffsets),
     Share(ShareCall),
+    StreamsHeartbeat {
+        beat: Box<StreamsHeartbeat>,
+        /// Partitions that the coordinator must have heard of.
+        needs: Vec<TopicPartition>,
+        result: oneshot::Sender<StreamsOutcome>,
+    },
+    DescribeStreams {
+        group: String,
+        result: oneshot::Sender<DescribedGroup>,
+    },
 }
 
 type Decide = Box<dyn FnOnce(&mut ShareGroups<'_>) -> Result<(), Failure> + Send>;
@@ -55,16 +69,44 @@ impl Coordinators {
         needs: Vec<TopicPartition>,
         decide: impl FnOnce(&mut ShareGroups<'_>) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let partition = topics::partition_of_group(&self.node.image(), group)?;
-        let (sender, mut result) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         // An error of the channel: the caller has given up.
         let decide: Decide = Box::new(move |shares| decide(shares).map(|it| drop(sender.send(it))));
-        let committed = self.groups.ask(partition, GroupCall::Share(ShareCall { needs, decide }));
-        timeout(SHARE_TIMEOUT, committed).await.map_err(|_elapsed| {
-            let message =
-                "the coordinator has not committed in time; the request may still take effect";
-            Failure::new(ErrorCode::Timeout, message)
-        })??;
+        self.once_committed(group, GroupCall::Share(ShareCall { needs, decide }), result).await
+    }
+
+    /// Like [`Self::decide_on_shares`], for the heartbeat of a Streams member.
+    pub(crate) async fn streams_heartbeat(
+        &self,
+        beat: StreamsHeartbeat,
+        needs: Vec<TopicPartition>,
+    ) -> Result<StreamsOutcome, Failure> {
+        let (group, (result, receiver)) = (beat.request.group_id.clone(), oneshot::channel());
+        let call = GroupCall::StreamsHeartbeat { beat: Box::new(beat), needs, result };
+        self.once_committed(&group, call, receiver).await
+    }
+
+    pub(crate) async fn describe_streams(&self, group: &str) -> Result<DescribedGroup, Failure> {
+        let (result, receiver) = oneshot::channel();
+        let call = GroupCall::DescribeStreams { group: group.to_owned(), result };
+        self.once_committed(group, call, receiver).await
+    }
+
+    /// The result that the call sends when it is decided, once that decision is committed.
+    async fn once_committed<T>(
+        &self,
+        group: &str,
+        call: GroupCall,
+        mut result: oneshot::Receiver<T>,
+    ) -> Result<T, Failure> {
+        let partition = topics::partition_of_group(&self.node.image(), group)?;
+        timeout(DECISION_TIMEOUT, self.groups.ask(partition, call)).await.map_err(
+            |_elapsed| {
+                let message =
+                    "the coordinator has not committed in time; the request may still take effect";
+                Failure::new(ErrorCode::Timeout, message)
+            },
+        )??;
         Ok(result.try_recv().expect("a decision that has succeeded has a result"))
     }
 }
@@ -120,8 +162,11 @@ impl Coordinator for GroupCoordinator {
         let offsets = match call {
             GroupCall::Request(GroupRequest::CommitOffsets(commit)) => &commit.offsets,
             GroupCall::Request(GroupRequest::CommitTransactionalOffsets(commit)) => &commit.offsets,
-            GroupCall::Request(_) => return true,
-            GroupCall::Share(call) => return call.needs.iter().all(|id| topics.contains(id)),
+            GroupCall::Request(_) | GroupCall::DescribeStreams { .. } => return true,
+            GroupCall::Share(ShareCall { needs, .. })
+            | GroupCall::StreamsHeartbeat { needs, .. } => {
+                return needs.iter().all(|id| topics.contains(id));
+            }
             GroupCall::Mirror(mirror) => {
                 return mirror.offsets.iter().all(|(one, _)| topics.contains(&one.partition));
             }
@@ -130,7 +175,11 @@ impl Coordinator for GroupCoordinator {
     }
 
     fn reserve_proof(&mut self, call: &GroupCall, age_ms: u64) -> bool {
-        matches!(call, GroupCall::Request(request) if self.reserve_proof(request, age_ms))
+        match call {
+            GroupCall::Request(request) => self.reserve_proof(request, age_ms),
+            GroupCall::StreamsHeartbeat { beat, .. } => self.reserve_streams_proof(beat, age_ms),
+            GroupCall::Mirror(_) | GroupCall::Share(_) | GroupCall::DescribeStreams { .. } => false,
+        }
     }
 
     fn take_memory_use(&mut self) -> MemoryUse {
@@ -146,6 +195,12 @@ impl Coordinator for GroupCoordinator {
             GroupCall::Request(request) => self.handle(now, token, request),
             GroupCall::Mirror(offsets) => self.mirror_offsets(now, token, &offsets),
             GroupCall::Share(call) => self.decide_on_shares(now, token, call.decide),
+            GroupCall::StreamsHeartbeat { beat, result, .. } => {
+                send_result(self.streams_heartbeat(now, token, &beat), result)
+            }
+            GroupCall::DescribeStreams { group, result } => {
+                send_result(self.describe_streams_group(now, token, &group), result)
+            }
         }
     }
 
@@ -156,6 +211,12 @@ impl Coordinator for GroupCoordinator {
     fn on_metadata_view(&mut self, metadata_view: &Arc<Topics>) -> DecisionOf<Self> {
         self.on_topics(Arc::clone(metadata_view))
     }
+}
+
+fn send_result<D, T>((decision, result): (D, Option<T>), sender: oneshot::Sender<T>) -> D {
+    // An error of the channel: the caller has given up.
+    drop(result.map(|result| sender.send(result)));
+    decision
 }
 
 impl CarryOut for GroupCoordinator {

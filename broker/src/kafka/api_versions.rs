@@ -6,7 +6,7 @@ use tidemark_protocol::kafka::{
     messages::{ApiVersionsResponse, api_versions_response::ApiVersion},
 };
 
-use super::{KafkaHandler, admin::features, reply::Replier, standby};
+use super::{KafkaHandler, admin::features, groups::streams, reply::Replier, standby};
 use crate::connection::{Pending, Started};
 
 /// The first version whose response lists cluster features.
@@ -26,6 +26,8 @@ pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Started {
     let listed = |api: &&Api| request.is_served || api.key == request.api.key;
     let mut response = ApiVersionsResponse::default();
     response.api_keys = APIS.iter().filter(listed).map(row).collect();
+    response.api_keys.extend(streams::rows().filter(|_| request.is_served));
+    response.api_keys.sort_by_key(|row| row.api_key);
     response.api_keys.extend(handler.is_mirror.then(standby::row));
     if !request.is_served {
         response.error_code = ResponseError::UnsupportedVersion.code();

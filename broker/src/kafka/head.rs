@@ -1,7 +1,10 @@
 //! Inspects a request's header before the body is read, to find out whether a quota applies and
 //! whether the response may be large.
 
-use tidemark_protocol::{kafka::messages::ApiKey, messages::STATE_API_KEY};
+use tidemark_protocol::{
+    kafka::{messages::ApiKey, streams},
+    messages::STATE_API_KEY,
+};
 
 use super::KafkaHandler;
 use crate::{connection::Inspection, service::throttle::reserve_produce};
@@ -15,7 +18,8 @@ pub(super) fn inspect(handler: &mut KafkaHandler, head: &[u8], frame_bytes: usiz
     else {
         return Inspection::Incomplete;
     };
-    match ApiKey::try_from(i16::from_be_bytes([key_high, key_low])) {
+    let key = i16::from_be_bytes([key_high, key_low]);
+    match ApiKey::try_from(key) {
         Ok(ApiKey::Produce) if handler.broker.has_quotas() => {
             // A length of -1 means that there is no client id.
             let id_bytes = usize::try_from(i16::from_be_bytes([id_high, id_low])).unwrap_or(0);
@@ -44,7 +48,9 @@ pub(super) fn inspect(handler: &mut KafkaHandler, head: &[u8], frame_bytes: usiz
             | ApiKey::DescribeTransactions
             | ApiKey::DescribeProducers,
         ) => Inspection::LargeResponse,
-        Err(()) if [key_high, key_low] == STATE_API_KEY.to_be_bytes() => Inspection::LargeResponse,
+        Err(()) if [STATE_API_KEY, streams::Api::StreamsGroupDescribe as i16].contains(&key) => {
+            Inspection::LargeResponse
+        }
         _ => Inspection::Plain,
     }
 }

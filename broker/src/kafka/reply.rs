@@ -1,6 +1,6 @@
 //! Encodes responses, counts errors and measures latency.
 
-use std::{any::Any, time::Instant};
+use std::{any::Any, fmt::Debug, time::Instant};
 
 use bytes::Bytes;
 use tidemark_protocol::{
@@ -10,6 +10,7 @@ use tidemark_protocol::{
         Encodable, HeaderVersion, Message, Request, ResponseError, apis, encode_served_response,
         error::to_kafka,
         messages::{ApiKey, SaslAuthenticateResponse},
+        streams,
     },
 };
 
@@ -29,18 +30,27 @@ pub(super) struct Replier {
 impl Replier {
     pub(super) fn new(broker: &Guarded, request: &Request) -> Self {
         broker.metrics.kafka().received(request.api, request.version);
-        let counterpart = counterpart(request.api.key);
+        Self::counted(broker, request.api, (request.version, request.correlation))
+    }
+
+    /// Its response must be encoded by the caller.
+    pub(super) fn for_streams(broker: &Guarded, request: &streams::Request) -> Self {
+        broker.metrics.kafka().received_of_streams(request);
+        let api = apis::find(of_consumers(request.api) as i16).expect("it is served");
+        Self::counted(broker, api, (request.version, request.correlation))
+    }
+
+    fn counted(
+        broker: &Guarded,
+        api: &'static apis::Api,
+        (version, correlation): (i16, i32),
+    ) -> Self {
+        let counterpart = counterpart(api.key);
         if let Some(api) = counterpart {
             broker.metrics.requests().of(api).received();
         }
-        Self {
-            broker: broker.clone(),
-            api: request.api,
-            counterpart,
-            version: request.version,
-            correlation: request.correlation,
-            received_at: broker.clock.now(),
-        }
+        let received_at = broker.clock.now();
+        Self { broker: broker.clone(), api, counterpart, version, correlation, received_at }
     }
 
     pub(super) fn reply<M: Encodable + HeaderVersion + Message + 'static>(
@@ -83,15 +93,42 @@ fn refuses_login(response: &dyn Any) -> bool {
 /// Counts an error in the same metrics as the native protocol's, and returns its Kafka error code.
 /// The message is logged, because most responses have no field for it.
 pub(super) fn refused(context: &Context, api: ApiKey, failure: &Failure) -> i16 {
-    tracing::debug!(?api, %failure, "a client of Kafka is refused");
-    if let Some(api) = counterpart(api) {
+    let code = in_version(api, context.version, failure.code).code();
+    note_refusal(context, (api as i16, &api), counterpart(api), (code, failure));
+    code
+}
+
+/// Like [`refused`], for the APIs of Streams groups.
+pub(super) fn refused_in_streams(context: &Context, api: streams::Api, failure: &Failure) -> i16 {
+    let code = match failure.code {
+        ErrorCode::InvalidConfig => ResponseError::StreamsInvalidTopology.code(),
+        other => code_for(of_consumers(api), other).code(),
+    };
+    note_refusal(context, (api as i16, &api), counterpart(of_consumers(api)), (code, failure));
+    code
+}
+
+/// The API of consumer groups that has the same error codes and metrics.
+fn of_consumers(api: streams::Api) -> ApiKey {
+    match api {
+        streams::Api::StreamsGroupHeartbeat => ApiKey::ConsumerGroupHeartbeat,
+        _ => ApiKey::ConsumerGroupDescribe,
+    }
+}
+
+fn note_refusal(
+    context: &Context,
+    api: (i16, &dyn Debug),
+    counterpart: Option<Api>,
+    (code, failure): (i16, &Failure),
+) {
+    tracing::debug!(api = ?api.1, %failure, "a client of Kafka is refused");
+    if let Some(api) = counterpart {
         context.broker.metrics.requests().of(api).failed(failure.code);
     }
-    let code = in_version(api, context.version, failure.code).code();
     if mistakes::is_mistake(failure.code) {
-        mistakes::log(context, api, code, failure);
+        mistakes::log_by_key(context, api, code, failure);
     }
-    code
 }
 
 /// [`code_for`], or its substitute in versions that predate that code, according to Kafka's message

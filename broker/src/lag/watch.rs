@@ -9,7 +9,7 @@ use std::{
 };
 
 use tidemark_controller::Image;
-use tidemark_coordinator::groups::{State, signed_offset};
+use tidemark_coordinator::groups::{State, signed_offset, streams::StreamsGroup};
 use tidemark_protocol::{Offset, TopicPartition, messages::PartitionLag};
 use tokio::time::MissedTickBehavior;
 
@@ -286,7 +286,8 @@ fn positions_in<'a>(
             let kind = classic.protocol_type.as_deref().unwrap_or_default();
             classic.members.values().flat_map(move |one| assigned_to(image, kind, &one.assignment))
         });
-        let assigned = assigned.chain(classic);
+        let of_streams = group.streams().into_iter().flat_map(StreamsGroup::assigned_partitions);
+        let assigned = assigned.chain(classic).chain(of_streams);
         let begun = assigned.filter(|id| !group.offsets.contains_key(id)).map(|id| (id, None));
         committed.chain(begun).map(|(id, offset)| (name.to_owned(), id, offset, 0))
     }))

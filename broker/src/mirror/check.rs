@@ -192,9 +192,6 @@ impl Check<'_> {
         self.response.warnings.extend(reading.members_warning());
         let blocks = |problem| format!("a planned promotion will be refused while {problem}");
         self.response.warnings.extend(reading.problems.into_iter().map(blocks));
-        for group in &reading.unsupported {
-            note(&mut self.warnings, group, "Kafka Streams must use the classic protocol");
-        }
         let topics = self.topics.keys().cloned().collect();
         let checking = standby::check(self.mirrors, (mirror, config), &mut self.client, topics);
         let (findings, catalog) = Box::pin(checking).await;

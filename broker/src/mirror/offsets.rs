@@ -59,8 +59,6 @@ pub(super) struct Reading<K> {
     pub(super) groups: BTreeMap<String, Vec<(K, GroupOffset)>>,
     /// Those that have members at the source.
     pub(super) active: BTreeSet<String>,
-    /// All groups of Kafka Streams with a protocol that Tidemark does not have.
-    pub(super) unsupported: BTreeSet<String>,
     /// What keeps offsets from being copied.
     pub(super) problems: Vec<String>,
     /// Copied offsets that the source no longer has.
@@ -88,17 +86,12 @@ pub(super) async fn read<K: Clone>(
         keys.entry(&wanted.topic).or_default().insert(wanted.partition, key);
     }
     let number = mirrors.readings.fetch_add(1, Ordering::Relaxed);
-    let (groups, active, unsupported, problems, removed) = Default::default();
-    let mut reading = Reading { number, groups, active, unsupported, problems, removed };
+    let (groups, active, problems, removed) = Default::default();
+    let mut reading = Reading { number, groups, active, problems, removed };
     let (mut failed, mut bytes) = (BTreeMap::<String, BTreeSet<String>>::new(), 0);
     for broker in client.brokers() {
         let mut listed = client.call(broker, ListGroups).await?;
         listed.retain(|it| it.protocol_type != "share" && patterns.includes(&it.name));
-        let (other, listed): (Vec<_>, Vec<_>) =
-            listed.into_iter().partition(|it| it.protocol_type == "streams");
-        reading.unsupported.extend(other.iter().map(|it| quote(&it.name)));
-        // The offsets of Kafka Streams are valid with the classic protocol too.
-        let listed: Vec<_> = listed.into_iter().chain(other).collect();
         for some in listed.chunks(PIPELINED_MAX) {
             let calls: Vec<_> =
                 some.iter().map(|it| OffsetFetch::new(&it.name, requires_stable)).collect();

@@ -8,6 +8,7 @@ pub(crate) mod inspect;
 pub(crate) mod lag;
 pub(crate) mod offsets;
 pub(crate) mod seek;
+pub(crate) mod streams;
 
 use tidemark_coordinator::groups::{Committer, GroupRequest, GroupResponse};
 use tidemark_protocol::{

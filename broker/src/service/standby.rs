@@ -10,13 +10,13 @@ use tidemark_protocol::{
         StateRequest, StateResponse, TopicSettings, state_digest,
     },
 };
-use tidemark_queue::settings::find;
 use tokio::time::Instant;
 
 use super::{Guarded, group, registry::rights, topic};
 use crate::{
     access::{CLUSTER, Identity},
     audit::Action,
+    coordinators::group_settings::find,
     mirror::standby::{queue_store, settings::COPIED},
     service::audit::NONE,
 };

@@ -11,7 +11,10 @@ use std::{
 
 use tidemark_broker::{config::settings, health::Reason, metrics::table};
 use tidemark_controller::settings as topics;
-use tidemark_protocol::{kafka::apis::APIS, queue::ACCEPTS_DEAD_LETTERS};
+use tidemark_protocol::{
+    kafka::{apis::APIS, streams},
+    queue::ACCEPTS_DEAD_LETTERS,
+};
 
 #[test]
 fn the_settings_table_is_the_list_of_settings() {
@@ -64,6 +67,9 @@ fn every_health_reason_is_explained() {
 #[test]
 fn the_table_of_kafkas_apis_is_what_is_served() {
     let rows = APIS.iter().map(|api| format!("| {:?} | {} to {} |", api.key, api.min, api.max));
+    let of_streams = streams::Api::ALL.iter();
+    let rows =
+        rows.chain(of_streams.map(|api| format!("| {api:?} | 0 to {} |", streams::VERSION_MAX)));
     assert_in(&page("kafka.md"), "kafka-apis", "| API | Versions |\n|---|---|", rows);
 }
 

@@ -305,6 +305,11 @@ pub struct UnavailableGroups {
     pub failure: Failure,
 }
 
+/// The [protocol](DescribeGroupResponse::protocol) of a Streams group (KIP-1071). Such a group is in the
+/// state `PreparingRebalance` while its topics are missing or wrongly partitioned, and in
+/// `CompletingRebalance` while it waits for more members before its first assignment.
+pub const STREAMS: &str = "streams";
+
 /// Asks for one group in full.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeGroupRequest {

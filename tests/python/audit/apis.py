@@ -25,7 +25,7 @@ ADMINISTRATIVE = {
         """AlterClientQuotas AlterConfigs AlterPartitionReassignments AlterShareGroupOffsets AlterUserScramCredentials
         CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteGroups DeleteRecords DeleteShareGroupOffsets DeleteTopics
         ElectLeaders IncrementalAlterConfigs LeaveGroup Metadata OffsetCommit OffsetDelete TxnOffsetCommit
-        UnregisterBroker WriteTxnMarkers""",
+        StreamsGroupHeartbeat UnregisterBroker WriteTxnMarkers""",
     ),
     *names(
         "http",
@@ -62,7 +62,7 @@ OTHERS = {
         ListPartitionReassignments DescribeClientQuotas DescribeUserScramCredentials DescribeQuorum DescribeCluster
         DescribeProducers DescribeTransactions ListTransactions ConsumerGroupHeartbeat ConsumerGroupDescribe
         ListConfigResources DescribeTopicPartitions ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge
-        DescribeShareGroupOffsets
+        DescribeShareGroupOffsets StreamsGroupDescribe
 
         AlterReplicaLogDirs UpdateFeatures CreateDelegationToken RenewDelegationToken ExpireDelegationToken""",
     ),
@@ -103,6 +103,7 @@ def declared() -> set[str]:
     return {
         *found("native", r'= \d+, "(\w+)":', read("protocol/src/api.rs")),
         *found("kafka", r"(?m)^    (\w+) \d+-\d+ \{", read("protocol/src/kafka/apis.rs")),
+        *found("kafka", r"(?m)^    (Streams\w+) = \d+,", read("protocol/src/kafka/streams.rs")),
         *http,
         *grpc,
         *found("registry", changing_route, read("broker/src/api/confluent.rs")),

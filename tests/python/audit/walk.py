@@ -202,6 +202,16 @@ def kafka_topics(steps: Walk, kafka: Kafka) -> None:
         kafka.call(20, 0, array(text("k")) + TIMEOUT)
 
 
+def streams_join(group: str, source: str, changelog: str) -> bytes:
+    """The first heartbeat of an application with one subtopology."""
+    null, none, no_structure = i8(0), compact_array(), i8(-1)
+    changelogs = compact_array(compact(changelog) + i32(0) + i16(0) + none + END)
+    subtopology = compact("0") + compact_array(compact(source)) + none + changelogs + 3 * none + END
+    topology = i8(1) + i32(0) + compact_array(subtopology) + END
+    member = compact(group) + compact("member") + i32(0) + i32(-1) + 2 * null + i32(60_000)
+    return member + topology + 3 * none + compact("process") + no_structure + 3 * null + i8(0)
+
+
 def kafka_groups(steps: Walk, kafka: Kafka) -> None:
     with steps.expect("kafka OffsetCommit", "group.commit", "kg", {"orders/0": (None, "2")}):
         kafka.commit("kg", "orders", 2)
@@ -212,6 +222,8 @@ def kafka_groups(steps: Walk, kafka: Kafka) -> None:
     kafka.commit("kg", "orders", 1)
     with steps.expect("kafka DeleteGroups", "group.delete", "kg"):
         kafka.call(42, 0, array(text("kg")))
+    with steps.expect("kafka StreamsGroupHeartbeat", "topic.create", "ks-changelog"):
+        kafka.call(88, 0, streams_join("ks", "orders", "ks-changelog"), is_flexible=True)
     with steps.expect("kafka AlterShareGroupOffsets", "group.seek", "kq", {"orders/0": (None, "1")}):
         offsets = compact_array(compact("orders") + compact_array(i32(0) + i64(1) + END) + END)
         kafka.call(91, 0, compact("kq") + offsets, is_flexible=True)

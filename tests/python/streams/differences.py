@@ -44,4 +44,28 @@ ALLOWED = [
         tidemark="exit code 1\n1 out of 1 operation(s) failed.\nCan not disable streams.version",
         reason="Feature levels are fixed.",
     ),
+    Difference(
+        step="kafka-features describe",
+        kafka="SupportedMinVersion: 0",
+        tidemark="SupportedMinVersion: 1",
+        reason="Feature levels are fixed.",
+    ),
+    Difference(
+        step="changed-topology: in the empty group",
+        kafka="InvalidRequestException",
+        tidemark="running",
+        reason="A new version of an application keeps its offsets.",
+    ),
+    Difference(
+        step=r"streams.heartbeat.interval.ms=55000|streams.num.standby.replicas=3",
+        kafka=r"(?s).+",
+        tidemark="exit code 0\nCompleted updating config for group tuned.",
+        reason="The bounds of the settings are wider.",
+    ),
+    Difference(
+        step="changed: kafka-configs",
+        kafka=r"(?s)interval.ms=6000(.*)replicas=2",
+        tidemark=r"interval.ms=55000\1replicas=3",
+        reason="The bounds of the settings are wider.",
+    ),
 ]

@@ -39,6 +39,7 @@ mod registry;
 pub mod run;
 mod scripts;
 pub mod shape;
+mod streams;
 pub mod timers;
 pub mod trace;
 pub mod world;

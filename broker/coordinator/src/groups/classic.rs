@@ -340,6 +340,7 @@ impl<'a> ClassicMembership<'a> {
         if self.context.is_classic(name) {
             return;
         }
+        self.context.erase_streams(name);
         let group = self.context.state.group(name);
         let epochs = group.and_then(|group| group.epochs);
         let has_topics = group.is_some_and(|group| group.topics.is_some());

@@ -3,18 +3,18 @@
 mod convert;
 mod membership;
 mod mixed;
-mod reconcile;
 mod target;
 
 use std::collections::BTreeSet;
 
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::RemovalReason};
 
-use self::reconcile::{MemberTarget, reconcile};
 pub(super) use self::target::assignor_of;
 use super::{
-    Assignor, Timer, check_group_name, check_instance, check_name,
+    Assignor, check_group_name, check_instance, check_name,
+    classic::ClassicMembership,
     context::{Cause, Context},
+    reconcile::{MemberTarget, check_epoch, reconcile},
     record::{Change, Current, Member, MemberState},
     request::{Heartbeat, HeartbeatResponse, JOIN_EPOCH, LEAVE_EPOCH, LEAVE_STATIC_EPOCH},
     state::Group,
@@ -48,7 +48,7 @@ impl<'a> ConsumerMembership<'a> {
             _ => self.stay(heartbeat)?,
         }
         let Heartbeat { group, member, sequence, epoch, .. } = heartbeat;
-        self.renew_session(now, group, member);
+        self.context.renew_session(now, group, member);
         if let Some(sequence) = sequence {
             self.context.soft_state_mut(group).sequences.insert(member.clone(), *sequence);
         }
@@ -122,6 +122,7 @@ impl<'a> ConsumerMembership<'a> {
 
     fn join(&mut self, now: Now, heartbeat: &Heartbeat) -> Result<(), Failure> {
         let Heartbeat { group: name, member: id, .. } = heartbeat;
+        self.context.check_no_streams_members(name)?;
         // Not read from the log: the log does not have a first generation that is still being
         // formed.
         let converted = match self.context.classic(name) {
@@ -134,9 +135,10 @@ impl<'a> ConsumerMembership<'a> {
         let group = converted.as_ref().or(self.context.state.group(name));
         let kind = self.join_kind(now, heartbeat, group)?;
         let member = updated_member(kind.before(group, id), heartbeat)?;
+        self.context.erase_streams(name);
         match converted {
             Some(group) => self.convert_to_consumer_group(now, name, group),
-            None => self.leave_classic_protocol(name),
+            None => ClassicMembership::new(self.context).hand_over_epoch(name),
         }
         self.enter(now, name, id, kind, member);
         if self.context.state.group(name).is_some_and(|group| group.topics.is_none()) {
@@ -192,46 +194,25 @@ impl<'a> ConsumerMembership<'a> {
                 return Ok(JoinKind::Replace(holder.to_owned()));
             }
             Some(holder) => {
-                return Err(self.unreleased_instance(now, name, holder));
+                let holder = (holder, group.members[holder].host.as_str());
+                return Err(self.context.unreleased_instance(now, name, holder));
             }
             None => {}
         }
         if group.members.contains_key(id) {
             return Ok(JoinKind::Rejoin);
         }
-        self.check_member_count(name, group).map(|()| JoinKind::New)
-    }
-
-    /// Refuses a new member if the group has as many as it takes.
-    pub(super) fn check_member_count(&self, name: &str, group: &Group) -> Result<(), Failure> {
-        let members_max = self.context.config.members_max;
-        if group.members.len() < members_max {
-            return Ok(());
-        }
-        let message = format!("group {name:?} has reached its limit of {members_max} members");
-        Err(Failure::new(ErrorCode::GroupFull, message))
-    }
-
-    /// Tells a member whose instance name is taken which member to stop, or how long to wait.
-    fn unreleased_instance(&self, now: Now, name: &str, holder: &str) -> Failure {
-        let host =
-            self.context.state.group(name).map_or("", |group| group.members[holder].host.as_str());
-        let at = if host.is_empty() { String::new() } else { format!(" at {host}") };
-        let timer = Timer::Session { group: name.to_owned(), member: holder.to_owned() };
-        let session_ends_ms = self.context.deadlines.get(&timer).unwrap_or(now.mono_ms);
-        let left_ms = session_ends_ms.saturating_sub(now.mono_ms);
-        let message = format!(
-            "member {holder:?}{at} holds this instance; its session ends in {left_ms} ms unless \
-             it sends a heartbeat"
-        );
-        Failure::new(ErrorCode::UnreleasedInstance, message)
+        self.context.check_member_count(name, group.members.len()).map(|()| JoinKind::New)
     }
 
     fn stay(&mut self, heartbeat: &Heartbeat) -> Result<(), Failure> {
         let Heartbeat { group: name, member: id, .. } = heartbeat;
         let (group, member) =
             self.context.require_member(name, id, heartbeat.instance.as_deref())?;
-        check_epoch(&group.currents[id], heartbeat)?;
+        let current = &group.currents[id];
+        check_epoch(id, heartbeat.epoch, (current.epoch, current.previous_epoch), || {
+            heartbeat.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned))
+        })?;
         let changed = updated_member(Some(member), heartbeat)?;
         if changed == *member {
             return Ok(());
@@ -254,7 +235,7 @@ impl<'a> ConsumerMembership<'a> {
                 return Err(Failure::new(ErrorCode::InvalidRequest, message));
             }
             self.leave_temporarily(group, member);
-            self.renew_session(now, group, member);
+            self.context.renew_session(now, group, member);
             return Ok(());
         }
         let reason = if heartbeat.missed_processing_deadline {
@@ -298,10 +279,11 @@ impl<'a> ConsumerMembership<'a> {
         let group = self.context.state.group(name).expect("it has this member");
         let epochs = group.epochs.expect("a group with members has epochs");
         let target =
-            MemberTarget { epoch: epochs.assignment, partitions: &group.targets[id].partitions };
+            MemberTarget { epoch: epochs.assignment, assigned: &group.targets[id].partitions };
         let known = group.currents.get(id).cloned();
         let is_free = |partition: &_| group.holder(partition).is_none_or(|holder| holder == id);
-        let next = reconcile(known.as_ref().unwrap_or(&Current::new()), target, owned, is_free);
+        let before = known.clone().unwrap_or_else(Current::new).into();
+        let next = reconcile(before, target, owned, is_free).into_current();
         assert!(next.epoch <= target.epoch, "{id:?} is ahead of its group: {next:?}");
         (known, next)
     }
@@ -401,20 +383,4 @@ fn updated_member(before: Option<&Member>, heartbeat: &Heartbeat) -> Result<Memb
 fn has_same_assignor_input(a: &Member, b: &Member) -> bool {
     (&a.topics, &a.regex, &a.rack, &a.instance, a.assignor, &a.user)
         == (&b.topics, &b.regex, &b.rack, &b.instance, b.assignor, &b.user)
-}
-
-/// Accepts the current epoch. Also accepts the previous one from a member that has missed the
-/// response with the current epoch.
-fn check_epoch(current: &Current, heartbeat: &Heartbeat) -> Result<(), Failure> {
-    let owns_only_assigned =
-        heartbeat.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned));
-    let missed_response = heartbeat.epoch == current.previous_epoch && owns_only_assigned;
-    if heartbeat.epoch == current.epoch || (heartbeat.epoch < current.epoch && missed_response) {
-        return Ok(());
-    }
-    let message = format!(
-        "member {:?} is at epoch {}, not {}: drop all partitions and join again",
-        heartbeat.member, current.epoch, heartbeat.epoch
-    );
-    Err(Failure::new(ErrorCode::FencedMemberEpoch, message))
 }

@@ -15,6 +15,7 @@ use super::{
     record::{Change, Member},
     request::{GroupEffect, GroupResponse, Removal},
     state::{Group, State},
+    streams::{self, StreamsGroup},
     unknown_member,
 };
 use crate::{
@@ -62,6 +63,8 @@ pub(super) enum Timer {
     Sync { group: String },
     /// A classic member got an id and has not joined with it.
     PendingJoin { group: String, member: String },
+    /// A Streams group that was empty waits for more members before it assigns tasks.
+    FirstAssignment { group: String },
     /// Time to look for idle offsets and producers.
     Expire,
     /// Work is left that did not fit the last decision.
@@ -73,12 +76,14 @@ pub(super) enum Timer {
 /// What the coordinator knows of a group beyond its log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SoftState {
-    /// The last sequence number of each member's heartbeats.
+    /// The last sequence number of each member's heartbeats. For a Streams member: when the connection of
+    /// its last heartbeat was opened.
     pub(super) sequences: BTreeMap<String, u64>,
     /// The partitions that a classic member gave up before it joined. They are free once it has
     /// asked for its assignment.
     pub(super) given_up: BTreeMap<String, BTreeSet<TopicPartition>>,
     pub(super) classic: Option<ClassicGroup>,
+    pub(super) streams: streams::SoftState,
     /// The most recent ones, oldest first.
     pub(super) removals: VecDeque<Removal>,
 }
@@ -242,11 +247,30 @@ impl Context {
     pub(super) fn member_count(&self, group: &str) -> usize {
         match self.classic(group) {
             Some(classic) => classic.member_count(),
-            None => self.state.group(group).map_or(0, |group| group.members.len()),
+            None => self.state.group(group).map_or(0, |group| {
+                group.members.len() + group.streams().map_or(0, |streams| streams.members.len())
+            }),
         }
     }
 
-    /// Whether the group has members to which the coordinator assigns.
+    pub(super) fn streams(&self, group: &str) -> Option<&StreamsGroup> {
+        self.state.group(group)?.streams()
+    }
+
+    /// Marks all targets as possibly outdated, after the cluster's topics have changed.
+    pub(super) fn invalidate_targets(&mut self) {
+        // There may be many groups that came and went, and they have no targets.
+        let has_targets = |group: &Group| {
+            !group.members.is_empty()
+                || group.topics.is_some()
+                || group.streams().is_some_and(|streams| streams.plan.is_some())
+        };
+        for (name, _) in self.state.groups().filter(|(_, group)| has_targets(group)) {
+            self.stale_targets.entry(name.to_owned()).or_insert(Cause::Topics);
+        }
+    }
+
+    /// Whether the group has consumers to which the coordinator assigns.
     pub(super) fn is_mixed(&self, name: &str) -> bool {
         self.state.group(name).is_some_and(|group| !group.members.is_empty())
     }
@@ -259,12 +283,7 @@ impl Context {
         instance: Option<&str>,
     ) -> Result<(&Group, &Member), Failure> {
         let group = self.state.group(name).ok_or_else(|| unknown_member(name, id))?;
-        if let Some(holder) = instance.and_then(|instance| group.member_of_instance(instance))
-            && holder != id
-        {
-            let message = format!("member {holder:?} has taken over this instance");
-            return Err(Failure::new(ErrorCode::FencedInstance, message));
-        }
+        check_holder(id, instance.and_then(|instance| group.member_of_instance(instance)))?;
         let member = group.members.get(id).ok_or_else(|| unknown_member(name, id))?;
         Ok((group, member))
     }
@@ -272,8 +291,7 @@ impl Context {
     /// Refuses a new group if a share group has its name, or if there are as many as the coordinator takes.
     pub(super) fn check_group_count(&self, name: &str) -> Result<(), Failure> {
         if self.state.share_group(name).is_some() {
-            let message =
-                format!("{name:?} is a share group; give the consumer group another name");
+            let message = format!("{name:?} is a share group; give this group another name");
             return Err(Failure::new(ErrorCode::GroupProtocolMismatch, message));
         }
         let is_known = self.state.group(name).is_some() || self.is_classic(name);
@@ -299,6 +317,15 @@ impl Context {
         bytes == 0 || self.state.bytes() + bytes <= self.limit_bytes
     }
 
+    /// Whether the state is less than a quarter above its limit. Existing groups may grow until then.
+    pub(super) fn has_headroom(&self) -> bool {
+        self.state.bytes() / 5 * 4 < self.limit_bytes
+    }
+
+    pub(super) fn check_headroom(&self) -> Result<(), Failure> {
+        self.check_memory(usize::from(!self.has_headroom()))
+    }
+
     pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Failure> {
         if self.has_memory(bytes) {
             return Ok(());
@@ -307,4 +334,11 @@ impl Context {
                        unused groups, set `group_offset_retention`, or raise `state_memory_bytes`";
         Err(Failure::new(ErrorCode::GroupFull, message))
     }
+}
+
+/// Refuses a member if another one holds the instance that it names.
+pub(super) fn check_holder(member: &str, holder: Option<&str>) -> Result<(), Failure> {
+    let Some(holder) = holder.filter(|holder| *holder != member) else { return Ok(()) };
+    let message = format!("member {holder:?} has taken over this instance");
+    Err(Failure::new(ErrorCode::FencedInstance, message))
 }

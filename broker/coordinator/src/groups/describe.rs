@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{Failure, messages::GroupState};
+use tidemark_protocol::{
+    Failure,
+    messages::{GroupState, STREAMS},
+};
 
 use super::{
-    Timer,
     classic::ClassicGroup,
     consumer::assignor_of,
     context::Context,
@@ -18,7 +20,7 @@ use super::{
     unknown_group,
 };
 
-/// A read-only view of the groups of both protocols.
+/// A read-only view of the groups of all protocols.
 pub(super) struct Inspector<'a> {
     context: &'a Context,
 }
@@ -71,6 +73,9 @@ impl<'a> Inspector<'a> {
         };
         if let Some(classic) = self.context.classic(name) {
             classic.describe(name, &self.context.deadlines, &mut description);
+        } else if let Some(streams) = self.context.streams(name) {
+            (description.protocol, description.assignor) = (Some(STREAMS.to_owned()), None);
+            description.members = streams.describe_members(name, self.context);
         } else if let Some(group) = group {
             description.members =
                 group.members.keys().map(|id| self.describe_member(name, group, id)).collect();
@@ -80,11 +85,6 @@ impl<'a> Inspector<'a> {
 
     fn describe_member(&self, name: &str, group: &Group, id: &str) -> MemberDescription {
         let (member, current) = (&group.members[id], &group.currents[id]);
-        let named = || (name.to_owned(), id.to_owned());
-        let (group_name, member_id) = named();
-        let session = Timer::Session { group: group_name, member: member_id };
-        let (group_name, member_id) = named();
-        let revocation = Timer::Revocation { group: group_name, member: member_id };
         MemberDescription {
             member: id.to_owned(),
             instance: member.instance.clone(),
@@ -104,14 +104,17 @@ impl<'a> Inspector<'a> {
             rack: member.rack.clone(),
             classic_metadata: Vec::new(),
             classic_assignment: Vec::new(),
-            session_deadline_ms: self.context.deadlines.get(&session),
-            revocation_deadline_ms: self.context.deadlines.get(&revocation),
+            session_deadline_ms: self.context.session_deadline_ms(name, id),
+            revocation_deadline_ms: self.context.revocation_deadline_ms(name, id),
         }
     }
 
     fn protocol_type(&self, name: &str) -> String {
         if let Some(of_members) = self.context.classic(name).and_then(ClassicGroup::protocol_type) {
             return of_members.to_owned();
+        }
+        if self.context.streams(name).is_some() {
+            return STREAMS.to_owned();
         }
         let has_had_members =
             self.context.state.group(name).is_some_and(|group| group.epochs.is_some());
@@ -123,6 +126,9 @@ impl<'a> Inspector<'a> {
             return classic.state();
         }
         let Some(group) = self.context.state.group(name) else { return GroupState::Empty };
+        if let Some(streams) = group.streams() {
+            return streams.state(name, self.context);
+        }
         if group.members.is_empty() {
             return GroupState::Empty;
         }

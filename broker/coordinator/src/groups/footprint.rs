@@ -20,7 +20,7 @@ pub(super) const MEMBER_MAPS_BYTES: usize = 5 << 10;
 /// A member's entries in these maps, and its timers.
 pub(super) const MEMBER_BYTES: usize = 1024;
 /// A partition or a topic in a set.
-const ELEMENT_BYTES: usize = 48;
+pub(super) const ELEMENT_BYTES: usize = 48;
 
 pub(super) trait Footprint {
     fn bytes(&self) -> usize;
@@ -41,6 +41,7 @@ pub(super) fn group_bytes(name: &str, group: &Group) -> usize {
     (GROUP_BYTES + name.len())
         + usize::from(has_had_members) * (GROUP_BYTES + 2 * name.len())
         + usize::from(!group.members.is_empty()) * MEMBER_MAPS_BYTES
+        + usize::from(group.streams().is_some()) * MEMBER_MAPS_BYTES
         + usize::from(!group.seeks.is_empty()) * GROUP_BYTES
 }
 
@@ -78,6 +79,7 @@ pub(super) fn of_change(state: &State, change: &Change) -> (usize, usize) {
             replaced(group(name).and_then(|it| it.seeks.get(id)), new.as_ref())
         }
         Change::Producer(producer_id, new) => replaced(state.producer(*producer_id), new.as_ref()),
+        Change::Streams(name, change) => change.footprint(group(name).and_then(Group::streams)),
         Change::Share(name, change) => state.stored_share(name).map_or_else(
             || super::ShareGroup::default().footprint_of(change),
             |group| group.footprint_of(change),

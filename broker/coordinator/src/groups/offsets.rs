@@ -65,14 +65,18 @@ impl<'a> OffsetManager<'a> {
         if group.epochs.is_none() {
             return self.check_classic_commit(name, member, epoch, None, CommitKind::Plain);
         }
-        let current = group.currents.get(member).ok_or_else(|| unknown_member(name, member))?;
-        if epoch == current.epoch {
+        let current = match group.streams() {
+            Some(streams) => streams.currents.get(member).map(|current| current.progress.epoch),
+            None => group.currents.get(member).map(|current| current.epoch),
+        };
+        let current = current.ok_or_else(|| unknown_member(name, member))?;
+        if epoch == current {
             return Ok(());
         }
-        if group.members[member].classic.is_some() {
-            return Err(illegal_generation(current.epoch, epoch));
+        if group.members.get(member).is_some_and(|member| member.classic.is_some()) {
+            return Err(illegal_generation(current, epoch));
         }
-        let message = format!("member {member:?} is at epoch {}, not {epoch}", current.epoch);
+        let message = format!("member {member:?} is at epoch {current}, not {epoch}");
         Err(Failure::new(ErrorCode::StaleMemberEpoch, message))
     }
 
@@ -86,8 +90,13 @@ impl<'a> OffsetManager<'a> {
         if group.epochs.is_none() {
             self.check_empty(name)?;
         }
+        let of_streams = group.streams().map(|streams| streams.read_topics(&self.context.topics));
         let is_read = |group: &Group, topic: TopicId| {
-            group.topics.as_ref().is_some_and(|topics| topics.partitions.contains_key(&topic))
+            of_streams.as_ref().is_some_and(|topics| topics.contains(&topic))
+                || group
+                    .topics
+                    .as_ref()
+                    .is_some_and(|topics| topics.partitions.contains_key(&topic))
         };
         let check = |one: &TopicPartition| {
             if is_read(group, one.topic_id) { Err(ErrorCode::GroupNotEmpty) } else { Ok(()) }
@@ -123,6 +132,7 @@ impl<'a> OffsetManager<'a> {
         for id in seeks {
             self.context.write(Change::Seek(name.to_owned(), id, None));
         }
+        self.context.erase_streams(name);
         if has_topics {
             self.context.write(Change::Topics(name.to_owned(), None));
         }

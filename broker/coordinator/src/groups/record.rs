@@ -10,7 +10,7 @@ use tidemark_protocol::{
     LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
 };
 
-use super::share::record::ShareChange;
+use super::{share::record::ShareChange, streams::record::StreamsChange};
 use crate::{
     ProducerEpoch, ProducerId,
     groups::assignor::Assignor,
@@ -290,6 +290,12 @@ impl ProducerFence {
     }
 }
 
+/// Whether the record belongs to a Streams group. [`Key`] does not have the keys of those.
+#[doc(hidden)]
+pub fn is_of_streams_group(record: &Record) -> bool {
+    record.key_starts_with(StreamsChange::KEY_PREFIX)
+}
+
 /// A decoded record. `None` as the last field is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
@@ -305,6 +311,7 @@ pub(crate) enum Change {
     Producer(ProducerId, Option<ProducerFence>),
     /// It has keys of its own, because [`Key`] is exhaustive and released.
     Share(String, ShareChange),
+    Streams(String, StreamsChange),
 }
 
 impl Change {
@@ -323,6 +330,7 @@ impl Change {
             Self::Seek(_, _, value) => bytes(value.as_ref()),
             Self::Producer(_, value) => bytes(value.as_ref()),
             Self::Share(group, change) => return change.encode(group),
+            Self::Streams(group, change) => return change.encode(group),
         };
         Record { key: encode_key(&self.key()), value }
     }
@@ -331,6 +339,10 @@ impl Change {
     pub(crate) fn decode(record: &Record) -> Result<Self, RecordError> {
         if ShareChange::is_in(record) {
             return ShareChange::decode(record).map(|(group, change)| Self::Share(group, change));
+        }
+        if is_of_streams_group(record) {
+            let (group, change) = StreamsChange::decode(record)?;
+            return Ok(Self::Streams(group, change));
         }
         let value = record.value.as_deref();
         Ok(match Key::from_bytes(&record.key)? {
@@ -379,12 +391,12 @@ impl Change {
             }
             Self::Seek(group, id, _) => Key::Seek { group: group.clone(), id: *id },
             Self::Producer(producer_id, _) => Key::Producer { producer_id: *producer_id },
-            Self::Share(..) => unreachable!("share groups encode their own keys"),
+            Self::Share(..) | Self::Streams(..) => unreachable!("these encode their own keys"),
         }
     }
 }
 
-fn optional<T: serde::de::DeserializeOwned>(
+pub(super) fn optional<T: serde::de::DeserializeOwned>(
     value: Option<&[u8]>,
 ) -> Result<Option<T>, RecordError> {
     value.map(decode_value).transpose()

@@ -13,7 +13,7 @@ use super::record::{
     Change, ClassicGeneration, Current, Epochs, Member, OffsetValue, ProducerFence, Seek,
     SubscribedTopics, Target,
 };
-use super::{footprint, share::ShareGroup};
+use super::{footprint, share::ShareGroup, streams::StreamsGroup};
 use crate::{ProducerId, record::LoadError};
 
 /// A committed offset and its place in the log.
@@ -25,7 +25,7 @@ pub struct Committed {
     pub position: Offset,
 }
 
-/// One group of either protocol.
+/// One group of any type but share groups.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Group {
     pub epochs: Option<Epochs>,
@@ -42,6 +42,8 @@ pub struct Group {
     pub seeks: BTreeMap<u64, Seek>,
     /// The member that may be consuming each partition: an index over `currents`.
     holders: BTreeMap<TopicPartition, String>,
+    /// The topology and the members of a Streams group. It shares the epochs and the offsets above.
+    streams: Option<Box<StreamsGroup>>,
 }
 
 /// The state of all groups in this log.
@@ -62,9 +64,16 @@ impl Group {
         self.holders.get(partition).map(String::as_str)
     }
 
-    /// Whether the group has members of either protocol.
+    /// `None` unless it is a Streams group.
+    #[doc(hidden)]
+    pub fn streams(&self) -> Option<&StreamsGroup> {
+        self.streams.as_deref()
+    }
+
+    /// Whether the group has members of any protocol.
     pub fn has_members(&self) -> bool {
         !self.members.is_empty()
+            || self.streams().is_some_and(|streams| !streams.members.is_empty())
             || self.classic.as_ref().is_some_and(|classic| !classic.members.is_empty())
     }
 
@@ -105,6 +114,11 @@ impl Group {
 
     /// Rebuilds the index, and refuses what no coordinator writes.
     fn check(&mut self) -> Result<(), String> {
+        if let Some(streams) = &self.streams {
+            let is_of_two_types = self.classic.is_some() || !self.members.is_empty();
+            let epochs = self.epochs.filter(|_| !is_of_two_types);
+            streams.check(epochs.ok_or("its Streams records contradict its other records")?)?;
+        }
         self.holders.clear();
         for (member, current) in &self.currents {
             if !self.members.contains_key(member) {
@@ -234,6 +248,10 @@ impl State {
                 );
                 name
             }
+            Change::Streams(name, change) => self.edit(name, |group| {
+                group.streams.get_or_insert_default().apply(change);
+                group.streams.take_if(|streams| streams.is_erased());
+            }),
             Change::Epochs(name, value) => self.edit(name, |group| group.epochs = value),
             Change::Topics(name, value) => self.edit(name, |group| group.topics = value),
             Change::Member(name, id, value) => {

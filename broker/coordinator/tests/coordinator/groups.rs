@@ -9,5 +9,7 @@ mod mirrored;
 mod mixed;
 mod random_requests;
 mod shares;
+mod streams;
+mod topologies;
 mod transactional;
 mod world;

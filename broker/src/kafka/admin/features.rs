@@ -19,13 +19,15 @@ use crate::{
 };
 
 /// The features with their levels. There is one level of each, so that it is supported and in force.
-const FEATURES: [(&str, i16); 4] = [
+const FEATURES: [(&str, i16); 5] = [
     // 4.0-IV3, the last of Kafka 4.0.
     ("metadata.version", 25),
     // Groups with server-side assignment (KIP-848).
     ("group.version", 1),
     // Share groups with dead letters (KIP-1191).
     ("share.version", 2),
+    // Streams groups (KIP-1071).
+    ("streams.version", 1),
     (transactions::FEATURE, transactions::VERSION),
 ];
 /// The last version whose answer lists each updated feature.
@@ -97,7 +99,7 @@ mod tests {
         };
         assert_eq!(refusal("metadata.version", 25), None);
         assert!(refusal("metadata.version", 24).unwrap().contains("level 25"));
-        assert!(refusal("streams.version", 1).unwrap().contains("unknown feature"));
-        assert_eq!(refusal("streams.version", 0), None);
+        assert!(refusal("kraft.version", 1).unwrap().contains("unknown feature"));
+        assert_eq!(refusal("kraft.version", 0), None);
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tidemark_coordinator::groups::{
-    Assignor, CONSUMER, GroupDescription, MemberDescription, Subscription,
+    Assignor, CONSUMER, GroupDescription, MemberDescription, Subscription, streams,
 };
 use tidemark_protocol::{
     ErrorCode, Failure, TopicPartition,
@@ -26,7 +26,7 @@ use tidemark_protocol::{
             offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
         },
     },
-    messages::{DeleteGroupRequest, DeleteOffsetsRequest, GroupState, Operation},
+    messages::{DeleteGroupRequest, DeleteOffsetsRequest, GroupState, Operation, STREAMS},
     queue::SHARE,
 };
 use uuid::Uuid;
@@ -69,10 +69,14 @@ pub(in crate::kafka) async fn list_groups(
     };
     let mut listed = Vec::with_capacity(groups.len());
     for group in groups {
-        let state = state_name(group.state);
         let is_classic = is_classic(group.is_classic, &group.protocol_type);
-        // Other groups have their protocol type, `consumer` or `share`, as their type.
+        // Other groups have their protocol type, `consumer`, `share` or `streams`, as their type.
         let kind = if is_classic { "classic".to_owned() } else { group.protocol_type.clone() };
+        let state = if kind == STREAMS {
+            streams::state_name(group.state)
+        } else {
+            state_name(group.state)
+        };
         if !wanted(&request.states_filter, state) || !wanted(&request.types_filter, &kind) {
             continue;
         }
@@ -216,7 +220,8 @@ pub(in crate::kafka) async fn describe_consumer_groups(
         }
         let found = inspect::description(&context.broker, &group, TIMEOUT_MS).await;
         let found = found.and_then(|found| {
-            let message = format!("group {:?} is a classic group or a share group", found.group);
+            let message =
+                format!("group {:?} is not a group of the consumer protocol", found.group);
             let is_consumer = !found.is_classic && found.protocol_type == CONSUMER;
             if is_consumer {
                 Ok(found)

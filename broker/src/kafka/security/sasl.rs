@@ -14,13 +14,14 @@ use tidemark_protocol::kafka::{
         ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
         SaslHandshakeResponse,
     },
+    streams,
 };
 
 use crate::{
     access::Caller,
     broker::Broker,
     connection::{FramingError, Pending, Reply, Started},
-    kafka::{Context, KafkaHandler, standby},
+    kafka::{Context, KafkaHandler, groups, standby},
     login::{self, Answer, Sasl, SaslResponse, Session},
     service::Guarded,
 };
@@ -42,6 +43,7 @@ pub(crate) enum Incoming {
     /// A bare message of its login.
     Message(Bytes),
     State(standby::Request),
+    Streams(streams::Request),
 }
 
 /// The logins of one connection.
@@ -74,35 +76,47 @@ pub(in crate::kafka) fn begin(
                 standby::begin(handler, request)
             });
         }
+        Incoming::Streams(request) => {
+            let refusal = refusal(handler, None);
+            return Ok(refusal.unwrap_or_else(|| groups::streams::begin(handler, &request)));
+        }
         Incoming::Request(request) => request,
     };
-    if handler.logins.session.is_refused() {
-        return Ok(
-            handler.closing("the client sent a request after failed authentication".to_owned())
-        );
-    }
-    let broker = &handler.broker;
-    let known = match request.api.key {
-        // Some clients take a connection that is closed here for a broker of an old version.
-        ApiKey::ApiVersions => Ok(()),
-        ApiKey::SaslHandshake => broker.require_current(),
-        // It waits for the metadata of the group's coordinator.
-        ApiKey::OffsetFetch => broker.require_rules(&broker.caller().identity),
-        _ => broker.require_rules(&broker.caller().identity).and(broker.require_metadata()),
-    };
-    if known.is_err() {
-        // Not every request has an error that clients retry. This way they go on as if the broker were still down.
-        return Ok(Started::Reply { held_bytes: 0, pending: Pending::Ready(Reply::too_early()) });
+    if let Some(refusal) = refusal(handler, Some(request.api.key)) {
+        return Ok(refusal);
     }
     match request.api.key {
         ApiKey::SaslHandshake => Ok(shake_hands(handler, request)),
         ApiKey::SaslAuthenticate => Ok(authenticate(handler, request)),
-        // Kafka does the same. Its clients then connect again, with another token.
-        _ if handler.logins.session.has_expired(&broker.clock) => {
-            Ok(handler.closing("its OAUTHBEARER token has expired".to_owned()))
-        }
         _ => Err(request),
     }
+}
+
+/// Closes the connection if the client may not send a request now. The APIs of Streams groups have no
+/// [`ApiKey`].
+fn refusal(handler: &KafkaHandler, api: Option<ApiKey>) -> Option<Started> {
+    if handler.logins.session.is_refused() {
+        return Some(
+            handler.closing("the client sent a request after failed authentication".to_owned()),
+        );
+    }
+    let broker = &handler.broker;
+    let known = match api {
+        // Some clients take a connection that is closed here for a broker of an old version.
+        Some(ApiKey::ApiVersions) => Ok(()),
+        Some(ApiKey::SaslHandshake) => broker.require_current(),
+        // It waits for the metadata of the group's coordinator.
+        Some(ApiKey::OffsetFetch) => broker.require_rules(&broker.caller().identity),
+        _ => broker.require_rules(&broker.caller().identity).and(broker.require_metadata()),
+    };
+    if known.is_err() {
+        // Not every request has an error that clients retry. This way they go on as if the broker were still down.
+        return Some(Started::Reply { held_bytes: 0, pending: Pending::Ready(Reply::too_early()) });
+    }
+    // Kafka does the same. Its clients then connect again, with another token.
+    let is_login = matches!(api, Some(ApiKey::SaslHandshake | ApiKey::SaslAuthenticate));
+    (!is_login && handler.logins.session.has_expired(&broker.clock))
+        .then(|| handler.closing("its OAUTHBEARER token has expired".to_owned()))
 }
 
 fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Started {

@@ -1,4 +1,4 @@
-//! The settings of share groups in Kafka's config APIs.
+//! The settings of share groups and Streams groups in Kafka's config APIs.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,10 @@ use tidemark_controller::settings::ValueType;
 use tidemark_protocol::{
     ErrorCode, Failure, kafka::messages::incremental_alter_configs_request::AlterableConfig,
 };
-use tidemark_queue::settings::{Kind, SETTINGS, Setting, find};
+use tidemark_queue::settings::{Kind, Setting};
 
 use crate::{
+    coordinators::group_settings::{self, find, is_listed},
     kafka::{
         Context, TIMEOUT_MS,
         admin::{
@@ -20,8 +21,8 @@ use crate::{
     service::queues::settings::{self, default_of},
 };
 
-/// The prefixes of Kafka's settings for other kinds of groups.
-const OTHER_PREFIXES: [&str; 2] = ["consumer.", "streams."];
+/// The prefix of Kafka's settings for consumer groups, which have those of their brokers here.
+const CONSUMER_PREFIX: &str = "consumer.";
 
 pub(in crate::kafka) fn entries(context: &Context, group: &str) -> Vec<Entry> {
     let image = context.broker.image();
@@ -35,12 +36,14 @@ pub(in crate::kafka) fn entries(context: &Context, group: &str) -> Vec<Entry> {
             Kind::Number(bounds) if i32::try_from(*bounds.end()).is_ok() => ValueType::Int,
             Kind::Number(_) => ValueType::Long,
             Kind::Switch => ValueType::Boolean,
+            Kind::List => ValueType::List,
             _ => ValueType::String,
         };
         let doc = setting.doc.to_owned();
         Entry { name, value, source, is_read_only: false, value_type, doc, synonyms }
     };
-    SETTINGS.iter().map(entry).collect()
+    let entries = group_settings::all().map(|setting| (is_listed(setting), entry(setting)));
+    entries.filter(|(is_listed, it)| *is_listed || it.source == OF_GROUP).map(|it| it.1).collect()
 }
 
 /// With `replaces`, settings that the request does not name return to their defaults.
@@ -51,14 +54,14 @@ pub(in crate::kafka) async fn alter(
     (replaces, validate_only): (bool, bool),
 ) -> Result<(), Failure> {
     let unnamed =
-        SETTINGS.iter().filter(|_| replaces).map(|setting| (setting.name.to_owned(), None));
+        group_settings::all().filter(|_| replaces).map(|setting| (setting.name.to_owned(), None));
     let mut changes: BTreeMap<_, _> = unnamed.collect();
     for AlterableConfig { name, config_operation, value, .. } in configs {
         let value = match (*config_operation, value) {
             // Tools delete what they may have set before.
             (DELETE, _) if find(name).is_err() => continue,
             (DELETE, _) => None,
-            _ if OTHER_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
+            _ if name.starts_with(CONSUMER_PREFIX) => {
                 return Err(broker_configs::fixed(name));
             }
             (SET, Some(value)) => Some(value.to_string()),

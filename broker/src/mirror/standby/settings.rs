@@ -1,4 +1,4 @@
-//! Copies the settings of share groups. Those that were made or changed here stay.
+//! Copies the settings of share groups and Streams groups. Those that were made or changed here stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,11 +6,13 @@ use tidemark_controller::{ChangeGroupSettings, Image, Submission, names::quote};
 use tidemark_coordinator::limits::GROUP_NAME_BYTES_MAX;
 use tidemark_mirror::kafka::{Config, GroupConfigs, ListConfiguredGroups, Refusable};
 use tidemark_protocol::messages::{StateRequest, StateResponse, TopicSettings, state_digest};
-use tidemark_queue::settings::find;
 use tokio::time::Instant;
 
 use super::{KAFKA_INTERVAL, Mode, Obstacle, Round, is_in_use, queue_store, unexpected};
-use crate::mirror::{CONTROLLER_TIMEOUT, connection::error_name, some_of};
+use crate::{
+    coordinators::group_settings::find,
+    mirror::{CONTROLLER_TIMEOUT, connection::error_name, some_of},
+};
 
 /// An entry beside a group's settings, which clients can neither set nor see: the digests of the source
 /// and of the settings as they were copied.

@@ -6,6 +6,7 @@ mod fetch_sessions;
 mod follower_reads;
 mod heartbeats;
 mod read_your_writes;
+mod streams;
 mod timeouts;
 
 use std::{fmt::Debug, net::SocketAddr, time::Duration};
@@ -218,7 +219,8 @@ async fn an_unsupported_api_versions_request_gets_a_version_0_response() {
     assert_eq!((row.api_key, row.min_version, row.max_version), (18, api.min, api.max));
     let versions: ApiVersionsResponse =
         client.call(ApiKey::ApiVersions, api.max, &ApiVersionsRequest::default()).await;
-    assert_eq!(versions.api_keys.len(), APIS.len());
+    let of_streams = tidemark_protocol::kafka::streams::Api::ALL;
+    assert_eq!(versions.api_keys.len(), APIS.len() + of_streams.len());
     broker.stop().await;
 }
 

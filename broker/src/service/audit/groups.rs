@@ -10,10 +10,13 @@ use tidemark_protocol::{
         MarkRedrivenRequest, OffsetToCommit, RecordChange,
     },
 };
-use tidemark_queue::settings::find;
 
 use super::{Attempt, NONE, partition_name};
-use crate::{audit::Action, coordinators::topics::partition_of_group, service::Guarded};
+use crate::{
+    audit::Action,
+    coordinators::{group_settings::find, topics::partition_of_group},
+    service::Guarded,
+};
 
 /// A group's committed offsets or, for a share group, its start offsets.
 type Offsets = BTreeMap<TopicPartition, Offset>;

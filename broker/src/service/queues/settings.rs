@@ -1,4 +1,4 @@
-//! Reads and changes the settings of share groups.
+//! Reads and changes the settings of share groups and Streams groups.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,11 +8,16 @@ use tidemark_protocol::{
     messages::{DescribeQueueRequest, Operation, QueueSettingsRequest, QueueSettingsResponse},
     queue::setting,
 };
-use tidemark_queue::settings::{SETTINGS, Setting, find};
+use tidemark_queue::settings::Setting;
 
 use super::{administer::stored, require_group};
 use crate::{
-    coordinators::topics::{GROUPS, partition_of_group},
+    coordinators::{
+        group_settings::{
+            self, STREAMS_HEARTBEAT_INTERVAL, STREAMS_INITIAL_DELAY, STREAMS_SESSION_TIMEOUT, find,
+        },
+        topics::{GROUPS, partition_of_group},
+    },
     node::Node,
     queues::{letter_rights, letters},
     service::{Guarded, audit, timeout, topic},
@@ -23,11 +28,15 @@ const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The value of a setting that a group does not set.
 pub(crate) fn default_of(node: &Node, setting: &Setting) -> String {
-    match setting.name {
-        setting::SESSION_TIMEOUT => node.config.group_session_timeout.as_millis().to_string(),
-        setting::HEARTBEAT_INTERVAL => node.config.group_heartbeat_interval.as_millis().to_string(),
-        _ => setting.default.to_owned(),
-    }
+    let default = match setting.name {
+        setting::SESSION_TIMEOUT | STREAMS_SESSION_TIMEOUT => node.config.group_session_timeout,
+        setting::HEARTBEAT_INTERVAL | STREAMS_HEARTBEAT_INTERVAL => {
+            node.config.group_heartbeat_interval
+        }
+        STREAMS_INITIAL_DELAY => node.config.group_initial_rebalance_delay,
+        _ => return setting.default.to_owned(),
+    };
+    default.as_millis().to_string()
 }
 
 /// Sets settings, or with `None` restores their defaults, and waits until this broker knows of it.
@@ -145,6 +154,6 @@ pub(crate) async fn queue_settings(
     response.given = broker.image().group_settings(&group).cloned().unwrap_or_default();
     response.given.retain(|name, _| find(name).is_ok());
     response.defaults =
-        SETTINGS.iter().map(|it| (it.name.to_owned(), default_of(&broker, it))).collect();
+        group_settings::all().map(|it| (it.name.to_owned(), default_of(&broker, it))).collect();
     Ok(response)
 }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
     Offset, PartitionIndex,
-    messages::{DescribeGroupResponse, GroupSeek, GroupState},
+    messages::{DescribeGroupResponse, GroupSeek, GroupState, STREAMS},
     queue::SHARE,
 };
 
@@ -67,9 +67,14 @@ pub(crate) async fn run(session: &Session, args: GroupArgs) -> Result<Exit, CliE
     }
 }
 
+/// The state of a Streams group whose topics are missing or wrongly partitioned.
+const NOT_READY: &str = "not-ready";
+
 /// A group's state, as JSON and tables show it.
-fn state(state: GroupState) -> &'static str {
+fn state(state: GroupState, protocol: &str) -> &'static str {
     match state {
+        GroupState::PreparingRebalance if protocol == STREAMS => NOT_READY,
+        GroupState::CompletingRebalance if protocol == STREAMS => "assigning",
         GroupState::Empty => "empty",
         GroupState::Reconciling => "reconciling",
         GroupState::Stable => "stable",
@@ -83,6 +88,7 @@ fn protocol(group: &DescribeGroupResponse) -> &'static str {
     match group.protocol.as_deref() {
         _ if group.is_classic => "classic",
         Some(SHARE) => SHARE,
+        Some(STREAMS) => STREAMS,
         _ => "consumer",
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use tidemark_coordinator::{
     Record,
-    groups::record::{Key, OffsetValue, ProducerFence},
+    groups::record::{Key, OffsetValue, ProducerFence, is_of_streams_group},
 };
 use tidemark_protocol::{Offset, TopicPartition};
 
@@ -89,6 +89,10 @@ impl GroupLog {
             violation("S22", format!("{} at {}: {error}", context.partition, context.at))
         };
         if record.is_opening() {
+            return Ok(None);
+        }
+        if is_of_streams_group(record) {
+            self.leaving.offsets.clear();
             return Ok(None);
         }
         let key = Key::from_bytes(&record.key).map_err(|error| broken(&error))?;

@@ -40,6 +40,9 @@ impl Goals {
         for classic in world.classics.values_mut() {
             classic.speed_up();
         }
+        for member in world.streams.values_mut() {
+            member.speed_up();
+        }
         Self { ordered: None, are_writes_done: false }
     }
 
@@ -69,6 +72,9 @@ impl Goals {
             }
             for classic in world.classics.values_mut() {
                 classic.is_done = true;
+            }
+            for member in world.streams.values_mut() {
+                member.is_done = true;
             }
             for copier in world.copiers.values_mut() {
                 copier.drain();

@@ -17,6 +17,7 @@ pub mod reader;
 pub mod registrar;
 mod request;
 mod share;
+pub mod streams;
 pub mod transactor;
 
 use std::{collections::BTreeMap, sync::Arc};

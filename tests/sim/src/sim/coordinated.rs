@@ -66,6 +66,7 @@ impl World {
         }
         let reader = Reader::new(FIRST_READER, nodes, max_bytes, &mut self.core);
         self.readers = BTreeMap::from([(FIRST_READER, reader)]);
+        self.begin_streams();
     }
 
     /// Whether a partition belongs to a plain topic, which is used without groups or transactions.
@@ -271,19 +272,25 @@ impl World {
         }
     }
 
-    /// Checks the events of a group member, or of a copier's group.
-    fn after_member(&mut self, client: u32) -> Verdict {
-        let (group, name, events) = if let Some(member) = self.members.get_mut(&client) {
+    /// Takes the events of a group member or of a copier. Returns them with its group and its name.
+    fn take_group_events(&mut self, client: u32) -> Option<(String, String, Vec<GroupEvent>)> {
+        Some(if let Some(member) = self.members.get_mut(&client) {
+            (member.group().to_owned(), member.name(), member.take_events())
+        } else if let Some(member) = self.streams.get_mut(&client) {
             (member.group().to_owned(), member.name(), member.take_events())
         } else if let Some(classic) = self.classics.get_mut(&client) {
             let events = classic.take_events();
             (classic.group().to_owned(), classic.name().to_owned(), events)
-        } else if let Some(copier) = self.copiers.get_mut(&client) {
+        } else {
+            let copier = self.copiers.get_mut(&client)?;
             let group = copier.group();
             (group.clone(), group, std::mem::take(&mut copier.events))
-        } else {
-            return Ok(());
-        };
+        })
+    }
+
+    /// Checks the events of a group member, or of a copier's group.
+    fn after_member(&mut self, client: u32) -> Verdict {
+        let Some((group, name, events)) = self.take_group_events(client) else { return Ok(()) };
         let now_us = self.core.now_us();
         if events.is_empty() || self.topic_may_have_lost_data(GROUPS) {
             return Ok(());
@@ -331,10 +338,12 @@ impl World {
                 GroupEvent::Fetched { partition, offset, sent_us } => {
                     let mates = self.members.values().filter(|member| member.group() == group);
                     let classics = self.classics.values().filter(|it| it.group() == group);
+                    let threads = self.streams.values().filter(|it| it.group() == group);
                     let pairs = self.copiers.values().filter(|copier| copier.group() == group);
                     let pending: Vec<_> = mates
                         .flat_map(|member| member.pending(partition))
                         .chain(classics.flat_map(|classic| classic.pending(partition)))
+                        .chain(threads.flat_map(|member| member.pending(partition)))
                         .chain(pairs.filter_map(|copier| copier.pending(partition)))
                         .collect();
                     let of = (group.clone(), partition);
@@ -349,6 +358,7 @@ impl World {
     /// Checks the responses that a client has received.
     pub(super) fn after_client(&mut self, client: u32) -> Verdict {
         self.after_member(client)?;
+        self.after_streams_member(client)?;
         let (mut written, mut told, mut read) = (Vec::new(), Vec::new(), Vec::new());
         let mut falsely_out_of_order = Vec::new();
         if let Some(producer) = self.producers.get_mut(&client) {

@@ -17,7 +17,7 @@ use super::{
     client::{
         ClientIo, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier,
         member::Member, producer::Producer, reader::Reader, registrar::Registrar,
-        transactor::Transactor,
+        streams::StreamsMember, transactor::Transactor,
     },
     core::{Core, Event, FaultStep, JoinFault, MS, Micros},
     faults::QuorumStep,
@@ -49,6 +49,7 @@ pub const FIRST_READER: u32 = 400;
 pub const FIRST_MEMBER: u32 = 500;
 pub const FIRST_COPIER: u32 = 600;
 pub const FIRST_CLASSIC: u32 = 700;
+pub const FIRST_STREAMS_MEMBER: u32 = 800;
 
 /// The whole state of a run.
 pub struct World {
@@ -62,6 +63,7 @@ pub struct World {
     pub readers: BTreeMap<u32, Reader>,
     pub members: BTreeMap<u32, Member>,
     pub classics: BTreeMap<u32, Classic>,
+    pub streams: BTreeMap<u32, StreamsMember>,
     pub copiers: BTreeMap<u32, Copier>,
     pub registrar: Option<Registrar>,
     pub admin: Admin,
@@ -124,11 +126,7 @@ impl World {
             keeper.is_keeper = true;
             producers.insert(id, keeper);
         }
-        let mut consumers = BTreeMap::new();
-        for id in (FIRST_CONSUMER..).take(shape.consumers as usize) {
-            let consumer = Consumer::new(id, shape.nodes.clone(), shape.fetch_bytes, &mut core);
-            consumers.insert(id, consumer);
-        }
+        let consumers = Self::consumers(&shape, &mut core);
         let admin = Admin::new(ADMIN, shape.controllers.clone());
         let mut world = Self {
             core,
@@ -140,6 +138,7 @@ impl World {
             readers: BTreeMap::new(),
             members: BTreeMap::new(),
             classics: BTreeMap::new(),
+            streams: BTreeMap::new(),
             copiers: BTreeMap::new(),
             registrar: None,
             admin,
@@ -164,6 +163,12 @@ impl World {
         world.begin_coordinated();
         world.begin_registry();
         world
+    }
+
+    fn consumers(shape: &Shape, core: &mut Core) -> BTreeMap<u32, Consumer> {
+        let ids = (FIRST_CONSUMER..).take(shape.consumers as usize);
+        ids.map(|id| (id, Consumer::new(id, shape.nodes.clone(), shape.fetch_bytes, core)))
+            .collect()
     }
 
     fn begin(&mut self) {
@@ -258,6 +263,8 @@ impl World {
                     member.deliver(delivery, &mut io);
                 } else if let Some(classic) = self.classics.get_mut(&client) {
                     classic.deliver(delivery, &mut io);
+                } else if let Some(member) = self.streams.get_mut(&client) {
+                    member.deliver(delivery, &mut io);
                 } else if let Some(copier) = self.copiers.get_mut(&client) {
                     copier.deliver(delivery, &mut io)?;
                 } else {
@@ -282,6 +289,8 @@ impl World {
             member.timer(timer, &mut io);
         } else if let Some(classic) = self.classics.get_mut(&client) {
             classic.timer(timer, &mut io);
+        } else if let Some(member) = self.streams.get_mut(&client) {
+            member.timer(timer, &mut io);
         } else if let Some(copier) = self.copiers.get_mut(&client) {
             copier.timer(timer, &mut io)?;
         } else {

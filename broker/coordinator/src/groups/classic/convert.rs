@@ -9,7 +9,7 @@ use crate::{
     decision::{Now, Token},
     groups::{
         embedded::{read_assignment, read_subscription, write_assignment},
-        record::{ClassicProtocol, ClassicProtocols, Current, Epochs, Member, Target},
+        record::{Change, ClassicProtocol, ClassicProtocols, Current, Epochs, Member, Target},
         request::CONSUMER,
         state::Group,
     },
@@ -29,6 +29,20 @@ impl ClassicMembership<'_> {
             self.context.reply(token, Err(rebalance_in_progress(name)));
         }
         self.end(name);
+    }
+
+    /// Turns a classic group without members into one with server-side assignment. The group epoch
+    /// continues from the generation, so that no former member has an epoch of the new ones.
+    pub(in crate::groups) fn hand_over_epoch(&mut self, name: &str) {
+        let group = self.context.state.group(name);
+        if group.is_some_and(|group| group.epochs.is_some()) {
+            return;
+        }
+        let generation = self.end(name);
+        if generation > 0 {
+            let epochs = Epochs { epoch: generation, assignment: generation, empty_since_ms: None };
+            self.context.write(Change::Epochs(name.to_owned(), Some(epochs)));
+        }
     }
 
     /// Adopts a group that returns to the classic protocol, and starts a rebalance.

@@ -9,7 +9,7 @@ use crate::{
     decision::{Now, Token},
     groups::{
         classic::{ClassicGroup, ClassicMembership},
-        record::{Change, Epochs},
+        record::Change,
         state::Group,
     },
 };
@@ -25,23 +25,9 @@ impl ConsumerMembership<'_> {
             self.context.write(Change::Member(name.to_owned(), id.clone(), Some(member)));
             self.context.write(Change::Target(name.to_owned(), id.clone(), target));
             self.context.write(Change::Current(name.to_owned(), id.clone(), current));
-            self.renew_session(now, name, &id);
+            self.context.renew_session(now, name, &id);
         }
         self.context.write(Change::Epochs(name.to_owned(), epochs));
-    }
-
-    /// Turns a classic group without members into one with server-side assignment. The group epoch
-    /// continues from the generation, so that no former member has an epoch of the new ones.
-    pub(super) fn leave_classic_protocol(&mut self, name: &str) {
-        let group = self.context.state.group(name);
-        if group.is_some_and(|group| group.epochs.is_some()) {
-            return;
-        }
-        let generation = ClassicMembership::new(self.context).end(name);
-        if generation > 0 {
-            let epochs = Epochs { epoch: generation, assignment: generation, empty_since_ms: None };
-            self.context.write(Change::Epochs(name.to_owned(), Some(epochs)));
-        }
     }
 
     /// Turns a group with server-side assignment into a classic one, if all its members use the
@@ -62,7 +48,7 @@ impl ConsumerMembership<'_> {
         let has_topics = group.topics.is_some();
         self.context.stale_targets.remove(name);
         for id in &members {
-            self.cancel_revocation(name, id);
+            self.context.cancel_revocation(name, id);
             self.write_tombstones(name, id);
         }
         if has_topics {

@@ -7,7 +7,6 @@ use super::ConsumerMembership;
 use crate::{
     decision::Now,
     groups::{
-        Timer,
         context::Cause,
         record::{Change, Current, Member, MemberState},
         request::{LEAVE_STATIC_EPOCH, MemberName, Removal},
@@ -16,9 +15,7 @@ use crate::{
 };
 
 impl ConsumerMembership<'_> {
-    /// Sets the timers of a coordinator that has just loaded its log. Sessions get half a session
-    /// timeout more than usual. For that long a replaced coordinator may have answered members,
-    /// because it did not know of its successor (`reserve_proof`).
+    /// Sets the timers of a coordinator that has just loaded its log.
     pub(in crate::groups) fn restore(&mut self, now: Now) {
         let mut sessions = Vec::new();
         let mut revocations = Vec::new();
@@ -35,8 +32,7 @@ impl ConsumerMembership<'_> {
             }
         }
         for (group, member) in sessions {
-            let timeout_ms = self.session_timeout_ms(&group, &member);
-            self.context.extend_session(&group, &member, now.mono_ms + timeout_ms * 3 / 2);
+            self.context.restore_session(now, &group, &member);
         }
         for (group, member) in revocations {
             self.update_revocation_timer(now, &group, &member);
@@ -47,43 +43,15 @@ impl ConsumerMembership<'_> {
         }
     }
 
-    /// Restarts the session of a member that sent a request.
-    pub(super) fn renew_session(&mut self, now: Now, group: &str, member: &str) {
-        let timeout_ms = self.session_timeout_ms(group, member);
-        self.context.extend_session(group, member, now.mono_ms + timeout_ms);
-    }
-
-    /// The session timeout of a member: its own if it uses the classic protocol, or the group's.
-    fn session_timeout_ms(&self, group: &str, member: &str) -> u64 {
-        self.context
-            .classic_session_timeout_ms(group, member)
-            .unwrap_or(self.context.config.session_timeout_ms)
-    }
-
     /// Starts or stops the deadline for revoking partitions. Call it only when the member's state
     /// has changed: repeated requests must not extend the deadline.
     pub(super) fn update_revocation_timer(&mut self, now: Now, group: &str, member: &str) {
-        let timer = Timer::Revocation { group: group.to_owned(), member: member.to_owned() };
         let current = self.context.state.group(group).and_then(|group| group.currents.get(member));
         if current.is_some_and(|current| current.state == MemberState::Unrevoked) {
-            let at_ms = self.revocation_deadline_ms(now, group, member);
-            self.context.deadlines.set(timer, at_ms);
+            self.context.start_revocation(now, group, member);
         } else {
-            self.context.deadlines.cancel(&timer);
+            self.context.cancel_revocation(group, member);
         }
-    }
-
-    /// When a member must have done what it was asked to now.
-    pub(super) fn revocation_deadline_ms(&self, now: Now, group: &str, member: &str) -> u64 {
-        let found = self.context.state.group(group).and_then(|group| group.members.get(member));
-        let timeout_ms = found.map_or(0, |member| member.rebalance_timeout_ms);
-        // The member may have missed the first response that asked it, and count from a later one.
-        // If it gets no response at all, it stops when its session ends. Only after both may another
-        // member get its partitions.
-        let session = Timer::Session { group: group.to_owned(), member: member.to_owned() };
-        let session_ends_ms = self.context.deadlines.get(&session).unwrap_or(0);
-        let timeout_of_session_ms = self.session_timeout_ms(group, member);
-        session_ends_ms.max(now.mono_ms + timeout_of_session_ms) + u64::from(timeout_ms)
     }
 
     /// A static member restarted under another id and takes over its predecessor's place. Other
@@ -97,7 +65,7 @@ impl ConsumerMembership<'_> {
     ) {
         let found = self.context.state.group(group).expect("the caller found the member in it");
         let target = found.targets.get(old).cloned().unwrap_or_default();
-        self.drop_soft_state(group, old);
+        self.context.end_session(group, old);
         self.record_removal(now, group, old, RemovalReason::Replaced);
         self.write_tombstones(group, old);
         let (group, new) = (group.to_owned(), new.to_owned());
@@ -109,14 +77,14 @@ impl ConsumerMembership<'_> {
     /// its session ends.
     pub(super) fn leave_temporarily(&mut self, group: &str, member: &str) {
         let away = Current { epoch: LEAVE_STATIC_EPOCH, ..Current::new() };
-        self.cancel_revocation(group, member);
+        self.context.cancel_revocation(group, member);
         self.release_waiting_heartbeats(group);
         self.context.write(Change::Current(group.to_owned(), member.to_owned(), Some(away)));
     }
 
     /// Removes a member with all its state. The caller updates the targets.
     pub(super) fn remove(&mut self, now: Now, group: &str, member: &str, reason: RemovalReason) {
-        self.drop_soft_state(group, member);
+        self.context.end_session(group, member);
         self.record_removal(now, group, member, reason);
         self.release_waiting_heartbeats(group);
         self.write_tombstones(group, member);
@@ -192,20 +160,6 @@ impl ConsumerMembership<'_> {
         self.context.write(Change::Current(group.clone(), member.clone(), None));
         self.context.write(Change::Target(group.clone(), member.clone(), None));
         self.context.write(Change::Member(group, member, None));
-    }
-
-    fn drop_soft_state(&mut self, group: &str, member: &str) {
-        let soft_state = self.context.soft_state_mut(group);
-        soft_state.sequences.remove(member);
-        soft_state.given_up.remove(member);
-        self.cancel_revocation(group, member);
-        let (group, member) = (group.to_owned(), member.to_owned());
-        self.context.deadlines.cancel(&Timer::Session { group, member });
-    }
-
-    pub(super) fn cancel_revocation(&mut self, group: &str, member: &str) {
-        let (group, member) = (group.to_owned(), member.to_owned());
-        self.context.deadlines.cancel(&Timer::Revocation { group, member });
     }
 
     fn record_removal(&mut self, now: Now, group: &str, id: &str, reason: RemovalReason) {

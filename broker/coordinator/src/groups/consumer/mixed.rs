@@ -17,7 +17,7 @@ use super::{ConsumerMembership, JoinKind};
 use crate::{
     decision::{Now, Token},
     groups::{
-        Outcome, Timer,
+        Outcome,
         classic::{illegal_generation, rebalance_in_progress},
         embedded::{Subscribed, read_subscription, write_assignment},
         record::{Change, ClassicProtocol, ClassicProtocols, Current, Member, MemberState},
@@ -68,14 +68,11 @@ impl ConsumerMembership<'_> {
         let owned = subscribed.owned.clone();
         self.enter(now, &name, &id, kind, classic_member(subscribed, join));
         self.reconcile_classic(&name, &id, &owned);
-        self.renew_session(now, &name, &id);
+        self.context.renew_session(now, &name, &id);
         if self.convert_to_classic(now, &name, Some((&id, token))) {
             return Ok(None);
         }
-        let at_ms = self.revocation_deadline_ms(now, &name, &id);
-        self.context
-            .deadlines
-            .set(Timer::Revocation { group: name.clone(), member: id.clone() }, at_ms);
+        self.context.start_revocation(now, &name, &id);
         let group = self.context.state.group(&name).expect("the member is in it");
         Ok(Some(GroupResponse::JoinGroup(JoinedGroup {
             generation: group.currents[&id].epoch,
@@ -137,7 +134,7 @@ impl ConsumerMembership<'_> {
         if group.members.contains_key(id) {
             return Ok(JoinKind::Rejoin);
         }
-        self.check_member_count(name, group).map(|()| JoinKind::New)
+        self.context.check_member_count(name, group.members.len()).map(|()| JoinKind::New)
     }
 
     /// Moves a member that joins one step towards its target. What it has given up stays its own
@@ -167,7 +164,7 @@ impl ConsumerMembership<'_> {
             return Err(rebalance_in_progress(name));
         }
         self.free_given_up(name, id);
-        self.renew_session(now, name, id);
+        self.context.renew_session(now, name, id);
         let group = self.context.state.group(name).expect("the member is in it");
         let (current, first) = (&group.currents[id], group.members[id].classic.as_ref());
         let first = first.expect("it was found above").first();
@@ -177,8 +174,7 @@ impl ConsumerMembership<'_> {
             assignment: write_assignment(&current.assigned, &first.metadata, &self.context.topics),
         };
         if current.state != MemberState::Unrevoked {
-            let (group, member) = (name.clone(), id.clone());
-            self.context.deadlines.cancel(&Timer::Revocation { group, member });
+            self.context.cancel_revocation(name, id);
         }
         Ok(Some(GroupResponse::SyncGroup(synced)))
     }
@@ -207,7 +203,7 @@ impl ConsumerMembership<'_> {
     ) -> Result<(), Failure> {
         let ClassicHeartbeat { group: name, member: id, instance, generation } = heartbeat;
         self.require_classic(name, id, instance.as_deref(), *generation)?;
-        self.renew_session(now, name, id);
+        self.context.renew_session(now, name, id);
         if self.must_join(name, id) {
             self.expect_join(now, name, id);
             return Err(rebalance_in_progress(name));
@@ -238,10 +234,8 @@ impl ConsumerMembership<'_> {
 
     /// Gives a member its rebalance timeout to join, from the first time that it is asked to.
     fn expect_join(&mut self, now: Now, name: &str, id: &str) {
-        let timer = Timer::Revocation { group: name.to_owned(), member: id.to_owned() };
-        if self.context.deadlines.get(&timer).is_none() {
-            let at_ms = self.revocation_deadline_ms(now, name, id);
-            self.context.deadlines.set(timer, at_ms);
+        if self.context.revocation_deadline_ms(name, id).is_none() {
+            self.context.start_revocation(now, name, id);
         }
     }
 

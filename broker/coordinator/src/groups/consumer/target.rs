@@ -18,28 +18,8 @@ use crate::{
 };
 
 impl ConsumerMembership<'_> {
-    /// Marks all targets as possibly outdated, after the cluster's topics have changed.
-    pub(in crate::groups) fn invalidate_targets(&mut self) {
-        // There may be many groups that came and went, and they have no targets.
-        let has_targets = |group: &Group| !group.members.is_empty() || group.topics.is_some();
-        for (name, _) in self.context.state.groups().filter(|(_, group)| has_targets(group)) {
-            self.context.stale_targets.entry(name.to_owned()).or_insert(Cause::Topics);
-        }
-    }
-
-    /// Updates outdated targets, for as many groups as fit the decision.
-    pub(in crate::groups) fn update_stale_targets(&mut self) {
-        while !self.context.out.is_full() {
-            let Some((group, cause)) = self.context.stale_targets.pop_first() else { return };
-            self.update_targets(&group, cause);
-        }
-        if !self.context.stale_targets.is_empty() {
-            self.context.schedule_backlog();
-        }
-    }
-
     /// Computes new targets in a new group epoch, unless the targets are still valid.
-    pub(super) fn update_targets(&mut self, name: &str, cause: Cause) {
+    pub(in crate::groups) fn update_targets(&mut self, name: &str, cause: Cause) {
         let Some(group) = self.context.state.group(name) else { return };
         if group.epochs.is_none() && cause == Cause::Topics {
             return;

@@ -1,5 +1,7 @@
 //! Validates and stores offset commits.
 
+use std::collections::BTreeSet;
+
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::OffsetToCommit};
 
 use super::OffsetManager;
@@ -12,6 +14,7 @@ use crate::{
         record::{Change, Current, OffsetValue},
         request::{CommitOffsets, Committer, NO_OFFSET},
         state::Group,
+        streams::StreamsGroup,
         unknown_member,
     },
     limits::{GROUP_OFFSETS_MAX, OFFSET_METADATA_BYTES_MAX},
@@ -21,7 +24,7 @@ use crate::{
 const METADATA_BYTES_GRANTED: usize = 128;
 
 /// The partitions that an accepted committer may commit for.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Permit<'a> {
     Everything,
     /// The partitions that the member holds. `is_behind` if it does not know its current epoch yet:
@@ -30,6 +33,8 @@ pub(super) enum Permit<'a> {
         current: &'a Current,
         is_behind: bool,
     },
+    /// The partitions that a Streams member has held ever since the earlier epoch that it names.
+    HeldSince(BTreeSet<TopicPartition>),
 }
 
 /// Whether a commit is part of a transaction.
@@ -48,7 +53,8 @@ impl Permit<'_> {
                 let stale = ErrorCode::StaleMemberEpoch;
                 Err(if *is_behind { stale } else { ErrorCode::NotAssigned })
             }
-            Self::Everything | Self::Held { .. } => Ok(()),
+            Self::HeldSince(held) if !held.contains(partition) => Err(ErrorCode::StaleMemberEpoch),
+            Self::Everything | Self::Held { .. } | Self::HeldSince(_) => Ok(()),
         }
     }
 
@@ -120,6 +126,10 @@ impl OffsetManager<'_> {
             }
             Committer::Member { member, epoch, instance }
             | Committer::KafkaMember { member, epoch, instance } => match group {
+                Some(found) if let Some(streams) = found.streams() => {
+                    streams.require_member(name, member, instance.as_deref())?;
+                    streams_permit(streams, member, *epoch)
+                }
                 Some(found) if found.epochs.is_some() => {
                     self.context.require_member(name, member, instance.as_deref())?;
                     let permit = member_permit(found, member, *epoch)?;
@@ -203,7 +213,7 @@ impl OffsetManager<'_> {
         });
         let has_room = if let Some(known) = known {
             bytes <= known.value.metadata.len().max(METADATA_BYTES_GRANTED)
-                || context.state.bytes() / 5 * 4 < context.limit_bytes
+                || context.has_headroom()
         } else {
             group.map_or(0, |it| it.offsets.len() + it.pending.len()) < GROUP_OFFSETS_MAX
                 && context.has_memory(OFFSET_BYTES + bytes)
@@ -235,11 +245,28 @@ fn member_permit<'a>(group: &'a Group, member: &str, epoch: i32) -> Result<Permi
     if epoch > 0 && (epoch == current.epoch || is_behind) {
         return Ok(Permit::Held { current, is_behind });
     }
-    let message = format!("member {member:?} is at epoch {}, not {epoch}", current.epoch);
-    let code = if epoch < current.epoch {
-        ErrorCode::StaleMemberEpoch
-    } else {
-        ErrorCode::FencedMemberEpoch
-    };
-    Err(Failure::new(code, message))
+    Err(wrong_epoch(member, current.epoch, epoch))
+}
+
+/// Accepts the current epoch. Also accepts an earlier one for the tasks that the member has held since
+/// then (KIP-1251), because a refused commit makes Kafka Streams abort its transaction and join again.
+fn streams_permit(
+    group: &StreamsGroup,
+    member: &str,
+    epoch: i32,
+) -> Result<Permit<'static>, Failure> {
+    let current = group.currents[member].progress.epoch;
+    if !(1..=current).contains(&epoch) {
+        return Err(wrong_epoch(member, current, epoch));
+    }
+    if epoch == current {
+        return Ok(Permit::Everything);
+    }
+    Ok(Permit::HeldSince(group.partitions_held_since(member, epoch)))
+}
+
+fn wrong_epoch(member: &str, current: i32, epoch: i32) -> Failure {
+    let code =
+        if epoch < current { ErrorCode::StaleMemberEpoch } else { ErrorCode::FencedMemberEpoch };
+    Failure::new(code, format!("member {member:?} is at epoch {current}, not {epoch}"))
 }

@@ -12,8 +12,6 @@ use crate::record::{Record, RecordError, decode_key, decode_value, encode, encod
 
 /// How the name of every key begins.
 const PREFIX: &[u8] = b"Share";
-/// Where that name is in an encoded key: after the version, a map's marker and a string's marker.
-const NAME_AT: usize = 3;
 
 /// The number of the page that is a [`RedrivenPage`].
 pub(super) const REDRIVEN_PAGE: u32 = u32::MAX;
@@ -95,7 +93,7 @@ pub(crate) enum ShareChange {
 
 impl ShareChange {
     pub(crate) fn is_in(record: &Record) -> bool {
-        record.key.get(NAME_AT..).is_some_and(|name| name.starts_with(PREFIX))
+        record.key_starts_with(PREFIX)
     }
 
     pub(crate) fn encode(&self, group: &str) -> Record {

@@ -1,4 +1,4 @@
-//! `tidemark group alter`: change the settings of a share group.
+//! `tidemark group alter`: change the settings of a share group or a Streams group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,8 @@ use crate::{
 
 /// Change the settings of a share group: retries, dead letters, order and delay
 ///
-/// The group need not exist yet. Its workers need no change and no restart.
+/// The group need not exist yet. Its workers need no change and no restart. --set also takes the
+/// `streams.*` settings of a Kafka Streams application.
 #[derive(Debug, Args)]
 #[command(
     group(ArgGroup::new("changes").required(true).multiple(true).args([
@@ -37,8 +38,9 @@ Examples:
   tidemark group alter mailer --attempts 10 --backoff 1s..5m --dead-letters emails.dead
   tidemark group alter ledger --order key --on-dead block
   tidemark group alter mailer --set share.isolation.level=read_committed
+  tidemark group alter wordcount --set streams.num.standby.replicas=1
 
-`tidemark group describe GROUP -o wide` lists every setting."
+`tidemark group describe GROUP -o wide` lists every setting of a share group."
 )]
 pub(crate) struct AlterArgs {
     /// Name of the group

@@ -17,7 +17,7 @@ use super::{lag::Lag, queue::Queue};
 use crate::{
     exit::{CliError, Exit},
     format::{
-        output::{Format, Page, Report, Rows, Tone},
+        output::{self, Format, Page, Report, Rows, Tone},
         quantity,
     },
     names::Names,
@@ -161,6 +161,12 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
         described.queue = Some(Queue::of(&admin, &args.group, with_defaults).await?);
     }
     session.output.print(&described)?;
+    if described.state == super::NOT_READY {
+        output::note(format_args!(
+            "the group gets no tasks until its topics exist and have matching partition counts; the \
+             application's log names them"
+        ));
+    }
     Ok(Exit::Success)
 }
 
@@ -178,7 +184,7 @@ fn described(group: DescribeGroupResponse, names: &Names, lag: Lag) -> Described
     let protocol = super::protocol(&group);
     Described {
         name: group.group,
-        state: super::state(group.state),
+        state: super::state(group.state, protocol),
         protocol,
         epoch: group.epoch,
         coordinator: group.coordinator,

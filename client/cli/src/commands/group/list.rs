@@ -105,18 +105,19 @@ async fn fetch(admin: &Admin, with_lag: bool) -> Result<(Groups, GroupList), Cli
         let known =
             lags.map(|lags| lags.into_iter().filter_map(|it| it.lag.ok()).collect::<Vec<_>>());
         let age = |lags: &Vec<PartitionLag>| lags.iter().map(|it| it.age_ms).max().unwrap_or(0);
-        // A listing does not tell share groups from consumer groups.
+        // A listing does not tell share groups and Streams groups from consumer groups.
         let is_unsure = with_lag && !group.is_classic;
         let described =
             if is_unsure { admin.describe_group(&group.group).await.ok() } else { None };
         let listed = if group.is_classic { "classic" } else { "consumer" };
+        let protocol = described.as_ref().map_or(listed, super::protocol);
         ListedGroup {
             lag_records: known.as_ref().map(|lags| lags.iter().map(|it| it.records).sum()),
             lag_ms: known.as_ref().map(age),
             name: group.group,
-            state: super::state(group.state),
+            state: super::state(group.state, protocol),
             members: group.members,
-            protocol: described.as_ref().map_or(listed, super::protocol),
+            protocol,
         }
     });
     let groups = futures_util::stream::iter(groups).buffered(LAGS_AT_ONCE).collect().await;

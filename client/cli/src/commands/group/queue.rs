@@ -62,7 +62,10 @@ impl Queue {
         }
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         let (settings, defaults) = match admin.queue_settings(group).await {
-            Ok(all) if with_defaults => (Some(all.given), all.defaults),
+            Ok(mut all) if with_defaults => {
+                all.defaults.retain(|name, _| !name.starts_with("streams."));
+                (Some(all.given), all.defaults)
+            }
             Ok(all) => (Some(all.given), BTreeMap::new()),
             Err(_) => (None, BTreeMap::new()),
         };

@@ -7,7 +7,7 @@ use tidemark_protocol::TopicPartition;
 
 use super::{Violation, served, violation};
 use crate::sim::{
-    client::{classic::Classic, member::Member},
+    client::{classic::Classic, member::Member, streams::StreamsMember},
     shape::LEDGER,
     world::World,
 };
@@ -30,7 +30,7 @@ pub(super) fn unmet(world: &World) -> Option<Violation> {
     if let Some(unended) = world.model.scan.unended() {
         return Some(violation("L9", unended));
     }
-    if let Some(unsettled) = unsettled(world) {
+    if let Some(unsettled) = unsettled(world).or_else(|| world.unassigned_task()) {
         return Some(violation("L10", unsettled));
     }
     if let Some(unread) = unread(world) {
@@ -108,6 +108,7 @@ fn unsettled(world: &World) -> Option<String> {
 /// Describes records that no member of a group has received.
 fn unread(world: &World) -> Option<String> {
     let members = world.members.values().map(Member::group);
+    let members = members.chain(world.streams.values().map(StreamsMember::group));
     let groups: BTreeSet<_> = members.chain(world.classics.values().map(Classic::group)).collect();
     let ledger = world.model.metadata.image.topic(LEDGER)?;
     for partition in served(world).into_iter().filter(|id| id.topic_id == ledger.id) {

@@ -11,12 +11,15 @@ use tidemark_protocol::{
         Decodable, Encodable as _, HeaderVersion, ResponseError, StrBytes,
         error::to_kafka,
         messages::{
-            GroupId, HeartbeatResponse, JoinGroupResponse, LeaveGroupResponse, OffsetCommitRequest,
-            OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse, RequestHeader,
-            ResponseHeader, SyncGroupResponse, TopicName,
+            ApiVersionsRequest, GroupId, HeartbeatResponse, IncrementalAlterConfigsRequest,
+            IncrementalAlterConfigsResponse, JoinGroupResponse, LeaveGroupResponse,
+            OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
+            RequestHeader, ResponseHeader, SyncGroupResponse, TopicName,
+            incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
             offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
             offset_fetch_request::OffsetFetchRequestTopic,
         },
+        streams,
     },
     messages::{CommitOffsetsRequest, FetchOffsetsRequest, OffsetToCommit},
 };
@@ -34,6 +37,10 @@ const HEARTBEAT: i16 = 4;
 const LEAVE: i16 = 5;
 const COMMIT: i16 = 8;
 const FETCH_OFFSETS: i16 = 7;
+const STREAMS: i16 = 1;
+const ALTER_CONFIGS: i16 = 1;
+/// The type of a resource with settings.
+const GROUP_RESOURCE: i8 = 32;
 
 pub(super) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -52,6 +59,12 @@ pub(super) fn encode(client: ClientId, correlation: Correlation, request: &Kafka
         KafkaRequest::Sync(sync) => frame(header, SYNC, sync),
         KafkaRequest::Heartbeat(heartbeat) => frame(header, HEARTBEAT, heartbeat),
         KafkaRequest::Leave(leave) => frame(header, LEAVE, leave),
+        KafkaRequest::ApiVersions => frame(header, 0, &ApiVersionsRequest::default()),
+        KafkaRequest::StreamsHeartbeat(heartbeat) => {
+            let (api, id) = ((streams::Api::StreamsGroupHeartbeat, STREAMS), header.correlation_id);
+            streams::encode_request(api, id, &user_name(client), &**heartbeat).expect("it is small")
+        }
+        KafkaRequest::AddStandby(group) => frame(header, ALTER_CONFIGS, &add_standby(group)),
         KafkaRequest::CommitOffsets(request) => frame(header, COMMIT, &commit(request)),
         KafkaRequest::FetchOffsets(request) => frame(header, FETCH_OFFSETS, &fetch(request)),
     }
@@ -97,6 +110,16 @@ pub(super) fn decode(request: &KafkaRequest, bytes: Bytes) -> Result<Response, F
             check(response::<LeaveGroupResponse>(LEAVE, bytes).error_code)?;
             Ok(Response::Done)
         }
+        KafkaRequest::ApiVersions => Ok(Response::Done),
+        KafkaRequest::StreamsHeartbeat(_) => {
+            let reply: streams::HeartbeatResponse =
+                streams::decode_response(&bytes, STREAMS).expect("a broker has encoded it");
+            check(reply.error_code).map(|()| Response::StreamsHeartbeat(Box::new(reply)))
+        }
+        KafkaRequest::AddStandby(_) => {
+            let reply: IncrementalAlterConfigsResponse = response(ALTER_CONFIGS, bytes);
+            check(reply.responses[0].error_code).map(|()| Response::Done)
+        }
         KafkaRequest::CommitOffsets(_) => {
             let reply: OffsetCommitResponse = response(COMMIT, bytes);
             let codes: Vec<_> = reply.topics[0].partitions.iter().map(|it| it.error_code).collect();
@@ -122,6 +145,17 @@ pub(super) fn decode(request: &KafkaRequest, bytes: Bytes) -> Result<Response, F
 
 pub(super) fn index(partition: TopicPartition) -> i32 {
     i32::try_from(partition.partition).expect("the number is small")
+}
+
+fn add_standby(group: &str) -> IncrementalAlterConfigsRequest {
+    let config = AlterableConfig::default()
+        .with_name(text("streams.num.standby.replicas"))
+        .with_value(Some(text("1")));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(GROUP_RESOURCE)
+        .with_resource_name(text(group))
+        .with_configs(vec![config]);
+    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
 }
 
 fn commit(request: &CommitOffsetsRequest) -> OffsetCommitRequest {

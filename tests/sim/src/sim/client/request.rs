@@ -6,9 +6,12 @@ use tidemark_controller::Command;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition,
     batch::batches,
-    kafka::messages::{
-        FetchRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
-        ProduceRequest, SyncGroupRequest,
+    kafka::{
+        messages::{
+            FetchRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
+            ProduceRequest, SyncGroupRequest,
+        },
+        streams,
     },
     messages::{
         Acks, CommitOffsetsRequest, CommitTransactionalOffsetsRequest, DeleteOffsetsRequest,
@@ -76,6 +79,10 @@ pub enum KafkaRequest {
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
     Leave(LeaveGroupRequest),
+    ApiVersions,
+    StreamsHeartbeat(Box<streams::HeartbeatRequest>),
+    /// Gives each task of this Streams group one standby.
+    AddStandby(String),
     CommitOffsets(CommitOffsetsRequest),
     FetchOffsets(FetchOffsetsRequest),
 }
@@ -117,6 +124,7 @@ pub enum Response {
     Joined(Box<JoinGroupResponse>),
     /// The member's assignment.
     Synced(Bytes),
+    StreamsHeartbeat(Box<streams::HeartbeatResponse>),
 }
 
 /// What a group has committed for a partition, if anything.
