@@ -80,7 +80,7 @@ pub use quorum::{
 #[doc(hidden)]
 pub use record::LogEntry;
 pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, encode_entry};
-pub use recovery::Survival;
+pub use recovery::{Survival, is_recovery_between};
 pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
 pub use tiering::{ChangeTiering, Tiering};

@@ -7,7 +7,7 @@ mod separate;
 
 use std::sync::Arc;
 
-use tidemark_protocol::{NodeId, PartitionIndex, TopicPartition};
+use tidemark_protocol::{LeaderEpoch, NodeId, PartitionIndex, TopicPartition};
 
 use crate::{
     definitions::PRODUCER_IDS_END,
@@ -18,6 +18,13 @@ use crate::{
 const INDEX_JUMP: u64 = 1_000_000_000;
 const EPOCH_JUMP: u32 = 100_000;
 const PRODUCER_ID_JUMP: u64 = 1 << 40;
+
+/// Whether a forced recovery lies between two leader epochs of a partition.
+#[doc(hidden)]
+pub fn is_recovery_between(earlier: LeaderEpoch, later: LeaderEpoch) -> bool {
+    // The lost quorum may have raised the earlier one beyond what the survivor knew.
+    later.saturating_sub(earlier) >= EPOCH_JUMP / 2
+}
 
 /// What is left of a partition, according to the survivor's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

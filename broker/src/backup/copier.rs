@@ -358,6 +358,7 @@ impl Step<'_> {
 
     async fn take_over(&mut self) -> Result<(), Stop> {
         if self.config.is_copied {
+            self.recover_floor().await?;
             self.lost_from(self.writer.manifest()).await?;
         }
         let mut first = Manifest::clone(self.writer.manifest());

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_bucket::{Entry, Retention};
-use tidemark_controller::{ChangeTiering, Image};
+use tidemark_bucket::{Cut, Entry, Retention};
+use tidemark_controller::{ChangeTiering, Image, is_recovery_between};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, messages::BackupProgressRequest};
 use tokio::time::Instant;
 
@@ -43,6 +43,41 @@ impl Step<'_> {
             }
         }
         self.drop_to_floor().await
+    }
+
+    /// Raises the floor again if a forced recovery has lost the entry that raised it. Otherwise the records
+    /// below the local start would count as deleted, and their only copy would leave the bucket. It must
+    /// precede this leader's first manifest, which hides that there was a recovery.
+    pub(super) async fn recover_floor(&self) -> Result<(), Stop> {
+        let (view, manifest, handle) = (self.view(), self.writer.manifest(), self.context.handle);
+        let (partition, leader_epoch) = (view.id, self.copier.epoch);
+        let (tiering, start) = (view.remote.tiering(), view.reader.log_start_offset());
+        let was_allowed =
+            tiering.is_remote || self.config.is_tiered || handle.offloads_when_full(self.image);
+        if !(is_recovery_between(manifest.epoch, leader_epoch)
+            && was_allowed
+            && self.config.may_offload
+            && !tiering.is_importing
+            && start > tiering.floor.max(manifest.start))
+        {
+            return Ok(());
+        }
+        // A floor is always the end of an object. An acknowledged trim is in the manifest or in the cut.
+        let entries = handle.bucket.entries_from(manifest, start - 1).await?;
+        let Some(last) = entries.first().filter(|it| it.end == start) else { return Ok(()) };
+        let cut = Cut::load(&handle.bucket, &self.context.node.cluster_id).await?.document;
+        let trims = cut.as_ref().map_or(&[][..], |(cut, _)| cut.trims(partition));
+        let trimmed_to = trims.iter().map(|(_, to)| *to).max().unwrap_or(0);
+        if trimmed_to >= start || self.copier.lead(|it| it.deleted_to >= start) != Some(false) {
+            return Ok(());
+        }
+        tracing::warn!(
+            partition = %view.name(), floor = start,
+            "the forced recovery has lost which records were offloaded; taking that from the bucket"
+        );
+        let floor = (start, last.last_epoch);
+        let change = ChangeTiering::Offload { partition, leader_epoch, floor };
+        self.submit(change, |image| image.tiering(partition).floor >= start).await
     }
 
     /// Whether a running broker with a replica of this partition has asked for space, and may get it.
