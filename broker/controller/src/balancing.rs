@@ -135,8 +135,12 @@ impl Balancing {
         self.moves.iter().flat_map(|(_, moves)| moves)
     }
 
-    /// Whether a step at this time would neither reverse nor repeat a recent one.
+    /// Whether a step at this time would neither reverse nor repeat a recent one. Only a full disk
+    /// overrides an operator's placement.
     fn permits(&self, step: &Step, now_ms: TimestampMs) -> bool {
+        if step.goal != Goal::FullDisk && self.held.contains_key(&step.partition) {
+            return false;
+        }
         let stay_ms = (self.settings.interval_ms * STAY_INTERVALS).cast_signed();
         let forbids = |earlier: &Move| {
             if let Some((cancelled_ms, _)) = earlier.cancelled {
@@ -242,7 +246,6 @@ impl Image {
         usize::from(topic.config.min_insync_replicas) <= state.replicas.len()
             && !state.is_reassigning()
             && !self.tiering(id).is_importing
-            && !self.balancing.held.contains_key(&id)
             && !self.balancing.settings.exclude.iter().any(is_excluded)
     }
 
@@ -277,7 +280,7 @@ impl Image {
             }
             BalancingRecord::Round { now_ms, begun, cancelled } => {
                 self.expire_balancing(*now_ms);
-                let Balancing { moves, round_ms, .. } = Arc::make_mut(&mut self.balancing);
+                let Balancing { moves, round_ms, held, .. } = Arc::make_mut(&mut self.balancing);
                 *round_ms = *now_ms;
                 for (id, cause) in cancelled {
                     if let Some(last) = moves.get_mut(id).and_then(|all| all.last_mut()) {
@@ -285,6 +288,9 @@ impl Image {
                     }
                 }
                 for step in begun {
+                    if held.contains_key(&step.partition) {
+                        held.remove(&step.partition);
+                    }
                     let mut all = moves.get(&step.partition).cloned().unwrap_or_default();
                     all.push(Move { step: *step, begun_ms: *now_ms, cancelled: None });
                     moves.insert(step.partition, all);

@@ -25,6 +25,8 @@ use crate::{
 
 /// Partitions handled by one command to a shard.
 const PARTITIONS_PER_COMMAND: usize = 64;
+/// While the balancer is off, `partition balance` weighs the traffic of the last one or two such periods.
+const TRAFFIC_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 pub(crate) struct Maintenance {
     pub(crate) node: Arc<Node>,
@@ -39,6 +41,7 @@ impl Maintenance {
         let config = &self.node.config;
         let mut checkpoints = interval(config.checkpoint_interval);
         let mut retention = interval(config.retention_interval);
+        let mut traffic = interval(TRAFFIC_WINDOW);
         // Recovery has flushed the rest of a crash. Without this checkpoint, a broker that is
         // killed again and again before its first regular one would read more at every start.
         self.write_checkpoint().await;
@@ -53,12 +56,20 @@ impl Maintenance {
                     // This branch has priority. Restart its interval, so a slow pass cannot starve checkpoints.
                     retention.reset();
                 }
+                _ = traffic.tick() => self.begin_traffic_windows(),
                 _ = checkpoints.tick() => self.checkpoint().await,
                 () = self.flusher.checkpoint_due() => {
                     self.checkpoint().await;
                     checkpoints.reset();
                 }
             }
+        }
+    }
+
+    fn begin_traffic_windows(&self) {
+        if !self.node.image().balancing().settings().is_enabled {
+            let now_ms = self.node.clock.monotonic_ms();
+            self.node.partitions.all().iter().for_each(|view| view.traffic.begin_window(now_ms));
         }
     }
 

@@ -37,6 +37,11 @@ impl TrafficMeter {
         self.read.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    /// Ends the current window. The balancer's reports do that while it is switched on.
+    pub(crate) fn begin_window(&self, now_ms: u64) {
+        self.rates(now_ms, true);
+    }
+
     /// The bytes per second that were written and read. With `begins_window`, they are those of the
     /// window that ends now. Otherwise they include the previous one, since this one may have just begun.
     pub(crate) fn rates(&self, now_ms: u64, begins_window: bool) -> (u64, u64) {
@@ -67,5 +72,15 @@ mod tests {
         assert_eq!(meter.rates(7_000, false), (2_000, 0));
         meter.read(500);
         assert_eq!(meter.rates(8_000, true), (0, 500));
+    }
+
+    #[test]
+    fn traffic_is_forgotten_after_two_windows() {
+        let meter = TrafficMeter::default();
+        meter.written(4_000);
+        meter.begin_window(1_000);
+        assert_eq!(meter.rates(2_000, false), (2_000, 0));
+        meter.begin_window(2_000);
+        assert_eq!(meter.rates(2_000, false), (0, 0));
     }
 }

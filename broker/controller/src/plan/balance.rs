@@ -139,13 +139,19 @@ impl Planner<'_> {
             while self.model.brokers[from].bytes_above(self.fill_limit + FULL_ABOVE_LIMIT) > 0.0 {
                 let excess = self.model.brokers[from].bytes_above(self.fill_limit);
                 // The smallest replica that suffices, or else the largest.
-                let cost = |shift| {
+                let cost = |shift, may_leave_rack: bool| {
                     let bytes = self.model.amount(shift, Resource::Disk);
-                    (bytes > 0.0).then_some([(excess - bytes).max(0.0), bytes, 0.0, 0.0])
+                    let helps = bytes > 0.0 && (may_leave_rack || self.keeps_ranks(shift));
+                    helps.then_some([(excess - bytes).max(0.0), bytes, 0.0, 0.0])
                 };
-                let mut emptiest = self.model.sorted_by(|it| it.peak_fullness(0)).into_iter();
-                let best = |to| self.best(Goal::FullDisk, Kind::Replica, (from, to), cost);
-                let Some(shift) = emptiest.find_map(best) else { break };
+                let emptiest = self.model.sorted_by(|it| it.peak_fullness(0));
+                // A replica leaves a rack of `leader_racks` only if nothing else can move.
+                let found = [false, true].into_iter().find_map(|may_leave_rack| {
+                    let cost = |shift| cost(shift, may_leave_rack);
+                    let best = |to: &_| self.best(Goal::FullDisk, Kind::Replica, (from, *to), cost);
+                    emptiest.iter().find_map(best)
+                });
+                let Some(shift) = found else { break };
                 self.take(Goal::FullDisk, shift)?;
             }
         }
@@ -328,7 +334,7 @@ impl Planner<'_> {
             && from.is_open
             && to.is_open
             && has_room
-            && (goal == Goal::LeaderRacks || self.keeps_ranks(shift))
+            && (goal <= Goal::LeaderRacks || self.keeps_ranks(shift))
             && !self.scales[..earlier].iter().any(|scale| scale.is_disturbed(model, shift))
             && (self.rules.permits)(&self.step(goal, shift))
     }
@@ -388,13 +394,32 @@ impl Planner<'_> {
                 broker.full_percent()
             ));
         }
+        let misplaced = (0..model.partitions.len()).filter(|it| self.lacks_leader_rack(*it));
+        if let count @ 1.. = misplaced.count() {
+            return Some(format!(
+                "{count} of the partitions have no replica in the rack that should lead"
+            ));
+        }
         let resources = [(Resource::Disk, "disk use"), (Resource::Traffic, "traffic")];
         resources.into_iter().find_map(|(resource, name)| {
             let scale = Scale::of(model, resource, Precision::Loose);
-            let highest = *model.sorted_by(|broker| broker.level(resource)).last()?;
-            let (broker, percent) = (&model.brokers[highest], model.percent(highest, resource));
-            (broker.level(resource) > scale.mean + scale.tolerance)
-                .then(|| format!("broker {} has {percent}% of the mean {name}", broker.id))
+            let order = model.sorted_by(|broker| broker.level(resource));
+            let is_far = |broker: &usize| {
+                (model.brokers[*broker].level(resource) - scale.mean).abs() > scale.tolerance
+            };
+            let broker = [*order.last()?, order[0]].into_iter().find(is_far)?;
+            let (id, percent) = (model.brokers[broker].id, model.percent(broker, resource));
+            Some(format!("broker {id} has {percent}% of the mean {name}"))
         })
+    }
+
+    /// Whether an open broker is in a rack that ranks above all replicas of the partition.
+    fn lacks_leader_rack(&self, partition: usize) -> bool {
+        let model = &self.model;
+        let (racks, replicas) =
+            (model.partitions[partition].racks, &model.partitions[partition].replicas);
+        let best = replicas.iter().map(|broker| model.rank(partition, *broker)).min().unwrap_or(0);
+        let has_broker = |rack| model.brokers.iter().any(|it| it.is_open && it.rack_name == rack);
+        racks.names().take(best).map(Some).any(has_broker)
     }
 }

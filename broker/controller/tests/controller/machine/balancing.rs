@@ -3,7 +3,7 @@
 mod world;
 
 use tidemark_controller::{
-    Command, Reassign, ReassignPartition, SetDraining,
+    AlterTopic, Command, Reassign, ReassignPartition, SetDraining,
     balancing::{Cancellation, ChangeBalancing, Pause, State},
     plan::{Goal, Kind},
 };
@@ -156,6 +156,53 @@ fn an_operators_reassignment_is_awaited_and_kept() {
     world.clock_ms += DAY_MS;
     world.until(5, |state| *state == State::Moving);
     assert_eq!(world.converge(), State::Balanced);
+}
+
+#[test]
+fn a_full_disk_overrides_an_operators_reassignment() {
+    let mut world = small();
+    for id in world.rig.ids("t") {
+        reassign(&mut world.rig, id, &[3, 2, 1]);
+    }
+    world.capacities.insert(1, 310 * GIB);
+    world.converge();
+    assert!(world.fill()[&1] <= 850, "{:?}", world.fill());
+    assert!(world.begun.iter().all(|it| it.step.goal == Goal::FullDisk));
+}
+
+#[test]
+fn a_full_disk_overrides_leader_racks() {
+    let mut world = World::new(1);
+    (0..3).for_each(|_| world.add_broker(1_000 * GIB));
+    world.switch(true, 4);
+    world.rig.create("t", 20, 1);
+    world.loads.extend(world.rig.ids("t").into_iter().map(|id| (id, (5 * GIB, 0))));
+    let (name, set) = ("t".to_owned(), [("leader_racks".to_owned(), "r1".to_owned())].into());
+    let prefer = AlterTopic { name, set, unset: Vec::new(), validate_only: false, given: None };
+    world.rig.run(Command::AlterTopic(prefer)).unwrap();
+    world.converge();
+    assert_eq!(world.fill()[&1], 100);
+    world.clock_ms += 2 * DAY_MS;
+    world.capacities.insert(1, 105 * GIB);
+    let State::Limited(why) = world.converge() else { panic!("{:?}", world.fill()) };
+    assert!(why.contains("the rack that should lead"), "{why}");
+    assert!(world.fill()[&1] <= 850, "{:?}", world.fill());
+    world.clock_ms += 2 * DAY_MS;
+    world.stays_still(30);
+}
+
+#[test]
+fn a_broker_that_stays_empty_is_not_called_balanced() {
+    let mut world = World::new(1);
+    (0..15).for_each(|_| world.add_broker(1_000 * GIB));
+    world.add_topic("t", 15, (5 * GIB, 0));
+    world.add_broker(1_000 * GIB);
+    world.switch(true, 4);
+    let mut request = BalancerRequest::default();
+    request.exclude = Some(vec!["t".to_owned()]);
+    world.submit(&ChangeBalancing::Configure(request));
+    let expected = State::Limited("broker 16 has 0% of the mean disk use".to_owned());
+    assert_eq!(world.converge(), expected);
 }
 
 #[test]

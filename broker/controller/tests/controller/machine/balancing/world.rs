@@ -181,8 +181,9 @@ impl World {
                     && balancing.moves().any(|it| it == old)
             };
             assert!(!self.begun.iter().any(is_reversed), "{new:?} reverses a move");
-            let target = self.rig.partition(step.partition).target_replicas();
-            assert_eq!(target.map(|id| id % 3).collect::<BTreeSet<_>>().len(), 3, "{new:?}");
+            let target = || self.rig.partition(step.partition).target_replicas();
+            let racks: BTreeSet<_> = target().map(|id| id % 3).collect();
+            assert_eq!(racks.len(), target().count(), "{new:?}");
             assert!(step.kind == Kind::Leader || fill[&step.to] <= 900, "{new:?} fills a disk");
             self.begun.push(*new);
         }
