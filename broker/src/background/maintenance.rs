@@ -26,7 +26,7 @@ use crate::{
 /// Partitions handled by one command to a shard.
 const PARTITIONS_PER_COMMAND: usize = 64;
 /// While the balancer is off, `partition balance` weighs the traffic of the last one or two such periods.
-const TRAFFIC_WINDOW: Duration = Duration::from_secs(5 * 60);
+const TRAFFIC_WINDOW: Duration = Duration::from_mins(5);
 
 pub(crate) struct Maintenance {
     pub(crate) node: Arc<Node>,

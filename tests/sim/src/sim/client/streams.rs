@@ -192,7 +192,8 @@ impl StreamsMember {
             return;
         }
         self.apply(io);
-        if !self.is_done {
+        // The oracles take the events after the step, and would give a new incarnation the old one's claims.
+        if !self.is_done && self.copies.is_empty() {
             self.misbehave(io);
         }
         if self.asked.is_none() && now_us >= self.next_beat_us {
