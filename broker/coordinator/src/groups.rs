@@ -47,7 +47,7 @@ pub use self::{
 use self::{
     classic::ClassicMembership,
     consumer::ConsumerMembership,
-    context::{Cause, Context, Timer},
+    context::{Context, Timer},
     describe::Inspector,
     offsets::{Guards, OffsetManager},
     record::Change,
@@ -324,9 +324,8 @@ impl GroupCoordinator {
                 Timer::PendingJoin { group, member } => {
                     self.classic().pending_join_expired(now, &group, &member);
                 }
-                Timer::FirstAssignment { group } => {
-                    self.context.stale_targets.insert(group, Cause::Members);
-                }
+                Timer::FirstAssignment { group } => self.streams().delay_expired(now, &group),
+                Timer::NextAssignment { group } => self.streams().interval_expired(now, &group),
                 Timer::Expire => {
                     self.offsets().expire(now);
                     self.shares(now).sweep(true);
@@ -359,7 +358,7 @@ impl GroupCoordinator {
         while !self.context.out.is_full() {
             let Some((group, cause)) = self.context.stale_targets.pop_first() else { return };
             if self.context.streams(&group).is_some() {
-                self.streams().update_targets(&group, cause, None);
+                self.streams().check_targets(&group);
             } else {
                 self.consumer().update_targets(&group, cause);
             }

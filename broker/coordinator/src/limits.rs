@@ -44,6 +44,8 @@ pub(crate) const TASKS_MAX: usize = 20_000;
 /// Most standby replicas of a task.
 #[doc(hidden)]
 pub const STANDBY_REPLICAS_MAX: u32 = 8;
+/// Longest host in the endpoint of a Streams member. Every DNS name fits.
+pub(crate) const ENDPOINT_HOST_BYTES_MAX: usize = 255;
 /// Most client tags of a Streams member.
 pub(crate) const CLIENT_TAGS_MAX: usize = 32;
 /// Most transactional ids in one coordinator. Beyond it, those that have been idle longest are

@@ -175,7 +175,8 @@ settings! {
     group_offset_retention: Time = "0";
     /// How long the first rebalance of a classic-protocol group (the default for Kafka clients)
     /// waits for more members to join. This saves rebalances when many consumers start
-    /// together. Kafka calls it `group.initial.rebalance.delay.ms`.
+    /// together. Kafka calls it `group.initial.rebalance.delay.ms`. It is also the default for
+    /// Streams groups.
     group_initial_rebalance_delay: Time = "1s", "0" ..= "5m";
     /// Maximum time that a transaction can stay open, regardless of the timeout that its
     /// producer requests. Open transactions block `read_committed` consumers.

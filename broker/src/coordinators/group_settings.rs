@@ -11,6 +11,7 @@ use tidemark_queue::settings::{self as of_queues, Kind, Setting, row};
 pub(crate) const STREAMS_SESSION_TIMEOUT: &str = "streams.session.timeout.ms";
 pub(crate) const STREAMS_HEARTBEAT_INTERVAL: &str = "streams.heartbeat.interval.ms";
 pub(crate) const STREAMS_INITIAL_DELAY: &str = "streams.initial.rebalance.delay.ms";
+const ASSIGNMENT_INTERVAL: &str = "streams.assignment.interval.ms";
 const STANDBY_REPLICAS: &str = "streams.num.standby.replicas";
 const TAGS: &str = "streams.rack.aware.assignment.tags";
 const NO_EFFECT: &str = "Accepted for compatibility with Kafka; has no effect.";
@@ -30,7 +31,8 @@ const OF_STREAMS: &[Setting] = &[
         "Members without these client tags log a warning. The tags do not affect the assignment."),
     row("streams.assignor.name", ASSIGNOR, Kind::OneOf(&[ASSIGNOR]),
         "There is only one assignor."),
-    row("streams.assignment.interval.ms", "1000", Kind::Number(0..=15_000), NO_EFFECT),
+    row(ASSIGNMENT_INTERVAL, "1000", Kind::Number(0..=15_000),
+        "The least time between two assignments. Members that join or leave meanwhile are batched."),
 ];
 
 /// Kafka accepts these, but describes them only for a group that sets them.
@@ -70,6 +72,7 @@ pub(crate) fn of_streams_group(image: &Image, group: &str) -> StreamsSettings {
     settings.session_timeout_ms = number(STREAMS_SESSION_TIMEOUT);
     settings.heartbeat_interval_ms = number(STREAMS_HEARTBEAT_INTERVAL);
     settings.initial_delay_ms = number(STREAMS_INITIAL_DELAY);
+    settings.assignment_interval_ms = number(ASSIGNMENT_INTERVAL);
     settings.standby_replicas = text(STANDBY_REPLICAS).and_then(|it| it.parse().ok()).unwrap_or(0);
     let tags = text(TAGS).into_iter().flat_map(|tags| tags.split(','));
     settings.required_tags = tags.map(str::to_owned).collect();

@@ -65,6 +65,8 @@ pub(super) enum Timer {
     PendingJoin { group: String, member: String },
     /// A Streams group that was empty waits for more members before it assigns tasks.
     FirstAssignment { group: String },
+    /// A Streams group may assign its tasks again.
+    NextAssignment { group: String },
     /// Time to look for idle offsets and producers.
     Expire,
     /// Work is left that did not fit the last decision.

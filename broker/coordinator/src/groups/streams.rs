@@ -50,6 +50,8 @@ pub struct StreamsHeartbeat {
     /// this tells the late ones: a client never returns to an earlier connection.
     pub connected_ms: u64,
     pub settings: StreamsSettings,
+    /// Only checks whether the member could join, and writes nothing. The outcome is empty.
+    pub is_trial: bool,
 }
 
 /// A group's own settings. `None` stands for the coordinator's.
@@ -59,6 +61,7 @@ pub struct StreamsSettings {
     pub session_timeout_ms: Option<u64>,
     pub heartbeat_interval_ms: Option<u64>,
     pub initial_delay_ms: Option<u64>,
+    pub assignment_interval_ms: Option<u64>,
     pub standby_replicas: u32,
     /// The client tags that every member should have.
     pub required_tags: Vec<String>,
@@ -81,6 +84,9 @@ pub(super) struct SoftState {
     problem: Option<(Status, Vec<TopicInfo>)>,
     /// Identifies the members' endpoints with their partitions. `None` after a change.
     endpoints_epoch: Option<i32>,
+    /// The group's settings as of the last heartbeat, for assignments that a timer starts.
+    standby_replicas: Option<u32>,
+    assignment_interval_ms: Option<u64>,
     /// When each member that has not confirmed its assignment is asked to report its tasks.
     pub(super) reports_due_ms: BTreeMap<String, u64>,
 }

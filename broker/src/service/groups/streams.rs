@@ -26,10 +26,16 @@ pub(crate) async fn heartbeat(
     let mut needs = Vec::new();
     if let Some(topology) = &beat.request.topology {
         needs = admit(broker, &image, topology)?;
-        broker.require_feature(&STREAMS_GROUPS, FEATURE_TIMEOUT_MS).await?;
     }
     beat.host = broker.caller().peer_ip.to_string();
     beat.settings = of_streams_group(&image, &beat.request.group_id);
+    if beat.request.topology.is_some() && !image.has_feature(&STREAMS_GROUPS) {
+        // The level cannot be lowered again, so a join that is refused must not raise it.
+        let mut trial = beat.clone();
+        trial.is_trial = true;
+        Box::pin(broker.coordinators.streams_heartbeat(trial, needs.clone())).await?;
+        broker.require_feature(&STREAMS_GROUPS, FEATURE_TIMEOUT_MS).await?;
+    }
     broker.coordinators.streams_heartbeat(beat, needs).await
 }
 

@@ -19,14 +19,10 @@ use crate::{
     decision::Now,
     groups::{
         GroupConfig, JOIN_EPOCH, LEAVE_STATIC_EPOCH, check_group_name, check_instance, check_name,
-        classic::ClassicMembership,
-        context::{Cause, Timer},
-        footprint::Footprint,
-        reconcile::check_epoch,
-        record::Change,
-        unknown_member,
+        classic::ClassicMembership, context::Timer, footprint::Footprint, reconcile::check_epoch,
+        record::Change, unknown_member,
     },
-    limits::{CLIENT_TAGS_MAX, NAME_BYTES_MAX, TASKS_MAX},
+    limits::{CLIENT_TAGS_MAX, ENDPOINT_HOST_BYTES_MAX, NAME_BYTES_MAX, TASKS_MAX},
 };
 
 impl StreamsMembership<'_> {
@@ -38,12 +34,15 @@ impl StreamsMembership<'_> {
         let request = &beat.request;
         let HeartbeatRequest { group_id: name, member_id: id, member_epoch: epoch, .. } = request;
         check_heartbeat(beat)?;
+        if beat.is_trial {
+            return self.try_join(beat).map(|()| StreamsOutcome::default());
+        }
         self.check_order(beat)?;
         if *epoch < JOIN_EPOCH {
-            self.leave(now, request)?;
+            self.leave(now, beat)?;
             return Ok(leave_response(request));
         }
-        let (cause, owned) = match &request.topology {
+        let (is_changed, owned) = match &request.topology {
             Some(topology) => (self.join(now, beat, topology)?, Some(Tasks::new())),
             None => self.stay(now, beat)?,
         };
@@ -51,11 +50,13 @@ impl StreamsMembership<'_> {
         self.context.renew_session(now, name, id);
         self.note_shutdown(request);
         self.store_offsets(request);
+        self.note_settings(beat);
         let standby_replicas = Some(beat.settings.standby_replicas);
-        let is_reconfigured = self.group(name).standby_replicas() != standby_replicas;
-        let pending = self.context.stale_targets.remove(name);
-        if let Some(cause) = cause.or(pending).or(is_reconfigured.then_some(Cause::Members)) {
-            self.update_targets(name, cause, standby_replicas);
+        if is_changed || self.group(name).standby_replicas() != standby_replicas {
+            self.reassign(now, name);
+        }
+        if self.context.stale_targets.remove(name).is_some() {
+            self.check_targets(name);
         }
         self.advance(now, (name, id), owned.as_ref(), *epoch == JOIN_EPOCH);
         Ok(self.respond(beat, owned.as_ref()))
@@ -85,13 +86,22 @@ impl StreamsMembership<'_> {
         }
     }
 
-    /// Returns why the targets have to be updated, if they do.
+    /// Refuses a member that could not begin a Streams group.
+    fn try_join(&self, beat: &StreamsHeartbeat) -> Result<(), Failure> {
+        let HeartbeatRequest { group_id: name, topology, .. } = &beat.request;
+        self.context.check_group_count(name)?;
+        let has_begun = self.context.streams(name).is_some_and(|group| !group.members.is_empty());
+        let topology = topology.as_ref().filter(|_| !has_begun);
+        topology.map_or(Ok(()), |topology| self.check_beginning(beat, &sorted(topology)))
+    }
+
+    /// Returns whether the targets have to be updated.
     fn join(
         &mut self,
         now: Now,
         beat: &StreamsHeartbeat,
         topology: &Topology,
-    ) -> Result<Option<Cause>, Failure> {
+    ) -> Result<bool, Failure> {
         let HeartbeatRequest { group_id: name, member_id: id, .. } = &beat.request;
         let topology = sorted(topology);
         let mut member = updated_member(&Member::default(), beat, &self.context.config);
@@ -113,7 +123,9 @@ impl StreamsMembership<'_> {
         }
         if let Some(old) = self.replaced_member(now, group, &beat.request)? {
             // The new member takes over the place, so no other member is affected.
-            let (before, target) = (group.members[&old].clone(), group.targets[&old].clone());
+            let before = group.members[&old].clone();
+            let knows_tasks = topology.epoch == stored.epoch;
+            let target = if knows_tasks { group.targets[&old].clone() } else { Tasks::new() };
             self.write(name, StreamsChange::Member(id.clone(), Some(before)));
             self.write(name, StreamsChange::Target(id.clone(), Some(target)));
             self.remove(now, name, &old, RemovalReason::Replaced);
@@ -147,6 +159,10 @@ impl StreamsMembership<'_> {
         ClassicMembership::new(self.context).hand_over_epoch(name);
         if self.context.state.group(name).is_some_and(|group| group.topics.is_some()) {
             self.context.write(Change::Topics(name.clone(), None));
+        }
+        // Its last members may have expired together with many others, and its targets may be pending.
+        if self.context.streams(name).is_some_and(|group| group.plan.is_some()) {
+            self.write(name, StreamsChange::Plan(None));
         }
         if self.context.streams(name).is_none_or(|group| *group.topology() != topology) {
             self.write(name, StreamsChange::Topology(Some(topology)));
@@ -193,7 +209,7 @@ impl StreamsMembership<'_> {
         &mut self,
         now: Now,
         beat: &StreamsHeartbeat,
-    ) -> Result<(Option<Cause>, Option<Tasks>), Failure> {
+    ) -> Result<(bool, Option<Tasks>), Failure> {
         let HeartbeatRequest { group_id: name, member_id: id, instance_id, .. } = &beat.request;
         let group = self.context.streams(name).ok_or_else(|| unknown_member(name, id))?;
         let before = group.require_member(name, id, instance_id.as_deref())?;
@@ -227,25 +243,27 @@ impl StreamsMembership<'_> {
         Err(Failure::new(ErrorCode::CoordinatorLoading, message))
     }
 
-    fn leave(&mut self, now: Now, request: &HeartbeatRequest) -> Result<(), Failure> {
+    fn leave(&mut self, now: Now, beat: &StreamsHeartbeat) -> Result<(), Failure> {
+        let request = &beat.request;
         let HeartbeatRequest { group_id: name, member_id: id, instance_id, .. } = request;
         let group = self.context.streams(name).ok_or_else(|| unknown_member(name, id))?;
         let is_static = group.require_member(name, id, instance_id.as_deref())?.instance.is_some();
         self.note_shutdown(request);
+        self.note_settings(beat);
         if is_static && request.member_epoch == LEAVE_STATIC_EPOCH {
             self.leave_temporarily(now, name, id);
         } else {
             self.remove(now, name, id, RemovalReason::Left);
-            self.update_targets(name, Cause::Members, None);
+            self.reassign(now, name);
         }
         Ok(())
     }
 
     /// Returns the same as [`Self::join`].
-    fn write_member(&mut self, name: &str, id: &str, member: Member) -> Option<Cause> {
+    fn write_member(&mut self, name: &str, id: &str, member: Member) -> bool {
         let before = self.group(name).members.get(id);
         if before == Some(&member) {
-            return None;
+            return false;
         }
         let is_same_to_assignor = before.is_some_and(|before| {
             (&before.process, before.topology_epoch) == (&member.process, member.topology_epoch)
@@ -254,7 +272,16 @@ impl StreamsMembership<'_> {
             self.soft_state(name).endpoints_epoch = None;
         }
         self.write(name, StreamsChange::Member(id.to_owned(), Some(member)));
-        (!is_same_to_assignor).then_some(Cause::Members)
+        if !self.group(name).targets.contains_key(id) {
+            self.write(name, StreamsChange::Target(id.to_owned(), Some(Tasks::new())));
+        }
+        !is_same_to_assignor
+    }
+
+    fn note_settings(&mut self, beat: &StreamsHeartbeat) {
+        let soft_state = self.soft_state(&beat.request.group_id);
+        soft_state.standby_replicas = Some(beat.settings.standby_replicas);
+        soft_state.assignment_interval_ms = beat.settings.assignment_interval_ms;
     }
 
     fn note_shutdown(&mut self, request: &HeartbeatRequest) {
@@ -299,8 +326,8 @@ fn check_heartbeat(beat: &StreamsHeartbeat) -> Result<(), Failure> {
     check_instance(request.instance_id.as_deref())?;
     request.rack_id.as_deref().map_or(Ok(()), |rack| check_name("rack", rack))?;
     let tags = request.client_tags.as_deref().unwrap_or_default();
-    let host = request.user_endpoint.as_ref().map(|endpoint| &endpoint.host);
-    let texts = [Some(&beat.client_id), Some(&beat.host), request.process_id.as_ref(), host];
+    let host_bytes = request.user_endpoint.as_ref().map_or(0, |endpoint| endpoint.host.len());
+    let texts = [Some(&beat.client_id), Some(&beat.host), request.process_id.as_ref()];
     let mut texts =
         texts.into_iter().flatten().chain(tags.iter().flat_map(|it| [&it.key, &it.value]));
     let is_joining = request.member_epoch == JOIN_EPOCH;
@@ -308,8 +335,10 @@ fn check_heartbeat(beat: &StreamsHeartbeat) -> Result<(), Failure> {
     let why = if tags.len() > CLIENT_TAGS_MAX || texts.any(|text| text.len() > NAME_BYTES_MAX) {
         &format!(
             "a member can have at most {CLIENT_TAGS_MAX} tags, and at most {NAME_BYTES_MAX} bytes \
-             in a tag, a process id or a host name"
+             in a tag, a process id or a client id"
         )
+    } else if host_bytes > ENDPOINT_HOST_BYTES_MAX {
+        &format!("the host in application.server can have at most {ENDPOINT_HOST_BYTES_MAX} bytes")
     } else if request.member_epoch < LEAVE_STATIC_EPOCH {
         "the member epoch must be at least -2"
     } else if request.member_epoch == LEAVE_STATIC_EPOCH && request.instance_id.is_none() {

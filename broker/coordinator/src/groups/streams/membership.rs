@@ -10,7 +10,7 @@ use crate::{
     decision::Now,
     groups::{
         LEAVE_STATIC_EPOCH, LeaveGroup, LeavingMember, MemberName, Removal,
-        context::{Cause, Context, Timer},
+        context::{Context, Timer},
         record::Change,
         unknown_member,
     },
@@ -41,7 +41,10 @@ impl StreamsMembership<'_> {
     pub(in crate::groups) fn expire(&mut self, now: Now, name: &str, id: &str, why: RemovalReason) {
         if self.group(name).members.contains_key(id) {
             self.remove(now, name, id, why);
-            self.context.stale_targets.insert(name.to_owned(), Cause::Members);
+            let timer = Timer::NextAssignment { group: name.to_owned() };
+            if self.context.deadlines.get(&timer).is_none() {
+                self.context.deadlines.set(timer, now.mono_ms);
+            }
         }
     }
 
@@ -59,7 +62,7 @@ impl StreamsMembership<'_> {
         };
         let id = id.ok_or_else(|| unknown_member(name, requested))?.to_owned();
         self.remove(now, name, &id, RemovalReason::Kicked);
-        self.update_targets(name, Cause::Members, None);
+        self.reassign(now, name);
         Ok(())
     }
 
@@ -78,7 +81,7 @@ impl StreamsMembership<'_> {
         };
         let results: Vec<_> = members.iter().map(remove).collect();
         if results.iter().any(Result::is_ok) {
-            self.update_targets(name, Cause::Members, None);
+            self.reassign(now, name);
         }
         results
     }
@@ -103,7 +106,11 @@ impl StreamsMembership<'_> {
         self.write(name, StreamsChange::Current(id.to_owned(), None));
         self.write(name, StreamsChange::Target(id.to_owned(), None));
         self.write(name, StreamsChange::Member(id.to_owned(), None));
+        if reason != RemovalReason::Replaced {
+            self.note_removal(name);
+        }
         if self.group(name).members.is_empty() {
+            self.context.deadlines.cancel(&Timer::NextAssignment { group: name.to_owned() });
             self.context.deadlines.cancel(&Timer::FirstAssignment { group: name.to_owned() });
         }
         self.member_stopped(name);
@@ -151,6 +158,7 @@ impl Context {
         }
         self.write(Change::Streams(name.to_owned(), StreamsChange::Topology(None)));
         self.stale_targets.remove(name);
+        self.deadlines.cancel(&Timer::NextAssignment { group: name.to_owned() });
         self.soft_state_mut(name).streams = SoftState::default();
     }
 }

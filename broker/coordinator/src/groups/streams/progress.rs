@@ -24,7 +24,7 @@ impl StreamsMembership<'_> {
         owned: Option<&Tasks>,
         is_joining: bool,
     ) {
-        let (group, epoch) = (self.group(name), self.context.group_epoch(name));
+        let (group, epoch) = (self.group(name), self.context.assignment_epoch(name));
         let known = group.currents.get(id);
         let mut next = known.cloned().unwrap_or_else(|| Current::at(0));
         next.is_confirmed =

@@ -31,6 +31,9 @@ pub const ASSIGNOR: &str = "sticky";
 const TASK_OFFSET_INTERVAL_MS: i32 = 60_000;
 /// Kafka's default. It applies to warm-up tasks, which are never assigned.
 const ACCEPTABLE_RECOVERY_LAG: i64 = 10_000;
+/// The endpoints list all tasks, and change with every step of a rebalance. In a group with more tasks than
+/// this, a member gets them only once it has reached its target.
+const EAGER_ENDPOINTS_TASKS_MAX: usize = 1_000;
 
 /// Kafka's name for the state of a Streams group.
 pub fn state_name(state: GroupState) -> &'static str {
@@ -61,12 +64,20 @@ impl StreamsMembership<'_> {
         // Every change writes a record, so an offset identifies the endpoints, also after a failover.
         let offset = i32::try_from(self.context.next_offset() % (1 << 31)).expect("it has 31 bits");
         let endpoints_epoch = *self.soft_state(name).endpoints_epoch.get_or_insert(offset);
-        let (problem, missing_topics) = self.soft_state(name).problem.clone().unzip();
+        let problem = self.soft_state(name).problem.clone();
         let group = self.group(name);
+        // A member may see the topics of its own topology, which an older one need not share.
+        let is_stale = group.members[id].topology_epoch < group.topology().epoch;
+        let (problem, missing_topics) = problem.filter(|_| !is_stale).unzip();
         let (current, mut response) = (&group.currents[id], HeartbeatResponse::default());
         let (progress, mut interval_ms) = (&current.progress, self.heartbeat_interval_ms(beat));
         let is_delayed = problem.is_none() && self.context.is_delayed(name);
-        if is_delayed || !current.is_confirmed || progress.state != MemberState::Stable {
+        let is_settled = current.is_confirmed && progress.state == MemberState::Stable;
+        let expects_change = is_delayed || !is_settled || self.context.is_assignment_pending(name);
+        // The client waits for source topics for twice the interval of the first such response.
+        let lacks_sources =
+            problem.as_ref().is_some_and(|it| it.code == status::MISSING_SOURCE_TOPICS);
+        if expects_change && !lacks_sources {
             interval_ms = interval_ms.min(self.context.config.reconcile_interval_ms);
         }
         let differs = owned.is_some_and(|owned| *owned != progress.assigned);
@@ -75,8 +86,13 @@ impl StreamsMembership<'_> {
             response.standby_tasks = Some(group.task_ids(&progress.assigned, Role::Standby));
             response.warmup_tasks = Some(Vec::new());
         }
-        if beat.request.endpoint_information_epoch != endpoints_epoch {
+        response.endpoint_information_epoch = beat.request.endpoint_information_epoch;
+        if response.endpoint_information_epoch != endpoints_epoch
+            && !is_stale
+            && (!expects_change || group.held_count() <= EAGER_ENDPOINTS_TASKS_MAX)
+        {
             response.partitions_by_user_endpoint = Some(group.endpoints(&self.context.topics));
+            response.endpoint_information_epoch = endpoints_epoch;
         }
         let delayed = is_delayed.then(|| {
             Status::new(status::ASSIGNMENT_DELAYED, "the group waits for more members to join")
@@ -87,7 +103,6 @@ impl StreamsMembership<'_> {
         response.heartbeat_interval_ms = i32::try_from(interval_ms).unwrap_or(i32::MAX);
         response.task_offset_interval_ms = TASK_OFFSET_INTERVAL_MS;
         response.acceptable_recovery_lag = ACCEPTABLE_RECOVERY_LAG;
-        response.endpoint_information_epoch = endpoints_epoch;
         StreamsOutcome { response, missing_topics: missing_topics.unwrap_or_default() }
     }
 
@@ -116,7 +131,7 @@ impl StreamsMembership<'_> {
         name.clone_into(&mut shown.group_id);
         state_name(group.state(name, self.context)).clone_into(&mut shown.group_state);
         (shown.group_epoch, shown.assignment_epoch, shown.topology) =
-            (epoch, epoch, Some(topology));
+            (epoch, self.context.assignment_epoch(name), Some(topology));
         shown.members = group.members.iter().map(|(id, it)| group.described(id, it)).collect();
         shown.assignor_name = Some(ASSIGNOR.to_owned());
         Ok(shown)
@@ -135,7 +150,7 @@ impl StreamsGroup {
             GroupState::Empty
         } else if self.plan.as_ref().is_none_or(|plan| plan.inputs.is_none()) {
             GroupState::PreparingRebalance
-        } else if context.is_delayed(name) {
+        } else if context.is_delayed(name) || context.is_assignment_pending(name) {
             GroupState::CompletingRebalance
         } else if self.members.keys().all(is_settled) {
             GroupState::Stable

@@ -108,6 +108,11 @@ impl StreamsGroup {
         from.take_while(move |held| held.0 == task).map(|(_, role, id)| (*role, &**id))
     }
 
+    /// The number of active and standby tasks that the members may be running.
+    pub(super) fn held_count(&self) -> usize {
+        self.holders.len()
+    }
+
     pub(super) fn member_of_instance(&self, instance: &str) -> Option<&str> {
         let is_it = |member: &Member| member.instance.as_deref() == Some(instance);
         self.members.iter().find(|(_, member)| is_it(member)).map(|(id, _)| id.as_str())

@@ -43,6 +43,7 @@ impl Member {
         let mut beat = StreamsHeartbeat::default();
         (beat.request.group_id, beat.request.member_id) = (GROUP.to_owned(), id.to_owned());
         beat.request.process_id = Some(id[..1].to_owned());
+        beat.settings.assignment_interval_ms = Some(0);
         let mut one = Subtopology::default();
         (one.id, one.source_topics) = ("0".to_owned(), vec!["orders".to_owned()]);
         one.state_changelog_topics = vec![TopicInfo::new("changelog")];
@@ -54,6 +55,13 @@ impl Member {
     fn with_standby(id: &str) -> Self {
         let mut member = Self::new(id);
         member.beat.settings.standby_replicas = 1;
+        member
+    }
+
+    /// Its group has the default assignment interval.
+    fn batched(id: &str) -> Self {
+        let mut member = Self::new(id);
+        member.beat.settings.assignment_interval_ms = None;
         member
     }
 
@@ -138,6 +146,18 @@ fn settle<'a>(world: &mut World, members: impl IntoIterator<Item = &'a mut Membe
         }
     }
     assert_eq!(describe(world).group_state, "Stable");
+}
+
+fn classic_join() -> GroupRequest {
+    GroupRequest::JoinGroup(JoinGroup {
+        group: GROUP.to_owned(),
+        new_member: "classic".to_owned(),
+        session_timeout_ms: 10_000,
+        rebalance_timeout_ms: 10_000,
+        protocol_type: "consumer".to_owned(),
+        protocols: vec![("stream".to_owned(), Vec::new())],
+        ..JoinGroup::default()
+    })
 }
 
 fn codes(outcome: &StreamsOutcome) -> Vec<i8> {
@@ -244,6 +264,122 @@ fn a_group_waits_for_its_topics_and_for_more_members() {
     assert_eq!(a.running.0, [0, 1, 2]);
 }
 
+/// The number of target records with tasks since that position in the log.
+fn targets_written(world: &World, from: usize) -> usize {
+    let is_target = |record: &Record| record.key.windows(13).any(|it| it == b"StreamsTarget");
+    let has_tasks = |record: &Record| record.value.as_ref().is_some_and(|it| it.len() > 4);
+    world.log[from..].iter().filter(|(_, record)| is_target(record) && has_tasks(record)).count()
+}
+
+#[test]
+fn changes_of_members_within_an_interval_share_one_assignment() {
+    let mut world = world_with(topics(20));
+    let mut members: Vec<_> = (0..20).map(|it| Member::batched(&format!("a{it}"))).collect();
+    members[0].beat(&mut world).unwrap();
+    assert_eq!(members[0].told.0.len(), 20);
+    let from = world.log.len();
+    for member in &mut members[1..] {
+        assert_eq!(member.beat(&mut world).unwrap().response.heartbeat_interval_ms, 200);
+    }
+    members[1].beat.request.process_id = Some("other".to_owned());
+    members[1].beat(&mut world).unwrap();
+    world.set_topics(topics(20));
+    world.wait(999);
+    assert_eq!(
+        (targets_written(&world, from), &*describe(&mut world).group_state),
+        (0, "Assigning")
+    );
+    world.wait(1);
+    settle(&mut world, &mut members);
+    assert_eq!(targets_written(&world, from), 20);
+
+    let from = world.log.len();
+    for member in &mut members[1..] {
+        member.leave(&mut world, -1);
+    }
+    members[0].beat(&mut world).unwrap();
+    assert_eq!(
+        (targets_written(&world, from), &*describe(&mut world).group_state),
+        (0, "Assigning")
+    );
+    world.wait(1_000);
+    settle(&mut world, &mut members[..1]);
+    assert_eq!((targets_written(&world, from), members[0].running.0.len()), (1, 20));
+}
+
+#[test]
+fn a_pending_assignment_survives_a_failover() {
+    let mut world = world_with(topics(2));
+    let (mut a, mut b) = (Member::batched("a"), Member::batched("b"));
+    settle(&mut world, [&mut a]);
+    b.beat(&mut world).unwrap();
+    b.beat(&mut world).unwrap();
+    assert_eq!(describe(&mut world).group_state, "Assigning");
+    world.fail_over(true);
+    settle(&mut world, [&mut a, &mut b]);
+    assert_eq!((a.running.0, b.running.0), (vec![0], vec![1]));
+}
+
+#[test]
+fn a_member_that_returns_before_the_next_assignment_has_a_new_epoch() {
+    let mut world = world_with(topics(2));
+    let (mut a, mut b) = (Member::batched("a"), Member::batched("b"));
+    settle(&mut world, [&mut a]);
+    let first = a.epoch();
+    b.beat(&mut world).unwrap();
+    a.leave(&mut world, -1);
+    a.beat(&mut world).unwrap();
+    assert_eq!(a.commit(&mut world, first, 0), Err(ErrorCode::StaleMemberEpoch));
+}
+
+#[test]
+fn a_large_group_limits_its_assignments_and_endpoint_lists_whatever_it_sets() {
+    let (mut world, mut a, mut b) = (world_with(topics(1_500)), Member::new("a"), Member::new("b"));
+    a.beat.request.user_endpoint = Some(Endpoint::default());
+    a.beat(&mut world).unwrap();
+    assert_eq!(b.beat(&mut world).unwrap().response.partitions_by_user_endpoint, None);
+    assert_eq!(describe(&mut world).group_state, "Assigning");
+    world.wait(30);
+    settle(&mut world, [&mut a, &mut b]);
+    assert_ne!(b.beat.request.endpoint_information_epoch, 0);
+}
+
+#[test]
+fn a_missing_source_topic_does_not_shorten_the_interval() {
+    let (mut world, mut a) = (world_with(topics(2)), Member::new("a"));
+    settle(&mut world, [&mut a]);
+    world.set_topics(Topics::from_iter([topic(2, "changelog", 2)]));
+    let outcome = a.beat(&mut world).unwrap();
+    assert_eq!(codes(&outcome), [status::MISSING_SOURCE_TOPICS]);
+    assert_eq!((a.told, outcome.response.heartbeat_interval_ms), (Tasks::default(), 3_000));
+}
+
+#[test]
+fn a_member_with_an_older_topology_learns_no_topic_names() {
+    let (mut world, mut a, mut b) = (world_with(topics(2)), Member::new("a"), Member::new("b"));
+    let mut endpoint = Endpoint::default();
+    endpoint.host = "h".repeat(253);
+    (a.topology.epoch, a.beat.request.user_endpoint) = (1, Some(endpoint));
+    settle(&mut world, [&mut a]);
+    for topics in [topics(2), Topics::from_iter([topic(1, "orders", 2)])] {
+        world.set_topics(topics);
+        let outcome = b.beat(&mut world).unwrap();
+        let text = format!("{outcome:?}");
+        assert!(!text.contains("orders") && !text.contains("changelog"), "{text}");
+        assert_eq!(codes(&outcome), [status::STALE_TOPOLOGY]);
+    }
+}
+
+#[test]
+fn a_trial_is_refused_like_a_join_and_writes_nothing() {
+    let (mut world, mut a) = (world_with(topics(2)), Member::new("a"));
+    a.beat.is_trial = true;
+    a.beat(&mut world).unwrap();
+    assert!(world.log.is_empty());
+    world.send(classic_join());
+    assert_eq!(a.beat(&mut world).unwrap_err().code, ErrorCode::GroupProtocolMismatch);
+}
+
 #[test]
 fn a_shutdown_survives_a_failover_and_ends_when_no_member_runs() {
     let (mut world, mut a, mut b) = (world_with(topics(2)), Member::new("a"), Member::new("b"));
@@ -265,26 +401,17 @@ fn a_shutdown_survives_a_failover_and_ends_when_no_member_runs() {
 #[test]
 fn only_an_empty_group_changes_its_topology_or_its_type_and_it_keeps_its_offsets() {
     let (mut world, mut a, mut b) = (world_with(topics(2)), Member::new("a"), Member::new("b"));
-    let join = GroupRequest::JoinGroup(JoinGroup {
-        group: GROUP.to_owned(),
-        new_member: "classic".to_owned(),
-        session_timeout_ms: 10_000,
-        rebalance_timeout_ms: 10_000,
-        protocol_type: "consumer".to_owned(),
-        protocols: vec![("stream".to_owned(), Vec::new())],
-        ..JoinGroup::default()
-    });
     settle(&mut world, [&mut a]);
     a.commit(&mut world, a.epoch(), 0).unwrap();
     b.topology.subtopologies[0].state_changelog_topics.clear();
     assert_eq!(b.beat(&mut world).unwrap_err().code, ErrorCode::InvalidRequest);
-    assert_eq!(world.call(join.clone()).unwrap_err().code, ErrorCode::GroupProtocolMismatch);
+    assert_eq!(world.call(classic_join()).unwrap_err().code, ErrorCode::GroupProtocolMismatch);
     a.leave(&mut world, -1);
     settle(&mut world, [&mut b]);
     let epoch = b.epoch();
     b.leave(&mut world, -1);
 
-    world.send(join);
+    world.send(classic_join());
     assert_eq!(a.beat(&mut world).unwrap_err().code, ErrorCode::GroupProtocolMismatch);
     let members = vec![LeavingMember { member: "classic".to_owned(), instance: None }];
     world.call(GroupRequest::LeaveGroup(LeaveGroup { group: GROUP.to_owned(), members })).unwrap();
@@ -351,16 +478,21 @@ proptest! {
 
     #[test]
     fn tasks_are_exclusive_at_all_times_and_end_up_assigned(
-        steps in prop::collection::vec((0..5_usize, 0..12_u8), 0..120),
+        steps in prop::collection::vec((0..5_usize, 0..13_u8), 0..120),
+        interval_ms in prop::sample::select(vec![0, 100]),
     ) {
         let mut world = world_with(topics(5));
         let mut members = ["a1", "a2", "b1", "b2", "c"].map(Member::with_standby);
+        for member in &mut members {
+            member.beat.settings.assignment_interval_ms = Some(interval_ms);
+        }
         for (index, step) in steps {
             let member = &mut members[index];
             match step {
                 0 if member.epoch() > 0 => member.leave(&mut world, -1),
                 1 => world.fail_over(index % 2 == 0),
                 2..6 => member.apply(),
+                6 => world.wait(100),
                 _ => match member.beat(&mut world).map_err(|failure| failure.code) {
                     Ok(_) | Err(ErrorCode::CoordinatorLoading) => {}
                     Err(code) => panic!("{code:?}"),
@@ -372,6 +504,7 @@ proptest! {
             // A new coordinator may refuse the first one.
             drop(member.beat(&mut world));
         }
+        world.wait(100);
         settle(&mut world, &mut members);
         check_exclusive(&members);
         prop_assert!(members.iter().all(|member| member.running.0.len() == 1));

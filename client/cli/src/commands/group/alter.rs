@@ -23,10 +23,11 @@ use crate::{
     session::Session,
 };
 
-/// Change the settings of a share group: retries, dead letters, order and delay
+/// Change the settings of a share group or a Streams group
 ///
-/// The group need not exist yet. Its workers need no change and no restart. --set also takes the
-/// `streams.*` settings of a Kafka Streams application.
+/// The group need not exist yet. Its workers need no change and no restart. A share group has
+/// flags for retries, dead letters, order and delay. --set also takes the `streams.*` settings of a
+/// Kafka Streams application.
 #[derive(Debug, Args)]
 #[command(
     group(ArgGroup::new("changes").required(true).multiple(true).args([

@@ -163,8 +163,9 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
     session.output.print(&described)?;
     if described.state == super::NOT_READY {
         output::note(format_args!(
-            "the group gets no tasks until its topics exist and have matching partition counts; the \
-             application's log names them"
+            "the group gets no tasks until its topics exist and have matching partition counts; to \
+             find them, search the application's log for \"topics are missing\" and \
+             \"TopologyException\""
         ));
     }
     Ok(Exit::Success)

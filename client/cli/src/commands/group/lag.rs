@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::{Offset, PartitionIndex, messages::GroupLag};
+use tidemark_protocol::{
+    Offset, PartitionIndex,
+    messages::{GroupLag, GroupState, STREAMS},
+};
 
 use super::or_dash;
 use crate::{
     exit::{CliError, Exit},
     format::{
-        output::{Page, Report, Rows, Tone},
+        output::{self, Page, Report, Rows, Tone},
         progress::Status,
         quantity,
     },
@@ -209,6 +212,14 @@ pub(super) fn span(ms: Option<u64>) -> String {
     or_dash(ms.map(|ms| quantity::duration(Duration::from_millis(ms))))
 }
 
+/// Whether it is a Streams group whose members may not have all tasks. The lag omits a partition that has
+/// neither a member nor a committed offset.
+async fn lacks_tasks(admin: &Admin, group: &str) -> Result<bool, CliError> {
+    let group = admin.describe_group(group).await?;
+    let is_at_rest = matches!(group.state, GroupState::Stable | GroupState::Empty);
+    Ok(super::protocol(&group) == STREAMS && !is_at_rest)
+}
+
 pub(super) async fn run(session: &Session, args: &LagArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
     if let Some(interval) = args.watch.interval() {
@@ -217,9 +228,13 @@ pub(super) async fn run(session: &Session, args: &LagArgs) -> Result<Exit, CliEr
     let deadline = args.wait.map(|wait| Instant::now() + wait);
     let status = Status::new();
     loop {
+        // The state may change while the lag is measured, so it is checked before and after.
+        let lacked_tasks = deadline.is_some() && lacks_tasks(&admin, &args.group).await?;
         let lag = Lag::of(&admin, &args.group).await?;
+        let may_be_more = lacked_tasks
+            || (deadline.is_some() && lag.records == 0 && lacks_tasks(&admin, &args.group).await?);
         let complete = lag.partitions.iter().all(|one| one.error.is_none());
-        let is_read = complete && lag.records == 0;
+        let is_read = complete && lag.records == 0 && !may_be_more;
         if !is_read && deadline.is_some_and(|deadline| Instant::now() < deadline) {
             status.show(format!("{} is behind by {}", args.group, lag.summary()));
             // Polls, because no event tells when the group has caught up.
@@ -228,6 +243,12 @@ pub(super) async fn run(session: &Session, args: &LagArgs) -> Result<Exit, CliEr
         }
         drop(status);
         session.output.print(&lag)?;
+        if may_be_more {
+            output::note(format_args!(
+                "the lag may be higher, because the group has not assigned all its tasks; see \
+                 `tidemark group describe`"
+            ));
+        }
         return Ok(match (complete, deadline) {
             (false, _) => Exit::Partial,
             (true, Some(_)) if !is_read => Exit::Timeout,
