@@ -11,7 +11,7 @@ mod pause;
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{TimestampMs, TopicPartition, wildcard};
+use tidemark_protocol::{BrokerId, TimestampMs, TopicPartition, wildcard};
 
 pub use self::{
     balancer::{Balancer, Measurement, Outcome, State},
@@ -51,6 +51,12 @@ impl Default for Settings {
     }
 }
 
+impl Settings {
+    pub fn excludes(&self, topic: &str) -> bool {
+        self.exclude.iter().any(|pattern| wildcard::matches(pattern, topic))
+    }
+}
+
 /// A step that the balancer has begun. Its `Display` is the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -58,6 +64,15 @@ pub struct Move {
     pub step: Step,
     pub begun_ms: TimestampMs,
     pub cancelled: Option<(TimestampMs, Cancellation)>,
+}
+
+impl Move {
+    /// Whether a step of the same partition at this time returns to the broker that this move has left.
+    fn is_reversed_by(&self, step: &Step, at_ms: TimestampMs) -> bool {
+        self.cancelled.is_none()
+            && (self.step.kind, self.step.from) == (step.kind, step.to)
+            && !has_expired(self.begun_ms, at_ms)
+    }
 }
 
 impl fmt::Display for Move {
@@ -92,7 +107,7 @@ pub struct Balancing {
     settings: Arc<Settings>,
     /// The time of the latest round. It only increases.
     round_ms: TimestampMs,
-    /// The moves within [`MEMORY_MS`], the oldest first.
+    /// The moves within [`MEMORY_MS`] and those that they have reversed, the oldest first.
     moves: SharedMap<TopicPartition, Vec<Move>>,
     /// The partitions that an operator has reassigned. The controller has no wall clock, so the time is
     /// that of the next round.
@@ -136,23 +151,33 @@ impl Balancing {
     }
 
     /// Whether a step at this time would neither reverse nor repeat a recent one. Only a full disk
-    /// overrides an operator's placement.
+    /// overrides an operator's placement, or reverses a move. It does that once per partition within
+    /// [`MEMORY_MS`], so that disks which fill in turn cannot pass a replica back and forth.
     fn permits(&self, step: &Step, now_ms: TimestampMs) -> bool {
         if step.goal != Goal::FullDisk && self.held.contains_key(&step.partition) {
             return false;
         }
         let stay_ms = (self.settings.interval_ms * STAY_INTERVALS).cast_signed();
+        let moves = self.moves_of(step.partition);
         let forbids = |earlier: &Move| {
             if let Some((cancelled_ms, _)) = earlier.cancelled {
                 return now_ms.saturating_sub(cancelled_ms) < stay_ms;
             }
             let age_ms = now_ms.saturating_sub(earlier.begun_ms);
-            let returns = earlier.step.kind == step.kind && earlier.step.from == step.to;
             let moves_on = earlier.step.kind == step.kind && earlier.step.to == step.from;
-            (returns && age_ms < MEMORY_MS)
-                || (moves_on && age_ms < stay_ms && step.goal != Goal::FullDisk)
+            moves_on && age_ms < stay_ms && step.goal != Goal::FullDisk
         };
-        !self.moves.get(&step.partition).is_some_and(|moves| moves.iter().any(forbids))
+        let may_return = || step.goal == Goal::FullDisk && first_reversed(moves, now_ms).is_none();
+        !moves.iter().any(forbids) && (!self.is_return(step, now_ms) || may_return())
+    }
+
+    /// Whether the step goes to a broker that the replica or the leader has left recently.
+    fn is_return(&self, step: &Step, now_ms: TimestampMs) -> bool {
+        self.moves_of(step.partition).iter().any(|earlier| earlier.is_reversed_by(step, now_ms))
+    }
+
+    fn moves_of(&self, id: TopicPartition) -> &[Move] {
+        self.moves.get(&id).map_or(&[], Vec::as_slice)
     }
 
     /// Whether a round has to date an operator's reassignment, or to end a hold that is over.
@@ -198,6 +223,17 @@ fn has_expired(since_ms: TimestampMs, now_ms: TimestampMs) -> bool {
     now_ms.saturating_sub(since_ms) >= MEMORY_MS
 }
 
+/// The index of the first of a partition's moves that was reversed within [`MEMORY_MS`].
+fn first_reversed(moves: &[Move], now_ms: TimestampMs) -> Option<usize> {
+    (0..moves.len()).find(|&at| {
+        moves[at + 1..].iter().any(|later| {
+            later.cancelled.is_none()
+                && !has_expired(later.begun_ms, now_ms)
+                && moves[at].is_reversed_by(&later.step, later.begun_ms)
+        })
+    })
+}
+
 impl Image {
     #[doc(hidden)]
     pub fn balancing(&self) -> &Balancing {
@@ -218,6 +254,13 @@ impl Image {
     #[doc(hidden)]
     pub fn running_moves(&self) -> impl Iterator<Item = &Move> {
         self.balancing.moves.iter().filter_map(|(id, _)| self.running_move(*id))
+    }
+
+    /// The replicas that a partition had before its running move, in their order.
+    pub(crate) fn replicas_before_move(&self, id: TopicPartition) -> Option<Vec<BrokerId>> {
+        let Step { from, to, .. } = self.running_move(id)?.step;
+        let target = self.partition(id)?.target_replicas();
+        Some(target.map(|broker| if broker == to { from } else { broker }).collect())
     }
 
     /// `moving`, `moved`, `cancelled`, or `replaced` if an operator or a drain has interfered.
@@ -241,12 +284,11 @@ impl Image {
     /// Whether the balancer may touch the partition at all.
     fn is_balanced_automatically(&self, topic: &Topic, id: TopicPartition) -> bool {
         let Some(state) = topic.partition(id.partition) else { return false };
-        let is_excluded = |pattern: &String| wildcard::matches(pattern, &topic.name);
         // The minimum is capped by the number of replicas, so an added one would block writes.
         usize::from(topic.config.min_insync_replicas) <= state.replicas.len()
             && !state.is_reassigning()
             && !self.tiering(id).is_importing
-            && !self.balancing.settings.exclude.iter().any(is_excluded)
+            && !self.balancing.settings.excludes(&topic.name)
     }
 
     /// Whether the balancer may take this step in a partition that it may touch. All replicas that stay
@@ -303,11 +345,10 @@ impl Image {
         let mut next = Balancing::clone(&self.balancing);
         for (id, moves) in self.balancing.moves.iter() {
             let is_old = |one: &Move| has_expired(one.begun_ms, now_ms);
+            let needed = first_reversed(moves, now_ms).unwrap_or(moves.len().saturating_sub(1));
             if moves.iter().all(is_old) && self.running_move(*id).is_none() {
                 next.moves.remove(id);
-            } else if let old @ 1.. =
-                moves.partition_point(is_old).min(moves.len().saturating_sub(1))
-            {
+            } else if let old @ 1.. = moves.partition_point(is_old).min(needed) {
                 next.moves.insert(*id, moves[old..].to_vec());
             }
         }

@@ -25,7 +25,7 @@ use crate::{
 
 /// Partitions handled by one command to a shard.
 const PARTITIONS_PER_COMMAND: usize = 64;
-/// While the balancer is off, `partition balance` weighs the traffic of the last one or two such periods.
+/// While the balancer is off, `partition balance` looks for traffic in the last one or two such periods.
 const TRAFFIC_WINDOW: Duration = Duration::from_mins(5);
 
 pub(crate) struct Maintenance {

@@ -89,8 +89,11 @@ def new_broker(site: Site, arguments: argparse.Namespace) -> None:
         nodes.create_user("shop", "--produce", "*", "--consume", "*", "--group", "*")
         nodes.create_topic("orders", partitions=partitions)
         assert nodes.ask("cluster", "balancer")["state"] == "off"
-        refused = nodes.cli("cluster", "balancer", "--on", fails=True, TIDEMARK_SECURITY_DIR=str(site.directory / "shop"))
-        assert "shop" in refused, refused
+        security = nodes.variables.pop("TIDEMARK_SECURITY_DIR")
+        refused = nodes.cli("cluster", "balancer", "--on", "--ca", str(nodes.ca), "--login", "shop/tidemark.toml", fails=True)
+        nodes.variables["TIDEMARK_SECURITY_DIR"] = security
+        assert "no ACL allows user shop" in refused, refused
+        assert nodes.ask("cluster", "balancer")["state"] == "off"
         load = Load(nodes.librdkafka("shop"), "orders", partitions, RECORD_BYTES)
         load.fill((arguments.mib << 20) // RECORD_BYTES)
         with load.running(arguments.rate):

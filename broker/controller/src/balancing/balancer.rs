@@ -14,7 +14,7 @@ use tidemark_protocol::{
 use super::{Cancellation, Pause, Round};
 use crate::{
     image::{Image, Partition},
-    plan::{self, Goal, Load, Plan, Precision, Reports, Rules, Step},
+    plan::{self, Goal, Kind, Load, Plan, Precision, Reports, Rules, Step},
 };
 
 /// For so many intervals no broker may have started or stopped, which covers the gaps of a rolling
@@ -22,10 +22,13 @@ use crate::{
 const SETTLE_INTERVALS: u64 = 10;
 /// A copy that gets no closer to the end of the log for so many intervals is cancelled.
 const STALL_INTERVALS: u64 = 60;
-/// Traffic is averaged over about so many measurements.
+/// Sizes and traffic are averaged over about so many measurements.
 const SAMPLES_MAX: u32 = 20;
 /// Reports that were requested longer ago are not used.
 const REPORT_AGE_MAX_MS: u64 = 15_000;
+/// For so long after a move has ended, the reported disk space may not show it: a broker deletes a
+/// replica in the background, and measures its disk only periodically.
+const SPACE_DELAY_MS: u64 = 15_000;
 /// Most preferred leaders that change in one round.
 const LEADER_STEPS_MAX: usize = 50;
 
@@ -103,6 +106,8 @@ pub struct Balancer {
     steady_since_ms: u64,
     /// For each running move, by its partition and its start.
     progress: BTreeMap<(TopicPartition, TimestampMs), Progress>,
+    /// When each remembered move of a replica was first seen to have ended, by the same key.
+    ended_ms: BTreeMap<(TopicPartition, TimestampMs), u64>,
     /// Whether the last plan had steps, or moves were running.
     is_busy: bool,
 }
@@ -123,11 +128,12 @@ impl Balancer {
         let full = if unmeasured.is_none() { self.load.nearly_full(image) } else { Vec::new() };
         let now_ms = wall_ms.max(image.balancing.round_ms.saturating_add(1));
         let cancel = self.cancellations(measurement, &full);
+        let is_space_late = self.expect_space(measurement);
         let pause = image.balancing_pause(&full).or(unmeasured).or_else(|| self.pause(measurement));
         let (state, plan) = match pause {
             _ if !image.balancing.settings.is_enabled => (State::Off, Plan::default()),
             Some(pause) => (State::Paused(pause), Plan::default()),
-            None => self.plan(image, now_ms),
+            None => self.plan(image, now_ms, is_space_late),
         };
         let with_epoch =
             |step: Step| Some((step, image.partition(step.partition)?.partition_epoch));
@@ -164,6 +170,24 @@ impl Balancer {
         Ok(())
     }
 
+    /// Adds the moves that have just ended to the load. Returns whether there are any.
+    fn expect_space(&mut self, Measurement { image, now_ms, .. }: Measurement<'_>) -> bool {
+        let (known, mut is_late) = (std::mem::take(&mut self.ended_ms), false);
+        for one in image.balancing.moves().filter(|it| it.step.kind == Kind::Replica) {
+            let (step, key) = (&one.step, (one.step.partition, one.begun_ms));
+            if image.running_move(step.partition) == Some(one) {
+                continue;
+            }
+            let ended_ms = known.get(&key).copied().unwrap_or(now_ms);
+            self.ended_ms.insert(key, ended_ms);
+            if now_ms - ended_ms < SPACE_DELAY_MS {
+                self.load.expect_space(step, one.cancelled.is_some());
+                is_late = true;
+            }
+        }
+        is_late
+    }
+
     /// The reasons for a pause that are not in the metadata.
     fn pause(&self, Measurement { image, reports, now_ms, .. }: Measurement<'_>) -> Option<Pause> {
         if let Some((id, _)) = reports.iter().find(|(_, report)| report.has_damage) {
@@ -177,7 +201,7 @@ impl Balancer {
         (remaining_ms > 0).then_some(Pause::Settling { remaining_ms })
     }
 
-    fn plan(&mut self, image: &Image, now_ms: TimestampMs) -> (State, Plan) {
+    fn plan(&mut self, image: &Image, now_ms: TimestampMs, is_space_late: bool) -> (State, Plan) {
         let running = image.running_moves().count();
         // The replicas on a full disk are out of sync, and nothing else moves until that is over.
         let pause = image.balancing_pause(&[]);
@@ -188,6 +212,7 @@ impl Balancer {
             permits: &|step| {
                 (pause.is_none() || step.goal == Goal::FullDisk) && image.permits_step(step, now_ms)
             },
+            is_last_resort: &|step| image.balancing.is_return(step, now_ms),
             precision: if self.is_busy || running > 0 {
                 Precision::Close
             } else {
@@ -198,7 +223,11 @@ impl Balancer {
             leader_steps_max: LEADER_STEPS_MAX,
         };
         let mut plan = plan::balance_within(image, &self.load, &rules);
-        self.is_busy = running > 0 || !plan.steps.is_empty();
+        // Further steps may be possible once the reports show the space.
+        let awaits_space = self.is_busy
+            && is_space_late
+            && (plan.remaining.is_some() || !self.load.nearly_full(image).is_empty());
+        self.is_busy = running > 0 || !plan.steps.is_empty() || awaits_space;
         let state = match (pause, plan.remaining.take()) {
             _ if self.is_busy => State::Moving,
             (Some(pause), _) => State::Paused(pause),

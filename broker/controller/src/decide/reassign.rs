@@ -68,7 +68,10 @@ fn reassign(
             }
             base.reassign_to(target)
         }
-        None if partition.is_reassigning() => base.cancel_reassignment(),
+        None if partition.is_reassigning() => match image.replicas_before_move(change.partition) {
+            Some(before) => base.reassign_to(&before),
+            None => base.cancel_reassignment(),
+        },
         None => return Err(invalid("the partition is not being reassigned".to_owned())),
     };
     match changed.with_leader_racks(image.leader_racks(topic)).build() {

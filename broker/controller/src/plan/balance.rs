@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use tidemark_protocol::{TopicPartition, messages::BrokerUsage};
 
 use super::{
-    load::{FULL_ABOVE_LIMIT, Load, small},
+    load::{FULL_ABOVE_LIMIT, Load, float, small},
     model::{Model, Resource, Shift},
     moves::Moves,
     scale::{Precision, Scale},
@@ -38,6 +38,8 @@ pub struct Plan {
 pub(crate) struct Rules<'a> {
     pub(crate) is_movable: &'a dyn Fn(&Topic, TopicPartition) -> bool,
     pub(crate) permits: &'a dyn Fn(&Step) -> bool,
+    /// Whether a permitted step may relieve a full disk only if no other can.
+    pub(crate) is_last_resort: &'a dyn Fn(&Step) -> bool,
     /// Unless it is [`Precision::Exact`], a partition gets at most one step.
     pub(crate) precision: Precision,
     pub(crate) replica_steps_max: usize,
@@ -61,6 +63,7 @@ pub fn balance_by_load(
     let rules = Rules {
         is_movable: &|_, id| selected.contains(&id),
         permits: &|_| true,
+        is_last_resort: &|_| false,
         precision: Precision::Exact,
         replica_steps_max: moves_max,
         leader_steps_max: moves_max,
@@ -137,25 +140,32 @@ impl Planner<'_> {
     fn relieve_full_disks(&mut self) -> Progress {
         for from in self.model.sorted_by(|broker| -broker.peak_fullness(0)) {
             while self.model.brokers[from].bytes_above(self.fill_limit + FULL_ABOVE_LIMIT) > 0.0 {
-                let excess = self.model.brokers[from].bytes_above(self.fill_limit);
-                // The smallest replica that suffices, or else the largest.
-                let cost = |shift, may_leave_rack: bool| {
-                    let bytes = self.model.amount(shift, Resource::Disk);
-                    let helps = bytes > 0.0 && (may_leave_rack || self.keeps_ranks(shift));
-                    helps.then_some([(excess - bytes).max(0.0), bytes, 0.0, 0.0])
-                };
-                let emptiest = self.model.sorted_by(|it| it.peak_fullness(0));
-                // A replica leaves a rack of `leader_racks` only if nothing else can move.
-                let found = [false, true].into_iter().find_map(|may_leave_rack| {
-                    let cost = |shift| cost(shift, may_leave_rack);
-                    let best = |to: &_| self.best(Goal::FullDisk, Kind::Replica, (from, *to), cost);
-                    emptiest.iter().find_map(best)
-                });
-                let Some(shift) = found else { break };
+                let Some(shift) = self.relief(from) else { break };
                 self.take(Goal::FullDisk, shift)?;
             }
         }
         Ok(())
+    }
+
+    /// The smallest replica that suffices, or else the largest. It leaves a rack of `leader_racks`, or
+    /// is a last resort, only if nothing else can move.
+    fn relief(&self, from: usize) -> Option<Shift> {
+        let excess = self.model.brokers[from].bytes_above(self.fill_limit);
+        let emptiest = self.model.sorted_by(|it| it.peak_fullness(0));
+        let attempts = [(false, false), (false, true), (true, false), (true, true)];
+        attempts.into_iter().find_map(|(is_last_resort, may_leave_rack)| {
+            let cost = |shift: Shift| {
+                let bytes = float(self.model.partitions[shift.partition].load.bytes);
+                let helps = bytes > 0.0
+                    && (may_leave_rack || self.keeps_ranks(shift))
+                    && (self.rules.is_last_resort)(&self.step(Goal::FullDisk, shift))
+                        == is_last_resort;
+                helps.then_some([(excess - bytes).max(0.0), bytes, 0.0, 0.0])
+            };
+            emptiest
+                .iter()
+                .find_map(|to| self.best(Goal::FullDisk, Kind::Replica, (from, *to), cost))
+        })
     }
 
     fn enter_leader_racks(&mut self) -> Progress {
@@ -319,7 +329,7 @@ impl Planner<'_> {
         let has_room = shift.kind == Kind::Leader
             || (was_there(&from.id)
                 && !was_there(&to.id)
-                && to.peak_fullness(partition.load.bytes) <= self.fill_limit);
+                && to.peak_fullness(partition.load.space) <= self.fill_limit);
         let earlier = match goal {
             Goal::FullDisk | Goal::LeaderRacks | Goal::Disk => 0,
             Goal::Traffic => Resource::Traffic as usize,

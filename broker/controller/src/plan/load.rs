@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{BrokerId, TopicPartition, messages::ReportLoadResponse};
 
+use super::step::Step;
 use crate::image::Image;
 
 /// A move fills no disk beyond this fraction, while any broker is well below it.
@@ -13,6 +14,14 @@ const FILL_ABOVE_EMPTIEST: f64 = 0.04;
 const FILL_LIMIT_MAX: f64 = 0.9;
 /// A disk is nearly full this far above the limit, so that a move never calls for another.
 pub(super) const FULL_ABOVE_LIMIT: f64 = 0.05;
+/// A log preallocates up to twice the size of its active segment, within these bounds. They follow
+/// `Segment::allocate` in the storage crate.
+const PREALLOCATED_MIN: u64 = 32 << 10;
+const PREALLOCATED_MAX: u64 = 16 << 20;
+/// A replica's directory and small files.
+const REPLICA_OVERHEAD: u64 = 16 << 10;
+/// So few bytes per second in a whole cluster change no plan.
+const TRAFFIC_MIN: f64 = 65_536.0;
 
 /// The complete report of each broker that has responded.
 pub type Reports = BTreeMap<BrokerId, ReportLoadResponse>;
@@ -29,6 +38,9 @@ pub struct Load {
 pub(super) struct Disk {
     pub(super) capacity: f64,
     pub(super) used: f64,
+    /// What moves that have just ended may still add to `used`, and take from it.
+    pub(super) incoming: f64,
+    pub(super) outgoing: f64,
 }
 
 /// It does not depend on where the replicas are, so a move only shifts load between brokers.
@@ -36,6 +48,10 @@ pub(super) struct Disk {
 pub(super) struct PartitionLoad {
     /// The size of its largest replica.
     pub(super) bytes: u64,
+    /// Its moving average, because retention makes the size rise and fall.
+    pub(super) mean_bytes: f64,
+    /// The most disk space that a copy takes.
+    pub(super) space: u64,
     /// Bytes per second.
     pub(super) written: f64,
     pub(super) read_from_leader: f64,
@@ -47,11 +63,16 @@ impl Load {
         let mut load = Self::default();
         for (id, report) in reports {
             let (capacity, used) = (float(report.capacity_bytes), float(report.used_bytes));
-            load.disks.insert(*id, Disk { capacity: capacity.max(1.0), used });
+            let disk = Disk { capacity: capacity.max(1.0), used, incoming: 0.0, outgoing: 0.0 };
+            load.disks.insert(*id, disk);
             for replica in &report.replicas {
-                let Some(state) = image.partition(replica.partition) else { continue };
+                let Ok((topic, state)) = image.require_partition(replica.partition) else {
+                    continue;
+                };
                 let partition = load.partitions.entry(replica.partition).or_default();
                 partition.bytes = partition.bytes.max(replica.size_bytes);
+                partition.mean_bytes = float(partition.bytes);
+                partition.space = space(partition.bytes, topic.config.segment_bytes);
                 partition.written += float(replica.write_rate);
                 if state.leader == Some(*id) {
                     partition.read_from_leader += float(replica.read_rate);
@@ -63,11 +84,31 @@ impl Load {
         load
     }
 
-    /// Turns the rates into a moving average, in which this measurement has the given weight.
+    /// Whether there is enough traffic to affect a plan.
+    pub fn has_traffic(&self) -> bool {
+        let rate = |it: &PartitionLoad| it.written + it.read_from_leader + it.read_from_followers;
+        self.partitions.values().map(rate).sum::<f64>() >= TRAFFIC_MIN
+    }
+
+    /// Counts a move that has ended as one that the disks do not show yet.
+    pub(crate) fn expect_space(&mut self, step: &Step, is_cancelled: bool) {
+        let load = self.partitions.get(&step.partition).copied().unwrap_or_default();
+        if let Some(disk) = self.disks.get_mut(if is_cancelled { &step.to } else { &step.from }) {
+            disk.outgoing += float(load.bytes);
+        }
+        if !is_cancelled && let Some(disk) = self.disks.get_mut(&step.to) {
+            disk.incoming += float(load.space);
+        }
+    }
+
+    /// Turns the sizes and the rates into a moving average, in which this measurement has the given weight.
     pub(crate) fn smooth(&mut self, previous: &Self, weight: f64) {
         for (id, now) in &mut self.partitions {
             let before = previous.partitions.get(id).copied().unwrap_or_default();
             let mix = |now: f64, before: f64| before + weight * (now - before);
+            if previous.has(*id) {
+                now.mean_bytes = mix(now.mean_bytes, before.mean_bytes);
+            }
             now.written = mix(now.written, before.written);
             now.read_from_leader = mix(now.read_from_leader, before.read_from_leader);
             now.read_from_followers = mix(now.read_from_followers, before.read_from_followers);
@@ -91,6 +132,13 @@ impl Load {
         let disks = self.disks.iter().filter(|(_, disk)| disk.used > full * disk.capacity);
         disks.map(|(id, _)| *id).collect()
     }
+}
+
+/// The most disk space that a log of this size takes. No segment grows beyond `segment_bytes`.
+fn space(bytes: u64, segment_bytes: u64) -> u64 {
+    let room = if bytes < segment_bytes { segment_bytes - bytes } else { segment_bytes };
+    let preallocated = bytes.saturating_mul(2).clamp(PREALLOCATED_MIN, PREALLOCATED_MAX).min(room);
+    bytes.saturating_add(preallocated + REPLICA_OVERHEAD)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "loads are estimates")]

@@ -46,7 +46,7 @@ pub(super) struct BrokerModel<'a> {
     disk: Option<Disk>,
     /// The size of its disk, relative to the mean.
     disk_share: f64,
-    /// The bytes of the replicas that it is to receive, and to delete.
+    /// The most space that the replicas which it is to receive take, and the least that deletions free.
     incoming: f64,
     outgoing: f64,
     loads: [f64; Resource::ALL.len()],
@@ -103,7 +103,7 @@ impl PartitionModel<'_> {
     /// What each replica costs its broker.
     fn replica_amount(&self, resource: Resource) -> f64 {
         match resource {
-            Resource::Disk => float(self.load.bytes),
+            Resource::Disk => self.load.mean_bytes,
             Resource::Traffic => self.load.written + self.load.read_from_followers / self.copies(),
             Resource::Replicas => 1.0,
             Resource::Leaders => 0.0,
@@ -166,8 +166,11 @@ impl<'a> Model<'a> {
         for id in state.adding.iter().chain(&state.removing) {
             if let Some(at) = self.index_of(*id) {
                 let BrokerModel { incoming, outgoing, .. } = &mut self.brokers[at];
-                let bytes = if state.adding.contains(id) { incoming } else { outgoing };
-                *bytes += float(partition.load.bytes);
+                if state.adding.contains(id) {
+                    *incoming += float(partition.load.space);
+                } else {
+                    *outgoing += float(partition.load.bytes);
+                }
             }
         }
         for broker in partition.replicas.iter().filter(|_| partition.is_movable) {
@@ -201,7 +204,7 @@ impl<'a> Model<'a> {
         if kind == Kind::Replica {
             brokers[from].outgoing += float(load.bytes);
             brokers[from].movable.retain(|partition| *partition != index);
-            brokers[to].incoming += float(load.bytes);
+            brokers[to].incoming += float(load.space);
             brokers[to].movable.push(index);
         }
         self.count(index, 1);
@@ -288,8 +291,8 @@ fn brokers<'a>(image: &'a Image, load: &Load) -> Vec<BrokerModel<'a>> {
             is_open,
             disk,
             disk_share: disk.map_or(1.0, |disk| disk.capacity * count / total),
-            incoming: 0.0,
-            outgoing: 0.0,
+            incoming: disk.map_or(0.0, |disk| disk.incoming),
+            outgoing: disk.map_or(0.0, |disk| disk.outgoing),
             loads: [0.0; Resource::ALL.len()],
             movable: Vec::new(),
         }

@@ -3,12 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use tidemark_controller::{Image, plan::Reports};
+use tidemark_controller::{
+    Image,
+    plan::{Load, Reports},
+};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure,
     messages::{ReplicaLoad, ReportLoadRequest, ReportLoadResponse},
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{node::Node, process::long_scan::long_scan};
 
@@ -18,6 +21,8 @@ const PAGE_REPLICAS: usize = 40_000;
 const PAGES_MAX: usize = tidemark_controller::CLUSTER_PARTITIONS_MAX as usize / PAGE_REPLICAS + 1;
 /// Longest wait for all pages of a broker.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which a plan measures the traffic while the balancer is off.
+const PLAN_WINDOW: Duration = Duration::from_secs(2);
 
 /// One page of this broker's report.
 pub(crate) fn report(node: &Node, request: &ReportLoadRequest) -> ReportLoadResponse {
@@ -61,6 +66,29 @@ pub(crate) async fn collect(
         }
     }
     (reports, failures)
+}
+
+/// Like [`collect`], with the current traffic. While the balancer is off, the brokers' windows are
+/// minutes long. They would count traffic that has ended, and miscount that of a replica or a leader
+/// that has moved, so they only decide whether to measure.
+pub(crate) async fn collect_current(
+    node: &Node,
+    image: &Image,
+) -> (Reports, BTreeMap<BrokerId, Failure>) {
+    let (reports, failures) = collect(node, image, false).await;
+    let has_traffic = || Load::of(image, &reports).has_traffic();
+    if image.balancing().settings().is_enabled
+        || !failures.is_empty()
+        || !long_scan(image.partition_count() as usize, has_traffic)
+    {
+        return (reports, failures);
+    }
+    let (reports, failures) = collect(node, image, true).await;
+    if !failures.is_empty() {
+        return (reports, failures);
+    }
+    sleep(PLAN_WINDOW).await;
+    collect(node, image, true).await
 }
 
 async fn all_pages(

@@ -1,6 +1,11 @@
 //! Plans a balance by the brokers' current load, and configures and describes the continuous balancer.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use tidemark_controller::{
     Image, Topic,
@@ -42,8 +47,19 @@ pub(crate) async fn plan_balance(
 ) -> Result<PlanBalanceResponse, Failure> {
     broker.require(Operation::Describe, CLUSTER)?;
     let (image, mut response) = (broker.image(), PlanBalanceResponse::default());
-    let selected = partitions_of(&broker, &image, &request.topics)?;
-    let (reports, failures) = reports::collect(&broker, &image, false).await;
+    let mut selected = partitions_of(&broker, &image, &request.topics)?;
+    if request.topics.is_empty() {
+        let (settings, count) = (image.balancing().settings(), selected.len());
+        let excluded = image.topics().filter(|topic| settings.excludes(&topic.name));
+        let excluded: BTreeSet<_> = excluded.map(|topic| topic.id).collect();
+        selected.retain(|id| !excluded.contains(&id.topic_id));
+        if selected.len() < count {
+            let note =
+                "topics that `cluster balancer --exclude` matches stay; name them to move them";
+            response.notes.push(note.to_owned());
+        }
+    }
+    let (reports, failures) = reports::collect_current(&broker, &image).await;
     let unmeasured = reports.iter().find(|(_, report)| report.capacity_bytes == 0);
     let missing = match failures.first_key_value() {
         Some((id, it)) if it.code == ErrorCode::UnsupportedApi => {
@@ -163,6 +179,10 @@ fn describe(broker: &Guarded, image: &Image) -> BalancerResponse {
     let (mut response, settings) = (BalancerResponse::default(), image.balancing().settings());
     (response.enabled, response.moves_max) = (settings.is_enabled, settings.moves_max);
     (response.interval_ms, response.exclude) = (settings.interval_ms, settings.exclude.clone());
+    // A change replaces the whole list, so a user who may make one sees all of it.
+    if !broker.may(image, Operation::Alter, CLUSTER) {
+        response.exclude.retain(|pattern| broker.may(image, Operation::Describe, named(pattern)));
+    }
     let may_see = |topic: &Topic| broker.may(image, Operation::Describe, named(&topic.name));
     let mut moves: Vec<_> = image.balancing().moves().collect();
     moves.sort_by_key(|one| Reverse(one.begun_ms));

@@ -74,10 +74,14 @@ fn broken_rule(before: &Image, after: &Image, begun: &Move) -> Option<&'static s
             image.partition(step.partition).into_iter().flat_map(|it| it.target_replicas());
         replicas.map(|id| image.rack_of(id)).collect::<BTreeSet<_>>().len()
     };
-    let is_reversed = |old: &Move| {
-        (old.step.partition, old.step.kind, old.step.from, old.cancelled)
-            == (step.partition, step.kind, step.to, None)
+    let earlier = before.balancing().moves().filter(|it| it.step.partition == step.partition);
+    let earlier: Vec<&Move> = earlier.filter(|it| it.cancelled.is_none()).collect();
+    let is_return = |new: &Move| {
+        earlier.iter().any(|old| {
+            (old.step.kind, old.step.from) == (new.step.kind, new.step.to) && is_recent(old, new)
+        })
     };
+    let has_returned = earlier.iter().any(|old| is_recent(old, begun) && is_return(old));
     let is_unhealthy = partitions(before).any(|(_, _, state)| {
         let is_behind = |id| !state.isr.contains(id) && !state.adding.contains(id);
         state.replicas.iter().any(|id| !before.is_eligible(*id))
@@ -92,10 +96,16 @@ fn broken_rule(before: &Image, after: &Image, begun: &Move) -> Option<&'static s
         (reassigning > before.running_moves().count(), "began during another reassignment"),
         (is_over, "exceeds the limit on moves"),
         (racks(after) < racks(before), "leaves the partition in fewer racks"),
-        (before.balancing().moves().any(is_reversed), "reverses an earlier move"),
+        (is_return(begun) && step.goal != Goal::FullDisk, "reverses an earlier move"),
+        (is_return(begun) && has_returned, "is the partition's second return in 24 hours"),
     ]
     .into_iter()
     .find_map(|(is_broken, rule)| is_broken.then_some(rule))
+}
+
+/// Whether `old` began in the 24 hours before `new`.
+fn is_recent(old: &Move, new: &Move) -> bool {
+    (1..24 * 60 * 60 * 1000).contains(&new.begun_ms.saturating_sub(old.begun_ms))
 }
 
 /// L20: every leader is in the best rack that has a replica in sync.

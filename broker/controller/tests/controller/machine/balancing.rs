@@ -1,18 +1,17 @@
 //! Continuous balancing, in a seeded simulation. `BALANCING_SEEDS=N` runs the large one with N seeds.
 
+mod disks;
 mod world;
 
 use tidemark_controller::{
     AlterTopic, Command, Reassign, ReassignPartition, SetDraining,
     balancing::{Cancellation, ChangeBalancing, Pause, State},
-    plan::{Goal, Kind},
+    plan::{self, Goal, Kind, Load},
 };
 use tidemark_protocol::{BrokerId, TopicPartition, messages::BalancerRequest};
 
-use self::world::{GIB, World};
+use self::world::{DAY_MS, GIB, World};
 use super::rig::Rig;
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// 90 brokers with disks of two sizes and skewed partitions, and 10 empty brokers.
 fn large(seed: u64) -> World {
@@ -167,7 +166,11 @@ fn a_full_disk_overrides_an_operators_reassignment() {
     world.capacities.insert(1, 310 * GIB);
     world.converge();
     assert!(world.fill()[&1] <= 850, "{:?}", world.fill());
-    assert!(world.begun.iter().all(|it| it.step.goal == Goal::FullDisk));
+    // That move ends the hold, so other goals may follow in the same partition.
+    for id in world.rig.ids("t") {
+        let first = world.begun.iter().find(|it| it.step.partition == id);
+        assert!(first.is_none_or(|it| it.step.goal == Goal::FullDisk), "{first:?}");
+    }
 }
 
 #[test]
@@ -196,6 +199,9 @@ fn a_broker_that_stays_empty_is_not_called_balanced() {
     let mut world = World::new(1);
     (0..15).for_each(|_| world.add_broker(1_000 * GIB));
     world.add_topic("t", 15, (5 * GIB, 0));
+    for (first, id) in (0..).zip(world.rig.ids("t")) {
+        reassign(&mut world.rig, id, &[0, 1, 2].map(|next| (first + next) % 15 + 1));
+    }
     world.add_broker(1_000 * GIB);
     world.switch(true, 4);
     let mut request = BalancerRequest::default();
@@ -227,6 +233,58 @@ fn a_copy_that_does_not_advance_is_cancelled() {
         world.image().balancing().moves().find(|it| it.step == first).unwrap().cancelled;
     assert_eq!(cancelled.unwrap().1, Cancellation::Stalled);
     assert!(!world.rig.partition(first.partition).replicas.contains(&first.to));
+}
+
+#[test]
+fn a_cancelled_move_restores_the_order_of_the_replicas() {
+    for is_by_operator in [false, true] {
+        let mut world = small();
+        world.copy_percent = 0;
+        world.switch(true, 100);
+        let before = world.image().clone();
+        world.until(20, |state| *state == State::Moving);
+        let steps: Vec<_> = world.image().running_moves().map(|it| it.step).collect();
+        let replicas = |id| &before.partition(id).unwrap().replicas;
+        assert!(steps.iter().any(|it| replicas(it.partition)[0] == it.from), "a leader moves");
+        world.switch(false, 100);
+        if is_by_operator {
+            let cancel = steps
+                .iter()
+                .map(|it| ReassignPartition { partition: it.partition, replicas: None });
+            let (changes, throttle_bytes_per_second) = (cancel.collect(), None);
+            let command =
+                Reassign { changes, throttle_bytes_per_second, keeps_replica_count: false };
+            world.rig.run(Command::Reassign(command)).unwrap();
+        } else {
+            world.stays_still(62);
+        }
+        for step in steps {
+            assert_eq!(&world.rig.partition(step.partition).replicas, replicas(step.partition));
+        }
+    }
+}
+
+#[test]
+fn a_second_balance_of_an_idle_cluster_moves_nothing() {
+    let mut world = small();
+    world.switch(false, 4);
+    world.add_topic("empty", 12, (0, 0));
+    world.copy_percent = 100;
+    let all: Vec<_> = world.loads.keys().copied().collect();
+    for is_first in [true, false] {
+        let reports = world.reports();
+        let load = Load::of(world.image(), &reports);
+        assert!(!load.has_traffic());
+        let changes = plan::balance_by_load(world.image(), &load, &all, 1_000).moves.changes;
+        assert_eq!(changes.is_empty(), !is_first, "{changes:?}");
+        for change in changes {
+            reassign(&mut world.rig, change.partition, &change.replicas.unwrap());
+        }
+        world.stays_still(3);
+    }
+    world.loads.insert(all[0], (0, 1 << 20));
+    let reports = world.reports();
+    assert!(Load::of(world.image(), &reports).has_traffic());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidemark_controller::{
     Image, RegisterBroker,
     balancing::{BALANCING, Balancer, ChangeBalancing, Measurement, Move, State},
-    plan::{Kind, Reports},
+    plan::{Goal, Kind, Reports},
 };
 use tidemark_protocol::{
     BrokerId, TopicPartition,
@@ -15,6 +15,7 @@ use tidemark_protocol::{
 use crate::machine::rig::{Rig, registration};
 
 pub(super) const GIB: u64 = 1 << 30;
+pub(super) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The balancer's default interval, by which its clock advances in each round.
 const INTERVAL_MS: u64 = 30_000;
 
@@ -25,6 +26,14 @@ pub(super) struct World {
     pub(super) rounds: u32,
     random: u64,
     pub(super) capacities: BTreeMap<BrokerId, u64>,
+    /// The bytes of other files on each disk.
+    pub(super) other_bytes: BTreeMap<BrokerId, u64>,
+    /// The space that each replica takes beyond its size.
+    pub(super) preallocated: u64,
+    /// If it is set, each broker reports the disk space that it had in the previous round.
+    pub(super) late_space: Option<BTreeMap<BrokerId, u64>>,
+    /// The percentage by which the sizes vary from round to round.
+    pub(super) size_noise: u64,
     /// Each partition's size and mean write rate.
     pub(super) loads: BTreeMap<TopicPartition, (u64, u64)>,
     pub(super) down: BTreeSet<BrokerId>,
@@ -46,6 +55,10 @@ impl World {
             rounds: 0,
             random: seed,
             capacities: BTreeMap::new(),
+            other_bytes: BTreeMap::new(),
+            preallocated: 0,
+            late_space: None,
+            size_noise: 0,
             loads: BTreeMap::new(),
             down: BTreeSet::new(),
             silent: BTreeSet::new(),
@@ -104,33 +117,43 @@ impl World {
     /// The bytes on each broker, in thousandths of its disk.
     pub(super) fn fill(&self) -> BTreeMap<BrokerId, u64> {
         let mut used: BTreeMap<_, _> = self.capacities.keys().map(|id| (*id, 0)).collect();
+        used.extend(&self.other_bytes);
         for (id, (bytes, _)) in &self.loads {
             for broker in &self.rig.partition(*id).replicas {
-                *used.get_mut(broker).unwrap() += bytes;
+                *used.get_mut(broker).unwrap() += bytes + self.preallocated;
             }
         }
         used.into_iter().map(|(id, used)| (id, used * 1000 / self.capacities[&id])).collect()
     }
 
     /// Each rate is off by up to a half.
-    fn reports(&mut self) -> Reports {
+    pub(super) fn reports(&mut self) -> Reports {
         let mut reports = Reports::new();
         for (id, capacity) in &self.capacities {
             let mut report = ReportLoadResponse::default();
             (report.broker_epoch, report.capacity_bytes) = (self.rig.epochs[id], *capacity);
+            report.used_bytes = self.other_bytes.get(id).copied().unwrap_or(0);
             reports.insert(*id, report);
         }
         for (id, (bytes, rate)) in self.loads.clone() {
             let rate = rate * (50 + self.below(101)) / 100;
-            let state = self.rig.partition(id);
+            let noise = self.size_noise;
+            let percent = if noise > 0 { 100 - noise + self.below(2 * noise + 1) } else { 100 };
+            let (bytes, state) = (bytes * percent / 100, self.rig.partition(id));
             for broker in &state.replicas {
                 let (mut replica, report) =
                     (ReplicaLoad::new(id), reports.get_mut(broker).unwrap());
                 replica.size_bytes = if state.adding.contains(broker) { 0 } else { bytes };
                 replica.write_rate = if state.leader == Some(*broker) { rate } else { 0 };
                 replica.read_rate = replica.write_rate;
-                report.used_bytes += replica.size_bytes;
+                report.used_bytes += replica.size_bytes + self.preallocated;
                 report.replicas.push(replica);
+            }
+        }
+        if let Some(late) = &mut self.late_space {
+            for (id, report) in &mut reports {
+                let now = report.used_bytes;
+                report.used_bytes = late.insert(*id, now).unwrap_or(now);
             }
         }
         reports.retain(|id, _| !self.down.contains(id) && !self.silent.contains(id));
@@ -155,6 +178,19 @@ impl World {
         }
     }
 
+    /// The moves of the same partition in the 24 hours before this one.
+    fn recent(&self, new: &Move) -> impl Iterator<Item = &Move> {
+        self.begun.iter().filter(move |old| {
+            old.step.partition == new.step.partition
+                && old.cancelled.is_none()
+                && (1..DAY_MS.cast_signed()).contains(&(new.begun_ms - old.begun_ms))
+        })
+    }
+
+    pub(super) fn is_return(&self, new: &Move) -> bool {
+        self.recent(new).any(|old| (old.step.kind, old.step.from) == (new.step.kind, new.step.to))
+    }
+
     /// One interval. It checks what must hold for every move.
     pub(super) fn round(&mut self) -> State {
         self.run_brokers();
@@ -172,15 +208,17 @@ impl World {
         let (image, fill) = (self.rig.machine.image(), self.fill());
         let balancing = image.balancing();
         assert!(image.running_moves().count() <= balancing.settings().moves_max as usize);
+        for one in balancing.moves().filter(|it| it.cancelled.is_some()) {
+            let is_it = |it: &&mut Move| (it.step, it.begun_ms) == (one.step, one.begun_ms);
+            *self.begun.iter_mut().find(is_it).unwrap() = *one;
+        }
         for new in balancing.moves().filter(|it| it.begun_ms == balancing.round_ms()) {
             let step = new.step;
             assert!(self.down.is_empty(), "{new:?} while {:?} are down", self.down);
-            let is_reversed = |old: &Move| {
-                (old.step.partition, old.step.kind, old.step.from)
-                    == (step.partition, step.kind, step.to)
-                    && balancing.moves().any(|it| it == old)
-            };
-            assert!(!self.begun.iter().any(is_reversed), "{new:?} reverses a move");
+            if self.is_return(new) {
+                assert_eq!(step.goal, Goal::FullDisk, "{new:?} reverses a move");
+                assert!(!self.recent(new).any(|old| self.is_return(old)), "{new:?} returns again");
+            }
             let target = || self.rig.partition(step.partition).target_replicas();
             let racks: BTreeSet<_> = target().map(|id| id % 3).collect();
             assert_eq!(racks.len(), target().count(), "{new:?}");
