@@ -37,7 +37,7 @@ pub fn check(world: &mut World) -> Verdict {
 }
 
 /// Whether the broker reports its damage. Returns `None` unless the replica is in sync, and its
-/// broker has quarantined offsets or has had a read error on a segment without deleted records.
+/// broker has quarantined offsets or has had a read error in a log that never had any.
 fn is_reported(world: &World, (id, partition): ReplicaKey) -> Option<bool> {
     let node = &world.nodes[&id];
     let broker = &node.process().filter(|_| !node.is_paused())?.broker;
@@ -45,9 +45,10 @@ fn is_reported(world: &World, (id, partition): ReplicaKey) -> Option<bool> {
     let dir = world.log_dir(partition)?;
     let mut files = node.disk.list(&dir).ok()?.into_iter().map(|entry| dir.join(entry.name));
     let log_start = world.model.replicas.get(&(id, partition))?.start;
-    // A read passes over the deleted records of its segment, and bad sectors among them are no damage.
-    // A repair may leave some there too.
+    // Bad sectors outside the log's records are no damage. A read passes over the deleted records of its
+    // segment, and the repair of a quarantine may leave them behind the end of a segment.
     let has_failed_read = world.shape.survives_damage
+        && !node.disk.exists(&dir.join("quarantine")).ok()?
         && files.any(|it| segment_base(&it) >= Some(log_start) && node.disk.has_failed_read(&it));
     (has_failed_read || broker.damaged_from(partition).is_some()).then(|| broker.reports_damage())
 }
