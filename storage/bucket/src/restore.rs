@@ -121,7 +121,9 @@ impl Plan {
         self.choose_start(wanted);
         let end = end::find(bucket, dir, &self.state, at_ms).await?;
         self.is_approximate = end.is_approximate;
-        self.complete_ms = end.next_since_ms.or(self.complete_ms);
+        // If compaction has moved the end back by an unknown time, `history_ms` reports that instead.
+        let of_manifest = self.complete_ms.filter(|_| end.compacted_until_ms.is_none());
+        self.complete_ms = end.next_since_ms.or(of_manifest);
         self.history_ms = self.history_ms.max(end.compacted_until_ms);
         self.state.truncate(bucket, end.offset).await
     }
