@@ -83,6 +83,9 @@ pub(crate) struct NodeState {
     pub(crate) shared_at: BTreeMap<BrokerId, Instant>,
     /// The cluster's cut, as far as this node knows it.
     pub(crate) cut_ms: TimestampMs,
+    /// When this broker sent the last heartbeat after which the controller had not fenced it. Since then,
+    /// other brokers may have taken over its partitions.
+    pub(crate) unfenced_ms: TimestampMs,
     /// On the active controller's node.
     pub(crate) cut: Option<CutStatus>,
     /// The trims for the next cut, each with the response to its leader.

@@ -434,8 +434,11 @@ impl Step<'_> {
     pub(super) fn complete_ms(&self, manifest: &Manifest) -> TimestampMs {
         let observed = self.copier.lead(|it| it.progress.complete_ms(manifest.end)).unwrap_or(0);
         // The cut covers a partition only if that was being copied.
-        let cut_ms = if manifest.complete_ms > 0 { self.context.handle.state().cut_ms } else { 0 };
-        if observed > 0 { observed } else { manifest.complete_ms.max(cut_ms) }
+        let state = self.context.handle.state();
+        let cut_ms = if manifest.complete_ms > 0 { state.cut_ms } else { 0 };
+        // A leader that is cut off does not see what its successor commits.
+        let known_ms = state.unfenced_ms.max(1);
+        if observed > 0 { observed.min(known_ms) } else { manifest.complete_ms.max(cut_ms) }
     }
 
     pub(super) fn publish(&self) {
