@@ -19,7 +19,7 @@ BLACKOUTS = ("blackout-first", "blackout-last", "blackout-together")
 KILLS = KILL_ONE, KILL_ALL, KILL_SINGLE = ("kill", "kill-all", "kill-single")
 ROLES = ("leader", "follower")
 COMMIT_MARK, MIDDLE_FRAME, LAST_FRAME = "journal/committed", "journal/{middle-frame}", "journal/{last-frame}"
-WHOLE_JOURNAL = "journal*"
+WHOLE_JOURNAL = "journal/+journal-state"
 # The damage after those kills. `zero` erases a frame and all later ones, `truncate` and `delete` apply to the frame's file.
 JOURNAL_DAMAGES = {
     LAST_FRAME: ("flip", "zero", "truncate", "delete"),

@@ -55,13 +55,13 @@ class SoleCopies:
             self.frames = {MIDDLE_FRAME: holders[(len(holders) - 1) // 2], LAST_FRAME: holders[-1]}
 
     def path(self, cell: Cell) -> Path:
-        return self.frames[cell.kind].path if cell.kind in self.frames else self.data / cell.kind.removesuffix("*")
+        return self.frames[cell.kind].path if cell.kind in self.frames else self.data / cell.kind.partition("+")[0]
 
     def damage(self, cell: Cell) -> set[Partition]:
         """Returns the partitions of which the node no longer has every acknowledged record."""
         frame = self.frames.get(cell.kind)
         if cell.kind == WHOLE_JOURNAL:
-            for name in ("journal", "journal-state"):
+            for name in WHOLE_JOURNAL.split("+"):
                 damage_file(self.data / name, cell.damage)
         elif frame is None or cell.damage == "delete":
             damage_file(self.path(cell), cell.damage)

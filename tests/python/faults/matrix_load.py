@@ -23,6 +23,7 @@ Record = tuple[bytes, int | None]
 
 GROUPS, TRANSACTIONS, INTERNAL_PARTITIONS = "__groups", "__transactions", 16
 SMALL_SEGMENTS = {"max.message.bytes": "65536", "segment.bytes": "65536"}
+EXTRA_RECORDS = "trimmed, deleted or aborted records are back"
 TOPICS = {
     # Several segments, with transactions and trims.
     "events": SMALL_SEGMENTS,
@@ -68,7 +69,7 @@ class Ledger:
         if lost := [offset for offset, record in expected.items() if found.get(offset) != record]:
             return f"{len(lost)} of {len(expected)} acknowledged records are lost, from offset {min(lost)}"
         if extra := found.keys() - expected.keys():
-            return f"{len(extra)} trimmed, deleted or aborted records are back, from offset {min(extra)}"
+            return f"{len(extra)} {EXTRA_RECORDS}, from offset {min(extra)}"
         return None
 
 

@@ -25,7 +25,7 @@ from cells import (
 )
 from local_cluster import Cluster, Failure, Node, freeze, run
 from matrix_journal import SoleCopies, kill_with_sole_copies
-from matrix_load import Ledger, Partition, Workload
+from matrix_load import EXTRA_RECORDS, Ledger, Partition, Workload
 from processes import HOST, PATIENCE_S, wait_until
 from volumes import Volume
 
@@ -237,7 +237,8 @@ class Round:
         """Makes the node the leader of every partition, and reads from it.
 
         A read may find damage, after which the node hands the partition over and repairs it. A partition therefore passes
-        only if the node led it throughout the read. Wrong data is a failure whichever replica served it.
+        only if the node led it throughout the read. Wrong data is a failure whichever replica served it. The exception is a
+        deleted key: a read that waits for a new leader outlasts `delete.retention.ms`, and may miss the tombstone.
         """
         pending = self.states().keys() - self.problems.keys()
         deadline = time.monotonic() + self.setup.patience_s
@@ -252,9 +253,12 @@ class Round:
                 continue
             verdicts, after = self.workload.verify(node, led, ATTEMPT_S), self.states()
             for key, problem in verdicts.items():
+                has_moved = after[key].leader_epoch != before[key].leader_epoch
+                if has_moved and key[0] == "table" and problem and EXTRA_RECORDS in problem:
+                    continue
                 if problem:
                     self.problems[key] = f"on node {node.number}, {problem}"
-                if problem or after[key].leader_epoch == before[key].leader_epoch:
+                if problem or not has_moved:
                     pending.remove(key)
         states = self.states()
         for key in pending:
