@@ -58,6 +58,10 @@ impl World {
         group: &str,
         partition: TopicPartition,
     ) -> Result<Option<Offset>, RunError> {
+        // A restore that has no offsets to store does not create their topic.
+        if self.backup().chains.image().topic(GROUPS).is_none() {
+            return Ok(None);
+        }
         let (group, partitions) = (group.to_owned(), Some(vec![partition]));
         let request =
             FetchOffsetsRequest { group, member: None, partitions, require_stable: false };
