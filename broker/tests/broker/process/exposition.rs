@@ -152,8 +152,15 @@ fn ask_as_kafka(broker: &Broker) {
 }
 
 /// There is a snapshot of the metadata only after many changes, and certificates and token keys only with `security_dir`.
-const CONDITIONAL: [&str; 5] = [
+/// The others need racks or a balancer that is switched on.
+const CONDITIONAL: [&str; 11] = [
     "tidemark_api_requests_total",
+    "tidemark_balancer_cancelled_moves_total",
+    "tidemark_balancer_imbalance_ratio",
+    "tidemark_balancer_moves_total",
+    "tidemark_balancer_paused",
+    "tidemark_balancer_running_moves",
+    "tidemark_rack_traffic_bytes_total",
     "tidemark_quorum_snapshot_age_seconds",
     "tidemark_certificates_valid_seconds",
     "tidemark_token_keys",
