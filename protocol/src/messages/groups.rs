@@ -307,7 +307,7 @@ pub struct UnavailableGroups {
 
 /// The [protocol](DescribeGroupResponse::protocol) of a Streams group (KIP-1071). Such a group is in the
 /// state `PreparingRebalance` while its topics are missing or wrongly partitioned, and in
-/// `CompletingRebalance` while it waits for more members before its first assignment.
+/// `CompletingRebalance` while an assignment is pending.
 pub const STREAMS: &str = "streams";
 
 /// Asks for one group in full.
