@@ -37,7 +37,7 @@ pub fn check(world: &mut World) -> Verdict {
 }
 
 /// Whether the broker reports its damage. Returns `None` unless the replica is in sync, and its
-/// broker has quarantined offsets or has had a read error in a log that never had any.
+/// broker has quarantined offsets, or has had a read error in a log that has never had a quarantine.
 fn is_reported(world: &World, (id, partition): ReplicaKey) -> Option<bool> {
     let node = &world.nodes[&id];
     let broker = &node.process().filter(|_| !node.is_paused())?.broker;
