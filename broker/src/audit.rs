@@ -1,7 +1,7 @@
 //! The audit log of one node: it logs each event, and queues it for the audit topic.
 //!
 //! Recording never waits for the topic and never fails. `service/audit` describes the requests, and
-//! stores and searches the events. See `docs/design/audit.md`.
+//! stores and searches the events. See `docs/design/security.md`.
 
 mod action;
 pub(crate) mod format;

@@ -1,7 +1,7 @@
 //! The broker-wide memory budget, `memory_bytes`, divided into one pool for each purpose.
 //!
 //! The shares are fixed, so that a request that holds memory of one pool and waits for another cannot deadlock, and so that
-//! one kind of load cannot starve the others. `docs/design/memory-budget.md` has the rules.
+//! one kind of load cannot starve the others. `docs/design/memory.md` has the rules.
 
 mod pool;
 pub(crate) mod state;

@@ -3,7 +3,7 @@
 //! These are the bytes that this process recently wrote or verified. The kernel reports whether a
 //! page is resident now, but not whether it was evicted and read back from disk in the meantime. A
 //! range is therefore dropped before this process may cause such a read. It also expires, because
-//! other processes cause such reads too. See `docs/design/verified-reads.md`.
+//! other processes cause such reads too. See `docs/design/corruption.md`.
 
 use std::{
     ops::Range,

@@ -1,5 +1,5 @@
 //! The cluster's feature level, which keeps data of a newer release away from nodes of an older one.
-//! See `docs/design/feature-level.md`.
+//! See `docs/design/compatibility.md`.
 
 use std::{borrow::Cow, fmt};
 

@@ -2,7 +2,7 @@
 //!
 //! The controller works with the private `Record`, which can grow. [`MetadataRecord`] is its
 //! released counterpart: it serves the public API, and is the log's format below feature level 4.
-//! `docs/design/feature-level.md` explains how to add a record.
+//! `docs/design/compatibility.md` explains how to add a record.
 //!
 //! Variants are stored by name, and fields by position. A new field goes at the end, with a
 //! default. An older build stops at a variant that it does not know: if it skipped the record, its

@@ -1,5 +1,5 @@
 //! Cluster-wide defaults of topic settings, and the effective settings that follow from them. See
-//! `docs/design/topic-defaults.md`.
+//! `docs/design/controller.md`.
 //!
 //! A topic stores only its own settings. Its [`Topic::config`] is derived from those and the defaults
 //! whenever either changes.

@@ -2,7 +2,7 @@
 //!
 //! Only the active controller acts, and only through Raft's membership changes, which need a
 //! majority. A node that is no member is added only if it has never been in the quorum, so a
-//! controller that an operator has removed stays out. See `docs/design/voters.md`.
+//! controller that an operator has removed stays out. See `docs/design/controller.md`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! Repairs corrupt logs from other replicas, whatever the role of this one.
 //!
 //! One segment is rewritten at a time, and the corrupt partitions take turns. What cannot be
-//! repaired is reported and tried again. `docs/design/damaged-replicas.md` has the rules.
+//! repaired is reported and tried again. `docs/design/corruption.md` has the rules.
 
 mod others;
 mod segment;

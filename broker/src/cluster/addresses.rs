@@ -2,7 +2,7 @@
 //!
 //! An address is only a hint. A node may be at its configured address, at its registered one, or
 //! where it was last seen, so a failed attempt tries the next of these. Every connection verifies the
-//! peer's node id and cluster id. See `docs/design/finding-nodes.md`.
+//! peer's node id and cluster id. See `docs/design/controller.md`.
 
 mod checks;
 

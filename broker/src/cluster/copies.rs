@@ -1,5 +1,5 @@
 //! Tells a node from processes that run on a copy of its data directory. They have the same cluster
-//! id, node id and directory id. See `docs/design/finding-nodes.md`.
+//! id, node id and directory id. See `docs/design/controller.md`.
 //!
 //! This file keeps the evidence; `addresses/checks.rs` collects it.
 

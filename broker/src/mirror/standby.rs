@@ -1,5 +1,5 @@
 //! Copies what a standby needs besides records, offsets and ACLs: schemas, the settings and the progress
-//! of share groups, topic defaults, and users. See `docs/design/standby-state.md`.
+//! of share groups, topic defaults, and users. See `docs/design/mirroring.md`.
 
 mod queue_source;
 pub(crate) mod queue_store;

@@ -22,7 +22,7 @@ pub struct ReplicateRequest {
 pub struct ReplicateResponse {}
 
 /// A follower's position in one partition, and the offset that it wants next. See
-/// `docs/design/positions-and-rounds.md`.
+/// `docs/design/replication.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The epoch of the leadership it follows.

@@ -1,5 +1,5 @@
 //! What a mirror reads besides records and offsets, and how it stores the progress of share groups. See
-//! `docs/design/standby-state.md`.
+//! `docs/design/mirroring.md`.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

@@ -1,5 +1,5 @@
 //! When compaction removes a transaction marker, and which batches it keeps for producer state.
-//! See `docs/design/marker-removal.md`.
+//! See `docs/design/replication.md`.
 //!
 //! A marker is removed like a tombstone. The pass that leaves its transaction without records writes
 //! a delete horizon into it. A later pass drops it after that time, so that neither a crash nor a

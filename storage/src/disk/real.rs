@@ -305,7 +305,7 @@ impl DiskFile for MappedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         // Write through the descriptor and not the mapping, which shows the same page cache. This
         // causes no page fault for each page and no TLB shoot-down for each flushed page, and a
-        // disk failure is an error and not a signal. See `docs/design/write-through-descriptor.md`.
+        // disk failure is an error and not a signal. See `docs/design/storage.md`.
         let end = offset.checked_add(bytes.len() as u64).expect("no file is that long");
         self.mapping.check(offset..end);
         self.file.write_all_at(bytes, offset).map_err(self.failed(Operation::Write))

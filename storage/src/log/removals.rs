@@ -4,7 +4,7 @@
 //! offline, and whose log ends before that tombstone, still has those records and would never learn
 //! of their deletion. The log therefore stores the offset after the last tombstone that it dropped,
 //! and a follower whose log ends before that offset must start over (see
-//! `docs/design/forgotten-removals.md`). The offset is made durable before the tombstones are
+//! `docs/design/replication.md`). The offset is made durable before the tombstones are
 //! dropped.
 //!
 //! The offset exceeds the log end only while the log is being copied from a leader that lacks these

@@ -2,7 +2,7 @@
 //!
 //! A small batch that the journal is about to make durable does not have to be in the segment yet.
 //! It is kept in memory, from where the journal and the readers take it, and many such batches are
-//! written with one system call. See `docs/design/write-cache.md`.
+//! written with one system call. See `docs/design/journal.md`.
 //!
 //! The cached batches continue the last segment, which has space allocated for them. A segment and
 //! its index describe only written bytes, so code that reads files never sees a cached batch. Every

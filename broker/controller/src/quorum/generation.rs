@@ -1,5 +1,5 @@
 //! Quorum generations. A forced recovery begins a new one, and controllers of different generations
-//! never take part in the same quorum. See `docs/design/forced-recovery.md`.
+//! never take part in the same quorum. See `docs/design/controller.md`.
 //!
 //! The generation is the high byte of the Raft term, so every message and every entry carries it.
 

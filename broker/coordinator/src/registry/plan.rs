@@ -1,5 +1,5 @@
 //! Decides how a mirror makes this registry follow that of its source. See
-//! `docs/design/standby-state.md`.
+//! `docs/design/mirroring.md`.
 
 use std::cmp::Reverse;
 

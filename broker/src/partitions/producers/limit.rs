@@ -2,7 +2,7 @@
 //!
 //! A leader refuses new producers at the limit, and every replica evicts idle ones above half of it.
 //! The other half is for new producers after a restart, when no producer is known to be idle yet.
-//! `docs/design/client-state.md` has the rationale.
+//! `docs/design/memory.md` has the rationale.
 
 use std::{
     collections::{BTreeMap, VecDeque},

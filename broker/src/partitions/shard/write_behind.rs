@@ -1,7 +1,7 @@
 //! A shard's use of the write cache: which appends may stay in memory, and for how long.
 //!
 //! A batch may be cached only if nothing is acknowledged before its flush, because `kill -9` loses
-//! the cache. See `docs/design/write-cache.md`.
+//! the cache. See `docs/design/journal.md`.
 
 use std::{collections::VecDeque, time::Duration};
 

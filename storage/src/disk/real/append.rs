@@ -3,7 +3,7 @@
 //! Linux gives a write the largest aligned folios that it fills. An unaligned 64 KiB batch
 //! therefore gets about six, each of which is allocated, written back and freed separately. If the
 //! write is padded with zeros to the next multiple of its length, it gets one, and the next batch
-//! starts in a folio that already exists. See `docs/design/write-through-descriptor.md`.
+//! starts in a folio that already exists. See `docs/design/storage.md`.
 
 use std::{
     fs::File,

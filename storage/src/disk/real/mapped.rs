@@ -12,7 +12,7 @@
 //! a follower. That thread can see any mixture of old and new bytes. It copies each header before
 //! parsing it and checks each length against the slice, and its result is discarded, because the
 //! leader epoch is checked after the read. Later only the kernel reads the bytes, and the follower
-//! verifies them. See `docs/design/page-cache-to-socket.md`.
+//! verifies them. See `docs/design/storage.md`.
 #![expect(unsafe_code, reason = "a mapping is memory that the compiler knows nothing about")]
 
 use std::{

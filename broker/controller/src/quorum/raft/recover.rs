@@ -1,5 +1,5 @@
 //! Forced recovery: makes one stopped controller the only voter of a new generation, and lets the
-//! other controllers return to it. See `docs/design/forced-recovery.md`.
+//! other controllers return to it. See `docs/design/controller.md`.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,5 @@
 //! Lets a node that has lost metadata continue as a new voter, with the same data directory. See
-//! `docs/design/voters.md`.
+//! `docs/design/controller.md`.
 
 use std::path::{Path, PathBuf};
 
