@@ -35,7 +35,7 @@ fn the_settings_table_is_the_list_of_settings() {
 fn the_topic_settings_table_is_the_controllers() {
     let rows =
         topics::SETTINGS.iter().chain(topics::BUCKET).chain(topics::SCHEMAS).map(|setting| {
-            format!("| `{}` | `{}` | {} |", setting.name, setting.default, setting.doc)
+            format!("| `{}` | {} | {} |", setting.name, topic_default(setting), setting.doc)
         });
     let head = "| Setting | Default | Meaning |\n|---|---|---|";
     assert_in(&page("operations/settings.md"), "topic-settings", head, rows);
@@ -77,7 +77,8 @@ fn the_table_of_kafkas_apis_is_what_is_served() {
 fn the_table_of_kafkas_topic_settings_is_the_controllers() {
     let effective = topics::SETTINGS.iter().chain(topics::BUCKET).filter(|it| !it.kafka.is_empty());
     let effective = effective.chain(topics::find(ACCEPTS_DEAD_LETTERS));
-    let rows = effective.map(|it| format!("| `{}` | `{}` | `{}` |", it.kafka, it.name, it.default));
+    let rows =
+        effective.map(|it| format!("| `{}` | `{}` | {} |", it.kafka, it.name, topic_default(it)));
     let ignored = topics::WITHOUT_EFFECT.iter().filter(|it| it.kafka != ACCEPTS_DEAD_LETTERS);
     let ignored = ignored.map(|it| format!("| `{}` | no effect | |", it.kafka));
     let head = "| Kafka | Tidemark | Default here |\n|---|---|---|";
@@ -93,6 +94,15 @@ fn the_table_of_queue_settings_is_the_queues() {
     });
     let head = "| Setting | Default | Values | Meaning |\n|---|---|---|---|";
     assert_in(&page("operations/queues.md"), "queue-settings", head, rows);
+}
+
+/// What a topic gets if it does not set the value. For two settings that is not the listed default.
+fn topic_default(setting: &topics::Setting) -> String {
+    match setting.kafka {
+        "remote.storage.enable" => "unset".to_owned(),
+        "min.insync.replicas" => "`2` with three replicas".to_owned(),
+        _ => format!("`{}`", setting.default),
+    }
 }
 
 fn page(name: &str) -> PathBuf {

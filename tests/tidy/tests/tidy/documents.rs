@@ -60,6 +60,19 @@ fn links_between_documents_lead_somewhere() {
     }
 }
 
+/// The book has only the pages that its table of contents lists.
+#[test]
+fn every_page_of_the_manual_is_in_its_contents_once() {
+    let contents = read("docs/SUMMARY.md");
+    for path in tracked(".md") {
+        let Some(page) = path.strip_prefix("docs/") else { continue };
+        if page != "SUMMARY.md" && !page.starts_with("guides/examples/") {
+            let count = contents.matches(&format!("]({page})")).count();
+            assert_eq!(count, 1, "list {page} once in docs/SUMMARY.md");
+        }
+    }
+}
+
 /// What a heading of a page is linked by: its text in lower case without punctuation, with dashes for blanks.
 fn heading_anchor(line: &str) -> Option<String> {
     let text = line.starts_with('#').then(|| line.trim_start_matches('#').trim())?;
