@@ -137,7 +137,7 @@ impl Copier {
         let awaits = |it: &mut Leadership| {
             it.awaited_start > it.confirmed_start || (is_remote && it.source.is_none())
         };
-        self.lead(awaits).unwrap_or(false)
+        self.view.remote.is_floor_unchecked() || self.lead(awaits).unwrap_or(false)
     }
 
     pub(super) fn is_due(&self, context: Context<'_>) -> bool {
@@ -203,14 +203,17 @@ impl Copier {
         let (image, id) = (context.node.image(), self.view.id);
         let topic = image.topic_by_id(id.topic_id).ok_or_else(|| unknown_partition(id))?;
         self.view.remote.set_tiering(image.metadata_index(), image.tiering(id));
+        let mut config = image.effective_settings(topic).bucket();
+        // A coordinator replays only its local log, whatever the topic's cleanup policy is.
+        config.may_offload &= !is_internal_topic(&topic.name);
+        if !(config.is_copied && config.may_offload) {
+            self.view.remote.set_floor_checked(self.epoch);
+        }
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
             None => self.load(context).await?,
         };
         let deadline = Instant::now() + context.handle.timing.commit.max(Duration::from_secs(1));
-        let mut config = image.effective_settings(topic).bucket();
-        // A coordinator replays only its local log, whatever the topic's cleanup policy is.
-        config.may_offload &= !is_internal_topic(&topic.name);
         let (copier, image) = (&mut *self, &*image);
         let mut step = Step {
             context,
@@ -235,7 +238,8 @@ impl Copier {
         let dir = layout::partition(&node.cluster_id, self.view.id);
         let Intact { document, number, damage, .. } = handle.bucket.intact_manifest(&dir).await?;
         let deleted_to = self.lead(|it| it.deleted_to).unwrap_or(0);
-        let offloaded_end = self.view.remote_end().filter(|end| *end > deleted_to).unwrap_or(0);
+        let is_offloaded = |end: &Offset| *end > deleted_to && self.view.is_offloaded(*end);
+        let offloaded_end = self.view.remote_end().filter(is_offloaded).unwrap_or(0);
         let needed = offloaded_end.max(self.view.remote.import_end());
         if let Some(error) = damage {
             // An older manifest may lack a trim of offloaded records.
@@ -302,6 +306,10 @@ impl Copier {
 impl Step<'_> {
     async fn run(&mut self) -> Result<(), Stop> {
         let Context { node, handle } = self.context;
+        if self.view().remote.is_floor_unchecked() {
+            self.recover_floor().await?;
+            self.view().remote.set_floor_checked(self.copier.epoch);
+        }
         if !self.config.is_copied && self.writer.manifest().number == 0 {
             self.confirm_start();
             return Ok(());
@@ -358,7 +366,6 @@ impl Step<'_> {
 
     async fn take_over(&mut self) -> Result<(), Stop> {
         if self.config.is_copied {
-            self.recover_floor().await?;
             self.lost_from(self.writer.manifest()).await?;
         }
         let mut first = Manifest::clone(self.writer.manifest());

@@ -15,7 +15,7 @@ use std::sync::{
 };
 
 use tidemark_bucket::Manifest;
-use tidemark_controller::Tiering;
+use tidemark_controller::{Tiering, is_recovery_between};
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset};
 
 pub(crate) use self::{
@@ -36,6 +36,8 @@ pub(crate) struct Remote {
     /// Copies of the tiering state, for the data path.
     has_records: AtomicBool,
     import_end: AtomicU64,
+    /// Whether this leader has yet to check that no forced recovery has lost the floor.
+    is_floor_unchecked: AtomicBool,
     /// Incremented before and after each compaction is installed.
     compactions: AtomicU64,
     state: Mutex<State>,
@@ -46,6 +48,8 @@ struct State {
     tiering: Tiering,
     /// The metadata that `tiering` is from.
     metadata_index: u64,
+    /// Whether this broker has a bucket, to which the partition may have been offloaded.
+    has_bucket: bool,
     /// `None` unless this broker leads the partition.
     leadership: Option<Box<Leadership>>,
 }
@@ -81,7 +85,24 @@ impl Remote {
     /// Forgets what was known in another leader epoch: an unclean election reuses offsets.
     pub(super) fn set_leader_epoch(&self, epoch: Option<LeaderEpoch>, is_empty: bool) {
         let leadership = epoch.map(|epoch| Box::new(Leadership::new(epoch, is_empty)));
-        self.lock().leadership = leadership;
+        let mut state = self.lock();
+        state.leadership = leadership;
+        let is_recovered = epoch.is_some_and(|epoch| is_recovery_between(0, epoch));
+        self.is_floor_unchecked.store(state.has_bucket && is_recovered, Ordering::Release);
+    }
+
+    /// Called before the partition has a leader, if a copier will follow each leader here.
+    pub(crate) fn set_has_bucket(&self) {
+        self.lock().has_bucket = true;
+    }
+
+    pub(crate) fn is_floor_unchecked(&self) -> bool {
+        self.is_floor_unchecked.load(Ordering::Acquire)
+    }
+
+    /// Records that the leader in `epoch` can rely on the floor.
+    pub(crate) fn set_floor_checked(&self, epoch: LeaderEpoch) {
+        self.lead(Some(epoch), |_| self.is_floor_unchecked.store(false, Ordering::Release));
     }
 
     /// Visits the leader's state, if this broker leads, and in `epoch` if one is given.
@@ -120,11 +141,16 @@ impl Remote {
 
 impl PartitionView {
     /// The local start, if the bucket may have undeleted records below it. A local start above the
-    /// floor can only come from a deletion, which then covers all older records too.
+    /// floor comes from a deletion, which covers all older records too, unless the floor was lost.
     pub(crate) fn remote_end(&self) -> Option<Offset> {
         // Loaded first: the floor rises before the local start does.
         let local_start = self.reader.log_start_offset();
-        self.is_offloaded(local_start).then_some(local_start)
+        self.may_be_offloaded(local_start).then_some(local_start)
+    }
+
+    fn may_be_offloaded(&self, local_start: Offset) -> bool {
+        // Loaded first: a lost floor is raised again before it counts as checked.
+        (self.remote.is_floor_unchecked() && local_start > 0) || self.is_offloaded(local_start)
     }
 
     /// Whether a log that starts at `local_start` may be continued downwards by the bucket.
@@ -142,7 +168,7 @@ impl PartitionView {
     /// no consumer is told that its offset is out of range.
     pub(crate) fn log_start_offset(&self) -> Offset {
         let local_start = self.reader.log_start_offset();
-        if !self.is_offloaded(local_start) {
+        if !self.may_be_offloaded(local_start) {
             return local_start;
         }
         let start = self.remote.lead(None, |it| {
@@ -177,11 +203,13 @@ impl PartitionView {
         Err(Failure::new(ErrorCode::NotReady, message))
     }
 
-    /// Only the leader reads from the bucket.
+    /// Only the leader reads from the bucket, and only below a floor that it knows.
     fn source(&self) -> Result<Source, Failure> {
         self.leader_epoch(None)?;
-        let found =
-            self.remote.lead(None, |it| it.source.clone().ok_or_else(|| it.problem.clone()));
+        let is_offloaded = self.is_offloaded(self.reader.log_start_offset());
+        let found = self.remote.lead(None, |it| {
+            it.source.clone().filter(|_| is_offloaded).ok_or_else(|| it.problem.clone())
+        });
         found.unwrap_or(Err(None)).map_err(|problem| {
             let why = problem.as_deref().unwrap_or("retry, or see `tidemark bucket status`");
             let name = self.name();
@@ -193,3 +221,6 @@ impl PartitionView {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

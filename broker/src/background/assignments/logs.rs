@@ -40,6 +40,7 @@ pub(crate) struct Logs<'a> {
     pub(crate) broker_id: BrokerId,
     /// How long a follower may not have caught up before it leaves the in-sync replicas.
     pub(crate) replica_lag_ms: u64,
+    pub(crate) has_bucket: bool,
     pub(crate) data_dir: &'a Arc<DataDir<Disk>>,
     pub(crate) dirs: &'a LogDirs,
     pub(crate) partitions: &'a PartitionRegistry,
@@ -146,6 +147,9 @@ impl Logs<'_> {
         let view =
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
         view.remote.set_tiering(tiering.0, tiering.1);
+        if self.has_bucket && !tidemark_protocol::is_internal_topic(&topic.name) {
+            view.remote.set_has_bucket();
+        }
         view.candidacy.set_accepted_loss(accepted_loss);
         view.traffic.start(self.clock.monotonic_ms());
         let view = Arc::new(view);

@@ -94,6 +94,7 @@ impl AssignmentsTask {
         Logs {
             broker_id: node.id,
             replica_lag_ms: u64::try_from(lag_ms).unwrap_or(u64::MAX),
+            has_bucket: node.bucket.is_some(),
             data_dir: &self.data_dir,
             dirs: &self.dirs,
             partitions: &node.partitions,

@@ -47,6 +47,7 @@ impl World {
             self.restart_fenced()
                 .and_then(|()| self.pass(POLL_INTERVAL_US))
                 .map_err(RunError::Safety)?;
+            self.audit_starts(kept.keys().copied()).map_err(RunError::Safety)?;
             let Some(unmet) = self.unrecovered(&kept).map_err(RunError::Safety)? else {
                 return Ok(Some(kept.into_iter().map(|(id, (end, _))| (id, end)).collect()));
             };

@@ -94,7 +94,7 @@ impl World {
         Ok(())
     }
 
-    fn audit_start(&mut self, partition: TopicPartition, leader: NodeId) -> Verdict {
+    pub(super) fn audit_start(&mut self, partition: TopicPartition, leader: NodeId) -> Verdict {
         let listed = self.list_offset(leader, partition, (OffsetQuery::Earliest, 0))?;
         let (Some(backup), Ok(start)) = (&self.backup, listed) else { return Ok(()) };
         self.core.figures.check("earliest offsets");

@@ -2,13 +2,17 @@
 //! their offloaded records are served.
 
 use tidemark_controller::BucketConfig;
-use tidemark_protocol::{Offset, TopicPartition};
+use tidemark_protocol::{Offset, TopicPartition, messages::Isolation};
 
 use super::restore::Restored;
-use crate::sim::{
-    core::{Micros, SECOND},
-    heal::RunError,
-    world::World,
+use crate::{
+    oracle::Verdict,
+    sim::{
+        core::{Micros, SECOND},
+        heal::RunError,
+        node::Node,
+        world::World,
+    },
 };
 
 const RESUME_US: Micros = 90 * SECOND;
@@ -25,6 +29,28 @@ impl World {
             self.read_back(&Restored { source: id, id, offsets, gaps: Vec::new() })?;
         }
         self.core.figures.check("backups after a forced recovery");
+        Ok(())
+    }
+
+    /// B11 while the cluster recovers: no leader says that offloaded records are deleted.
+    pub(in crate::sim) fn audit_starts(
+        &mut self,
+        kept: impl Iterator<Item = TopicPartition>,
+    ) -> Verdict {
+        for id in kept {
+            let leads = |node: &&Node| {
+                let broker = node.process().map(|process| &process.broker);
+                let isolation = Isolation::ReadUncommitted;
+                broker.is_some_and(|it| it.readable_end(id, None, isolation, false).is_some())
+            };
+            // The oracles no longer follow what retention deletes.
+            if let Some(leader) = self.nodes.values().find(leads).map(|node| node.id)
+                && self.backup.is_some()
+                && !self.has_retention(id)
+            {
+                self.audit_start(id, leader)?;
+            }
+        }
         Ok(())
     }
 

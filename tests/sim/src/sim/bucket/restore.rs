@@ -227,7 +227,7 @@ impl World {
         Ok(Restored { source: from, id, offsets, gaps: gaps(&backup.entries(&plan)?) })
     }
 
-    fn has_retention(&mut self, id: TopicPartition) -> bool {
+    pub(super) fn has_retention(&mut self, id: TopicPartition) -> bool {
         let topic = self.backup().chains.image().topic_by_id(id.topic_id);
         topic.is_some_and(|it| crate::oracle::bucket::has_retention(&it.config))
     }
