@@ -17,6 +17,7 @@ use futures_util::{
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure, NodeId,
     api::Api,
+    backoff::Schedule,
     frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
     messages::{QuorumHelloRequest, QuorumHelloResponse, VoterId},
@@ -44,8 +45,11 @@ use crate::{
     tls::Tls,
 };
 
-/// The pause between two rounds of `QuorumHello` requests.
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// The pauses between rounds of `QuorumHello` requests. The first are short, because nodes that are
+/// started together miss each other by milliseconds.
+const ROUND_PAUSES: Schedule =
+    Schedule::gradual(Duration::from_millis(5), Duration::from_millis(100));
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for a controller's response.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -135,7 +139,7 @@ async fn poll_controllers(
     tls: Option<&Arc<Tls>>,
     health: &Health,
 ) -> Membership {
-    let mut logged = String::new();
+    let (mut logged, mut rounds) = (String::new(), 0_u32);
     loop {
         let others = joiner.controllers.iter().filter(|(node, _)| **node != joiner.me.node);
         let requests = others.map(|(node, address)| async move {
@@ -153,7 +157,8 @@ async fn poll_controllers(
                 health.raise(Reason::Joining, why);
             }
         }
-        sleep(ROUND_PAUSE).await;
+        rounds = rounds.saturating_add(1);
+        sleep(ROUND_PAUSES.step(rounds)).await;
     }
 }
 
@@ -237,7 +242,7 @@ async fn accept_all<T>(
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections");
-                sleep(ROUND_PAUSE).await;
+                sleep(ACCEPT_PAUSE).await;
             }
         }
     }

@@ -80,7 +80,7 @@ impl Elections {
     }
 
     /// Stands for election after `others` controllers have had the time to do so.
-    fn stand_in_turn(&mut self, others: usize) {
+    pub(super) fn stand_in_turn(&mut self, others: usize) {
         self.stands_in_ticks = Some(1 + others * self.ticks.lost_leader_pause);
     }
 }

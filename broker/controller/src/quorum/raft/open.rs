@@ -230,6 +230,10 @@ fn open<D: Disk>(
     quorum.elections.override_timeout(&mut quorum.node);
     if quorum.is_only_voter() {
         quorum.elections.stand_at_once();
+    } else if quorum.node.raft.term == FIRST_TERM {
+        // A new quorum has no leader to wait for.
+        let before = quorum.membership.voters().filter(|(other, _)| *other < quorum.my_id);
+        quorum.elections.stand_in_turn(before.count());
     }
     Ok((quorum, image))
 }
