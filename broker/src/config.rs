@@ -7,6 +7,7 @@
 
 mod bucket;
 mod command;
+mod dev;
 mod file;
 pub(crate) mod listeners;
 mod memory_limit;
@@ -25,12 +26,15 @@ use std::{
 
 use tidemark_protocol::messages::SettingValue;
 
-pub(crate) use self::command::{CommandLine, Repair};
 pub use self::{
     bucket::{AutoSwitch, OptionalFilePath},
     command::{UsageError, command},
     listeners::NamedAddresses,
     topic_defaults::TopicValues,
+};
+pub(crate) use self::{
+    command::{CommandLine, Repair},
+    dev::Dev,
 };
 use self::{
     settings::{SETTINGS, Setting, SettingValues},
@@ -43,16 +47,18 @@ pub const ENVIRONMENT_PREFIX: &str = "TIDEMARK_";
 /// Environment variables that are not settings: the path of the file, and log filters.
 pub const ENVIRONMENT_CONFIG: &str = "TIDEMARK_CONFIG";
 pub const ENVIRONMENT_LOG: &str = "TIDEMARK_LOG";
-/// Variables of the command line, which may well be set where the broker starts.
-const ENVIRONMENT_CLIENT: [&str; 4] =
-    ["TIDEMARK_BROKERS", "TIDEMARK_PROFILE", "TIDEMARK_CA", "TIDEMARK_LOGIN"];
-const OTHER_VARIABLES: [&str; 6] = [
+const ENVIRONMENT_ADDRESS_FILE: &str = "TIDEMARK_ADVERTISED_ADDRESS_FILE";
+const OTHER_VARIABLES: [&str; 9] = [
     ENVIRONMENT_CONFIG,
     ENVIRONMENT_LOG,
-    ENVIRONMENT_CLIENT[0],
-    ENVIRONMENT_CLIENT[1],
-    ENVIRONMENT_CLIENT[2],
-    ENVIRONMENT_CLIENT[3],
+    ENVIRONMENT_ADDRESS_FILE,
+    // The CLI, the test packages and the build read these, so they may be set where the broker starts.
+    "TIDEMARK_BROKERS",
+    "TIDEMARK_PROFILE",
+    "TIDEMARK_CA",
+    "TIDEMARK_LOGIN",
+    "TIDEMARK_BINARIES",
+    "TIDEMARK_COMMIT",
 ];
 /// Least similarity (Jaro-Winkler, 1 is equal) at which an unknown name counts as a typing error.
 const SIMILARITY_MIN: f64 = 0.8;
@@ -187,11 +193,12 @@ impl Written {
             }
         }
         match values {
-            Some(values) if self.problems.is_empty() => {
-                let sources =
-                    self.texts.into_iter().map(|(name, (_, source))| (name, source)).collect();
-                Ok(NodeConfig { values, sources, warnings: self.warnings })
-            }
+            Some(values) if self.problems.is_empty() => Ok(NodeConfig {
+                values,
+                texts: self.texts,
+                is_temporary: false,
+                warnings: self.warnings,
+            }),
             _ => Err(ConfigError { problems: self.problems }),
         }
     }
@@ -223,7 +230,9 @@ fn check_together(values: &SettingValues, problems: &mut Vec<String>) {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NodeConfig {
     pub(crate) values: SettingValues,
-    sources: BTreeMap<&'static str, Source>,
+    texts: BTreeMap<&'static str, (String, Source)>,
+    /// Whether this is a node of `tidemarkd --dev`, whose data is deleted when it ends.
+    pub(crate) is_temporary: bool,
     /// Warnings for the operator that do not keep the broker from starting.
     pub(crate) warnings: Vec<String>,
 }
@@ -261,9 +270,26 @@ impl NodeConfig {
         written.into_config()
     }
 
+    /// This configuration with one more setting, as if given by a flag.
+    pub(crate) fn with_flag(self, name: &str, text: String) -> Result<Self, ConfigError> {
+        let mut written = Written { texts: self.texts, ..Written::default() };
+        written.set(known(name), text, Source::Flag);
+        let Self { values, texts, .. } = written.into_config()?;
+        Ok(Self { values, texts, ..self })
+    }
+
+    /// The settings that a flag, a variable or a file has, as they were written.
+    pub(crate) fn given(&self) -> impl Iterator<Item = (String, String)> {
+        self.texts.iter().map(|(name, (text, _))| ((*name).to_owned(), text.clone()))
+    }
+
     /// Whether no flag, variable or file has a value for this setting.
     pub(crate) fn is_default(&self, name: &str) -> bool {
-        !self.sources.contains_key(name)
+        !self.texts.contains_key(name)
+    }
+
+    fn source(&self, name: &str) -> &Source {
+        self.texts.get(name).map_or(&Source::Default, |(_, source)| source)
     }
 
     /// Every setting with its value, default, source and documentation.
@@ -272,7 +298,7 @@ impl NodeConfig {
             name: setting.name.to_owned(),
             value,
             default: setting.default.to_owned(),
-            source: self.sources.get(setting.name).unwrap_or(&Source::Default).name().to_owned(),
+            source: self.source(setting.name).name().to_owned(),
             doc: setting.doc_text(),
         };
         SETTINGS.iter().zip(self.values.render()).map(describe).collect()
@@ -283,8 +309,8 @@ impl NodeConfig {
     pub(crate) fn to_toml(&self) -> String {
         let lines = self.settings().into_iter().map(|setting| {
             let quoted = toml::Value::String(setting.value).to_string();
-            let source = match self.sources.get(setting.name.as_str()) {
-                Some(Source::File { path, line }) => format!("file {}:{line}", path.display()),
+            let source = match self.source(&setting.name) {
+                Source::File { path, line } => format!("file {}:{line}", path.display()),
                 _ => setting.source,
             };
             let assignment = format!("{} = {quoted}", setting.name);

@@ -233,7 +233,7 @@ impl Metrics {
 
     fn scrape_self(&self, scrape: &Scrape) {
         let Inner { clock, health, connections, disk, cluster, topics, .. } = &*self.inner;
-        scrape.gauge(&table::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1);
+        scrape.gauge(&table::BUILD_INFO, &[tidemark_protocol::release::VERSION], 1);
         scrape.gauge_f64(&table::UPTIME, &[], clock.uptime().as_secs_f64());
         let started = u64::try_from(clock.started_wall_ms() / 1000).unwrap_or(0);
         scrape.gauge(&table::PROCESS_START, &[], started);

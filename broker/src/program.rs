@@ -4,16 +4,20 @@
 //! It makes no decisions about data. Exit codes: 0 after a graceful shutdown, 1 after a failure or
 //! a forced shutdown, 2 for an invalid command line or configuration.
 
+mod address_file;
+mod dev;
 mod offline;
 
 use std::{
     env, future,
     io::{self, IsTerminal, Write},
+    path::Path,
     process::{self, ExitCode},
     time::Duration,
 };
 
 use anyhow::Context;
+use tidemark_protocol::release;
 use tidemark_storage::{DiskError, OpenError, disk::Operation};
 use tokio::{
     runtime,
@@ -21,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{CommandLine, ENVIRONMENT_LOG, NodeConfig, UsageError, value::LogLevel},
+    config::{self, CommandLine, Dev, ENVIRONMENT_LOG, NodeConfig, UsageError, value::LogLevel},
     metrics::Metrics,
     process::{
         clock::Clock,
@@ -50,9 +54,16 @@ const LOST_METADATA_ADVICE: &str = "if the cluster has other controllers, list t
 
 /// Runs `tidemarkd` with the process's arguments and environment.
 pub fn main() -> ExitCode {
+    main_at_commit("")
+}
+
+/// Like [`main`], for a program that knows the commit that it was built from.
+#[doc(hidden)]
+pub fn main_at_commit(commit: &str) -> ExitCode {
+    let command = config::command().version(release::with_commit(commit));
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let environment = env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
-    match CommandLine::parse(env::args_os(), environment) {
+    match CommandLine::parse_with(command, env::args_os(), environment) {
         Ok(CommandLine { check_config: true, config, .. }) => {
             for warning in &config.warnings {
                 complain(warning);
@@ -63,7 +74,15 @@ pub fn main() -> ExitCode {
         Ok(CommandLine { config, repair: Some(repair), .. }) => {
             exit_code(offline::run(&config, repair))
         }
-        Ok(CommandLine { config, stop_with_stdin, .. }) => run(&config, stop_with_stdin),
+        Ok(CommandLine {
+            config,
+            dev: Some(Dev::Supervisor { nodes, is_secured }),
+            address_file,
+            ..
+        }) => exit_code(dev::supervise(config, address_file.as_deref(), nodes, is_secured)),
+        Ok(CommandLine { config, stop_with_stdin, address_file, .. }) => {
+            run(config, stop_with_stdin, address_file.as_deref())
+        }
         Err(UsageError::Flags(error)) => {
             // `--help` and `--version` end here, too, with their own stream and exit code.
             error.print().ok();
@@ -76,7 +95,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(config: &NodeConfig, stop_with_stdin: bool) -> ExitCode {
+fn run(config: NodeConfig, stop_with_stdin: bool, address_file: Option<&Path>) -> ExitCode {
     let filter = env::var(ENVIRONMENT_LOG).ok().filter(|filter| !filter.is_empty());
     // Who starts a broker by hand reads the banner; what it logs of itself would push that away.
     let is_watched = io::stderr().is_terminal() && config.is_default("log_level");
@@ -96,7 +115,7 @@ fn run(config: &NodeConfig, stop_with_stdin: bool) -> ExitCode {
         .build();
     let outcome = match runtime {
         Ok(runtime) => {
-            let outcome = runtime.block_on(serve(config, stop_with_stdin));
+            let outcome = runtime.block_on(start(config, stop_with_stdin, address_file));
             runtime.shutdown_background();
             outcome
         }
@@ -115,16 +134,35 @@ fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// Runs the broker until a signal or a failure ends it.
-async fn serve(config: &NodeConfig, stop_with_stdin: bool) -> anyhow::Result<()> {
-    let is_new = !config.data_dir.exists();
-    let health = Health::starting();
-    let metrics = Metrics::new(Clock::start(), health.clone());
-    let shutdown = Shutdown::new();
+/// Watches for the reasons to stop, completes the configuration, and runs the broker.
+async fn start(
+    config: NodeConfig,
+    stop_with_stdin: bool,
+    address_file: Option<&Path>,
+) -> anyhow::Result<()> {
+    let (health, shutdown) = (Health::starting(), Shutdown::new());
     watch_signals(&shutdown, &health)?;
-    if stop_with_stdin {
-        watch_stdin(&shutdown, &health)?;
+    if config.is_temporary {
+        let data_dir = config.data_dir.clone();
+        watch_stdin(move || dev::abandon(&data_dir))?;
+    } else if stop_with_stdin {
+        let (health, shutdown) = (health.clone(), shutdown.clone());
+        watch_stdin(move || {
+            tracing::info!("standard input closed; stopping");
+            health.raise(Reason::Stopping, "standard input closed");
+            shutdown.start();
+        })?;
     }
+    match shutdown.or_stop(address_file::apply(config, address_file)).await {
+        Some(config) => serve(&config?, health, shutdown).await,
+        None => Ok(()),
+    }
+}
+
+/// Runs the broker until `shutdown` or a failure ends it.
+async fn serve(config: &NodeConfig, health: Health, shutdown: Shutdown) -> anyhow::Result<()> {
+    let is_new = !config.data_dir.exists();
+    let metrics = Metrics::new(Clock::start(), health.clone());
 
     // Metrics and health stay available while everything else stops, so this part stops last.
     let outside = Tasks::new(Shutdown::new());
@@ -190,16 +228,13 @@ fn watch_signals(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stops the broker when standard input ends, so that it does not outlive the process at the other
-/// end, however that one ends.
-fn watch_stdin(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
-    let (shutdown, health) = (shutdown.clone(), health.clone());
+/// Calls `stop` when standard input ends, so that the broker does not outlive the process at the
+/// other end, however that one ends.
+fn watch_stdin(stop: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
     let watch = move || {
         // An unreadable input has ended, too.
         io::copy(&mut io::stdin().lock(), &mut io::sink()).ok();
-        tracing::info!("standard input closed; stopping");
-        health.raise(Reason::Stopping, "standard input closed");
-        shutdown.start();
+        stop();
     };
     // Not awaited: the thread reads until the process ends.
     let watching = Tasks::new(Shutdown::new()).spawn_thread("stdin", watch);
@@ -223,7 +258,7 @@ fn report_to_supervisor(config: &NodeConfig, health: &Health, tasks: &Tasks) {
 
 fn banner(config: &NodeConfig, state: &HealthState, is_new: bool) -> Banner {
     Banner {
-        version: env!("CARGO_PKG_VERSION"),
+        version: release::VERSION,
         data_address: state.data_address,
         http_address: state.http_address,
         data_dir: config.data_dir.clone(),

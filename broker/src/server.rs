@@ -27,7 +27,7 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 use futures_util::FutureExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidemark_controller::{Diverged, IncarnationId, QuorumError, Superseded};
-use tidemark_storage::{DataDir, DiskError, OpenError};
+use tidemark_storage::{DataDir, DiskError, OpenError, RealDisk};
 use tidemark_tls::directory::DirectoryError;
 use tokio::net::TcpListener;
 
@@ -97,7 +97,8 @@ pub(crate) async fn run_node(
     gate: Gate,
     shutdown: Shutdown,
 ) -> Result<(), ServerError> {
-    let disk = Disk::keeping_deleted(raise_open_files_limit() / DELETED_FILES_SHARE);
+    let disk = RealDisk::keeping_deleted(raise_open_files_limit() / DELETED_FILES_SHARE);
+    let disk = Disk::Real(if config.is_temporary { disk.without_fsync() } else { disk });
     Box::pin(run_on(disk, config, metrics, health, gate, shutdown)).await
 }
 

@@ -310,6 +310,16 @@ impl Admin {
         self.ask_about_itself(broker, &request).await
     }
 
+    /// Describes the node at `address`, which may be a controller that is no broker.
+    #[doc(hidden)]
+    pub async fn describe_node_at(
+        &self,
+        address: &str,
+    ) -> Result<DescribeBrokerResponse, AdminError> {
+        let request = DescribeBrokerRequest { include_settings: false };
+        self.read(&Target::Address(address.into()), &request).await
+    }
+
     /// Describes the data directories of a broker. `None`: any broker.
     pub async fn describe_log_dirs(
         &self,

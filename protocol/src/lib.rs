@@ -25,6 +25,8 @@ pub mod quantity;
 pub mod queue;
 #[doc(hidden)]
 pub mod random;
+#[doc(hidden)]
+pub mod release;
 pub mod scram;
 pub mod subject;
 pub mod wildcard;

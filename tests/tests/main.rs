@@ -8,6 +8,7 @@ mod cluster;
 mod command_line;
 mod console;
 mod deploy;
+mod dev;
 mod elections;
 mod embedded;
 mod foreign_client;

@@ -55,7 +55,7 @@ pub(crate) async fn show(session: Session) -> Outcome {
     let admin = may_describe.then_some(&admin);
     let brokers = brokers.map(|broker| describe(admin, broker, metadata.controller_id));
     respond(&Cluster {
-        version: env!("CARGO_PKG_VERSION"),
+        version: tidemark_protocol::release::VERSION,
         // Any broker may have responded.
         broker_id: session.console.shared.broker_id,
         address: session.console.address()?,

@@ -5,7 +5,8 @@ use std::{ffi::OsString, fs, io, path::PathBuf};
 use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource};
 
 use super::{
-    ConfigError, ENVIRONMENT_CONFIG, NodeConfig, Source, Written,
+    ConfigError, Dev, ENVIRONMENT_ADDRESS_FILE, ENVIRONMENT_CONFIG, NodeConfig, Source, Written,
+    dev,
     settings::{SETTINGS, Setting},
 };
 
@@ -28,6 +29,9 @@ pub(crate) struct CommandLine {
     pub(crate) stop_with_stdin: bool,
     /// Run this instead of starting the broker.
     pub(crate) repair: Option<Repair>,
+    pub(crate) dev: Option<Dev>,
+    /// Wait for the advertised address in this file.
+    pub(crate) address_file: Option<PathBuf>,
     pub(crate) config: NodeConfig,
 }
 
@@ -58,18 +62,29 @@ impl CommandLine {
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, UsageError> {
-        let matches = command().try_get_matches_from(arguments)?;
-        let environment: Vec<(String, String)> = environment.into_iter().collect();
-        let from_environment = || {
-            let is_path =
-                |(name, path): &&(_, String)| name == ENVIRONMENT_CONFIG && !path.is_empty();
-            let variable = environment.iter().find(is_path);
-            variable.map(|(_, path)| PathBuf::from(path))
+        Self::parse_with(command(), arguments, environment)
+    }
+
+    /// Like [`Self::parse`], with a [`command`] that the caller has adjusted.
+    pub(crate) fn parse_with(
+        command: Command,
+        arguments: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, UsageError> {
+        let matches = command.try_get_matches_from(arguments)?;
+        let dev = Dev::from_flags(&matches);
+        // The environment may name the bucket or the controllers of a real cluster.
+        let is_isolated = matches!(dev, Some(Dev::Supervisor { .. }));
+        let environment: Vec<_> = environment.into_iter().filter(|_| !is_isolated).collect();
+        let path = |flag, variable| {
+            let is_path = |(name, path): &&(String, String)| name == variable && !path.is_empty();
+            let variable = environment.iter().find(is_path).map(|(_, path)| PathBuf::from(path));
+            matches.get_one::<PathBuf>(flag).cloned().or(variable)
         };
+        let address_file = path("advertised-address-file", ENVIRONMENT_ADDRESS_FILE);
 
         let mut written = Written::default();
-        if let Some(path) = matches.get_one::<PathBuf>("config").cloned().or_else(from_environment)
-        {
+        if let Some(path) = path("config", ENVIRONMENT_CONFIG) {
             match fs::read(&path) {
                 Ok(content) => written.read_bytes(&path, &content),
                 Err(source) => return Err(UsageError::File { path, source }),
@@ -77,7 +92,12 @@ impl CommandLine {
         }
         written.read_environment(environment);
         read_flags(&mut written, &matches);
-        let config = written.into_config()?;
+        let mut config = written.into_config()?;
+        config.is_temporary = dev == Some(Dev::Node);
+        let problems = dev.map(|dev| dev.problems(&config, address_file.is_some()));
+        if let Some(problems) = problems.filter(|problems| !problems.is_empty()) {
+            return Err(ConfigError { problems }.into());
+        }
         let recovery = Repair::RecoverQuorum { is_confirmed: matches.get_flag("yes") };
         let repair = matches.get_flag("recover-quorum").then_some(recovery);
         let repair = repair.or(matches.get_flag("rejoin").then_some(Repair::Rejoin));
@@ -89,6 +109,8 @@ impl CommandLine {
             check_config: matches.get_flag("check-config"),
             stop_with_stdin: matches.get_flag("stop-with-stdin"),
             repair,
+            dev,
+            address_file,
             config,
         })
     }
@@ -107,7 +129,7 @@ fn read_flags(written: &mut Written, matches: &ArgMatches) {
 /// Every flag with its help, from which manual pages are made, too.
 pub fn command() -> Command {
     Command::new("tidemarkd")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(tidemark_protocol::release::VERSION)
         .about(
             "The Tidemark broker. Without arguments it listens on 127.0.0.1:9092 and stores data \
              in ./tidemark-data.",
@@ -128,6 +150,18 @@ pub fn command() -> Command {
             "Shut down gracefully when standard input closes, so that the broker does \
                      not outlive its parent process",
         ))
+        .arg(
+            Arg::new("advertised-address-file")
+                .long("advertised-address-file")
+                .value_name("FILE")
+                .value_parser(clap::value_parser!(PathBuf))
+                .help(
+                    "Wait until this file has a line with HOST:PORT, and use it in place of \
+                     `advertised_address`. For a container whose mapped port is known only after \
+                     it has started [env: TIDEMARK_ADVERTISED_ADDRESS_FILE]",
+                ),
+        )
+        .args(dev::flags())
         .args(repair_flags())
         .args(SETTINGS.iter().map(flag))
         .next_line_help(true)

@@ -45,11 +45,6 @@ pub(crate) enum Lock {
 }
 
 impl Disk {
-    /// The real disk, which keeps large files open when it deletes them.
-    pub(crate) fn keeping_deleted(files_max: usize) -> Self {
-        Self::Real(RealDisk::keeping_deleted(files_max))
-    }
-
     /// See [`RealDisk::take_deleted`].
     pub(crate) fn take_deleted(&self) -> Vec<fs::File> {
         match self {

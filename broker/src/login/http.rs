@@ -17,7 +17,7 @@ pub(crate) fn client(tls: Option<ClientConfig>) -> Result<Client, String> {
     };
     Client::builder()
         .tls_backend_preconfigured(tls.unwrap_or_else(trust_none))
-        .user_agent(concat!("tidemarkd/", env!("CARGO_PKG_VERSION")))
+        .user_agent(format!("tidemarkd/{}", tidemark_protocol::release::VERSION))
         .http1_only()
         .redirect(Policy::none())
         .no_proxy()

@@ -2,10 +2,15 @@
 
 use std::{error::Error as _, ffi::OsString, num::ParseIntError, path::PathBuf, time::Duration};
 
-use clap::{Args, Parser, Subcommand, error::ContextKind};
+use clap::{
+    Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ContextKind,
+};
 use clap_complete::Shell;
 use serde::Serialize;
-use tidemark_protocol::frame::{VERSION_MAX, VERSION_MIN};
+use tidemark_protocol::{
+    frame::{VERSION_MAX, VERSION_MIN},
+    release,
+};
 use tokio::runtime::Builder;
 
 use crate::{
@@ -63,7 +68,7 @@ TIDEMARK_BROKERS.";
 #[derive(Debug, Parser)]
 #[command(
     name = "tidemark",
-    version,
+    version = release::VERSION,
     propagate_version = false,
     subcommand_required = true,
     arg_required_else_help = true,
@@ -175,8 +180,9 @@ pub(crate) struct CompletionArgs {
 }
 
 /// Parses the command line. Prints help or wrong usage itself, and exits.
-pub(crate) fn parse() -> Result<Cli, CliError> {
-    Cli::try_parse().or_else(|error| {
+pub(crate) fn parse(commit: &str) -> Result<Cli, CliError> {
+    let matches = Cli::command().version(release::with_commit(commit)).try_get_matches();
+    matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)).or_else(|error| {
         let is_no_number = matches!(error.source(), Some(it) if it.is::<ParseIntError>());
         match (error.get(ContextKind::InvalidArg), error.get(ContextKind::InvalidValue)) {
             (Some(arg), Some(value)) if is_no_number => {
@@ -194,7 +200,7 @@ pub(crate) fn parse() -> Result<Cli, CliError> {
 }
 
 /// Runs the verb.
-pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
+pub(crate) fn run(cli: Cli, commit: &'static str) -> Result<Exit, CliError> {
     let Globals { brokers, profile, ca, login, output, no_headers, color, timeout, .. } =
         cli.globals;
     let output = Output::new(output, !no_headers, color).for_stdout();
@@ -239,7 +245,9 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
         Command::Completion(args) => {
             return output::print_bytes(&complete::script(args.shell)?).map(|()| Exit::Success);
         }
-        Command::Version => return session.output.print(&VERSION).map(|()| Exit::Success),
+        Command::Version => {
+            return session.output.print(&VersionReport::new(commit)).map(|()| Exit::Success);
+        }
     };
     // One thread starts fastest. To move records, it handles the files while others drive the sockets.
     let mut builder =
@@ -251,15 +259,21 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
 #[derive(Serialize)]
 struct VersionReport {
     version: &'static str,
+    commit: Option<&'static str>,
     protocol_version_min: u16,
     protocol_version_max: u16,
 }
 
-const VERSION: VersionReport = VersionReport {
-    version: env!("CARGO_PKG_VERSION"),
-    protocol_version_min: VERSION_MIN,
-    protocol_version_max: VERSION_MAX,
-};
+impl VersionReport {
+    fn new(commit: &'static str) -> Self {
+        Self {
+            version: release::VERSION,
+            commit: Some(commit).filter(|commit| !commit.is_empty()),
+            protocol_version_min: VERSION_MIN,
+            protocol_version_max: VERSION_MAX,
+        }
+    }
+}
 
 impl Report for VersionReport {
     const SCHEMA: &'static str = "tidemark/version/1";
@@ -269,7 +283,8 @@ impl Report for VersionReport {
             "tidemark {}, protocol {} to {}",
             self.version, self.protocol_version_min, self.protocol_version_max
         );
-        page.line(&line, output::Tone::Plain);
+        let commit = self.commit.map(|commit| format!(", commit {commit}")).unwrap_or_default();
+        page.line(&(line + &commit), output::Tone::Plain);
     }
 
     fn names(&self) -> Vec<String> {
@@ -281,7 +296,7 @@ impl Report for VersionReport {
 mod tests {
     use std::{fs, path::Path};
 
-    use clap::{CommandFactory as _, error::ErrorKind};
+    use clap::error::ErrorKind;
 
     use super::*;
 

@@ -23,9 +23,15 @@ use tidemark_formats::position;
 
 /// Runs `tidemark` with the process's arguments and environment.
 pub fn main() -> ExitCode {
+    main_at_commit("")
+}
+
+/// Like [`main`], for a program that knows the commit that it was built from.
+#[doc(hidden)]
+pub fn main_at_commit(commit: &'static str) -> ExitCode {
     complete::answer_shell();
     start_logging();
-    match args::parse().and_then(args::run) {
+    match args::parse(commit).and_then(|cli| args::run(cli, commit)) {
         Ok(exit) => exit.into(),
         Err(error) => {
             error.report();

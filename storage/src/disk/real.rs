@@ -45,6 +45,7 @@ const ZEROS: &[u8] = &[0; 16 << 10];
 pub struct RealDisk {
     open_files: OpenFiles,
     deleted: DeletedFiles,
+    skips_fsync: bool,
 }
 
 impl RealDisk {
@@ -56,6 +57,18 @@ impl RealDisk {
     /// takes long. Call [`Self::take_deleted`] from time to time.
     pub fn keeping_deleted(files_max: usize) -> Self {
         Self { deleted: DeletedFiles::new(files_max), ..Self::default() }
+    }
+
+    /// This disk without any fsync, for data that is deleted before the machine can lose it. A crash of
+    /// the process still loses nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_fsync(self) -> Self {
+        Self { skips_fsync: true, ..self }
+    }
+
+    fn sync_all(&self, file: &File) -> io::Result<()> {
+        if self.skips_fsync { Ok(()) } else { file.sync_all() }
     }
 
     /// The deleted files that were kept open since the last call. Their space is free when they are
@@ -77,6 +90,7 @@ impl RealDisk {
             file: Arc::new(file),
             path: path.into(),
             mapping: Arc::new(mapping),
+            skips_fsync: self.skips_fsync,
             poisoned: Mutex::new(false),
             needs_mincore: AtomicBool::new(false),
             growing: Mutex::default(),
@@ -193,7 +207,7 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &Path) -> Result<()> {
         File::open(dir)
-            .and_then(|handle| handle.sync_all())
+            .and_then(|handle| self.sync_all(&handle))
             .map_err(|source| DiskError::from_io(Operation::SyncDir, dir, source))
     }
 
@@ -217,7 +231,7 @@ impl Disk for RealDisk {
         let temporary = temporary_name(path);
         let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(bytes)?;
-            file.sync_all()
+            self.sync_all(&file)
         });
         if let Err(source) = written {
             remove_best_effort(&temporary);
@@ -265,6 +279,7 @@ pub struct MappedFile {
     file: Arc<File>,
     path: Box<Path>,
     mapping: Arc<Mapping>,
+    skips_fsync: bool,
     /// Held during a sync. The kernel reports a failed write-back once, so of two concurrent syncs
     /// one would succeed.
     poisoned: Mutex<bool>,
@@ -362,6 +377,9 @@ impl DiskFile for MappedFile {
     }
 
     fn sync(&self, _range: Range<u64>) -> Result<()> {
+        if self.skips_fsync {
+            return Ok(());
+        }
         let mut poisoned = self.poisoned.lock().unwrap_or_else(PoisonError::into_inner);
         if *poisoned {
             return Err(DiskError::Poisoned { path: self.path.to_path_buf() });

@@ -64,7 +64,7 @@ impl Call for ApiVersions {
     fn write(&self, out: &mut Writer) {
         if out.version >= 3 {
             out.string(CLIENT_ID);
-            out.string(env!("CARGO_PKG_VERSION"));
+            out.string(tidemark_protocol::release::VERSION);
         }
     }
 

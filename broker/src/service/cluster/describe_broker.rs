@@ -20,7 +20,7 @@ pub(crate) fn describe_broker(
     Ok(DescribeBrokerResponse {
         id: broker.id,
         cluster_id: broker.cluster_id.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: tidemark_protocol::release::VERSION.to_owned(),
         uptime_ms: broker.clock.monotonic_ms(),
         not_ready_reasons: broker.health.state().blocking(),
         topics: count(image.topic_count() as u64),

@@ -3,12 +3,10 @@
 //! The command starts, monitors and stops the processes. It does not restart a dead one, because
 //! its purpose is to show how a cluster handles the loss of a node. It is not meant for production.
 
-mod node;
 mod ready;
 
 use std::{
-    fs,
-    net::Ipv4Addr,
+    env, fs,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -16,8 +14,12 @@ use std::{
 use clap::Args;
 use serde::Serialize;
 use tempfile::TempDir;
+use tidemark_local::{
+    layout::{NodeConfig, Ports},
+    node::{self, Node},
+};
 use tidemark_tls::directory::{AUTHORITY_FILE, create_authority};
-use tokio::{net::TcpSocket, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
     exit::{CliError, Exit},
@@ -25,8 +27,9 @@ use crate::{
     session::{Session, now_ms},
     stop::Stop,
 };
-use node::{Node, NodeConfig, Program};
 
+/// The file name of the broker.
+const PROGRAM: &str = "tidemarkd";
 /// Time limit for the nodes to become ready when `--timeout` is not given.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long one node may take to stop before the next one is stopped as well.
@@ -182,24 +185,25 @@ impl Data {
 }
 
 pub(crate) async fn run(session: &Session, args: UpArgs) -> Result<Exit, CliError> {
-    let program = Program::find()?;
+    let program = find_program()?;
     let data = Data::prepare(args.dir.as_deref())?;
-    let (ports, _sockets) = reserve_ports(args.port, args.nodes)?;
-    let (http_ports, _http_sockets) = reserve_ports(args.http_port, args.nodes)?;
+    let ports = reserve_ports(args.port, args.nodes)?;
+    let http_ports = reserve_ports(args.http_port, args.nodes)?;
     let security_dir = security_dir(data.path(), args.secure)?;
     let secret = security_dir.iter();
     let secret = secret.map(|dir| ("security_dir".to_owned(), dir.display().to_string()));
     let settings: Vec<_> = secret.chain(args.set).collect();
-    let node_configs = node_configs(data.path(), &ports, &http_ports, &settings);
+    let node_configs =
+        NodeConfig::cluster(data.path(), &ports.numbers, &http_ports.numbers, &settings);
     // Watch for signals before the first start, so that none leaves processes behind.
     let mut stop = Stop::new()?;
     let mut nodes = Vec::new();
     for config in node_configs {
-        match Node::start(&program, config) {
+        match Node::start(&program, "--stop-with-stdin", config, |line| output::note(line)) {
             Ok(node) => nodes.push(node),
             Err(error) => {
                 stop_all(&mut nodes, &mut stop).await;
-                return Err(error);
+                return Err(CliError::error(error.to_string()));
             }
         }
     }
@@ -228,7 +232,7 @@ fn security_dir(data: &Path, is_wanted: bool) -> Result<Option<PathBuf>, CliErro
 /// left.
 async fn serve(
     session: &Session,
-    program: &Program,
+    program: &Path,
     (data, security_dir): (&Data, Option<PathBuf>),
     nodes: &mut [Node],
     (stop, timeout): (&mut Stop, Duration),
@@ -239,11 +243,11 @@ async fn serve(
     }
     let row = |node: &Node| Row {
         id: node.config.id,
-        address: node.config.address(),
-        http_address: node.config.http_address(),
+        address: node.config.address.clone(),
+        http_address: node.config.http_address.clone(),
         pid: node.pid,
         data_dir: node.config.data_dir.clone(),
-        command: node.config.shell_command(program),
+        command: node::shell_command(program, &node.config),
     };
     session.output.print(&Up {
         data_dir: data.path().to_owned(),
@@ -264,7 +268,7 @@ async fn serve(
                 output::note(format_args!(
                     "{left} of {} nodes continue; this command restarts it:\n  {}",
                     nodes.len(),
-                    node.config.shell_command(program)
+                    node::shell_command(program, &node.config)
                 ));
             }
         }
@@ -274,7 +278,7 @@ async fn serve(
 async fn all_ready(nodes: &mut [Node], timeout: Duration) -> Result<(), CliError> {
     let deadline = Instant::now() + timeout;
     let addresses: Vec<(u16, String)> =
-        nodes.iter().map(|node| (node.config.id, node.config.http_address())).collect();
+        nodes.iter().map(|node| (node.config.id, node.config.http_address.clone())).collect();
     tokio::select! {
         ready = ready::wait_for_all(&addresses, deadline) => ready,
         (at, how) = node::any_ended(nodes) => {
@@ -311,103 +315,38 @@ async fn stop_all(nodes: &mut [Node], stop: &mut Stop) {
     }
 }
 
-/// `count` free ports from `first` on; any free ports if `first` is 0. The sockets are bound to them
-/// and do not listen: a node can listen there, and the system gives the port to no connection.
-fn reserve_ports(first: u16, count: u16) -> Result<(Vec<u16>, Vec<TcpSocket>), CliError> {
-    let reserve = |port: u16| -> std::io::Result<_> {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
-        Ok((socket.local_addr()?.port(), socket))
-    };
-    let ports = (0..count).map(|at| if first == 0 { 0 } else { first.saturating_add(at) });
-    let reserved = ports.map(|port| {
-        reserve(port).map_err(|error| {
-            CliError::new(Exit::Conflict, format!("cannot listen on port {port}: {error}"))
-                .with_hint("choose others with --port and --http-port, or 0 for any that are free")
-        })
-    });
-    reserved.collect()
+/// Looks for `tidemarkd` next to this program, then in `PATH`.
+fn find_program() -> Result<PathBuf, CliError> {
+    let beside = env::current_exe().ok().and_then(|here| Some(here.parent()?.join(PROGRAM)));
+    let paths = env::var_os("PATH").unwrap_or_default();
+    let in_path = env::split_paths(&paths).map(|dir| dir.join(PROGRAM));
+    beside.into_iter().chain(in_path).find(|path| path.is_file()).ok_or_else(|| {
+        CliError::new(Exit::NotFound, format!("cannot find `{PROGRAM}`"))
+            .with_hint("put it next to this program, or into a directory in PATH")
+    })
 }
 
-/// Most controllers: with more of them every decision takes longer.
-const CONTROLLERS_MAX: usize = 5;
-
-/// The configuration of each node. A single node needs no list of controllers: it is its own. The
-/// number of controllers is odd, because an even one survives no more failures than one less.
-fn node_configs(
-    dir: &Path,
-    ports: &[u16],
-    http_ports: &[u16],
-    settings: &[(String, String)],
-) -> Vec<NodeConfig> {
-    let numbered = || (1_u16..).zip(ports);
-    let count = (ports.len() - (ports.len() + 1) % 2).min(CONTROLLERS_MAX);
-    let controllers: Vec<_> =
-        numbered().take(count).map(|(id, port)| format!("{id}@127.0.0.1:{port}")).collect();
-    let controllers = (ports.len() > 1).then(|| controllers.join(","));
-    let role =
-        |id: u16| (usize::from(id) > count).then(|| ("roles".to_owned(), "broker".to_owned()));
-    numbered()
-        .zip(http_ports)
-        .map(|((id, port), http_port)| NodeConfig {
-            id,
-            port: *port,
-            http_port: *http_port,
-            data_dir: dir.join(format!("node-{id}")),
-            controllers: controllers.clone(),
-            settings: role(id).into_iter().chain(settings.iter().cloned()).collect(),
-        })
-        .collect()
+fn reserve_ports(first: u16, count: u16) -> Result<Ports, CliError> {
+    Ports::reserve(first, count).map_err(|error| {
+        CliError::new(Exit::Conflict, error.to_string())
+            .with_hint("choose others with --port and --http-port, or 0 for any that are free")
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
     use super::*;
     use crate::format::output::{Color, Format, Output};
 
     fn nodes(count: u16) -> Vec<NodeConfig> {
         let ports: Vec<u16> = (9092..9092 + count).collect();
         let http: Vec<u16> = (9644..9644 + count).collect();
-        node_configs(Path::new("/data"), &ports, &http, &[])
-    }
-
-    #[test]
-    fn nodes_know_all_controllers_and_a_single_node_none() {
-        let three = nodes(3);
-        let all = "1@127.0.0.1:9092,2@127.0.0.1:9093,3@127.0.0.1:9094";
-        assert!(three.iter().all(|node| node.controllers.as_deref() == Some(all)));
-        assert_eq!((three[2].id, three[2].port, three[2].http_port), (3, 9094, 9646));
-        assert_eq!(three[2].data_dir, Path::new("/data/node-3"));
-        assert_eq!(nodes(1)[0].controllers, None);
-        let four = nodes(4);
-        assert!(four.iter().all(|node| node.controllers.as_deref() == Some(all)));
-        let broker = [("roles".to_owned(), "broker".to_owned())];
-        assert!(four[2].settings.is_empty() && four[3].settings == broker);
-        assert_eq!(nodes(2)[1].controllers.as_deref(), Some("1@127.0.0.1:9092"));
-        assert!(nodes(9)[4].settings.is_empty() && nodes(9)[5].settings == broker);
-    }
-
-    #[test]
-    fn a_taken_port_is_named_and_free_ones_differ() {
-        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let port = taken.local_addr().unwrap().port();
-        let error = reserve_ports(port, 1).unwrap_err();
-        assert!(error.to_string().contains(&port.to_string()), "{error}");
-        let (mut free, _sockets) = reserve_ports(0, 5).unwrap();
-        let address = (Ipv4Addr::LOCALHOST, free[0]);
-        TcpSocket::new_v4().unwrap().bind(address.into()).expect_err("it is reserved");
-        TcpListener::bind(address).expect("a node can listen there");
-        free.sort_unstable();
-        free.dedup();
-        assert_eq!(free.len(), 5);
+        NodeConfig::cluster(Path::new("/data"), &ports, &http, &[])
     }
 
     #[test]
     fn the_report_has_commands_to_paste() {
-        let program = Program::named("tidemarkd");
+        let program = Path::new("tidemarkd");
         let up = |count| Up {
             data_dir: "/data".into(),
             temporary: true,
@@ -416,10 +355,10 @@ mod tests {
                 .into_iter()
                 .map(|config| Row {
                     id: config.id,
-                    address: config.address(),
-                    http_address: config.http_address(),
+                    address: config.address.clone(),
+                    http_address: config.http_address.clone(),
                     pid: 4000 + u32::from(config.id),
-                    command: config.shell_command(&program),
+                    command: node::shell_command(program, &config),
                     data_dir: config.data_dir,
                 })
                 .collect(),

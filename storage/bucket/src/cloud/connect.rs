@@ -133,13 +133,13 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failed> {
         };
         text(key).map(parse).transpose()
     };
-    let agent = concat!("tidemark/", env!("CARGO_PKG_VERSION"));
+    let agent = format!("tidemark/{}", tidemark_protocol::release::VERSION);
     let timeout = duration(ClientConfigKey::Timeout)?;
     let read_timeout = duration(ClientConfigKey::ReadTimeout)?.or(timeout);
     let mut builder = reqwest::Client::builder()
         .tls_backend_preconfigured(tls(text(ClientConfigKey::ProxyCaCertificate))?)
         .https_only(!is_true(text(ClientConfigKey::AllowHttp)))
-        .user_agent(text(ClientConfigKey::UserAgent).as_deref().unwrap_or(agent))
+        .user_agent(text(ClientConfigKey::UserAgent).as_deref().unwrap_or(&agent))
         .http1_only()
         .connect_timeout(duration(ClientConfigKey::ConnectTimeout)?.unwrap_or(CONNECT_TIMEOUT))
         .read_timeout(read_timeout.unwrap_or(READ_TIMEOUT));

@@ -3,8 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
+use futures_util::future::join_all;
 use serde::Serialize;
-use tidemark_protocol::{BrokerId, NodeId, messages::FeatureLevels};
+use tidemark_client::Admin;
+use tidemark_protocol::{
+    BrokerId, NodeId,
+    messages::{FeatureLevels, MetadataResponse},
+};
 
 use crate::{
     commands::broker,
@@ -16,12 +21,13 @@ use crate::{
     session::Session,
 };
 
-/// Time limit for the feature levels: they are not reported without a majority of controllers.
-const LEVELS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for what is shown as unknown if a node, or a majority of controllers, is down.
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Show the brokers, the controller, the feature level, and the number of topics
+/// Show the nodes and their versions, the controller, the feature level, and the number of topics
 ///
-/// The feature level shows whether a rolling upgrade is complete.
+/// The versions and the feature level show whether a rolling upgrade is complete. Releases before
+/// 0.4.0 all report version 0.1.0.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -37,6 +43,8 @@ struct Info {
     topics: usize,
     partitions: usize,
     brokers: Vec<Broker>,
+    /// The controllers that are not brokers.
+    dedicated_controllers: Vec<Controller>,
     /// `None`: the active controller did not report it.
     feature_level: Option<u8>,
     /// Brokers and controllers.
@@ -84,6 +92,16 @@ struct Broker {
     fenced: bool,
     /// `active`, `draining`, `read-only`, `stopping` or `fenced`.
     state: &'static str,
+    /// `None`: the node did not respond.
+    version: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Controller {
+    id: NodeId,
+    address: String,
+    /// `None`: the node did not respond.
+    version: Option<String>,
 }
 
 impl Report for Info {
@@ -99,8 +117,9 @@ impl Report for Info {
             ("topics", quantity::count(self.topics as u64)),
             ("partitions", quantity::count(self.partitions as u64)),
         ]);
+        let shown = |version: &Option<String>| version.as_deref().unwrap_or("-").to_owned();
         page.title("Brokers");
-        let mut rows = Rows::new(&[">ID", "ADDRESS", "RACK", "ROLE", "STATE"]);
+        let mut rows = Rows::new(&[">ID", "ADDRESS", "RACK", "ROLE", "STATE", "VERSION"]);
         for broker in &self.brokers {
             rows.push_toned(
                 vec![
@@ -109,11 +128,20 @@ impl Report for Info {
                     broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
                     if broker.controller { "controller" } else { "broker" }.to_owned(),
                     broker.state.to_owned(),
+                    shown(&broker.version),
                 ],
                 if broker.fenced { Tone::Bad } else { Tone::Plain },
             );
         }
         page.table(&rows);
+        if !self.dedicated_controllers.is_empty() {
+            page.title("Dedicated controllers");
+            let mut rows = Rows::new(&[">ID", "ADDRESS", "VERSION"]);
+            for it in &self.dedicated_controllers {
+                rows.push(vec![it.id.to_string(), it.address.clone(), shown(&it.version)]);
+            }
+            page.table(&rows);
+        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -126,13 +154,22 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
     let metadata = admin.metadata(None).await?;
     let version = admin.describe_broker(None, false).await?.version;
     let controller_id = metadata.controller_id;
-    let levels = match controller_id {
-        Some(_) => admin.with_timeout(LEVELS_TIMEOUT).feature_levels().await.unwrap_or_default(),
-        None => None,
+    let admin = admin.with_timeout(DETAILS_TIMEOUT);
+    let levels = async {
+        controller_id?;
+        admin.feature_levels().await.unwrap_or_default()
     };
+    let versions = metadata.brokers.iter().map(async |broker| {
+        if broker.fenced {
+            return None;
+        }
+        Some(admin.describe_broker(Some(broker.id), false).await.ok()?.version)
+    });
+    let (levels, versions, dedicated_controllers) =
+        tokio::join!(levels, join_all(versions), dedicated_controllers(&admin, &metadata));
     let nodes = levels.iter().flat_map(|FeatureLevels { nodes, .. }| nodes);
     let supported = nodes.map(|one| SupportedLevel { node: one.node, level: one.supported });
-    let brokers = metadata.brokers.into_iter().map(|broker| Broker {
+    let brokers = metadata.brokers.into_iter().zip(versions).map(|(broker, version)| Broker {
         controller: Some(broker.id) == controller_id,
         state: broker::state(&broker),
         id: broker.id,
@@ -140,6 +177,7 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
         port: broker.port,
         rack: broker.rack,
         fenced: broker.fenced,
+        version,
     });
     session.output.print(&Info {
         cluster_id: metadata.cluster_id,
@@ -148,10 +186,23 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
         topics: metadata.topics.len(),
         partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),
         brokers: brokers.collect(),
+        dedicated_controllers,
         feature_level: levels.as_ref().map(|levels| levels.cluster),
         supported_levels: supported.collect(),
     })?;
     Ok(Exit::Success)
+}
+
+async fn dedicated_controllers(admin: &Admin, metadata: &MetadataResponse) -> Vec<Controller> {
+    let voters = admin.describe_quorum().await.map(|quorum| quorum.members).unwrap_or_default();
+    let is_broker = |node| metadata.brokers.iter().any(|broker| broker.id == node);
+    let dedicated = voters.into_iter().filter(|voter| !is_broker(voter.id.node));
+    join_all(dedicated.map(async |voter| {
+        let found = admin.describe_node_at(&voter.address).await.ok();
+        let version = found.filter(|it| it.id == voter.id.node).map(|it| it.version);
+        Controller { id: voter.id.node, address: voter.address, version }
+    }))
+    .await
 }
 
 #[cfg(test)]
@@ -168,6 +219,7 @@ mod tests {
             topics: 0,
             partitions: 0,
             brokers: Vec::new(),
+            dedicated_controllers: Vec::new(),
             feature_level: Some(2),
             supported_levels: (1..)
                 .zip(levels)
