@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{self, CommandLine, Dev, ENVIRONMENT_LOG, NodeConfig, UsageError, value::LogLevel},
+    config::{self, CommandLine, Dev, ENVIRONMENT_LOG, NodeConfig, UsageError, value::{Kind as _, LogLevel}},
     metrics::Metrics,
     process::{
         clock::Clock,
@@ -100,6 +100,9 @@ fn run(config: NodeConfig, stop_with_stdin: bool, address_file: Option<&Path>) -
     // Who starts a broker by hand reads the banner; what it logs of itself would push that away.
     let is_watched = io::stderr().is_terminal() && config.is_default("log_level");
     let level = if is_watched { LogLevel::Warn } else { config.log_level };
+    // Audit events are otherwise logged at every level, which would fill the output of tests.
+    let quiet = || format!("{0},audit={0}", LogLevel::render(&level));
+    let filter = filter.or_else(|| config.is_temporary.then(quiet));
     if let Err(error) = logging::start(level, config.log_format, filter.as_deref()) {
         complain(&error.to_string());
         return ExitCode::from(EXIT_USAGE);
