@@ -8,9 +8,8 @@ from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from playwright.sync_api import Page, expect, sync_playwright
-
 from console import PATIENCE_MS, launch
+from playwright.sync_api import Page, expect, sync_playwright
 
 # How many results a reader looks at.
 TOP = 3
@@ -20,7 +19,7 @@ QUESTIONS = [
     ("how do I send a message in python", "guides/python", r"producer\.produce"),
     ("golang consumer example", "guides/go", r"kgo\.ConsumerGroup"),
     ("How do I log in with a username and password from Node.js?", "guides/nodejs", r"user create"),
-    ("How can I run Kafka in my unit tests without Docker?", "guides/testing", r"pytest|--dev"),
+    ("How can I run Kafka in my unit tests without Docker?", "guides/testing", r"without Docker"),
     ("pytest fixture", "guides/(testing|python)", r"def test_"),
     ("How do I test what happens when a broker dies?", "guides/", r"kill.?[lL]eader"),
     ("Does it work with Testcontainers?", "guides/testing", r"advertised.address.file|ADVERTISED_ADDRESS_FILE"),
@@ -40,12 +39,16 @@ QUESTIONS = [
     ("Can I publish with curl?", "http-and-grpc", r"curl localhost:9092"),
     ("Is there a UI to look at messages?", "console", r"9644"),
     ("How do I create a topic?", "topics|commands/", r"tidemark topic create"),
+    ("How do I read a topic from the beginning?", "concepts", r"auto\.offset\.reset=earliest"),
+    ("Give my app permission to write to a topic", "acls", r"user grant"),
     ("What is a partition?", "concepts", r"append-only log"),
 ]
 # The text from a heading to the next one.
 SECTION_TEXT = """heading => {
     let text = heading.innerText;
-    for (let it = heading.nextElementSibling; it && !/^H[1-3]$/.test(it.tagName); it = it.nextElementSibling) text += it.innerText;
+    for (let it = heading.nextElementSibling; it && !/^H[1-3]$/.test(it.tagName); it = it.nextElementSibling) {
+        text += it.innerText;
+    }
     return text;
 }"""
 
@@ -74,7 +77,8 @@ def broken_links(book: Path) -> list[str]:
                 continue
             target = (path.parent / unquote(link.path)).resolve() if link.path else path
             anchors = documents[target].anchors if target in documents else set()
-            if not (target.is_file() and target.is_relative_to(book)) or (link.fragment and unquote(link.fragment) not in anchors):
+            is_in_book = target.is_file() and target.is_relative_to(book)
+            if not is_in_book or (link.fragment and unquote(link.fragment) not in anchors):
                 broken.append(f"{path.relative_to(book)}: broken link {link.geturl()}")
     print(f"{sum(len(it.links) for it in documents.values())} links in {len(documents)} pages")
     return broken
