@@ -39,6 +39,9 @@ mod mirror;
 mod native;
 mod node;
 mod partitions;
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "platform/linux.rs")]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), path = "platform/portable.rs")]
+mod platform;
 pub mod process;
 pub mod program;
 mod queues;

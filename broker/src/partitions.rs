@@ -5,6 +5,7 @@
 //! threads, through the journal or through an fsync of the segment.
 
 pub(crate) mod candidacy;
+pub(crate) mod case_guard;
 pub(crate) mod committer;
 pub(crate) mod flusher;
 #[cfg(test)]

@@ -44,6 +44,7 @@ use crate::{
     disk::Disk,
     metrics::Metrics,
     partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads, shard},
+    platform,
     process::{
         clock::Clock,
         health::{Health, Reason},
@@ -270,7 +271,7 @@ impl Server {
 /// be open.
 fn raise_open_files_limit() -> usize {
     let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
+    limit.current = platform::open_files_max(limit);
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }

@@ -40,8 +40,8 @@ pub use slice::{FileSlice, Tally};
 #[doc(hidden)]
 pub use crate::compat::Mishaps;
 
-/// Bytes of a page: the unit of the page cache, and the unit in which a power loss keeps or loses
-/// data.
+/// Bytes of a page: the unit in which a power loss keeps or loses data, and the smallest unit of the
+/// page cache. File formats depend on it, so it is the same on machines with larger memory pages.
 pub const PAGE_BYTES: u64 = 4096;
 
 /// Splits a range at page boundaries.
@@ -256,11 +256,9 @@ impl DiskError {
         let Self::Io { operation: Read | Open | Stat | List, source, .. } = self else {
             return false;
         };
-        // A mapping reports EFAULT or EHWPOISON where touching it would raise SIGBUS. File systems
-        // report their own checksum failures as EBADMSG or EUCLEAN.
-        let codes = [Errno::IO, Errno::FAULT, Errno::HWPOISON, Errno::BADMSG, Errno::UCLEAN];
         source.kind() == io::ErrorKind::UnexpectedEof
-            || Errno::from_io_error(source).is_some_and(|code| codes.contains(&code))
+            || Errno::from_io_error(source)
+                .is_some_and(|code| real::UNREADABLE_CODES.contains(&code))
     }
 
     /// Classifies an error of the operating system.

@@ -3,7 +3,6 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use socket2::SockRef;
 use tidemark_protocol::{
     NodeId,
     frame::{PREFACE_BYTES, Preface},
@@ -15,6 +14,7 @@ use tokio::{
 };
 
 use crate::{
+    platform,
     process::sandbox::{Halves, Sandbox},
     tls::Tls,
 };
@@ -84,7 +84,7 @@ async fn within<T>(connecting: impl Future<Output = io::Result<T>>) -> io::Resul
 async fn reach(address: &str) -> io::Result<TcpStream> {
     let socket = dial(lookup_host(address).await?.collect()).await?;
     socket.set_nodelay(true)?;
-    SockRef::from(&socket).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
+    platform::limit_unacknowledged_time(&socket, UNACKNOWLEDGED_TIMEOUT)?;
     Ok(socket)
 }
 

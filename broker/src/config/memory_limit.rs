@@ -2,6 +2,8 @@
 
 use std::{fs, path::Path};
 
+use crate::platform;
+
 /// The budget is this fraction of the limit. A cgroup is also charged for the page cache, for socket buffers and for memory
 /// that the allocator has not returned.
 const BUDGET_DIVISOR: u64 = 4;
@@ -11,8 +13,7 @@ const MIB: u64 = 1 << 20;
 
 /// A quarter of the lowest limit among the process's cgroups and the machine's memory, in whole MiB.
 pub(super) fn default_budget_bytes() -> u64 {
-    let info = rustix::system::sysinfo();
-    let machine_bytes = (info.totalram as u64).saturating_mul(info.mem_unit.into());
+    let machine_bytes = platform::machine_memory_bytes();
     // Without the file there are no cgroups.
     let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let cgroup_bytes = cgroup_limit_bytes(&membership, Path::new("/sys/fs/cgroup"));

@@ -10,10 +10,7 @@
 use std::{collections::VecDeque, io, io::IoSlice};
 
 use futures_util::FutureExt;
-use rustix::{
-    io::Errno,
-    net::{SendAncillaryBuffer, SendFlags},
-};
+use rustix::{io::Errno, net::SendAncillaryBuffer};
 use tidemark_storage::disk::FileSlice;
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt, Interest},
@@ -24,7 +21,10 @@ use super::{
     handler::Reply,
     stream::{ENCRYPTED_BYTES_MAX, Stream, TlsSession},
 };
-use crate::memory::{Lease, Pool};
+use crate::{
+    memory::{Lease, Pool},
+    platform,
+};
 
 /// Slices per system call.
 const SLICES_PER_WRITE: usize = 64;
@@ -183,8 +183,8 @@ impl SendQueue {
         };
         if let Some(front) = self.slices.front_mut().filter(|front| is_sent_from_file(front)) {
             let len = sendable_len(front, has_waited)?;
-            let (file, mut offset) = front.file().expect("it is sent from its file");
-            return match rustix::fs::sendfile(stream, file, Some(&mut offset), len) {
+            let (file, offset) = front.file().expect("it is sent from its file");
+            return match platform::sendfile(stream, file, offset, len) {
                 // Rejected by the file system or a syscall filter. The startup probe has logged it.
                 Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => {
                     self.lacks_sendfile = true;
@@ -206,8 +206,7 @@ impl SendQueue {
                 break;
             }
         }
-        let mut flags = SendFlags::NOSIGNAL;
-        flags.set(SendFlags::MORE, count < queued);
+        let flags = platform::send_flags(count < queued);
         let mut control = SendAncillaryBuffer::default();
         Ok(rustix::net::sendmsg(stream, &slices[..count], &mut control, flags)?)
     }
@@ -256,7 +255,8 @@ mod tests {
 
     #[tokio::test]
     async fn files_and_memory_arrive_in_order() {
-        assert!(!send_files_and_memory(OFlags::empty()).await.lacks_sendfile);
+        let queue = send_files_and_memory(OFlags::empty()).await;
+        assert_eq!(queue.lacks_sendfile, platform::IS_PORTABLE);
     }
 
     /// Linux refuses `sendfile` to a descriptor in append mode with `EINVAL`, as it does from a file

@@ -9,6 +9,7 @@ use tidemark_storage::{
 };
 
 use super::Disk;
+use crate::platform;
 
 /// Blocks on the disk. The directory must be locked.
 ///
@@ -43,6 +44,11 @@ fn report(found: &Capabilities) {
         direct_reads,
         "probed the data directory"
     );
+    if platform::IS_PORTABLE {
+        // The operator cannot cure what is missing here.
+        tracing::warn!("this build is for development only; run production clusters on Linux");
+        return;
+    }
     if let Err(error) = fallocate {
         tracing::warn!(
             %error,

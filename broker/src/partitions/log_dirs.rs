@@ -16,7 +16,9 @@ use tidemark_storage::{
 use crate::{
     disk::{Disk, Log, SegmentFiles},
     memory::state::ProducerMemory,
-    partitions::{orphans::OrphanedLogs, producers::Producers, shard::log_config},
+    partitions::{
+        case_guard::CaseGuard, orphans::OrphanedLogs, producers::Producers, shard::log_config,
+    },
 };
 
 /// Where all logs are.
@@ -26,6 +28,7 @@ pub(crate) struct LogDirs {
     pub(crate) producers: Arc<ProducerMemory>,
     pub(crate) topics_dir: PathBuf,
     pub(crate) orphans: OrphanedLogs,
+    pub(crate) case_guard: Option<CaseGuard>,
 }
 
 /// What to do with another partition's directory in the place of a log.
@@ -48,6 +51,7 @@ impl LogDirs {
         checkpoint: Option<&Checkpoint>,
         (stray, now_ms): (Stray, u64),
     ) -> Result<(Log, Producers), OpenError> {
+        self.claim(topic, id)?;
         let dir = self.dir(topic, id.partition);
         let identity = LogIdentity { partition: id };
         let config = log_config(&topic.config);
@@ -130,10 +134,10 @@ impl LogDirs {
 
     /// Deletes an open log that was removed from the checkpoint file.
     pub(crate) fn delete(&self, log: Log) -> Result<(), StorageError> {
-        let dir = log.dir().to_owned();
-        log.delete()?;
-        self.remove_topic_dir(&dir);
-        Ok(())
+        let (dir, id) = (log.dir().to_owned(), log.identity().partition);
+        let deleted = log.delete().map(|()| self.remove_topic_dir(&dir));
+        self.release(id);
+        deleted
     }
 
     /// Deletes a log that could not be opened and was removed from the checkpoint file. A directory
@@ -143,11 +147,19 @@ impl LogDirs {
         topic: &Topic,
         id: TopicPartition,
     ) -> Result<(), StorageError> {
+        // Without the claim, the path leads to the directory of another topic.
+        let is_ours = self.claim(topic, id).is_ok();
         let dir = self.dir(topic, id.partition);
-        match log_dir_owner(self.disk(), &dir) {
+        let deleted = if is_ours { self.delete_dir(&dir, id) } else { Ok(()) };
+        self.release(id);
+        deleted
+    }
+
+    fn delete_dir(&self, dir: &Path, id: TopicPartition) -> Result<(), StorageError> {
+        match log_dir_owner(self.disk(), dir) {
             Ok(owner) if owner.is_none_or(|owner| owner == id) => {
-                delete_log_dir(self.disk(), &dir)?;
-                self.remove_topic_dir(&dir);
+                delete_log_dir(self.disk(), dir)?;
+                self.remove_topic_dir(dir);
             }
             Ok(_another) => {}
             Err(error) => {
@@ -184,6 +196,16 @@ impl LogDirs {
         match self.disk().list(dir) {
             Err(error) if error.is_not_found() => Ok(true),
             listed => Ok(listed?.is_empty()),
+        }
+    }
+
+    fn claim(&self, topic: &Topic, id: TopicPartition) -> Result<(), DiskError> {
+        self.case_guard.as_ref().map_or(Ok(()), |guard| guard.claim(&topic.name, id))
+    }
+
+    fn release(&self, id: TopicPartition) {
+        if let Some(guard) = &self.case_guard {
+            guard.release(id);
         }
     }
 

@@ -4,17 +4,15 @@ use std::{
     ffi::OsStr,
     fmt::Write as _,
     io,
-    os::{
-        linux::net::SocketAddrExt as _,
-        unix::{
-            ffi::OsStrExt as _,
-            net::{SocketAddr, UnixDatagram},
-        },
+    os::unix::{
+        ffi::OsStrExt as _,
+        net::{SocketAddr, UnixDatagram},
     },
     time::Duration,
 };
 
 use super::health::{Health, HealthState, Reason};
+use crate::platform;
 
 /// The environment variable with the address of the supervisor's socket.
 pub const ENVIRONMENT_SOCKET: &str = "NOTIFY_SOCKET";
@@ -30,7 +28,7 @@ impl Supervisor {
     /// runtime.
     pub fn connect(name: &OsStr) -> io::Result<Self> {
         let address = match name.as_bytes() {
-            [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+            [b'@', name @ ..] => platform::abstract_socket_address(name)?,
             _ => SocketAddr::from_pathname(name)?,
         };
         let socket = UnixDatagram::unbound()?;

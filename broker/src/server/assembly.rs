@@ -27,6 +27,7 @@ use crate::{
     mirror::Mirrors,
     node::{Node, RegistrationState},
     partitions::{
+        case_guard::CaseGuard,
         committer::Committer,
         flusher::Flusher,
         log_dirs::LogDirs,
@@ -177,7 +178,8 @@ fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize, node: &Node) -> 
     let files = SegmentFiles::new(disk.clone(), open_segments_max).with_write_cache(write_cache);
     let simulated = sandbox.and_then(Sandbox::index_bytes_max);
     files.limit_index_memory(simulated.unwrap_or(state.indexes.limit_bytes));
-    LogDirs { files, topics_dir, orphans, producers: Arc::clone(&state.producers) }
+    let case_guard = CaseGuard::if_needed(disk, &topics_dir);
+    LogDirs { files, topics_dir, orphans, case_guard, producers: Arc::clone(&state.producers) }
 }
 
 /// Replays the journal of the last process, and loads its checkpoints.

@@ -28,6 +28,7 @@ use crate::{
     kafka::KafkaHandler,
     metrics::connections::{Ending, OpenConnection, Rejection},
     native::{HandshakeError, NativeHandler},
+    platform,
     process::tasks::Shutdown,
     quotas::Admitted,
     server::greeting::{Greeted, Opened, Protocol, begin},
@@ -286,7 +287,7 @@ fn stopped(broker: &Broker) -> Closed {
 
 fn prepare(stream: &TcpStream, config: &NodeConfig) -> io::Result<SocketAddr> {
     let unsent_bytes = u32::try_from(config.memory_bytes / STALLED_SOCKETS).unwrap_or(u32::MAX);
-    SockRef::from(stream).set_tcp_notsent_lowat(unsent_bytes.max(UNSENT_BYTES_MIN))?;
+    platform::limit_unsent_bytes(stream, unsent_bytes.max(UNSENT_BYTES_MIN))?;
     stream.set_nodelay(true)?;
     let keep_alive = TcpKeepalive::new()
         .with_time(KEEP_ALIVE_IDLE)

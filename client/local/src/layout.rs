@@ -37,7 +37,7 @@ impl Ports {
             })
         });
         let (numbers, mut sockets): (_, Vec<_>) = reserved.collect::<io::Result<_>>()?;
-        if cfg!(not(target_os = "linux")) {
+        if cfg!(any(not(target_os = "linux"), feature = "portable")) {
             // On BSD systems, `SO_REUSEADDR` does not let a second socket bind the same address.
             sockets.clear();
         }

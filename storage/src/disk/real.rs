@@ -1,4 +1,4 @@
-//! The real disk: mapped files on a local Linux file system.
+//! The real disk: mapped files on a local file system.
 //!
 //! It follows these rules, so that its callers need not know them:
 //! - writes go through the descriptor, reads through the mapping;
@@ -12,6 +12,9 @@
 mod append;
 mod deleted;
 mod mapped;
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "real/linux.rs")]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), path = "real/portable.rs")]
+mod platform;
 mod probe;
 mod resident;
 mod stored;
@@ -31,8 +34,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::{fs::FallocateFlags, io::Errno};
+use rustix::io::Errno;
 
+pub(super) use self::platform::UNREADABLE_CODES;
 pub use self::probe::Capabilities;
 use self::{deleted::DeletedFiles, mapped::Mapping};
 use super::{DirEntry, Disk, DiskError, DiskFile, FileSlice, Operation, Result, Space};
@@ -417,7 +421,7 @@ impl DiskFile for MappedFile {
         }
         let page_bytes = rustix::param::page_size() as u64;
         let pages = range.end.div_ceil(page_bytes) - range.start / page_bytes;
-        let cached = resident::cached_pages(&self.file, range.start, range.end - range.start).ok();
+        let cached = platform::cached_pages(&self.file, range.start, range.end - range.start).ok();
         if cached.is_some_and(|cached| cached > 0) {
             return cached >= Some(pages);
         }
@@ -453,20 +457,14 @@ fn allocate(file: &File, range: Range<u64>, growing: &Mutex<()>) -> io::Result<(
     if range.is_empty() {
         return Ok(());
     }
-    match fallocate(file, range.start, range.end) {
-        // The file system or a system call filter.
+    match platform::fallocate(file, range.start, range.end) {
+        // The operating system, the file system or a system call filter.
         Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::NOSYS | Errno::PERM) => {
             let _alone = growing.lock().unwrap_or_else(PoisonError::into_inner);
             if file.metadata()?.len() < range.end { file.set_len(range.end) } else { Ok(()) }
         }
         allocated => Ok(allocated?),
     }
-}
-
-fn fallocate(file: &File, from: u64, to: u64) -> Result<(), Errno> {
-    rustix::io::retry_on_intr(|| {
-        rustix::fs::fallocate(file, FallocateFlags::empty(), from, to - from)
-    })
 }
 
 fn temporary_name(path: &Path) -> PathBuf {

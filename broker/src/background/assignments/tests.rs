@@ -72,6 +72,7 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
         files: SegmentFiles::new(disk, 16),
         topics_dir,
         orphans,
+        case_guard: None,
         producers: crate::memory::state::ProducerMemory::ample(),
     };
     let (assigned_in, assigned) = watch::channel(0);

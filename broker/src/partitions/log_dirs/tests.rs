@@ -59,6 +59,7 @@ fn start(disk: &SimDisk) -> Outcome<(DataDir<Disk>, LogDirs, Checkpoints)> {
         files,
         topics_dir: data_dir.topics_dir(),
         orphans,
+        case_guard: None,
         producers: ProducerMemory::ample(),
     };
     Ok((data_dir, dirs, checkpoints))

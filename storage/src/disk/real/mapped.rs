@@ -27,9 +27,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use memmap2::{Advice, MmapOptions, MmapRaw};
+use memmap2::{MmapOptions, MmapRaw};
 
-use super::{Registration, resident};
+use super::{Registration, platform, resident};
 
 /// A shared, read-only mapping of `capacity_bytes`. Only the first `allocated_bytes` may be
 /// touched.
@@ -86,7 +86,11 @@ impl Mapping {
     /// Reads the pages of the range into memory. Returns `EFAULT` or `EHWPOISON` where a load would
     /// raise SIGBUS.
     pub(super) fn populate_read(&self, range: Range<u64>) -> io::Result<()> {
-        self.advise(Advice::PopulateRead, range)
+        let (start, len) = self.check(range);
+        if len == 0 {
+            return Ok(());
+        }
+        platform::populate_read(&self.map, start, len)
     }
 
     /// Whether all pages of the range are in memory.
@@ -94,19 +98,6 @@ impl Mapping {
         let (start, len) = self.check(range);
         let within = start % rustix::param::page_size();
         resident::is_mapping_cached(self.map.as_ptr().wrapping_add(start - within), len + within)
-    }
-
-    fn advise(&self, advice: Advice, range: Range<u64>) -> io::Result<()> {
-        let (start, len) = self.check(range);
-        if len == 0 {
-            return Ok(());
-        }
-        loop {
-            match self.map.advise_range(advice, start, len) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                outcome => return outcome,
-            }
-        }
     }
 
     /// The start and length of a range. Panics if the range may not be touched.

@@ -1,29 +1,19 @@
 //! Reads from the disk with direct I/O, bypassing the page cache.
 
-use std::{
-    fs::File,
-    io,
-    ops::Range,
-    os::{fd::AsRawFd, unix::fs::FileExt},
-};
+use std::{fs::File, io, ops::Range, os::unix::fs::FileExt};
 
 use bytes::Bytes;
-use rustix::fs::{Mode, OFlags};
 
+use super::platform;
 use crate::disk::PAGE_BYTES;
 
 /// What direct reads must be aligned to: their memory, their place in the file, and their length.
 /// No common disk asks for more.
 const ALIGNMENT: u64 = PAGE_BYTES;
 
-/// Copies a range of the file. `None`: its file system has no direct reads, or `/proc` is missing.
+/// Copies a range of the file. `None`: direct reads are unavailable.
 pub(super) fn read(file: &File, range: Range<u64>) -> io::Result<Option<Bytes>> {
-    // A descriptor of its own, since the flag counts for all who share one. The file may have lost
-    // its name by now.
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
-    let Ok(direct) = rustix::fs::open(path, flags, Mode::empty()) else { return Ok(None) };
-    let direct = File::from(direct);
+    let Some(direct) = platform::open_direct(file) else { return Ok(None) };
     let from = range.start - range.start % ALIGNMENT;
     let until = range.end.next_multiple_of(ALIGNMENT);
     let len = |bytes: u64| usize::try_from(bytes).expect("it fits memory");

@@ -63,6 +63,7 @@ const PURE: &[&str] = &[
 
 /// The modules of `broker/src`, from the ground up: each may import only those before it.
 const BROKER_LAYERS: &[&str] = &[
+    "platform",
     "config",
     "inventory",
     "process",

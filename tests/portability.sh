@@ -1,0 +1,70 @@
+#!/usr/bin/env bash
+# Checks the macOS port as far as Linux can: `tests/portability.sh [type_check|disk|cluster]...` runs the named steps, or else all.
+# The cargo feature `portable` selects on Linux the code that other operating systems use.
+# shellcheck disable=SC2317  # Steps are called by name.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+packages=(--package tidemark-broker --package tidemark-cli)
+
+type_check() {
+  deploy/cross.sh clippy aarch64-apple-darwin --locked "${packages[@]}" -- --deny warnings
+}
+
+# The tests of a full disk are skipped, because they require `fallocate`.
+disk() {
+  cargo test --locked --package tidemark-storage --features portable --lib --test storage -- --skip full_disk:: \
+    disk:: data_dir:: log::tests:: conformance:: real
+}
+
+# Runs a command until it succeeds, for up to a minute.
+eventually() {
+  local deadline=$((SECONDS + 60))
+  until "$@"; do
+    ((SECONDS < deadline)) || { echo "still fails after a minute: $*" >&2 && return 1; }
+    sleep 0.1
+  done
+}
+
+# Prints a Python expression of the JSON value `it` on standard input.
+query() {
+  python3 -c "import json, sys; it = json.load(sys.stdin); print($1)"
+}
+
+# The body is a subshell, whose exit stops the cluster.
+cluster() (
+  cargo build --locked "${packages[@]}" --bins --features tidemark-broker/portable
+  scratch=$(mktemp --directory)
+  # Other builds replace the programs in the target directory.
+  cp "${CARGO_TARGET_DIR:-target}"/debug/{tidemark,tidemarkd} "$scratch"
+  cd "$scratch"
+  ./tidemark up --nodes 3 --port 0 --http-port 0 --dir data --output json > up.json 2> log &
+  up=$!
+  trap '(($? == 0)) || tail -n 50 log; kill "$up" || true; wait "$up" || true; rm -rf "$scratch"' EXIT
+  eventually grep --quiet '^}' up.json
+  grep --quiet 'for development only' log
+  brokers=$(query '",".join(node["address"] for node in it["nodes"])' < up.json)
+  tidemark() { ./tidemark --brokers "$brokers" --timeout 1m "$@"; }
+
+  # The records fill several segments, and the responses are large enough for `sendfile` on Linux.
+  tidemark topic create Orders --partitions 1 --replication-factor 3 --set segment.bytes=1048576
+  seq --format '%0200g' 20000 > before
+  seq --format '%0200g' 20001 40000 > after
+  tidemark produce Orders before
+  leader=$(tidemark topic describe Orders --output json | query 'it["topics"][0]["partitions"][0]["leader"]')
+  kill -KILL "$(query "next(node['pid'] for node in it['nodes'] if node['id'] == $leader)" < up.json)"
+  tidemark produce Orders after
+  tidemark consume Orders --exit-at-end | cmp - <(cat before after)
+
+  # Portable builds assume a file system that ignores case, where these topics would have the same directory.
+  tidemark topic create orders --partitions 1 --replication-factor 2
+  eventually grep --quiet 'the file system ignores case' log
+  tidemark topic delete Orders --yes
+  tidemark produce orders --value only
+  [[ $(tidemark consume orders --exit-at-end) == only ]]
+)
+
+(($# > 0)) || set -- type_check disk cluster
+for step; do
+  "$step"
+  echo "portability: $step passed"
+done
