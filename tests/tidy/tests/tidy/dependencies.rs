@@ -1,7 +1,9 @@
 //! Third-party crates: their reasons, licences and advisories.
 
+use std::{fs, path::Path};
+
 use serde_json::Value;
-use tidemark_tidy::repository::{read, tracked};
+use tidemark_tidy::repository::{read, root, tracked};
 
 use crate::cargo;
 
@@ -47,10 +49,24 @@ fn cargo_install_builds_as_the_workspace_does() {
     assert!(read("Cargo.toml").contains(&format!("{profile}\n#")), "the release profiles differ");
 }
 
+/// `cargo install --locked` takes the newest version of whatever its lock file lacks, without a warning. So that file is the
+/// workspace's, which the other tests keep fresh, and the package needs no crate that the workspace does not.
+#[test]
+fn cargo_install_locks_the_versions_of_the_workspace() {
+    let link = fs::read_link(root().join("deploy/cargo/Cargo.lock")).expect("a symbolic link");
+    assert_eq!(link, Path::new("../../Cargo.lock"));
+    let (workspace, installer) = (read("Cargo.toml"), read("deploy/cargo/Cargo.toml"));
+    let dependencies = installer.split_once("[dependencies]\n").expect("present").1;
+    let dependencies = dependencies.lines().take_while(|line| !line.starts_with('['));
+    for line in dependencies.filter(|line| line.contains('=') && !line.contains("path =")) {
+        assert!(workspace.contains(&format!("\n{line}")), "the workspace lacks `{line}`");
+    }
+}
+
 /// `raft` brings `protobuf` 2.28 along, which can be made to recurse without end by what it parses (RUSTSEC-2024-0437).
 /// So nothing is parsed with it: messages and entries have our own encodings.
 #[test]
-fn nothing_of_ours_parses_protobuf() {
+fn nothing_is_parsed_with_the_protobuf_crate() {
     for path in tracked("Cargo.toml") {
         assert!(!read(&path).contains("protobuf ="), "{path} must not depend on protobuf");
     }

@@ -9,6 +9,8 @@ const TOP_LEVEL: &[&str] = &[
     "Cargo.lock",
     "README.md",
     "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "SECURITY.md",
     "LICENSE",
     "broker",
     "client",

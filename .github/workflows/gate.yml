@@ -1,0 +1,36 @@
+name: Gate
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: gate-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # The tests download Debian's packages, mount file systems and create network namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged --sysctl net.ipv6.conf.lo.disable_ipv6=0
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          # The lints and the compatibility checks read earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Install the tools
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update -qq
+          apt-get install -qq --no-install-recommends default-jdk-headless iproute2 maven npm python3-pip python3-venv
+          rustup toolchain install
+      - run: .ci/run
