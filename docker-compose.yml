@@ -16,12 +16,13 @@
 #   BUILDER=debian:bookworm-slim docker-compose up --build --detach broker-1 broker-2 broker-3 prometheus
 
 x-broker: &broker
-  image: tidemark:0.1.0
+  image: tidemark:0.4.0
   build:
     context: .
     dockerfile: deploy/Dockerfile
     args:
       BUILDER: ${BUILDER:-rust:1.95-bookworm}
+      TIDEMARK_COMMIT: ${TIDEMARK_COMMIT:-}
   restart: unless-stopped
   # Longer than `shutdown_timeout`, so that a graceful shutdown can transfer leadership and close the logs.
   stop_grace_period: 30s

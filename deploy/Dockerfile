@@ -1,19 +1,21 @@
 # The image of Tidemark: `tidemarkd` and `tidemark` on a slim Debian, without root and without privileges.
 #
-#   docker build --file deploy/Dockerfile --tag tidemark:0.1.0 .
-#   docker run -p 9092:9092 -e TIDEMARK_ADVERTISED_ADDRESS=127.0.0.1:9092 tidemark:0.1.0
+#   docker build --file deploy/Dockerfile --build-arg TIDEMARK_COMMIT=$(git rev-parse --short=8 HEAD) --tag tidemark:0.4.0 .
+#   docker run -p 9092:9092 -e TIDEMARK_ADVERTISED_ADDRESS=127.0.0.1:9092 tidemark:0.4.0
 #
 # Without access to a container registry, build the binaries on the host (Debian 12 or older) and copy them in:
 #
 #   cargo build --release --no-default-features
 #   sudo deploy/base-images.sh
-#   docker build --file deploy/Dockerfile --build-arg BUILDER=debian:bookworm-slim --tag tidemark:0.1.0 .
+#   docker build --file deploy/Dockerfile --build-arg BUILDER=debian:bookworm-slim --tag tidemark:0.4.0 .
 
 ARG BUILDER=rust:1.95-bookworm
 
 FROM ${BUILDER} AS build
 WORKDIR /source
 COPY . .
+# For `--version`. The build context has no .git.
+ARG TIDEMARK_COMMIT=
 # If this stage has no cargo, target/image holds the programs that were built outside. Line tables are left out: they are three
 # quarters of a program, and backtraces have function names without them.
 RUN if command -v cargo; then \
@@ -25,6 +27,8 @@ RUN mkdir /authorities && \
     if [ -f /etc/ssl/certs/ca-certificates.crt ]; then cp /etc/ssl/certs/ca-certificates.crt /authorities/; fi
 
 FROM debian:bookworm-slim
+ARG TIDEMARK_COMMIT=
+LABEL org.opencontainers.image.revision=${TIDEMARK_COMMIT}
 COPY --from=build /programs/ /usr/local/bin/
 COPY --from=build /authorities/ /etc/ssl/certs/
 # Kubernetes needs a numeric user ID to verify that it is not root. A new volume gets the owner of the directory that it is

@@ -20,7 +20,12 @@ if [[ ! -x $tools/bin/cargo-zigbuild ]]; then
   python3 -m venv "$tools"
   "$tools/bin/pip" install --quiet --disable-pip-version-check --no-compile --only-binary=:all: "ziglang==$zig" "cargo-zigbuild==$zigbuild"
 fi
-[[ -d $(rustc --print target-libdir --target "${target%%.*}") ]] || rustup target add "${target%%.*}"
+triple=${target%%.*}
+[[ -d $(rustc --print target-libdir --target "$triple") ]] || rustup target add "$triple"
 
-[[ $command != build ]] || command=zigbuild
+if [[ $command == build ]]; then
+  command=zigbuild
+  # Zig would lower -O3 to -O2 and keep frame pointers. With these flags it compiles zstd and ring as a native build does.
+  export "CFLAGS_${triple//-/_}=-Xclang -O3 -fomit-frame-pointer"
+fi
 PATH=$tools/bin:$PATH exec cargo-zigbuild "$command" --target "$target" "$@"

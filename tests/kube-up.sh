@@ -1,7 +1,7 @@
 #!/bin/bash
 # A Kubernetes cluster of one node, from packages, without an image registry or a Docker engine.
 #
-#   kube-up.sh start DIR PROGRAMS     PROGRAMS is the directory with tidemarkd and tidemark; they become the image tidemark:0.1.0
+#   kube-up.sh start DIR PROGRAMS     PROGRAMS is the directory with tidemarkd and tidemark; they become the chart's image
 #   kube-up.sh run DIR kubectl ...    runs a command on the node, in the current directory
 #   kube-up.sh stop DIR               ends everything; only DIR remains, with the logs
 #
@@ -33,7 +33,7 @@ first_process() {
 
 # One layer serves as both images. It has the two programs, a shell, a few tools, and the settings of deploy/Dockerfile.
 make_images() {
-  local root=$state/image/root program library layer
+  local root=$state/image/root program library layer version
   mkdir -p "$root"/{usr/local/bin,bin,etc,tmp}
   install -d -o 10001 -g 10001 -m 0750 "$root/var/lib/tidemark"
   install "$1/tidemarkd" "$1/tidemark" "$root/usr/local/bin"
@@ -46,8 +46,10 @@ make_images() {
   describe '{"User":"65535:65535","Entrypoint":["/bin/sleep","infinity"]}' >"$state/image/pause.json"
   describe '{"User":"10001:10001","Entrypoint":["tidemarkd"],"Env":["PATH=/usr/local/bin:/bin","TIDEMARK_LISTEN=0.0.0.0:9092",
     "TIDEMARK_HTTP_LISTEN=0.0.0.0:9644","TIDEMARK_DATA_DIR=/var/lib/tidemark/data"]}' >"$state/image/tidemark.json"
+  version=$(sed -n 's/^appVersion: //p' "${self%/*}/../deploy/helm/tidemark/Chart.yaml")
+  # The chart of an earlier release, from which a test upgrades, asks for 0.1.0.
   echo '[{"Config":"pause.json","RepoTags":["localhost/pause:1"],"Layers":["layer.tar"]},
-    {"Config":"tidemark.json","RepoTags":["tidemark:0.1.0"],"Layers":["layer.tar"]}]' >"$state/image/manifest.json"
+    {"Config":"tidemark.json","RepoTags":["tidemark:'"$version"'","tidemark:0.1.0"],"Layers":["layer.tar"]}]' >"$state/image/manifest.json"
   tar -C "$state/image" -cf "$state/images.tar" manifest.json pause.json tidemark.json layer.tar
   rm -r "$state/image"
 }

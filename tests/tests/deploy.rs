@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Result, ensure};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
+use tidemark_protocol::release::VERSION;
 use tidemark_tests::{
     cluster::Cluster,
     http,
@@ -22,7 +23,8 @@ const LABELS_OF_PROMETHEUS: &[&str] = &["job", "instance", "le"];
 /// Metrics of Prometheus itself.
 const METRICS_OF_PROMETHEUS: &[&str] = &["up"];
 /// Environment variables that are not broker settings.
-const OTHER_VARIABLES: &[&str] = &["TIDEMARK_BROKERS", "TIDEMARK_LOG"];
+const OTHER_VARIABLES: &[&str] =
+    &["TIDEMARK_BINARIES", "TIDEMARK_BROKERS", "TIDEMARK_COMMIT", "TIDEMARK_LOG"];
 
 #[test]
 fn every_metric_of_alerts_and_dashboards_exists_and_has_the_labels_it_is_asked_for() {
@@ -146,7 +148,9 @@ fn every_variable_is_a_setting() {
     assert!(settings.contains("TIDEMARK_NODE_ID"), "{settings:?}");
     for path in shipped() {
         let text = read(&path);
-        for word in words(&text).filter(|word| word.starts_with("TIDEMARK_")) {
+        for word in
+            words(&text).filter(|word| word.starts_with("TIDEMARK_") && !word.ends_with('_'))
+        {
             let is_known = settings.contains(word) || OTHER_VARIABLES.contains(&word);
             assert!(is_known, "{path}: {word} is not a setting");
         }
@@ -191,8 +195,23 @@ fn every_image_has_a_version() {
         }
     }
     let ours: BTreeSet<_> = images.iter().filter(|image| image.starts_with("tidemark:")).collect();
-    let version = concat!("tidemark:", env!("CARGO_PKG_VERSION"));
-    assert_eq!(ours.into_iter().collect::<Vec<_>>(), [version], "the version of the workspace");
+    assert_eq!(ours, BTreeSet::from([&format!("tidemark:{VERSION}")]));
+}
+
+#[test]
+fn the_chart_and_the_instructions_have_the_version_of_the_product() {
+    let versions = format!("\nversion: {VERSION}\nappVersion: {VERSION}\n");
+    assert!(read("deploy/helm/tidemark/Chart.yaml").contains(&versions));
+    let pages = ["docs/operations/installing.md", "docs/operations/containers.md"];
+    for path in pages.into_iter().chain(["deploy/Dockerfile"]) {
+        let text = read(path);
+        for prefix in ["tidemark:", "tidemark-", "tidemark_"] {
+            for rest in text.split(prefix).skip(1) {
+                let is_version = rest.starts_with(|c: char| c.is_ascii_digit());
+                assert!(!is_version || rest.starts_with(VERSION), "{path} names another version");
+            }
+        }
+    }
 }
 
 /// Cargo does not propagate the workspace's version to dependencies, or to the package `tidemark`,
@@ -201,8 +220,6 @@ fn every_image_has_a_version() {
 fn every_package_has_the_version_of_the_workspace() {
     let version = format!("version = \"{}\"", env!("CARGO_PKG_VERSION"));
     assert!(read("deploy/cargo/Cargo.toml").contains(&format!("\n{version}\n")));
-    let app_version = concat!("\nappVersion: ", env!("CARGO_PKG_VERSION"), "\n");
-    assert!(read("deploy/helm/tidemark/Chart.yaml").contains(app_version));
     let workspace = read("Cargo.toml");
     let ours = workspace.lines().filter(|line| line.starts_with("tidemark-"));
     let dated: Vec<_> = ours.filter(|line| line.contains("version")).collect();

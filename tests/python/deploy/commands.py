@@ -11,6 +11,7 @@ from typing import Any
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 CHART = REPOSITORY / "deploy/helm/tidemark"
+VERSION = (CHART / "Chart.yaml").read_text().partition("\nappVersion: ")[2].split()[0]
 PATIENCE_S = 180
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import operations
-from commands import CHART, REPOSITORY, CommandFailed, failure_of, run, wait_until
+from commands import CHART, REPOSITORY, VERSION, CommandFailed, failure_of, run, wait_until
 from releases import DIRECTORY, LOGS, TIMEOUT, Release
 from traffic import PARTITIONS, Traffic
 
@@ -36,7 +36,7 @@ def inside(command: list[str]) -> None:
     paths = sorted({"/lib", "/usr/lib", sys.base_prefix, sys.prefix, str(REPOSITORY), str(LOGS)})
     container = {
         "name": "client",
-        "image": "tidemark:0.1.0",
+        "image": f"tidemark:{VERSION}",
         "command": command,
         # Without a request, a busy machine starves the consumer until its session times out.
         "resources": {"requests": {"cpu": "500m"}},
