@@ -6,6 +6,7 @@ const BROWSER = `Blob FormData URL URLSearchParams addEventListener clearTimeout
 
 module.exports = [
   configs.recommended,
-  { files: ["tests/**"], languageOptions: { globals: readOnly("Buffer console process") } },
   { files: ["broker/console/web/*.js"], languageOptions: { globals: readOnly(BROWSER) } },
+  // TypeScript checks all other files, and knows their globals.
+  { ignores: ["broker/console/web/*.js"], rules: { "no-undef": "off" } },
 ];
