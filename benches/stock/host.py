@@ -5,7 +5,9 @@ import ctypes
 import os
 import platform
 import re
+import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -17,6 +19,7 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 JIT_THREADS = ("C1 CompilerThre", "C2 CompilerThre")
 # Keeps idle compiler threads alive, so that their CPU time stays visible.
 KEEP_JIT_THREADS = "-XX:-UseDynamicNumberOfCompilerThreads"
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class BenchmarkError(Exception):
@@ -43,6 +46,26 @@ def child(command: Sequence[str | Path], log: Path, piped: bool = False) -> Iter
             yield process
         finally:
             process.kill()
+
+
+def kill_session(session: int) -> None:
+    """Kills what a process that was started in a new session has left behind, also in other process groups."""
+    for entry in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(ProcessLookupError):
+            if os.getsid(int(entry.name)) == session:
+                os.kill(int(entry.name), signal.SIGKILL)
+
+
+def exit_on_signals() -> None:
+    """Makes Ctrl-C, SIGTERM and SIGHUP unwind the stack. Further signals are ignored, so that they cannot interrupt cleanup."""
+
+    def stop(number: int, _frame: object) -> None:
+        for each in STOP_SIGNALS:
+            signal.signal(each, signal.SIG_IGN)
+        sys.exit(128 + number)
+
+    for number in STOP_SIGNALS:
+        signal.signal(number, stop)
 
 
 def run_tool(command: Sequence[str | Path]) -> str:

@@ -29,6 +29,10 @@ class NothingMeasured(BenchmarkError):
     """A round gave no figures, but the cluster and the clients can go on."""
 
 
+class Stalled(NothingMeasured):
+    """The producer made no progress during the measured time."""
+
+
 @dataclass(frozen=True)
 class Load:
     # Records per second; 0 is unthrottled.
@@ -84,7 +88,7 @@ def trace_metrics(trace: Trace, start: int, end: int) -> Metrics:
     # An odd step does not keep hitting the same position in batches or polls whose size is a power of two.
     window = slice(first, last, math.ceil((last - first) / LATENCY_SAMPLES) | 1)
     if not acknowledged or first == last:
-        raise NothingMeasured(f"no record was sent and acknowledged within {seconds:.1f} s; raise --seconds")
+        raise Stalled(f"no record was sent and acknowledged within {seconds:.1f} s; raise --seconds")
     metrics = {
         "seconds": seconds,
         "records_per_s": acknowledged / seconds,

@@ -14,7 +14,6 @@ import re
 import resource
 import shlex
 import shutil
-import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -31,8 +30,8 @@ except ImportError:
 from clients import CLIENTS, ClientPair, client_pair
 from cluster import NODES, REPOSITORY, Cluster, Kafka, StandIn, System, Tidemark, kafka_classpath, running_cluster
 from disk import Device, IoCgroup, io_cgroup, probe, sync_filesystem
-from host import BenchmarkError, describe_host, run_tool, wait_until
-from measure import JIT_QUIET, Load, NothingMeasured, Rig, caveats
+from host import BenchmarkError, describe_host, exit_on_signals, run_tool, wait_until
+from measure import JIT_QUIET, Load, Metrics, NothingMeasured, Rig, Stalled, caveats
 from report import Case, Result, Results, markdown
 
 SYSTEMS = ("kafka", "tidemark", "tidemark-memory", "earlier", "earlier-memory", "stand-in")
@@ -46,9 +45,10 @@ EXPECTED_PEAK_RATE = 200_000
 # The stand-in needs no disk space. This rate only sizes the clients' arrays of times.
 STAND_IN_RATE = 600_000
 IDLE_RATE = 200
+# An overloaded cluster can stall for a whole peak round. That round is repeated once, this many times as long.
+STALL_FACTOR = 4
 WARM_UP_PARTITIONS = 100
 WARM_UP_STEP_SECONDS = 2
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STARTED = time.monotonic()
 
 T = TypeVar("T")
@@ -270,21 +270,20 @@ class Benchmark:
         options, largest_round = self.options, 0
         label = f"{system}, {case.title()}, {case.partitions} partitions"
         for _ in range(options.rounds):
-            load = self.make_room(rig, case, largest_round)
-            assert self.topic
-            wait_until(partial(rig.cluster.is_in_sync, self.topic), "all replicas to be in sync")
-            sync_filesystem(self.directory)
             try:
-                with capped(self.cgroups, case.cap):
-                    metrics = rig.run(load, options.ramp, options.seconds)
+                try:
+                    metrics, notes = self.run_round(rig, case, largest_round, options.seconds), []
+                except Stalled:
+                    if case.rate:
+                        raise
+                    metrics = self.run_round(rig, case, largest_round, STALL_FACTOR * options.seconds)
+                    notes = ["a stalled round was replaced by a longer one"]
             except NothingMeasured as error:
                 self.record_failure(f"{label}: {error}")
-                self.stored_records += load.max_records
                 continue
-            records = int(metrics["verified_records"])
-            self.stored_records += records
-            largest_round = max(largest_round, records)
-            notes = caveats(metrics, case.rate, options.seconds)
+            largest_round = max(largest_round, int(metrics["verified_records"]))
+            notes += caveats(metrics, case.rate, options.seconds)
+            assert self.topic
             if not rig.cluster.is_in_sync(self.topic):
                 notes.append("replicas left the ISR")
             self.results.rounds.append(Result(case, system, metrics, notes))
@@ -293,6 +292,20 @@ class Benchmark:
                 f"{label}: {metrics['records_per_s']:,.0f} records/s, "
                 f"end-to-end p50 {metrics['end_to_end_p50_ms']:.1f} ms" + "".join(f"; {note}" for note in notes)
             )
+
+    def run_round(self, rig: Rig, case: Case, largest_round: int, seconds: float) -> Metrics:
+        load = self.make_room(rig, case, largest_round)
+        assert self.topic
+        wait_until(partial(rig.cluster.is_in_sync, self.topic), "all replicas to be in sync")
+        sync_filesystem(self.directory)
+        try:
+            with capped(self.cgroups, case.cap):
+                metrics = rig.run(load, self.options.ramp, seconds)
+        except NothingMeasured:
+            self.stored_records += load.max_records
+            raise
+        self.stored_records += int(metrics["verified_records"])
+        return metrics
 
 
 def record_budget(options: argparse.Namespace) -> int:
@@ -355,17 +368,9 @@ def scratch_directory(options: argparse.Namespace) -> Iterator[Path]:
         os.close(lock)
 
 
-def stop(number: int, _frame: object) -> None:
-    """Unwinds the stack. Further signals are ignored, so that they cannot interrupt the cleanup."""
-    for each in STOP_SIGNALS:
-        signal.signal(each, signal.SIG_IGN)
-    sys.exit(128 + number)
-
-
 def main() -> int:
     options = parse_options()
-    for number in STOP_SIGNALS:
-        signal.signal(number, stop)
+    exit_on_signals()
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     try:

@@ -1,0 +1,248 @@
+"""Tests of the rendering and its refusals: `python3 -m unittest discover benches/figures`."""
+
+import re
+import sys
+import tempfile
+import unittest
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import product
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "stock"))
+
+from documents import figures_page, updated_readme
+from launch import REPOSITORY
+from plan import plan
+from provenance import check_all_mutants_tested, saved_mutants_run
+from regenerate import is_measured, render
+from saved import FiguresError, Measurement, Origin, Run, load_consistent
+from section_texts import TEXTS, section_text
+from typeset import number
+
+ORIGIN = Origin("0123abcd", "0.4.0", {"tidemarkd": "aa", "tidemark": "bb"}, "2 CPUs (Example), 8 GiB", "example", quick=False)
+PLAN = plan(quick=False)
+MUTANTS = """no-elr: found after 3 seeds, at seed 2: SAFETY VIOLATION S1: a record is lost (4 s)
+wiped-disk-is-trusted: not found in 70 seeds (60 s)
+journal-commit: the simulator printed nothing (1 s)
+1 of 3 found
+"""
+RANDOM_FAULTS = """round-0: {"kill": 20, "pause": 5}
+900 values sent, 800 acknowledged, 1 of 1000 indeterminate
+round-1: {"cut-one-way": 2}
+90 values sent, 80 acknowledged, 1 of 1000 indeterminate
+test result: ok. 1 passed; 0 failed
+"""
+OUTPUTS = {
+    "start": "STARTUP",
+    "versus": """| load | unit | broker | as Kafka | Kafka | 3 replicas |
+|------|------|--------|----------|-------|------------|
+| produce 1024 B x 8 | MB/s | 900 | 800 | 400 | 300 |
+| consume 1024 B x 8 | MB/s | 900 | 800 | 850 | 900 |
+| consume 1024 B x 8 | s CPU/GB | 0.10 | 0.30 | 0.20 | 0.10 |
+| produce 1024 B x 8, flushed | MB/s | 400 | 400 | 100 | 100 |
+| produce 1024 B x 8, flushed | s CPU/GB | 1.00 | 1.00 | 7.00 | 4.00 |
+| anonymous RSS after all loads | MiB | 8.00 | 9.00 | 900 | 30 |
+""",
+    "tls": """produce, CPU time   s/GB   0.80 (0.70-0.90)   1.20 (1.10-1.30)   1.50 (1.40-1.60)
+consume, CPU time   s/GB   0.30 (0.20-0.40)   0.60 (0.50-0.70)   2.00 (1.90-2.10)
+""",
+    "connections": """1000 connections: 9.00 (9.00-9.00) µs CPU a request, 30.0 MiB anon RSS
+9000 connections: 12 (12-12) µs CPU a request, 230.0 MiB anon RSS
+8.4 GB read from the disk: 700 MB/s, 1.00 s CPU/GB, 4.0 MiB anon RSS
+""",
+    "schemas": "".join(
+        f"{name}   100 MiB/s   2.50 µs of broker CPU per record\n"
+        for name in (*(f"native produce, {it}" for it in ("off", "id", "full")), "gRPC produce", "native consume", "gRPC consume")
+    ),
+    "bucket": """produce p50, ms: 3.0 (1.8 to 4.4) with the bucket, 1.9 (1.8 to 2.5) without
+produce p99, ms: 68.0 (54.0 to 101.0) with the bucket, 71.0 (62.0 to 330.0) without
+broker CPU per record, µs: 83.0 (80.0 to 85.0) with the bucket, 82.0 (80.0 to 85.0) without
+oldest recovery point, s: 4.0 (3.0 to 4.5) with the bucket
+restore: done 8.0 s after the nodes started; 1000 partitions served a record by 9.5 s
+""",
+    "mirror": """mirror: 138 MiB/s, 6.5 µs of CPU per record; lag 1 ms (p99 10 ms)
+MirrorMaker 2: 10 MiB/s, 104.0 µs of CPU per record; lag 7 ms (p99 23 ms)
+""",
+    "namespaces": RANDOM_FAULTS,
+    "proxies": RANDOM_FAULTS,
+    "transactions": "KillBroker: 3\nStopWorker: 4\n500 records in the source; 9 records\ntest result: ok. 1 passed; 0 failed\n",
+    "power": "ext4-1-memory, round 1, at_once: 9 records\next4-3-disk, round 12, staggered: 700 records, 5 transactions\nok\n",
+    "mutants": MUTANTS,
+}
+RESTARTS = {"arguments": {"mib": 64, "partitions": 4, "batch_bytes": 65536}, "restarts": [{"ready_seconds": 0.1}]}
+REPORTS: dict[str, Any] = {
+    "large": RESTARTS,
+    "small": RESTARTS,
+    "partitions": {
+        "rows": [
+            {"step": "idle, nothing there", "broker": {"anonymous_bytes": 2 << 20}},
+            {"step": "idle, all written", "broker": {"anonymous_bytes": 72 << 20}},
+            {"step": "start after kill -9", "seconds": 1.2},
+        ]
+    },
+    "native": {"outages": [{"milliseconds": [8, 30, 33]}]},
+    "both": {"pauses": [{"client": "java", "brokers": it, "killed": [50, 140, 150]} for it in ("Tidemark", "Kafka")]},
+    "tidemark": {"pauses": [{"client": "franz-go", "brokers": "Tidemark", "killed": [20, 30, 300]}]},
+}
+
+Round = dict[str, Any]
+
+
+def stock_report(change: Callable[[Round], None] = lambda _: None) -> dict[str, Any]:
+    """Tidemark is twice as good as Kafka in everything, unless `change` alters a round."""
+    rounds = []
+    cases = product(("kafka", "tidemark"), ("java", "librdkafka"), ("fixed", "peak"), (12, 100, 1000), (0.9, 1, 1.1))
+    for system, client, load, partitions, noise in cases:
+        cost = noise * (20 if system == "kafka" else 10)
+        metrics = dict.fromkeys(("end_to_end_p50_ms", "end_to_end_p99_ms", "broker_cpu_us", "device_writes_per_s"), cost)
+        metrics |= {"records_per_s": 400_000 / cost, "busy_share": 0.5}
+        case = {"client": client, "load": load, "partitions": partitions, "rate": 2000 if load == "fixed" else 0}
+        rounds.append({"case": case, "system": system, "metrics": metrics, "caveats": []})
+        change(rounds[-1])
+    return {"environments": [{"Kafka and its Java client": "4.4.0", "librdkafka": "2.16.0"}], "rounds": rounds, "failures": []}
+
+
+def measurements() -> dict[str, Measurement]:
+    reports = REPORTS | {"stock": stock_report()}
+    return {
+        name: Measurement(
+            ORIGIN,
+            "2030-01-02",
+            {key: Run(command.shown, 60, OUTPUTS.get(key, ""), reports.get(key)) for key, command in section.commands.items()},
+        )
+        for name, section in PLAN.items()
+    }
+
+
+def text(section: str, **changes: Run) -> str:
+    """With its paragraphs unwrapped."""
+    return section_text(section, measurements()[section].runs | changes).replace("\n", " ")
+
+
+def stock_text(report: dict[str, Any]) -> str:
+    return text("stock", stock=Run(PLAN["stock"].commands["stock"].shown, 60, "", report))
+
+
+class Rendering(unittest.TestCase):
+    def test_numbers_keep_only_significant_digits(self) -> None:
+        values = (0, 0.134, 5, 9.96, 26.4, 99.7, 143.6, 43_763)
+        self.assertEqual([number(it) for it in values], ["0", "0.13", "5.0", "10", "26", "100", "144", "43,800"])
+
+    def test_the_page_names_its_origin_and_every_command(self) -> None:
+        page = figures_page(measurements()).replace("\n", " ")
+        commands = [command.shown for section in PLAN.values() for command in section.commands.values()]
+        for fact in (ORIGIN.commit, ORIGIN.hardware, "on 2030-01-02", *commands):
+            self.assertIn(fact, page)
+
+    def test_the_page_has_every_heading_that_a_document_links_to(self) -> None:
+        headings = re.findall(r"^#+ (.*)", figures_page(measurements()), re.MULTILINE)
+        documents = [*REPOSITORY.glob("*.md"), *REPOSITORY.glob("docs/**/*.md")]
+        linked = {anchor for path in documents for anchor in re.findall(r"figures\.md#([\w-]+)", path.read_text())}
+        self.assertEqual(linked - {heading.lower().replace(" ", "-") for heading in headings}, set())
+
+    def test_only_the_performance_section_of_the_readme_changes(self) -> None:
+        readme = updated_readme("# T\n\n## Performance\n\nStale.\n\n## Next\n\nKept.\n", measurements())
+        self.assertRegex(readme, r"(?s)\A# T\n\n## Performance\n\n\w.*\S\n\n## Next\n\nKept.\n\Z")
+        self.assertNotIn("Stale", readme)
+        self.assertIn("| librdkafka, 1,000 | 40,000 / 20,000 | 10 / 20 | 10 / 20 |", readme)
+        self.assertEqual(updated_readme(readme, measurements()), readme)
+        self.assertRaisesRegex(FiguresError, "Performance", updated_readme, "# T\n", measurements())
+
+    def test_losses_are_named_and_shown_in_bold(self) -> None:
+        def lose(each: Round) -> None:
+            if each["system"] == "tidemark":
+                each["metrics"]["end_to_end_p50_ms"] *= 4
+                if each["case"]["client"] == "java" and each["case"]["partitions"] > 12:
+                    each["metrics"]["records_per_s"] /= 4
+
+        self.assertIn("better median in none of these 18", stock_text(stock_report()))
+        lost = stock_text(stock_report(lose))
+        self.assertIn("8 of these 18 comparisons: peak throughput with Java at 100 and 1,000 partitions; p50 latency in", lost)
+        self.assertIn("| Java, 100 | 10,000 / **20,000** | 40 / **20** | 10 / 20 |", lost)
+        self.assertIn("| Consume, MB/s | **850** | 800 |", text("throughput"))
+        self.assertIn("| CPU to produce with fsync, s/GB | 7.0 | 1.0 |", text("throughput"))
+
+    def test_noise_and_doubtful_rounds_are_marked(self) -> None:
+        def disturb(each: Round) -> None:
+            if each["system"] == "kafka" and each["case"]["load"] == "peak":
+                each["metrics"]["records_per_s"] *= 1.9
+                each["caveats"].append("JIT compilers were still busy")
+
+        disturbed = stock_text(stock_report(disturb))
+        self.assertIn("| Java, 12 | 40,000 ≈ 38,000⁽¹⁾ | 10 / 20 |", disturbed)
+        self.assertIn("⁽¹⁾ JIT compilers were still busy", disturbed)
+
+    def test_faults_and_records_are_summed_over_rounds(self) -> None:
+        rows = re.findall(r"\| 1\.0 \| (\d+) \| (\d+) \|", text("faults"))
+        self.assertEqual(rows, [("27", "880"), ("27", "880"), ("7", "500"), ("12", "700")])
+
+    def test_mutants_that_were_not_found_are_named(self) -> None:
+        self.assertRegex(text("mutants"), "detected 1 of 3 .* not detect `wiped-disk-is-trusted` and `journal-commit`")
+
+
+class Refusals(unittest.TestCase):
+    def setUp(self) -> None:
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.saved = measurements()
+        for name, measurement in self.saved.items():
+            measurement.save(self.directory, name)
+
+    def assert_refused(self, reason: str) -> None:
+        self.assertRaisesRegex(FiguresError, reason, load_consistent, self.directory, TEXTS)
+        self.assertFalse(is_measured(self.directory, "scale", PLAN["scale"], ORIGIN))
+
+    def test_complete_results_are_loaded_and_not_measured_again(self) -> None:
+        self.assertEqual(load_consistent(self.directory, TEXTS), self.saved)
+        self.assertTrue(is_measured(self.directory, "scale", PLAN["scale"], ORIGIN))
+        self.assertFalse(is_measured(self.directory, "scale", plan(quick=True)["scale"], ORIGIN))
+
+    def test_a_missing_section(self) -> None:
+        (self.directory / "scale.json").unlink()
+        self.assert_refused("scale has not been measured")
+
+    def test_a_failed_section(self) -> None:
+        replace(self.saved["scale"], failure="no space").save(self.directory, "scale")
+        self.assert_refused("scale failed: no space")
+
+    def test_another_commit_binary_or_machine(self) -> None:
+        changes: dict[str, Any] = {"commit": "ffffffff", "checksums": {}, "hardware": "64 CPUs", "hostname": "b", "quick": True}
+        for field, value in changes.items():
+            replace(self.saved["scale"], origin=replace(ORIGIN, **{field: value})).save(self.directory, "scale")
+            self.assert_refused(f"scale and stock differ in {field}$")
+
+    def test_quick_results_are_not_published(self) -> None:
+        for name, measurement in self.saved.items():
+            replace(measurement, origin=replace(ORIGIN, quick=True)).save(self.directory, name)
+        with patch("regenerate.REPOSITORY", self.directory):
+            self.assertRaisesRegex(FiguresError, "quick run", render, self.directory, quick=False)
+
+    def test_a_missing_or_failed_round(self) -> None:
+        report = stock_report()
+        self.assertRaisesRegex(FiguresError, "2 of 3 rounds", stock_text, report | {"rounds": report["rounds"][1:]})
+        self.assertRaisesRegex(FiguresError, "a record is lost", stock_text, report | {"failures": ["a record is lost"]})
+
+    def test_a_fault_run_that_skipped_itself(self) -> None:
+        skipped = Run("cargo test", 1, "SKIPPED\ntest result: ok. 1 passed; 0 failed\n")
+        self.assertRaisesRegex(FiguresError, "values sent", text, "faults", namespaces=skipped)
+
+    def test_incomplete_results_of_mutants(self) -> None:
+        lines = MUTANTS.splitlines(keepends=True)
+        for output in ("".join(lines[1:]), "".join(lines[:-1])):
+            self.assertRaises(FiguresError, text, "mutants", mutants=Run("cargo sim --bugs", 1, output))
+        self.assertRaisesRegex(FiguresError, "were not tested", check_all_mutants_tested, {"no-elr"})
+
+    def test_a_log_of_mutants_from_another_commit_or_machine(self) -> None:
+        def take(header: str, changed: list[str]) -> Run:
+            (self.directory / "log").write_text(f"9 seeds, 0 failed\r\x1b[K{header}\n{MUTANTS}=== simulator: passed\n")
+            with patch("provenance.changed_files", return_value=changed):
+                return saved_mutants_run(self.directory / "log", ORIGIN)
+
+        header = f"=== mutants of {'a' * 40} on example: cargo sim --bugs"
+        self.assertEqual(text("mutants", mutants=take(header, [])), text("mutants"))
+        self.assertRaisesRegex(FiguresError, "has no line", take, "", [])
+        self.assertRaisesRegex(FiguresError, "is of commit", take, header, ["broker/src/lib.rs"])
+        self.assertRaisesRegex(FiguresError, "is of commit", take, header.replace(" on", "-dirty on"), [])
+        self.assertRaisesRegex(FiguresError, "is from other", take, header.replace("example", "other"), [])
