@@ -105,7 +105,7 @@ class Launcher:
         """The arguments and environment with which a command uses the copied programs and its scratch directory."""
         variables = {name: value for name, value in os.environ.items() if not name.startswith("TIDEMARK_")}
         variables |= {"TMPDIR": str(scratch), "PYTHONPATH": ""}
-        line = f"{command.shown} {command.paths}".replace(SYSTEM_TEST, f"{RELEASE}/system --nocapture")
+        line = f"{command.shown} {command.hidden}".replace(SYSTEM_TEST, f"{RELEASE}/system --nocapture")
         line = line.replace(RELEASE, "{programs}")
         words = [word.format(programs=self.programs, scratch=scratch) for word in shlex.split(line)]
         while "=" in words[0]:

@@ -14,8 +14,8 @@ RELEASE = "target/release"
 class Command:
     # A command line for the repository's root, as the page shows it.
     shown: str
-    # Further arguments that only name paths, with the placeholders {programs} and {scratch}.
-    paths: str = ""
+    # Further arguments that only select input and output, with the placeholders {programs} and {scratch}.
+    hidden: str = ""
     # Benchmark programs that it starts.
     helpers: tuple[str, ...] = ()
 
@@ -37,7 +37,15 @@ def plan(quick: bool) -> dict[str, Section]:
     restart = f"{RELEASE}/restart --evict"
     pauses = f"{RELEASE}/pauses --only-kills --rounds {rounds} --clients"
     return {
-        "start-up": Section({"start": Command(f"STARTUP --rounds {size(15, 1)}")}),
+        "start-up": Section(
+            {
+                "start": Command(
+                    f"TIDEMARK_BINARIES={RELEASE} PYTHONPATH=deploy/python/src "
+                    f"python3 tests/python/packages/first_record.py --rounds {size(11, 1)}",
+                    "--json",
+                )
+            }
+        ),
         "recovery": Section(
             {
                 "large": Command(f"{restart} --mib {size(4096, 16)} --kills {size(10, 1)} --kill-mib {size(128, 4)}", JSON),

@@ -11,7 +11,7 @@ from launch import PRODUCT, REPOSITORY
 from saved import FiguresError, Origin, Run
 
 # A change to these files cannot change a result, other than through a command that the page shows.
-NEUTRAL = ("*.md", "docs", "deploy", ".ci", ".github", "benches/figures")
+NEUTRAL = ("*.md", "docs", ".ci", ".github", "benches/figures")
 # `.ci/long simulator` prints this line before it tests the mutants.
 MUTANTS_HEADER = re.compile(r"=== mutants of (\S+) on (\S+): (.+)")
 

@@ -1,5 +1,6 @@
 """Turns each section's raw results into Markdown. The fixed text describes only the method; results come from the data."""
 
+import json
 import re
 from collections.abc import Callable
 from statistics import median_high
@@ -96,7 +97,12 @@ def recovery(runs: Runs) -> str:
 
 
 def start_up(runs: Runs) -> str:
-    return "STARTUP"
+    *_, report = (line for line in runs["start"].output.splitlines() if line.startswith("{"))
+    rows = [
+        [nodes, *(spread([1000 * each[step] for each in rounds]) for step in ("start", "total"))]
+        for nodes, rounds in json.loads(report).items()
+    ]
+    return table(["Nodes of `tidemarkd --dev`", "Ready, ms", "First record consumed, ms"], rows)
 
 
 def scale(runs: Runs) -> str:

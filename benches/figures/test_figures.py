@@ -36,7 +36,7 @@ round-1: {"cut-one-way": 2}
 test result: ok. 1 passed; 0 failed
 """
 OUTPUTS = {
-    "start": "STARTUP",
+    "start": '{"1": [{"start": 0.1, "total": 0.3}], "3": [{"start": 0.5, "total": 1.0}]}\n',
     "versus": """| load | unit | broker | as Kafka | Kafka | 3 replicas |
 |------|------|--------|----------|-------|------------|
 | produce 1024 B x 8 | MB/s | 900 | 800 | 400 | 300 |
