@@ -95,7 +95,7 @@ def plan(quick: bool) -> dict[str, Section]:
             }
         ),
         "mirrors": Section(
-            {"mirror": Command(f"benches/stock/mirror.py --mib {size(384, 64)} --partitions {size(100, 10)}", PLACES)}
+            {"mirror": Command(f"benches/stock/mirror.py --mib {size(512, 64)} --partitions {size(100, 10)}", PLACES)}
         ),
         "failover": Section(
             {

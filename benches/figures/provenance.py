@@ -51,7 +51,9 @@ def saved_mutants_run(log: Path, origin: Origin) -> Run:
             raise FiguresError(f"{log} is of commit {commit}, but the binaries are of {origin.commit}; test the mutants again")
         if hostname != origin.hostname:
             raise FiguresError(f"{log} is from {hostname}, but this machine is {origin.hostname}; test the mutants here")
-    return Run(command.strip(), 0, text[headers[-1].end() :])
+    # The output of later suites may follow the summary.
+    results = re.split(r"(?<=\d found\n)", text[headers[-1].end() :], maxsplit=1)[0]
+    return Run(command.strip(), 0, results)
 
 
 def check_all_mutants_tested(tested: set[str]) -> None:

@@ -63,9 +63,10 @@ def throughput(runs: Runs) -> str:
 
 
 def failover(runs: Runs) -> str:
-    pauses = {(it["client"], it["brokers"]): it["killed"] for key in ("both", "tidemark") for it in runs[key].report["pauses"]}
+    measured = [*runs["both"].report["pauses"], *runs["tidemark"].report["pauses"]]
+    pauses = {(each["client"], each["brokers"]): spread(each["killed"]) for each in measured}
     rows = [
-        [name, spread(pauses[client, "Tidemark"]), spread(pauses[client, "Kafka"]) if (client, "Kafka") in pauses else "n/a"]
+        [name, pauses[client, "Tidemark"], pauses.get((client, "Kafka"), "not measured")]
         for client, name in PRODUCERS.items()
         if (client, "Tidemark") in pauses
     ]
@@ -76,7 +77,7 @@ def failover(runs: Runs) -> str:
             f"figures are the median and range of {counted(runs['both'].count('--rounds'), 'kill')}, or of {len(native)} for "
             "the native client."
         ),
-        table(["Client", "Tidemark, ms", "Kafka, ms"], [*rows, ["Native client", spread(native), "n/a"]]),
+        table(["Client", "Tidemark, ms", "Kafka, ms"], [*rows, ["Native client", spread(native), ""]]),
         paragraph(
             "Brokers have their default settings. Kafka waits for a session timeout. Tidemark notices the closed connections, "
             "and waits for `broker_session_timeout` only if a machine fails silently, which is not measured here."
@@ -160,7 +161,7 @@ def faults(runs: Runs) -> str:
     def total(pattern: str, text: str) -> int:
         return sum(map(int, re.findall(pattern, text, re.MULTILINE)))
 
-    counts = {}
+    counts: dict[str, tuple[float, ...]] = {}
     for key in ("namespaces", "proxies", "transactions"):
         runs[key].numbers(r"^test result: ok\. 1 passed")
     for key in ("namespaces", "proxies"):
@@ -178,7 +179,10 @@ def faults(runs: Runs) -> str:
     }
     rows = [[label, number(runs[key].seconds / 60), *(f"{it:,.0f}" for it in counts[key])] for key, label in labels.items()]
     return blocks(
-        "These [runs](testing.md) on three nodes found no anomaly; this page is not generated after one that does.",
+        paragraph(
+            "These [tests](testing.md) ran concurrently, each on three nodes of the measured build. They found no anomaly; "
+            "one would have kept this page from being generated."
+        ),
         table(["Run", "Minutes", "Faults", "Records checked"], rows),
     )
 
@@ -206,7 +210,7 @@ def mutants(runs: Runs) -> str:
 # The heading and text of each section, in the order of the page. Other pages link to the headings.
 TEXTS: dict[str, tuple[str, Callable[[Runs], str]]] = {
     "stock": ("Stock clients", stock),
-    "throughput": ("Throughput and latency", throughput),
+    "throughput": ("Large batches", throughput),
     "failover": ("Failover", failover),
     "recovery": ("Recovery time", recovery),
     "start-up": ("Start-up", start_up),

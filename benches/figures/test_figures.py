@@ -139,7 +139,7 @@ class Rendering(unittest.TestCase):
 
     def test_the_page_has_every_heading_that_a_document_links_to(self) -> None:
         headings = re.findall(r"^#+ (.*)", figures_page(measurements()), re.MULTILINE)
-        documents = [*REPOSITORY.glob("*.md"), *REPOSITORY.glob("docs/**/*.md")]
+        documents = [*REPOSITORY.glob("*.md"), *(REPOSITORY / "docs").rglob("*.md")]
         linked = {anchor for path in documents for anchor in re.findall(r"figures\.md#([\w-]+)", path.read_text())}
         self.assertEqual(linked - {heading.lower().replace(" ", "-") for heading in headings}, set())
 
@@ -236,7 +236,7 @@ class Refusals(unittest.TestCase):
 
     def test_a_log_of_mutants_from_another_commit_or_machine(self) -> None:
         def take(header: str, changed: list[str]) -> Run:
-            (self.directory / "log").write_text(f"9 seeds, 0 failed\r\x1b[K{header}\n{MUTANTS}=== simulator: passed\n")
+            (self.directory / "log").write_text(f"9 seeds, 0 failed\r\x1b[K{header}\n{MUTANTS}later: passed (3 s)\n")
             with patch("provenance.changed_files", return_value=changed):
                 return saved_mutants_run(self.directory / "log", ORIGIN)
 

@@ -100,10 +100,12 @@ class Benchmark:
             first = sample()
             wait_until(lambda: copied() >= self.options.mib * 1024, "the copy", timeout=3 * TIMEOUT)
             seconds, records, cpu_ns = (after - before for before, after in zip(first, sample(), strict=True))
+            if not records:
+                raise BenchmarkError("the copy was complete before it could be measured; raise --mib")
             lags = self.lags(consumer)
             consumer.close()
         rate = f"{records / 1024 / seconds:.0f} MiB/s, {cpu_ns / 1000 / records:.1f} µs of CPU per record"
-        print(f"{name}: {rate}; lag {statistics.median(lags):.0f} ms (p99 {statistics.quantiles(lags, n=100)[98]:.0f} ms)")
+        print(f"{name}: {rate}; lag {statistics.median(lags):.1f} ms (p99 {statistics.quantiles(lags, n=100)[98]:.1f} ms)")
 
     def lags(self, consumer: Consumer) -> list[float]:
         """Milliseconds from Kafka's acknowledgement of a record to its arrival at a consumer of the copy."""
