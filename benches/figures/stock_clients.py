@@ -11,7 +11,7 @@ from typeset import blocks, counted, listed, number, paragraph, table
 
 CLIENTS = {"java": "Java", "librdkafka": "librdkafka"}
 SYSTEMS = ("tidemark", "kafka")
-FOOTNOTE_MARKS = "¹²³⁴⁵⁶⁷⁸⁹"
+FOOTNOTE_MARKS = "ᵃᵇᶜᵈᵉᶠᵍʰⁱʲᵏ"
 SATURATED = 0.9
 
 # A client and a number of partitions.
@@ -71,8 +71,7 @@ class StockResults:
             texts[1] = f"**{texts[1]}**"
         for place, system in enumerate(SYSTEMS):
             caveats = {caveat for each in self.rounds[case, column.load, system] for caveat in each["caveats"]}
-            if marks := "".join(FOOTNOTE_MARKS[at] for at, caveat in enumerate(self.caveats) if caveat in caveats):
-                texts[place] += f"⁽{marks}⁾"
+            texts[place] += "".join(FOOTNOTE_MARKS[at] for at, caveat in enumerate(self.caveats) if caveat in caveats)
         overlap = min(ours) <= max(theirs) and min(theirs) <= max(ours)
         return (" ≈ " if overlap else " / ").join(texts)
 
@@ -109,7 +108,7 @@ class StockResults:
         peaks = [rounds for (_, load, _), rounds in self.rounds.items() if load == "peak"]
         busy = sum(median(each["metrics"]["busy_share"] for each in rounds) >= SATURATED for rounds in peaks)
         saturation = f"The CPUs were saturated at {busy} of the {len(peaks)} peaks, so a larger machine may give other ratios."
-        footnotes = "; ".join(f"⁽{FOOTNOTE_MARKS[at]}⁾ {caveat}" for at, caveat in enumerate(self.caveats))
+        footnotes = "; ".join(f"{FOOTNOTE_MARKS[at]}{caveat}" for at, caveat in enumerate(self.caveats))
         return " ".join(filter(None, [saturation if busy else "", footnotes and f"In at least one round: {footnotes}."]))
 
     def headline(self) -> str:

@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "stock"))
 from documents import figures_page, updated_readme
 from launch import REPOSITORY
 from plan import plan
-from provenance import check_all_mutants_tested, saved_mutants_run
+from provenance import check_all_mutants_tested, describe_origin, saved_mutants_run
 from regenerate import is_measured, render
 from saved import FiguresError, Measurement, Origin, Run, load_consistent
 from section_texts import TEXTS, section_text
@@ -172,8 +172,8 @@ class Rendering(unittest.TestCase):
                 each["caveats"].append("JIT compilers were still busy")
 
         disturbed = stock_text(stock_report(disturb))
-        self.assertIn("| Java, 12 | 40,000 ≈ 38,000⁽¹⁾ | 10 / 20 |", disturbed)
-        self.assertIn("⁽¹⁾ JIT compilers were still busy", disturbed)
+        self.assertIn("| Java, 12 | 40,000 ≈ 38,000ᵃ | 10 / 20 |", disturbed)
+        self.assertIn("ᵃJIT compilers were still busy", disturbed)
 
     def test_faults_and_records_are_summed_over_rounds(self) -> None:
         rows = re.findall(r"\| 1\.0 \| (\d+) \| (\d+) \|", text("faults"))
@@ -218,6 +218,20 @@ class Refusals(unittest.TestCase):
             replace(measurement, origin=replace(ORIGIN, quick=True)).save(self.directory, name)
         with patch("regenerate.REPOSITORY", self.directory):
             self.assertRaisesRegex(FiguresError, "quick run", render, self.directory, quick=False)
+
+    def test_binaries_that_are_not_of_the_checked_out_commit(self) -> None:
+        def origin(broker: str, client: str, changed: list[str]) -> Origin:
+            for name, version in (("tidemarkd", broker), ("tidemark", client)):
+                (self.directory / name).write_text(f"#!/bin/sh\necho '{name} {version}'\n")
+                (self.directory / name).chmod(0o755)
+            with patch("provenance.changed_files", return_value=changed):
+                return describe_origin(self.directory, quick=False)
+
+        version = "0.4.0 (0123abcd)"
+        self.assertEqual(origin(version, version, []).commit, "0123abcd")
+        self.assertRaisesRegex(FiguresError, "one commit", origin, version, "0.4.0 (ffffffff)", [])
+        self.assertRaisesRegex(FiguresError, "one commit", origin, "0.4.0", "0.4.0", [])
+        self.assertRaisesRegex(FiguresError, "Cargo.lock has changed", origin, version, version, ["Cargo.lock"])
 
     def test_a_missing_or_failed_round(self) -> None:
         report = stock_report()

@@ -4,13 +4,32 @@ import tempfile
 import unittest
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 from disk import IoCgroup
 from host import BenchmarkError, ProcessUsage
-from measure import SECOND, Snapshot, Trace, bottleneck, caveats, percentile, trace_metrics, usage_metrics, verify
+from measure import SECOND, Snapshot, Stalled, Trace, bottleneck, caveats, percentile, trace_metrics, usage_metrics, verify
 from report import Case, Result, Results, markdown
+from run import Benchmark
 
 MS = 10**6
+
+
+class Stalls(unittest.TestCase):
+    def measure(self, *outcomes: object) -> Mock:
+        benchmark = Mock(options=Mock(rounds=1, seconds=10), results=Mock(rounds=[]), run_round=Mock(side_effect=outcomes))
+        with patch("run.progress"), patch("run.caveats", return_value=[]):
+            Benchmark.measure(benchmark, Mock(), "kafka", Case("java", "peak", 0, None, 12))
+        return benchmark
+
+    def test_a_stalled_peak_round_is_replaced_by_a_longer_one_and_flagged(self) -> None:
+        benchmark = self.measure(Stalled(), {"verified_records": 1, "records_per_s": 1, "end_to_end_p50_ms": 1})
+        self.assertEqual([call.args[-1] for call in benchmark.run_round.call_args_list], [10, 40])
+        self.assertEqual([each.caveats for each in benchmark.results.rounds], [["a stalled round was replaced by a longer one"]])
+
+    def test_a_second_stall_is_a_failure(self) -> None:
+        benchmark = self.measure(Stalled(), Stalled())
+        self.assertEqual((benchmark.record_failure.call_count, benchmark.results.rounds), (1, []))
 
 
 class Traces(unittest.TestCase):
