@@ -94,12 +94,13 @@ class Benchmark:
 
             def sample() -> tuple[float, int, int]:
                 all_pids = [*pids, *(broker.pid for broker in target.brokers)]
-                return time.monotonic(), copied(), sum(process_usage(pid).cpu for pid in all_pids)
+                # Records are counted last, so that the CPU time of all that follow is included.
+                return time.monotonic(), sum(process_usage(pid).cpu for pid in all_pids), copied()
 
             wait_until(lambda: "load" in target.admin.list_topics(timeout=TIMEOUT).topics and copied() > 0, "the first record")
             first = sample()
             wait_until(lambda: copied() >= self.options.mib * 1024, "the copy", timeout=3 * TIMEOUT)
-            seconds, records, cpu_ns = (after - before for before, after in zip(first, sample(), strict=True))
+            seconds, cpu_ns, records = (after - before for before, after in zip(first, sample(), strict=True))
             if not records:
                 raise BenchmarkError("the copy was complete before it could be measured; raise --mib")
             lags = self.lags(consumer)
