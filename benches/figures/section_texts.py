@@ -201,7 +201,7 @@ def mutants(runs: Runs) -> str:
     results = mutant_results(runs["mutants"])
     seeds = [count for count in results.values() if count is not None]
     text = f"The [simulator](simulator.md) detected {len(seeds)} of {len(results)} injected bugs"
-    text += f", half of them within {counted(median_high(seeds), 'seed')}." if seeds else "."
+    text += f", half of those within {counted(median_high(seeds), 'seed')}." if seeds else "."
     if missed := [f"`{name}`" for name, count in results.items() if count is None]:
         text += f" Within its time limit, it did not detect {listed(missed)}."
     return paragraph(text)
