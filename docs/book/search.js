@@ -41,6 +41,7 @@
     setting configuration config`;
 
   // The first pattern that matches a section's address gives its weight. The rest, for contributors, have INTERNALS_WEIGHT.
+  /** @type {[RegExp, number][]} */
   const WEIGHTS = [
     [/^(concepts|guides\/testing)/, 1.35],
     [/^guides\//, 1.2],
@@ -117,11 +118,9 @@
   // The terms that can stand for one term of a question, with their weights. An unknown word may be half typed.
   function alternatives(index, term) {
     const longer = index.has(term) || term.includes(" ") ? [] : [...index.keys()].filter((known) => known.startsWith(term));
-    return new Map([
-      ...longer.map((known) => [known, PREFIX_WEIGHT]),
-      ...synonyms.filter((line) => line.includes(term)).flat().map((synonym) => [synonym, SYNONYM_WEIGHT]),
-      [term, 1],
-    ]);
+    const weights = new Map(longer.map((known) => [known, PREFIX_WEIGHT]));
+    for (const synonym of synonyms.filter((line) => line.includes(term)).flat()) weights.set(synonym, SYNONYM_WEIGHT);
+    return weights.set(term, 1);
   }
 
   function rank(index, sectionCount, question) {
@@ -155,7 +154,7 @@
   function highlightOnlyKeywords(question) {
     const keywords = (question.match(/[\w.-]*\w/g) ?? []).filter((word) => word.length > 2 && terms(word).length > 0);
     const wanted = terms(question);
-    for (const link of document.querySelectorAll("#mdbook-searchresults a")) {
+    for (const link of /** @type {NodeListOf<HTMLAnchorElement>} */ (document.querySelectorAll("#mdbook-searchresults a"))) {
       link.search = keywords.length > 0 ? `highlight=${encodeURIComponent(keywords.join(" "))}` : "";
     }
     for (const word of document.querySelectorAll("#mdbook-searchresults em")) {
