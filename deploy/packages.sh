@@ -71,8 +71,9 @@ tidemark ($version-1) unstable; urgency=medium
 
  -- $maintainer  $(date --utc --rfc-email --date "@$SOURCE_DATE_EPOCH")
 CHANGES
-  # Nothing is compiled here, so the other architecture's build dependencies are not needed.
-  (cd "$source" && dpkg-buildpackage --build=binary --no-sign --no-check-builddeps --host-arch "${DEBIAN_ARCH[$arch]}")
+  # Nothing is compiled or tested here, so the other architecture's tools are not needed.
+  DEB_BUILD_OPTIONS="nocheck ${DEB_BUILD_OPTIONS-}" env --chdir "$source" \
+    dpkg-buildpackage --build=binary --no-sign --no-check-builddeps --host-arch "${DEBIAN_ARCH[$arch]}"
   mv "$work"/tidemark_*.deb "$packages"
 }
 
