@@ -51,6 +51,13 @@ libraries_of() {
   echo "$libraries"
 }
 
+# Copies the program $1 to $2 without debug information. Backtraces need its symbols. Rust's objcopy knows every architecture.
+strip_debug() {
+  LD_LIBRARY_PATH=$(rustc --print sysroot)/lib "$(rustc --print target-libdir)/../bin/rust-objcopy" --strip-debug "$1" "$2"
+  chmod 0755 "$2"
+  [[ $(readelf --section-headers "$2") == *.symtab* ]] || warnings+=("$1 has no symbols, so its backtraces name no functions")
+}
+
 # Packages the directory $2 for architecture $1.
 debian_package() {
   local arch=$1 contents=$2 source=$work/debian-$1 libraries
@@ -85,12 +92,15 @@ archive() {
 
 # Checks the programs of architecture $1 in the directory $2, and builds their four packages.
 package_programs() {
-  local arch=$1 programs=$2 name=tidemark-$version-$1-linux run glibc
+  local arch=$1 programs=$2 name=tidemark-$version-$1-linux program run glibc
   local contents=$work/$name
   mapfile -t run < <(emulator "$arch")
 
   # What the packages hold, as it lies below /usr or /usr/local.
-  install -D --target-directory "$contents/bin" "$programs"/{tidemarkd,tidemark}
+  mkdir -p "$contents/bin"
+  for program in tidemarkd tidemark; do
+    strip_debug "$programs/$program" "$contents/bin/$program"
+  done
   deploy/check-programs.sh "$contents/bin" "$arch" "$version ($commit)" "${run[@]}"
   glibc=$(glibc_of "$contents"/bin/*)
   if ! printf '%s\n' "$glibc" "$GLIBC" | sort --version-sort --check=quiet; then
@@ -160,8 +170,10 @@ if [[ -n $(git status --porcelain) ]]; then
 fi
 
 if [[ -z $prebuilt ]]; then
+  # Asked to strip debug information, Zig's linker would drop the symbols too.
+  unstripped=(--config=profile.release.package.tidemark-{broker,cli}.strip=false)
   for arch in "${architectures[@]}"; do
-    TIDEMARK_COMMIT=$commit deploy/cross.sh build "$arch-unknown-linux-gnu.$GLIBC" \
+    TIDEMARK_COMMIT=$commit deploy/cross.sh build "$arch-unknown-linux-gnu.$GLIBC" "${unstripped[@]}" \
       --release --locked --no-default-features -p tidemark-broker -p tidemark-cli -p tidemark-contents
   done
 fi
