@@ -76,7 +76,8 @@ def pytest(suite: Suite) -> None:
 def installers(suite: Suite) -> None:
     """Each installation runs its own programs, although another one is on PATH."""
     sandbox, base = suite.python, suite.sandbox.root / "installed"
-    pip = [sys.executable, *PIP_INSTALL, "--no-index", "--no-warn-script-location", "--break-system-packages", str(suite.wheel)]
+    pip = [sys.executable, *PIP_INSTALL, "--no-index", "--ignore-installed", "--no-warn-script-location", str(suite.wheel)]
+    pip += ["--break-system-packages", "--root-user-action=ignore"]
     uv = ["uv", "--quiet", "--offline", "--cache-dir", str(base / "cache")]
     uv_pip = [*uv, "pip", "install", "--python", sys.executable, str(suite.wheel)]
     site = base / f"lib/python3.{sys.version_info.minor}/site-packages"
@@ -148,7 +149,10 @@ def killed_runners(suite: Suite) -> None:
 
 def killed_while_starting(suite: Suite) -> None:
     sandbox = suite.python
-    script = "import tidemark, time; tidemark.start(3); time.sleep(600)"
+    script = """import signal, time, tidemark
+signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job inherits an ignored SIGINT.
+tidemark.start(3)
+time.sleep(600)"""
     for stop in (signal.SIGKILL, signal.SIGINT):
         for delay_s in (0, 0.01, 0.03, 0.1, 0.3):
             with sandbox.started(sandbox.root / "output", "python", "-c", script) as runner:
