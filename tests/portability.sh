@@ -56,7 +56,11 @@ cluster() (
   tidemark consume Orders --exit-at-end | cmp - <(cat before after)
 
   # Portable builds assume a file system that ignores case, where these topics would have the same directory.
-  tidemark topic create orders --partitions 1 --replication-factor 2
+  # The second is created, but the command reports that its log cannot be opened.
+  if tidemark topic create orders --partitions 1 --replication-factor 2; then
+    echo "the conflict of Orders and orders was not reported" >&2
+    exit 1
+  fi
   eventually grep --quiet 'the file system ignores case' log
   tidemark topic delete Orders --yes
   tidemark produce orders --value only
