@@ -1,0 +1,92 @@
+"""Records for the examples to process, and failures of nodes meanwhile."""
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+
+from confluent_kafka import Producer
+from nodes import Nodes
+from processes import wait_until
+
+# The test's own user. The examples have only the ACLs that their guide grants.
+CHECKER = "checker"
+INTERVAL_S = 0.02
+KEYS = 12
+
+Record = tuple[str, str]
+
+
+@dataclass
+class Feed:
+    """Sends numbered records, whose values are unique, until it is stopped."""
+
+    sent: list[Record] = field(default_factory=list)
+
+    @contextlib.contextmanager
+    def running(self, send: Callable[[str, str], None], value: str) -> Iterator[None]:
+        stop = threading.Event()
+
+        def run() -> None:
+            while not stop.wait(INTERVAL_S):
+                record = f"customer-{len(self.sent) % KEYS}", value.format(len(self.sent))
+                send(*record)
+                self.sent.append(record)
+
+        with ThreadPoolExecutor(1) as pool:
+            thread = pool.submit(run)
+            try:
+                yield
+            finally:
+                stop.set()
+                thread.result()
+
+    def await_progress(self, processed: Callable[[], set[Record]]) -> None:
+        """Waits until all records so far, and a later one of each key, are processed."""
+        count = len(self.sent) + KEYS
+        wait_until("further records", lambda: len(self.sent) >= count)
+        self.await_first(count, processed)
+
+    def await_first(self, count: int, processed: Callable[[], set[Record]]) -> None:
+        try:
+            wait_until(f"{count} records to be processed", lambda: processed().issuperset(self.sent[:count]))
+        except AssertionError as error:
+            with contextlib.suppress(AssertionError):
+                missing = sorted(set(self.sent[:count]) - processed())
+                error.add_note(f"{len(missing)} are missing, such as {missing[:5]}")
+            raise
+
+    def kill_each_node(self, nodes: Nodes, processed: Callable[[], set[Record]]) -> None:
+        """One after another, so that every leader and coordinator is hit. Processing must continue while a node is down."""
+        self.await_progress(processed)
+        for node in nodes.ports:
+            nodes.kill(node)
+            self.await_progress(processed)
+            nodes.start(node)
+            await_health(nodes)
+
+
+def await_health(nodes: Nodes) -> None:
+    nodes.cli("cluster", "health", "--wait", "80s")
+
+
+@contextlib.contextmanager
+def producing(nodes: Nodes, topic: str) -> Iterator[Callable[[str, str], None]]:
+    producer = Producer({**nodes.librdkafka(CHECKER), "enable.idempotence": True, "partitioner": "murmur2_random"})
+    yield lambda key, value: producer.produce(topic, key=key, value=value)
+    assert producer.flush(60) == 0
+
+
+def produce_aborted(nodes: Nodes, topic: str) -> None:
+    producer = Producer({**nodes.librdkafka(CHECKER), "transactional.id": CHECKER})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce(topic, key="nobody", value="aborted")
+    producer.flush()
+    producer.abort_transaction()
+
+
+def committed(nodes: Nodes, topic: str) -> list[Record]:
+    text = nodes.cli("consume", topic, "--offset", "earliest", "--exit-at-end", "--read-committed", "--format", r"%k:%s\n")
+    return [(key, value) for key, value in (line.split(":", 1) for line in text.splitlines())]
