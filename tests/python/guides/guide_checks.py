@@ -124,7 +124,7 @@ def transactions(project: Project, nodes: Nodes) -> None:
     expected = Counter((key, f"invoice for {value}") for key, value in feed.sent)
     written = Counter(committed(nodes, "invoices"))
     assert written == expected, f"extra: {written - expected}; missing: {expected - written}"
-    placements = set(nodes.cli("consume", "orders", "--offset", "earliest", "--exit-at-end", "--format", r"%k:%p\n").split())
+    placements = set(nodes.cli("consume", "orders", "--exit-at-end", "--format", r"%k:%p\n").split())
     assert len(placements) == len({it.split(":")[0] for it in placements}), f"clients disagree on partitions: {placements}"
     print(f"  {written.total()} invoices, {first.restarts} restarts")
 
@@ -148,7 +148,7 @@ def schemas(project: Project, nodes: Nodes) -> None:
         runs += 1
         nodes.start(node)
         await_health(nodes)
-    decoded = nodes.cli("consume", "payments", "--offset", "earliest", "--exit-at-end", "--decode")
+    decoded = nodes.cli("consume", "payments", "--exit-at-end", "--decode")
     assert [json.loads(line) for line in decoded.splitlines()] == runs * [{"customer": "ann", "cents": 1250}], decoded
 
 

@@ -88,5 +88,5 @@ def produce_aborted(nodes: Nodes, topic: str) -> None:
 
 
 def committed(nodes: Nodes, topic: str) -> list[Record]:
-    text = nodes.cli("consume", topic, "--offset", "earliest", "--exit-at-end", "--read-committed", "--format", r"%k:%s\n")
+    text = nodes.cli("consume", topic, "--exit-at-end", "--read-committed", "--format", r"%k:%s\n")
     return [(key, value) for key, value in (line.split(":", 1) for line in text.splitlines())]

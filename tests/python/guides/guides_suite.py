@@ -6,6 +6,7 @@ It needs confluent-kafka, and Maven, Go or npm for their guides. `.ci/long guide
 """
 
 import argparse
+import copy
 import sys
 import tempfile
 import time
@@ -32,16 +33,17 @@ def check_guide(site: Site, guide: str) -> None:
             print(f"{guide}: {check.__name__}", flush=True)
             check(project, nodes)
 
+    print(f"{guide}: without security", flush=True)
+    plain = copy.copy(project)
+    with site.nodes("plain") as nodes:
+        (site.directory / "plain.conf").write_text(f"bootstrap.servers={nodes.brokers}\n")
+        plain.variables = project.variables | {"KAFKA_CONFIG": "plain.conf"}
+        plain.variables |= {"SPRING_PROFILES_ACTIVE": "default", "SPRING_KAFKA_BOOTSTRAP_SERVERS": nodes.brokers}
+        schemas(plain, nodes)
+
     print(f"{guide}: own_tests", flush=True)
     own_tests(project)
     assert not project.unused_sections, f"no check runs the commands of {project.unused_sections}"
-
-    print(f"{guide}: without security", flush=True)
-    with site.nodes("plain") as nodes:
-        (site.directory / "plain.conf").write_text(f"bootstrap.servers={nodes.brokers}\n")
-        project.variables |= {"KAFKA_CONFIG": "plain.conf"}
-        project.variables |= {"SPRING_PROFILES_ACTIVE": "default", "SPRING_KAFKA_BOOTSTRAP_SERVERS": nodes.brokers}
-        schemas(project, nodes)
 
 
 def main() -> None:
