@@ -21,7 +21,7 @@ RESTARTS_MAX = 12
 def produce_and_consume(project: Project, nodes: Nodes) -> None:
     [produce], [consume] = project.prepare("Produce", nodes), project.prepare("Consume", nodes)
     project.check(produce)
-    feed = Feed([("ann", "tea")])
+    feed = Feed([("ann", "tea")], backlog_max=200)
     with project.start("consume", consume) as consumer, project.start("produce", produce) as producer:
         assert (stdin := producer.process.stdin)
 

@@ -1,6 +1,7 @@
 """Records for the examples to process, and failures of nodes meanwhile."""
 
 import contextlib
+import math
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +24,9 @@ class Feed:
     """Sends numbered records, whose values are unique, until it is stopped."""
 
     sent: list[Record] = field(default_factory=list)
+    # Sending pauses while so many records are not known to be processed.
+    backlog_max: float = math.inf
+    processed_count: int = 0
 
     @contextlib.contextmanager
     def running(self, send: Callable[[str, str], None], value: str) -> Iterator[None]:
@@ -30,6 +34,8 @@ class Feed:
 
         def run() -> None:
             while not stop.wait(INTERVAL_S):
+                if len(self.sent) - self.processed_count >= self.backlog_max:
+                    continue
                 record = f"customer-{len(self.sent) % KEYS}", value.format(len(self.sent))
                 send(*record)
                 self.sent.append(record)
@@ -44,13 +50,16 @@ class Feed:
 
     def await_progress(self, processed: Callable[[], set[Record]]) -> None:
         """Waits until all records so far, and a later one of each key, are processed."""
-        count = len(self.sent) + KEYS
-        wait_until("further records", lambda: len(self.sent) >= count)
-        self.await_first(count, processed)
+        self.await_first(len(self.sent) + KEYS, processed)
 
     def await_first(self, count: int, processed: Callable[[], set[Record]]) -> None:
+        def is_done() -> bool:
+            records = processed()
+            self.processed_count = len(records)
+            return len(self.sent) >= count and records.issuperset(self.sent[:count])
+
         try:
-            wait_until(f"{count} records to be processed", lambda: processed().issuperset(self.sent[:count]))
+            wait_until(f"{count} records to be processed", is_done)
         except AssertionError as error:
             with contextlib.suppress(AssertionError):
                 missing = sorted(set(self.sent[:count]) - processed())
@@ -59,8 +68,8 @@ class Feed:
 
     def kill_each_node(self, nodes: Nodes, processed: Callable[[], set[Record]]) -> None:
         """One after another, so that every leader and coordinator is hit. Processing must continue while a node is down."""
-        self.await_progress(processed)
         for node in nodes.ports:
+            self.await_progress(processed)
             nodes.kill(node)
             self.await_progress(processed)
             nodes.start(node)

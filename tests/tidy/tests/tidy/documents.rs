@@ -43,8 +43,9 @@ fn commands_pass_options_straight_to_an_alias() {
 fn links_between_documents_lead_somewhere() {
     for document in tracked(".md") {
         let folder = root().join(&document).parent().map(Path::to_path_buf).expect("in a folder");
-        for target in read(&document).split("](").skip(1).filter_map(|rest| rest.split(')').next())
-        {
+        // In a code block, `](` belongs to the code.
+        let prose: String = read(&document).split("\n```").step_by(2).collect();
+        for target in prose.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if target.contains("://") {
                 continue;
             }
