@@ -61,9 +61,9 @@ def running(command: Sequence[str | Path], log: Path, variables: Mapping[str, st
             process.kill()
 
 
-def wait_until(what: str, condition: Callable[[], T | None]) -> T:
+def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = PATIENCE_S) -> T:
     """Returns the first true value."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + timeout_s
     while not (value := condition()):
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
         time.sleep(0.1)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from guide_page import Command
 from guide_project import Program, Project
-from guide_traffic import Feed, Record, await_health, committed, produce_aborted, producing
+from guide_traffic import PROGRESS_TIMEOUT_S, Feed, Record, await_health, committed, produce_aborted, producing
 from nodes import Nodes
 from processes import wait_until
 
@@ -82,13 +82,13 @@ class Invoicing:
         def attempt() -> str | None:
             self.supervise()
             self.program.process.send_signal(signal.SIGSTOP)
-            for transaction in json.loads(self.nodes.cli("txn", "list", "-o", "json"))["transactions"]:
-                if transaction["status"] == "ongoing":
-                    return str(transaction["transactional_id"])
+            for name, status in statuses(self.nodes).items():
+                if status == "ongoing":
+                    return name
             self.program.process.send_signal(signal.SIGCONT)
             return None
 
-        return wait_until("an open transaction", attempt)
+        return wait_until("an open transaction", attempt, PROGRESS_TIMEOUT_S)
 
 
 def transactions(project: Project, nodes: Nodes) -> None:
@@ -116,7 +116,7 @@ def transactions(project: Project, nodes: Nodes) -> None:
 
             if "INSTANCE" in command.variables:
                 stack.enter_context(project.start("invoicing-2", dataclasses.replace(command, variables={"INSTANCE": "2"})))
-                wait_until("the second instance to write", lambda: "shop-invoicing-2" in committing_ids(nodes))
+                wait_until("the second instance", lambda: has_written(nodes, "shop-invoicing-2"), PROGRESS_TIMEOUT_S)
                 feed.await_progress(invoiced)
         feed.await_first(len(feed.sent), invoiced)
         nodes.cli("group", "lag", "shop-invoicing", "--wait", "60s")
@@ -129,9 +129,13 @@ def transactions(project: Project, nodes: Nodes) -> None:
     print(f"  {written.total()} invoices, {first.restarts} restarts")
 
 
-def committing_ids(nodes: Nodes) -> str:
+def statuses(nodes: Nodes) -> dict[str, str]:
     listed = json.loads(nodes.cli("txn", "list", "-o", "json"))["transactions"]
-    return " ".join(it["transactional_id"] for it in listed if it["status"] != "empty")
+    return {it["transactional_id"]: it["status"] for it in listed}
+
+
+def has_written(nodes: Nodes, prefix: str) -> bool:
+    return any(name.startswith(prefix) and status != "empty" for name, status in statuses(nodes).items())
 
 
 def schemas(project: Project, nodes: Nodes) -> None:

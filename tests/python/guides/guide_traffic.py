@@ -15,6 +15,8 @@ from processes import wait_until
 CHECKER = "checker"
 INTERVAL_S = 0.02
 KEYS = 12
+# It includes the start of a Spring application on a busy machine.
+PROGRESS_TIMEOUT_S = 240
 
 Record = tuple[str, str]
 
@@ -59,7 +61,7 @@ class Feed:
             return len(self.sent) >= count and records.issuperset(self.sent[:count])
 
         try:
-            wait_until(f"{count} records to be processed", is_done)
+            wait_until(f"{count} records to be processed", is_done, PROGRESS_TIMEOUT_S)
         except AssertionError as error:
             with contextlib.suppress(AssertionError):
                 missing = sorted(set(self.sent[:count]) - processed())
