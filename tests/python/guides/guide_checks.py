@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from guide_page import Command
 from guide_project import Program, Project
-from guide_traffic import PROGRESS_TIMEOUT_S, Feed, Record, await_health, committed, produce_aborted, producing
+from guide_traffic import PROGRESS_TIMEOUT_S, Feed, Record, await_health, committed, fence, produce_aborted, producing
 from nodes import Nodes
 from processes import wait_until
 
@@ -107,6 +107,10 @@ def transactions(project: Project, nodes: Nodes) -> None:
 
             # The same happens to a transaction that times out.
             nodes.cli("txn", "abort", first.suspend_in_transaction(), "--yes")
+            first.program.process.send_signal(signal.SIGCONT)
+            feed.await_progress(invoiced)
+
+            fence(nodes, first.suspend_in_transaction())
             first.program.process.send_signal(signal.SIGCONT)
             feed.await_progress(invoiced)
 

@@ -98,6 +98,10 @@ def produce_aborted(nodes: Nodes, topic: str) -> None:
     producer.abort_transaction()
 
 
+def fence(nodes: Nodes, transactional_id: str) -> None:
+    Producer({**nodes.librdkafka(CHECKER), "transactional.id": transactional_id}).init_transactions()
+
+
 def committed(nodes: Nodes, topic: str) -> list[Record]:
     text = nodes.cli("consume", topic, "--exit-at-end", "--read-committed", "--format", r"%k:%s\n")
     return [(key, value) for key, value in (line.split(":", 1) for line in text.splitlines())]

@@ -31,7 +31,9 @@ def check_guide(site: Site, guide: str) -> None:
         # In the order of the page, so that no example has the ACLs of a later one.
         for check in (produce_and_consume, failed_delivery, transactions, schemas, queues):
             print(f"{guide}: {check.__name__}", flush=True)
+            began = time.monotonic()
             check(project, nodes)
+            print(f"  {time.monotonic() - began:.0f} s")
 
     print(f"{guide}: without security", flush=True)
     plain = copy.copy(project)
