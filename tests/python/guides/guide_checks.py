@@ -16,6 +16,9 @@ from nodes import Nodes
 from processes import wait_until
 
 RESTARTS_MAX = 12
+# A job whose delivery was lost waits 30 s for its lock to expire. Java's share consumer would wait for as long as the
+# metadata lists the dead leader as a broker.
+QUEUE_PAUSE_MAX_S = 50
 
 
 def produce_and_consume(project: Project, nodes: Nodes) -> None:
@@ -167,7 +170,7 @@ def await_leaders(nodes: Nodes) -> None:
 def queues(project: Project, nodes: Nodes) -> None:
     [command] = project.prepare("Job", nodes)
     nodes.cli("produce", "emails", "--key", "nobody", stdin="not-an-address\n")
-    feed = Feed()
+    feed = Feed(backlog_max=200)
     with project.start("mailer-1", command) as first, project.start("mailer-2", command) as second:
 
         def mailed() -> set[Record]:
@@ -177,12 +180,13 @@ def queues(project: Project, nodes: Nodes) -> None:
             return {job for job in list(feed.sent) if f"mailed {job[1]}" in lines}
 
         with producing(nodes, "emails") as send, feed.running(send, "user-{}@example.com"):
-            feed.kill_each_node(nodes, mailed)
+            pause_s = feed.kill_each_node(nodes, mailed)
         feed.await_first(len(feed.sent), mailed)
         nodes.cli("group", "lag", "shop-mailer", "--wait", "60s")
         assert set(command.output) <= {*first.lines(), *second.lines()}
     assert set(committed(nodes, "emails.dead")) == {("nobody", "not-an-address")}
-    print(f"  {len(feed.sent)} jobs")
+    print(f"  {len(feed.sent)} jobs, longest pause {pause_s:.0f} s")
+    assert pause_s < QUEUE_PAUSE_MAX_S, "the workers were slow to find the new leader"
 
 
 def own_tests(project: Project) -> None:

@@ -3,6 +3,7 @@
 import contextlib
 import math
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -68,14 +69,18 @@ class Feed:
                 error.add_note(f"{len(missing)} are missing, such as {missing[:5]}")
             raise
 
-    def kill_each_node(self, nodes: Nodes, processed: Callable[[], set[Record]]) -> None:
-        """One after another, so that every leader and coordinator is hit. Processing must continue while a node is down."""
+    def kill_each_node(self, nodes: Nodes, processed: Callable[[], set[Record]]) -> float:
+        """Processing must continue while each is down. Returns the longest time that this took, in seconds."""
+        pauses = []
         for node in nodes.ports:
             self.await_progress(processed)
             nodes.kill(node)
+            killed = time.monotonic()
             self.await_progress(processed)
+            pauses.append(time.monotonic() - killed)
             nodes.start(node)
             await_health(nodes)
+        return max(pauses)
 
 
 def await_health(nodes: Nodes) -> None:
