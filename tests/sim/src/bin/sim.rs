@@ -243,8 +243,9 @@ fn test_mutants(args: &Args, named: &[String]) -> ExitCode {
         known.iter().filter(|name| named.is_empty() || named.contains(name)).collect();
     let mut found = 0;
     for name in &tested {
-        let scenarios = [("mirror-", "--mirror"), ("queue-", "--queues")];
+        let scenarios = [("mirror-", "--mirror"), ("queue-", "--queues"), ("bucket-", "--bucket")];
         let scenario = scenarios.iter().find(|it| name.starts_with(it.0)).map(|it| it.1.to_owned());
+        let scenario = scenario.filter(|flag| !arguments.contains(flag));
         match build.test(name, &arguments.iter().cloned().chain(scenario).collect::<Vec<_>>()) {
             Ok(tested) => {
                 found += usize::from(tested.outcome.starts_with("found"));
@@ -254,7 +255,7 @@ fn test_mutants(args: &Args, named: &[String]) -> ExitCode {
         }
     }
     println!("{found} of {} found", tested.len());
-    ExitCode::SUCCESS
+    if found == tested.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// A random first seed, so that successive runs explore different seeds.
