@@ -25,7 +25,10 @@ use tokio::{
 };
 
 use crate::{
-    config::{self, CommandLine, Dev, ENVIRONMENT_LOG, NodeConfig, UsageError, value::{Kind as _, LogLevel}},
+    config::{
+        self, CommandLine, Dev, ENVIRONMENT_LOG, NodeConfig, UsageError,
+        value::{Kind as _, LogLevel},
+    },
     metrics::Metrics,
     process::{
         clock::Clock,
