@@ -93,6 +93,8 @@ fn every_metric_that_the_documents_mention_exists() {
         let mentioned = words(&text)
             .filter(|word| word.starts_with("tidemark_") || word.starts_with("process_"));
         let missing: BTreeSet<_> = mentioned
+            // The name of the Debian package's file continues with its version.
+            .filter(|word| !word.ends_with("_0"))
             .filter(|word| !crates.contains(*word) && !known.contains_key(base_name(word, &known)))
             .collect();
         assert!(missing.is_empty(), "{document}: no such metrics: {missing:?}");

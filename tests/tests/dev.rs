@@ -80,10 +80,10 @@ fn records_survive_the_death_of_each_leader_in_turn() -> Result<()> {
     let cli = Cli::at(text(&dev.response()?, "bootstrap_servers").to_owned());
     cli.done(&["topic", "create", "orders"]);
     for round in 0..3 {
-        let described = cli.done(&["topic", "describe", "orders", "-o", "json"]).json();
+        let listed = cli.done(&["partition", "list", "orders", "-o", "json"]).json();
         let killed = dev.ask(if round == 0 { "kill-leader" } else { "kill-leader orders 0" })?;
         let node = killed["node"].as_u64().context("a node")?;
-        assert_eq!(described["partitions"][0]["leader"], node);
+        assert_eq!(listed["partitions"][0]["leader"], node);
         let dead = &killed["nodes"][usize::try_from(node)? - 1];
         assert_eq!(dead["running"], false);
         assert_ne!(killed["schema_registry_url"], dead["url"]);
