@@ -148,8 +148,14 @@ impl Invocation {
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, UsageError> {
-        let CommandLine { check_config, stop_with_stdin, config, .. } =
+        let CommandLine { check_config, stop_with_stdin, config, dev, address_file, .. } =
             CommandLine::parse(arguments, environment)?;
+        // The caller cannot act on them, and would run an ordinary broker instead.
+        if dev.is_some() || address_file.is_some() {
+            let problem = "an embedded broker does not support --dev or \
+                           --advertised-address-file; run the program `tidemarkd` instead";
+            return Err(ConfigError { problems: vec![problem.to_owned()] }.into());
+        }
         Ok(Self { check_config, stop_with_stdin, config: Config::new(config) })
     }
 }
@@ -157,6 +163,14 @@ impl Invocation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flags_that_an_embedded_broker_would_ignore_are_refused() {
+        for flag in ["--dev", "--advertised-address-file=address"] {
+            let error = Invocation::parse(["tidemarkd".into(), flag.into()], []).unwrap_err();
+            assert!(error.to_string().contains("embedded broker"), "{error}");
+        }
+    }
 
     #[test]
     fn a_change_to_a_public_field_reaches_the_broker() {
