@@ -11,7 +11,7 @@ const CHOSEN: [&str; 5] = ["node_id", "data_dir", "security_dir", "controllers",
 const ADDRESSES: [&str; 5] =
     ["listen", "http_listen", "advertised_address", "listeners", "advertised_listeners"];
 
-/// The part that a process plays in a temporary cluster.
+/// The role of a process in a temporary cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dev {
     Supervisor { nodes: u16, is_secured: bool },
@@ -33,8 +33,9 @@ impl Dev {
         match self {
             Self::Supervisor { nodes, .. } => {
                 let chosen = given(CHOSEN).map(|name| {
-                    let flag = flag_name(name);
-                    format!("--dev chooses `{name}` itself; remove --{flag}, or run without --dev")
+                    format!(
+                        "--dev chooses `{name}` itself; remove that setting, or run without --dev"
+                    )
                 });
                 let file = has_address_file.then_some("advertised_address_file");
                 let shared = given(ADDRESSES).chain(file).filter(|_| nodes > 1).map(|name| {

@@ -214,8 +214,8 @@ impl PartitionView {
             let why = problem.as_deref().unwrap_or("retry, or see `tidemark bucket status`");
             let name = self.name();
             let message = format!(
-                "older records of {name} are in the bucket, and the leader has not loaded their \
-                 manifest: {why}"
+                "older records of {name} may be in the bucket, and the leader has not loaded or \
+                 checked their manifest: {why}"
             );
             Failure::new(ErrorCode::NotReady, message)
         })

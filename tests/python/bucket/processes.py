@@ -6,6 +6,8 @@ import os
 import signal
 import socket
 import subprocess
+import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -13,6 +15,7 @@ from typing import TypeVar
 
 HOST = "127.0.0.1"
 PATIENCE_S = 90
+LOG_LINES_SHOWN = 25
 PR_SET_PDEATHSIG = 1
 PRCTL = ctypes.CDLL(None).prctl
 
@@ -87,3 +90,15 @@ def await_port(process: subprocess.Popen[bytes], port: int) -> None:
             return probe.connect_ex((HOST, port)) == 0
 
     wait_until(f"port {port}", is_listening)
+
+
+@contextlib.contextmanager
+def scenario_directory() -> Iterator[Path]:
+    """A temporary directory. If the scenario fails, the end of each log in it is printed."""
+    with tempfile.TemporaryDirectory() as directory:
+        try:
+            yield Path(directory)
+        except BaseException:
+            for log in sorted(Path(directory).glob("*.log")):
+                print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
+            raise

@@ -7,17 +7,15 @@ It needs `confluent-kafka`. `cargo test topic_defaults::` installs it and runs e
 
 import argparse
 import faulthandler
-import sys
-import tempfile
 from pathlib import Path
 
 from accepted_requests import classic_joins, heartbeats, invalid_names, oldest_acls, replaced_settings, reported_settings
 from default_scenarios import configured, dead_letters, dynamic, large_batches, permissions
 from moved_topics import copied, mirrored, restored
 from nodes import Site
+from processes import scenario_directory
 
 DEADLINE_S = 600
-LOG_LINES_SHOWN = 25
 DEFAULTS = (dynamic, large_batches, configured, dead_letters, permissions, restored, mirrored, copied)
 REQUESTS = (heartbeats, classic_joins, invalid_names, oldest_acls, replaced_settings, reported_settings)
 SCENARIOS = {it.__name__: it for it in DEFAULTS + REQUESTS}
@@ -30,13 +28,8 @@ def main() -> None:
     arguments = parser.parse_args()
     for scenario in arguments.scenarios:
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
-        with tempfile.TemporaryDirectory() as directory:
-            try:
-                SCENARIOS[scenario](Site(arguments.programs.resolve(), Path(directory), ""))
-            except BaseException:
-                for log in sorted(Path(directory).glob("*.log")):
-                    print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
-                raise
+        with scenario_directory() as directory:
+            SCENARIOS[scenario](Site(arguments.programs.resolve(), directory, ""))
     print("ok")
 
 

@@ -7,8 +7,6 @@ It needs the packages of `requirements.txt`. `cargo test gateway::` and `.ci/lon
 
 import argparse
 import faulthandler
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -18,6 +16,7 @@ from guards import hosts, limits, rights
 from lost_leader import failover
 from nodes import Site
 from pages import browser
+from processes import scenario_directory
 from record_routes import grpcurl, records
 from registry_cases import cases
 from registry_routes import readable, routes
@@ -25,7 +24,6 @@ from rest_proxy import proxy
 from serializers import others, python
 
 DEADLINE_S = 600
-LOG_LINES_SHOWN = 25
 SCENARIOS = {
     it.__name__: it for it in (routes, readable, records, rights, hosts, limits, browser, failover, python, others, grpcurl)
 }
@@ -43,14 +41,9 @@ def run(scenarios: Mapping[str, Callable[[Site], None]], description: str | None
     for scenario in arguments.scenarios:
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
         began = time.monotonic()
-        with tempfile.TemporaryDirectory() as directory:
-            try:
-                site = Site(arguments.programs.resolve(), Path(directory), arguments.jars, arguments.seeds, arguments.previous)
-                scenarios[scenario](site)
-            except BaseException:
-                for log in sorted(Path(directory).glob("*.log")):
-                    print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
-                raise
+        with scenario_directory() as directory:
+            site = Site(arguments.programs.resolve(), directory, arguments.jars, arguments.seeds, arguments.previous)
+            scenarios[scenario](site)
         print(f"{scenario}: {time.monotonic() - began:.0f} s", flush=True)
     print("ok")
 

@@ -7,8 +7,6 @@ It needs confluent-kafka, and Maven, Go or npm for their guides. `.ci/long guide
 
 import argparse
 import copy
-import sys
-import tempfile
 import time
 from pathlib import Path
 
@@ -16,8 +14,7 @@ from guide_checks import failed_delivery, own_tests, produce_and_consume, queues
 from guide_project import Project
 from guide_traffic import CHECKER
 from nodes import Site
-
-LOG_LINES_SHOWN = 25
+from processes import scenario_directory
 
 
 def check_guide(site: Site, guide: str) -> None:
@@ -55,13 +52,8 @@ def main() -> None:
     arguments = parser.parse_args()
     for guide in arguments.guides:
         began = time.monotonic()
-        with tempfile.TemporaryDirectory() as directory:
-            try:
-                check_guide(Site(arguments.programs.resolve(), Path(directory), ""), guide)
-            except BaseException:
-                for log in sorted(Path(directory).glob("*.log")):
-                    print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
-                raise
+        with scenario_directory() as directory:
+            check_guide(Site(arguments.programs.resolve(), directory, ""), guide)
         print(f"{guide}: {time.monotonic() - began:.0f} s", flush=True)
     print("ok")
 

@@ -10,18 +10,16 @@ import faulthandler
 import json
 import statistics
 import sys
-import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 from nodes import Site
-from processes import PATIENCE_S, wait_until
+from processes import PATIENCE_S, scenario_directory, wait_until
 from racked import Load, Racked, cluster
 
 DEADLINE_S = 900
-LOG_LINES_SHOWN = 25
 RECORD_BYTES = 4096
 TRAFFIC = "tidemark_rack_traffic_bytes_total"
 
@@ -161,13 +159,8 @@ def main() -> None:
     previous = arguments.previous and arguments.previous.resolve()
     for scenario in arguments.scenarios:
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
-        with tempfile.TemporaryDirectory() as directory:
-            try:
-                SCENARIOS[scenario](Site(arguments.programs.resolve(), Path(directory), "", previous=previous), arguments)
-            except BaseException:
-                for log in sorted(Path(directory).glob("*.log")):
-                    print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
-                raise
+        with scenario_directory() as directory:
+            SCENARIOS[scenario](Site(arguments.programs.resolve(), directory, "", previous=previous), arguments)
     print("ok")
 
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use tidemark_controller::plan::LocalPartition;
-use tidemark_protocol::{BrokerId, ErrorCode, TopicPartition};
+use tidemark_protocol::{BrokerId, ErrorCode, TopicPartition, is_internal_topic};
 use tidemark_replication::Committed;
 use tidemark_storage::{DataDir, OpenError, StorageError};
 use tokio::sync::oneshot;
@@ -147,7 +147,7 @@ impl Logs<'_> {
         let view =
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
         view.remote.set_tiering(tiering.0, tiering.1);
-        if self.has_bucket && !tidemark_protocol::is_internal_topic(&topic.name) {
+        if self.has_bucket && !is_internal_topic(&topic.name) {
             view.remote.set_has_bucket();
         }
         view.candidacy.set_accepted_loss(accepted_loss);

@@ -150,7 +150,10 @@ impl Cluster {
         if let [only] = &self.nodes[..] {
             return Ok(only.config.id);
         }
-        ensure!(self.has_quorum(), "most controllers are down, so there is no leader; start one");
+        ensure!(
+            self.has_quorum(),
+            "the controller quorum has lost its majority; start a node that is down"
+        );
         let running = |id: BrokerId| {
             let node = self.nodes.iter().find(|node| BrokerId::from(node.config.id) == id);
             node.filter(|node| node.is_running()).map(|node| node.config.id)
