@@ -79,6 +79,8 @@ pub(crate) struct KafkaHandler {
     is_private: bool,
     /// Whether the client is a mirror of another cluster, which needs the batches as they are stored.
     is_mirror: bool,
+    /// Whether the client has named itself as Apache Kafka's Java client.
+    is_java: bool,
     is_encrypted: bool,
     request_bytes_max: usize,
     /// When the connection was opened, on the monotonic clock.
@@ -95,6 +97,7 @@ pub(crate) struct KafkaHandler {
 struct Context {
     broker: Guarded,
     is_private: bool,
+    is_java: bool,
     version: i16,
     client_id: Option<StrBytes>,
 }
@@ -111,6 +114,7 @@ impl KafkaHandler {
             client_id: StrBytes::default(),
             is_private,
             is_mirror: false,
+            is_java: false,
             is_encrypted,
             request_bytes_max,
             reservation: None,
@@ -228,6 +232,7 @@ impl KafkaHandler {
         Context {
             broker: self.broker.clone(),
             is_private: self.is_private,
+            is_java: self.is_java,
             version: request.version,
             client_id: request.client_id.clone(),
         }

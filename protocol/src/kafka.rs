@@ -36,6 +36,8 @@ use crate::frame::reserve_step;
 const PREFIX_BYTES: usize = 4;
 /// API key, version and correlation id: what every request begins with.
 const HEAD_BYTES: usize = 8;
+/// The first version of `ApiVersions` that names the client's software.
+const VERSIONS_WITH_SOFTWARE: i16 = 3;
 /// The first version of `ApiVersions` that names a node.
 const VERSIONS_WITH_NODE: i16 = 5;
 
@@ -90,6 +92,15 @@ impl Request {
 }
 
 impl Request {
+    /// The name of the client's software, from version 3 of `ApiVersions` on (KIP-511).
+    #[doc(hidden)]
+    pub fn client_software(&self) -> Option<&str> {
+        let has_name =
+            self.api.key == ApiKey::ApiVersions && self.version >= VERSIONS_WITH_SOFTWARE;
+        let mut cursor = layout::Cursor::new(&self.body, self.version, true);
+        std::str::from_utf8(cursor.string().ok().filter(|_| has_name)??).ok()
+    }
+
     /// The cluster and the node that the client takes this one for, from version 5 of `ApiVersions`
     /// on (KIP-1242). `kafka-protocol` does not read it.
     pub fn meant_node(&self) -> Option<(&str, i32)> {

@@ -533,3 +533,16 @@ fn completions_and_help_need_no_broker() {
     assert!(cli.done(&["consume", "--help"]).text().contains("%t topic"));
     cli.run(&["topic"]).exits(2).says(&["create", "describe"]);
 }
+
+#[test]
+fn a_topic_whose_log_cannot_be_created_is_not_reported_as_existing() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(dir.path())?.start()?;
+    let cli = Cli::new(&broker);
+    cli.done(&["topic", "create", "first"]);
+    std::fs::write(dir.path().join("topics/orders"), "not a directory")?;
+    let created = cli.run(&["topic", "create", "orders"]);
+    assert!(!created.is_done());
+    created.says(&["the topic was created, but its logs could not be"]);
+    Ok(())
+}

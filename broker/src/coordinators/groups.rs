@@ -150,11 +150,14 @@ impl Coordinator for GroupCoordinator {
     }
 
     /// Sarama repeats a failed commit only with its next one, and a program that exits has none.
+    /// librdkafka repeats a failed join after 3 s.
     fn waits_until_ready(call: &GroupCall) -> bool {
         let GroupCall::Request(request) = call else { return true };
         matches!(
             request,
-            GroupRequest::CommitOffsets(_) | GroupRequest::CommitTransactionalOffsets(_)
+            GroupRequest::CommitOffsets(_)
+                | GroupRequest::CommitTransactionalOffsets(_)
+                | GroupRequest::JoinGroup(_)
         )
     }
 

@@ -11,11 +11,14 @@ use crate::connection::{Pending, Started};
 
 /// The first version whose response lists cluster features.
 const WITH_FEATURES: i16 = 3;
+/// The software name that Apache Kafka's Java client sends.
+const JAVA: &str = "apache-kafka-java";
 
 /// Answers at once. A client that asks in an unknown, newer version gets the error in version 0,
 /// whatever its request says, and asks again (KIP-511).
 pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Started {
     handler.is_mirror = request.client_id.as_deref() == Some(tidemark_mirror::kafka::CLIENT_ID);
+    handler.is_java = request.client_software() == Some(JAVA);
     if let Some((cluster, node)) = request.meant_node()
         && (cluster, u32::try_from(node)) != (&*handler.broker.cluster_id, Ok(handler.broker.id))
     {

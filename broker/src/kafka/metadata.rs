@@ -75,7 +75,8 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
     let peers = context.broker.control.peers();
     // Tools ask for no topic or for all. Then they turn to each broker of the list, and would wait for one that is down.
     let follows_topics = asked.as_ref().is_some_and(|topics| !topics.is_empty());
-    let is_named = |id| follows_topics && peers.is_named(id);
+    // Java's share consumer reads a partition from its new leader only after the old one has left the list.
+    let is_named = |id| follows_topics && !context.is_java && peers.is_named(id);
     let named = found.brokers.iter().filter(|broker| !broker.fenced || is_named(broker.id));
     let response = if request.include_cluster_authorized_operations {
         MetadataResponse::default()

@@ -175,7 +175,7 @@ fn a_client_that_asks_in_a_version_of_the_future_can_be_told() {
 fn a_client_says_whom_it_means() {
     let body = b"\x04abc\x021\x05demo\0\0\0\x02\0";
     let request = decode_request(&mut frame(18, 5, 2, body), 1000).unwrap().unwrap();
-    assert_eq!(request.meant_node(), Some(("demo", 2)));
+    assert_eq!((request.client_software(), request.meant_node()), (Some("abc"), Some(("demo", 2))));
     let nobody = b"\x04abc\x021\0\xff\xff\xff\xff\0";
     let request = decode_request(&mut frame(18, 5, 2, nobody), 1000).unwrap().unwrap();
     assert_eq!(request.meant_node(), None);

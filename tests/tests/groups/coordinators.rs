@@ -226,6 +226,37 @@ fn a_broker_without_metadata_creates_no_topic_with_too_few_replicas() -> Result<
     })
 }
 
+/// librdkafka waits for 3 s before it repeats a join that was refused.
+#[test]
+fn a_join_waits_for_a_coordinator_that_is_loading() -> Result<()> {
+    let apis = schema::load()?;
+    let join = apis.get("JoinGroup").context("the API is in Kafka's schemas")?;
+    let question = json!({"groupId": "billing", "sessionTimeoutMs": 10_000, "rebalanceTimeoutMs": 10_000,
+        "memberId": "", "protocolType": "consumer", "protocols": [{"name": "range"}]});
+    let (load_in_progress, wait) = (14, Duration::from_millis(900));
+    cluster::with(ClusterConfig::apart(1, 3), |cluster| {
+        commit_seven(cluster)?;
+        // Without enough in-sync replicas, the last broker cannot load the partition that it takes over.
+        let first = coordinator(cluster, "billing")?.broker;
+        let others: Vec<_> = (2..=4).filter(|id| *id != first).collect();
+        let last = others[1];
+        cluster.kill(others[0])?;
+        cluster.kill(first)?;
+        let mut connection = Connection::open(cluster.addresses(last)?.listen)?;
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let asked_at = Instant::now();
+            connection.send(join, 5, &question, true)?;
+            let response = connection.receive()?;
+            if response["errorCode"] == load_in_progress {
+                ensure!(asked_at.elapsed() >= wait, "refused after {:?}", asked_at.elapsed());
+                return Ok(());
+            }
+            ensure!(asked_at < deadline, "{response}");
+        }
+    })
+}
+
 /// librdkafka does not retry an offset fetch after it was told that the coordinator is elsewhere.
 #[test]
 fn every_broker_serves_kafka_offset_fetches() -> Result<()> {

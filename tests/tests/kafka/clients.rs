@@ -225,6 +225,33 @@ fn a_client_that_has_just_lost_a_leader_is_not_sent_back_to_it() -> Result<()> {
     })
 }
 
+/// Java's share consumer stays with a dead leader for as long as that broker is listed.
+#[test]
+fn a_dead_broker_is_not_listed_for_the_java_client() -> Result<()> {
+    let apis = schema::load()?;
+    let api = |name| apis.get(name).context("the API is in Kafka's schemas");
+    let question = json!({"topics": [{"name": "orders"}], "allowAutoTopicCreation": false});
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        cluster.create_topic(NewTopic::new("orders").replication_factor(3))?;
+        cluster.await_in_sync("orders")?;
+        let dead = cluster.await_leader("orders", 0, None)?;
+        cluster.kill(dead)?;
+        let leader = cluster.await_leader("orders", 0, Some(dead))?;
+        cluster.cli().pipe(&["produce", "orders"], b"the new leader has the new metadata").exits(0);
+        for (software, listed) in [("apache-kafka-java", 2), ("librdkafka", 3)] {
+            let mut connection = Connection::open(cluster.addresses(leader)?.listen)?;
+            let client = json!({"clientSoftwareName": software, "clientSoftwareVersion": "1"});
+            connection.send(api("ApiVersions")?, 3, &client, true)?;
+            connection.receive()?;
+            connection.send(api("Metadata")?, 12, &question, true)?;
+            let response = connection.receive()?;
+            let brokers = response["brokers"].as_array().map(Vec::len);
+            ensure!(brokers == Some(listed), "{software}: {response}");
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn an_idempotent_producer_outlives_killed_leaders() -> Result<()> {
     // The packages are installed first, because the cluster's network namespace has no route to the

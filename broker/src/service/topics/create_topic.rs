@@ -70,7 +70,8 @@ async fn create(
     broker.hide_settings(&broker.image(), &request.name, &mut response.settings);
     if !request.validate_only && broker.partitions_missing(id) {
         let message = "the topic was created, but its logs could not be; see the broker's log";
-        return Err(Failure::new(ErrorCode::NotReady, message));
+        // Not a retriable code: a retry would report that the topic exists.
+        return Err(Failure::new(ErrorCode::StorageFailed, message));
     }
     if !request.validate_only {
         keep_placed(&broker, id, 0, replicas, request.timeout_ms).await?;
