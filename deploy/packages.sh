@@ -169,6 +169,8 @@ if [[ -n $(git status --porcelain) ]]; then
   warnings+=("the checkout has uncommitted changes, so do not publish these packages")
 fi
 
+[[ -n ${DEBEMAIL-} ]] || warnings+=("DEBEMAIL is not set, so the Debian package names root@localhost as its maintainer")
+
 if [[ -z $prebuilt ]]; then
   # Asked to strip debug information, Zig's linker would drop the symbols too.
   unstripped=(--config=profile.release.package.tidemark-{broker,cli}.strip=false)

@@ -14,8 +14,15 @@ const { Supervisor } = require("./supervisor.js");
 /** @type {typeof Symbol.asyncDispose} Where Node.js lacks the symbol, compilers of `await using` look for this one. */
 const asyncDispose = Symbol.asyncDispose ?? Symbol.for("Symbol.asyncDispose");
 
+/** A timer with a longer delay fires at once. */
+const TIMEOUT_MS_MAX = 2 ** 31 - 1;
+
 /** @param {Api.StartOptions} options */
-async function start({ nodes = 1, secure = false, settings = {}, timeout = 60_000, ...unknown } = {}) {
+async function start(options = {}) {
+  if (typeof options !== "object" || options === null) throw new TidemarkError("pass the options as an object: start({ nodes: 3 })");
+  const { nodes = 1, secure = false, settings = {}, timeout: wanted = 60_000, ...unknown } = options;
+  if (!(wanted > 0)) throw new TidemarkError("`timeout` must be a positive number of milliseconds");
+  const timeout = Math.min(Math.ceil(wanted), TIMEOUT_MS_MAX);
   for (const name of Object.keys(unknown)) {
     throw new TidemarkError(`unknown option \`${name}\`: the options are nodes, secure, settings and timeout`);
   }
@@ -134,9 +141,9 @@ class Cluster {
 
   /** @param {(string | number | Api.Node)[]} args */
   async #request(...args) {
-    const words = args.map((arg) => String(typeof arg === "object" ? arg.id : arg));
-    const invalid = words.find((word) => !/^\S+$/.test(word));
-    if (invalid !== undefined) throw new TidemarkError(`${JSON.stringify(invalid)} is not a topic name or a number`);
+    const words = args.map((arg) => (typeof arg === "object" ? String(arg?.id ?? "") : String(arg)));
+    const invalid = words.findIndex((word) => !/^\S+$/.test(word));
+    if (invalid >= 0) throw new TidemarkError(`${JSON.stringify(args[invalid])} is not a topic name or a number`);
     const response = await this.#supervisor.request(words.join(" "));
     return nodesOf(response).filter((node) => node.id === response.node)[0];
   }

@@ -8,10 +8,11 @@ const os = require("node:os");
 const path = require("node:path");
 const readline = require("node:readline");
 // Not the globals, which a test may replace with fake timers.
-const { clearTimeout, setTimeout } = require("node:timers");
+const { clearInterval, clearTimeout, setInterval, setTimeout } = require("node:timers");
 const { TidemarkError } = require("./error.js");
 
 const STOP_TIMEOUT_MS = 10_000;
+const RUNNER_CHECK_INTERVAL_MS = 100;
 
 /**
  * @import { Socket } from "node:net"
@@ -64,7 +65,16 @@ class Supervisor {
     });
     // Only the timer of a pending call keeps Node.js running, so a forgotten `stop()` does not hang the tests.
     for (const handle of [this.#process, input, output]) handle.unref();
+    // Jest and Vitest give their workers an IPC channel, and Node.js's runner sets this variable.
+    if (process.send || process.env.NODE_TEST_CONTEXT) this.#endWithRunner();
     this.ready = this.#awaitResponse("the start");
+  }
+
+  /** A worker can outlive a test runner that is killed. */
+  #endWithRunner() {
+    const runner = process.ppid;
+    const timer = setInterval(() => process.ppid === runner || this.#process.kill("SIGTERM"), RUNNER_CHECK_INTERVAL_MS).unref();
+    this.#ended.then(() => clearInterval(timer));
   }
 
   /** @param {string} line */
@@ -88,6 +98,7 @@ class Supervisor {
     const timer = setTimeout(() => this.#process.kill("SIGKILL"), STOP_TIMEOUT_MS);
     const how = await this.#ended;
     clearTimeout(timer);
+    for (const node of this.state.nodes ?? []) node.running = false;
     if (this.#log === undefined) return;
     this.#finalLogs = this.logs();
     fs.closeSync(this.#log);

@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{self, ErrorKind, Read as _},
+    num::NonZeroU16,
     path::Path,
     time::Duration,
 };
@@ -48,6 +49,11 @@ fn first_line(file: &Path) -> Result<Option<String>> {
     };
     let address = line.trim_start_matches('\u{feff}').trim();
     ensure!(!address.is_empty(), "its first line is empty; write HOST:PORT there");
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
+    ensure!(
+        port.is_some(),
+        "{address:?} has no port that clients can connect to; write HOST:PORT there"
+    );
     Ok(Some(address.to_owned()))
 }
 
@@ -69,6 +75,9 @@ mod tests {
         assert_eq!(read("localhost:327"), Ok(None));
         assert_eq!(read("\u{feff}localhost:32768\r\n"), Ok(Some("localhost:32768".to_owned())));
         assert!(read("\n").unwrap_err().contains("empty"));
+        for address in ["localhost\n", "localhost:0\n", "localhost:null\n"] {
+            assert!(read(address).unwrap_err().contains("has no port"), "{address}");
+        }
         assert!(read(&"x".repeat(1000)).unwrap_err().contains("too long"));
     }
 }

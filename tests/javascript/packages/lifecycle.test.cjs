@@ -22,7 +22,7 @@ test("stop removes everything once, and keeps the logs", async () => {
   assert.deepEqual(cluster.brokers, cluster.nodes.map((node) => node.address));
   assert.ok(!isGone(cluster));
   await Promise.race([cluster.stop(), cluster.stop()]);
-  assert.ok(isGone(cluster));
+  assert.ok(isGone(cluster) && !cluster.nodes.some((node) => node.running));
   await cluster.stop();
   assert.match(cluster.logs, /INFO/);
   await assert.rejects(cluster.kill(1), /is stopped/);
@@ -45,11 +45,22 @@ test("mistakes leave the cluster usable", async (t) => {
   t.after(() => cluster.stop());
   await assert.rejects(cluster.killLeader("missing"), TidemarkError);
   await assert.rejects(cluster.killLeader("orders\nkill 1"), /not a topic name/);
+  // @ts-expect-error
+  await assert.rejects(cluster.killLeader({ topic: "orders" }), /"orders".* is not a topic name/);
   await assert.rejects(cluster.cli(["topic", "describe", "missing"]), /exited with code 3.*no topic/s);
   assert.ok(!(await cluster.killLeader()).running);
 });
 
+test("the timeout can be unlimited", async (t) => {
+  const cluster = await start({ timeout: Infinity });
+  t.after(() => cluster.stop());
+  assert.match(await cluster.cli(["topic", "create", "orders"]), /created/);
+});
+
 test("a failed start says why", async (t) => {
+  // @ts-expect-error
+  await assert.rejects(start(3), /options as an object/);
+  await assert.rejects(start({ timeout: 0 }), /positive number/);
   await assert.rejects(start({ settings: { default_partition: 3 } }), /exited with code 2.*default.partitions/s);
   const directory = substitute(t, "#!/missing/interpreter\n");
   await assert.rejects(start(), /cannot run .*tidemarkd/);

@@ -4,6 +4,7 @@ The tests are the code of docs/guides/testing.md, installed/ beside this file, a
 """
 
 import argparse
+import contextlib
 import json
 import os
 import platform
@@ -124,7 +125,15 @@ def node(suite: Suite) -> None:
 
 
 def killed_runners(suite: Suite) -> None:
-    """Sends SIGKILL to runners whose tests have clusters. The workers of JavaScript runners may outlive them alone."""
+    """Sends SIGKILL to runners whose tests have clusters."""
+
+    def kill_before_workers(runner: int, number: int) -> None:
+        """Some workers outlive their runner, whatever they test. Their clusters must not."""
+        os.kill(runner, number)
+        wait_until("the deletion of the cluster", lambda: not suite.sandbox.files())
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(runner, number)
+
     waiting_spec = ["--testTimeout=600000", "node/waiting.spec.js"]
     for sandbox, kill, clusters, command in [
         (suite.python, os.kill, 1, [*PYTEST, "python/waiting.py"]),
@@ -132,9 +141,11 @@ def killed_runners(suite: Suite) -> None:
         (suite.python, os.kill, 4, [*PYTEST, "-n", "4", "--dist", "each", "python/waiting.py"]),
         (suite.python, os.killpg, 4, [*PYTEST, "-n", "4", "--dist", "each", "python/waiting.py"]),
         (suite.node, os.kill, 1, ["node", "node/waiting.cjs"]),
+        (suite.node, kill_before_workers, 1, ["node", "--test", "node/waiting.cjs"]),
         (suite.node, os.killpg, 1, ["node", "--test", "node/waiting.cjs"]),
         (suite.node, os.kill, 1, [*JEST, *waiting_spec]),
         (suite.node, os.kill, 1, [*VITEST, "--pool=threads", *waiting_spec]),
+        (suite.node, kill_before_workers, 1, [*VITEST, *waiting_spec]),
         (suite.node, os.killpg, 1, [*VITEST, *waiting_spec]),
     ]:
         ready = Path(tempfile.mkdtemp(dir=sandbox.root))

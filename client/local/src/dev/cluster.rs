@@ -70,11 +70,23 @@ impl Secrets {
     }
 }
 
+/// Where to create the cluster's directory, given the value of `TMPDIR`. Like `mktemp`, it ignores an empty one.
+fn temporary_dir(chosen: PathBuf) -> Result<PathBuf> {
+    let dir =
+        std::path::absolute(if chosen.as_os_str().is_empty() { "/tmp".into() } else { chosen })?;
+    ensure!(
+        dir.to_str().is_some(),
+        "the path {} is not UTF-8; set TMPDIR to another one",
+        dir.display()
+    );
+    Ok(dir)
+}
+
 impl Cluster {
     /// Creates the directory and reserves the ports. It starts no process.
     pub(super) fn prepare(options: Options) -> Result<Self> {
         let Options { program, nodes, secure_from, settings: given } = options;
-        let parent = std::path::absolute(env::temp_dir())?;
+        let parent = temporary_dir(env::temp_dir())?;
         let dir = tempfile::Builder::new().prefix(lifetime::DIR_PREFIX).tempdir_in(&parent);
         let dir = dir.context("cannot create the data directory; set TMPDIR to a writable one")?;
         let secrets = secure_from.map(|now| Secrets::create(dir.path(), now)).transpose();
@@ -281,5 +293,19 @@ fn local(address: &str) -> String {
         Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
         Some(("[::]", port)) => format!("[::1]:{port}"),
         _ => address.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
+
+    use super::*;
+
+    #[test]
+    fn an_empty_tmpdir_is_ignored_and_an_unusable_one_is_named() {
+        assert_eq!(temporary_dir(PathBuf::new()).unwrap(), Path::new("/tmp"));
+        let refused = temporary_dir(OsStr::from_bytes(b"/\xff").into()).unwrap_err();
+        assert!(refused.to_string().contains("set TMPDIR"), "{refused}");
     }
 }

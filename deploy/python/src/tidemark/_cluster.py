@@ -14,13 +14,16 @@ from ._error import TidemarkError
 from ._programs import find_program
 from ._supervisor import Supervisor
 
+# The system calls that wait take milliseconds as a 32-bit number.
+TIMEOUT_MAX_S = 2_000_000
+
 
 def start(
     nodes: int = 1,
     *,
     secure: bool = False,
     settings: Mapping[str, str | int | bool | os.PathLike[str]] | None = None,
-    timeout: float = 60,
+    timeout: float | None = 60,
 ) -> Cluster:
     """Starts a cluster on free loopback ports, and returns when it is ready.
 
@@ -28,8 +31,9 @@ def start(
         nodes: The number of nodes, from 1 to 9.
         secure: Whether to require TLS, authentication and ACLs.
         settings: Broker settings, such as `{"default_partitions": 3}`.
-        timeout: The seconds to wait for the start, and for each later method call.
+        timeout: The seconds to wait for the start, and for each later method call. None means no limit.
     """
+    timeout = TIMEOUT_MAX_S if timeout is None else min(timeout, TIMEOUT_MAX_S)
     broker, cli = find_program("tidemarkd"), find_program("tidemark")
     command = [broker, "--dev", f"--nodes={nodes}"]
     if secure:
@@ -120,9 +124,12 @@ class Cluster:
         """Starts a killed node with its port and data. Waits until it is ready and, if all nodes run, in every ISR."""
         return self._request("start", node)
 
-    def cli(self, *arguments: str | int | os.PathLike[str], input: str = "") -> str:
+    def cli(self, *arguments: str | int | os.PathLike[str], input: str | bytes = "") -> str:
         """Runs `tidemark` as this cluster's administrator, and returns its output: `cli("topic", "create", "orders")`."""
+        if any(isinstance(argument, (list, tuple)) for argument in arguments):
+            raise TidemarkError('pass each argument by itself: cli("topic", "list")')
         words = [str(argument) for argument in arguments]
+        data = input.encode() if isinstance(input, str) else input
         shown = shlex.join(["tidemark", *words])
         # The developer's own variables may name another cluster or user.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TIDEMARK_")}
@@ -130,9 +137,7 @@ class Cluster:
         if self.security_dir:
             environment["TIDEMARK_SECURITY_DIR"] = self.security_dir
         try:
-            result = subprocess.run(
-                [self._cli, *words], input=input.encode(), capture_output=True, env=environment, timeout=self._timeout
-            )
+            result = subprocess.run([self._cli, *words], input=data, capture_output=True, env=environment, timeout=self._timeout)
         except subprocess.TimeoutExpired:
             raise TidemarkError(f"`{shown}` took more than {self._timeout:g} s; pass a larger `timeout` to wait longer") from None
         output, errors = result.stdout.decode(errors="replace"), result.stderr.decode(errors="replace")

@@ -87,6 +87,8 @@ class Supervisor:
             with self._request_lock:
                 self._input.close()
                 self._output.close()
+            for node in self.state.get("nodes", []):
+                node["running"] = False
             self._final_logs = self.logs()
             self._log.close()
             atexit.unregister(self.stop)

@@ -36,7 +36,7 @@ def test_stop_removes_everything_once() -> None:
         assert cluster.bootstrap_servers == ",".join(node.address for node in cluster.nodes)
         assert not is_gone(cluster)
         cluster.stop()
-        assert is_gone(cluster)
+        assert is_gone(cluster) and not any(node.running for node in cluster.nodes)
     assert len(os.listdir("/proc/self/fd")) <= len(descriptors)
     with pytest.raises(TidemarkError, match="is stopped"):
         cluster.kill(1)
@@ -61,7 +61,17 @@ def test_mistakes_leave_the_cluster_usable(tidemark: Cluster) -> None:
         tidemark.kill(7)
     with pytest.raises(TidemarkError, match="(?s)exited with code.*replica"):
         tidemark.cli("topic", "create", "orders", "--replication-factor", 3)
+    with pytest.raises(TidemarkError, match="each argument by itself"):
+        tidemark.cli(["topic", "list"])  # type: ignore[arg-type]
     assert not tidemark.kill_leader().running
+
+
+@pytest.mark.parametrize("timeout", [None, float("inf")])
+def test_the_timeout_can_be_unlimited(timeout: Any) -> None:
+    with start(timeout=timeout) as cluster:
+        cluster.cli("topic", "create", "orders")
+        cluster.cli("produce", "orders", input=b"bytes")
+        assert cluster.cli("consume", "orders", "--offset", 0, "-e") == "bytes\n"
 
 
 @pytest.mark.tidemark(secure=True)
