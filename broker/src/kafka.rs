@@ -69,6 +69,16 @@ use crate::{
 /// Time limit for requests that carry none. It is the default of Kafka's clients.
 const TIMEOUT_MS: u32 = 30_000;
 
+/// What a client has called itself in `ApiVersions`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientKind {
+    /// A mirror of another cluster, which needs the batches as they are stored.
+    Mirror,
+    /// Apache Kafka's Java client.
+    Java,
+    Other,
+}
+
 /// One client connection in the Kafka protocol.
 pub(crate) struct KafkaHandler {
     broker: Guarded,
@@ -77,10 +87,7 @@ pub(crate) struct KafkaHandler {
     client_id: StrBytes,
     /// Whether a password that it carries cannot be overheard.
     is_private: bool,
-    /// Whether the client is a mirror of another cluster, which needs the batches as they are stored.
-    is_mirror: bool,
-    /// Whether the client has named itself as Apache Kafka's Java client.
-    is_java: bool,
+    client: ClientKind,
     is_encrypted: bool,
     request_bytes_max: usize,
     /// When the connection was opened, on the monotonic clock.
@@ -97,7 +104,7 @@ pub(crate) struct KafkaHandler {
 struct Context {
     broker: Guarded,
     is_private: bool,
-    is_java: bool,
+    client: ClientKind,
     version: i16,
     client_id: Option<StrBytes>,
 }
@@ -113,8 +120,7 @@ impl KafkaHandler {
             logins: sasl::Logins::default(),
             client_id: StrBytes::default(),
             is_private,
-            is_mirror: false,
-            is_java: false,
+            client: ClientKind::Other,
             is_encrypted,
             request_bytes_max,
             reservation: None,
@@ -232,7 +238,7 @@ impl KafkaHandler {
         Context {
             broker: self.broker.clone(),
             is_private: self.is_private,
-            is_java: self.is_java,
+            client: self.client,
             version: request.version,
             client_id: request.client_id.clone(),
         }

@@ -6,7 +6,7 @@ use tidemark_protocol::kafka::{
     messages::{ApiVersionsResponse, api_versions_response::ApiVersion},
 };
 
-use super::{KafkaHandler, admin::features, groups::streams, reply::Replier, standby};
+use super::{ClientKind, KafkaHandler, admin::features, groups::streams, reply::Replier, standby};
 use crate::connection::{Pending, Started};
 
 /// The first version whose response lists cluster features.
@@ -17,8 +17,11 @@ const JAVA: &str = "apache-kafka-java";
 /// Answers at once. A client that asks in an unknown, newer version gets the error in version 0,
 /// whatever its request says, and asks again (KIP-511).
 pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Started {
-    handler.is_mirror = request.client_id.as_deref() == Some(tidemark_mirror::kafka::CLIENT_ID);
-    handler.is_java = request.client_software() == Some(JAVA);
+    handler.client = match (request.client_id.as_deref(), request.client_software()) {
+        (Some(tidemark_mirror::kafka::CLIENT_ID), _) => ClientKind::Mirror,
+        (_, Some(JAVA)) => ClientKind::Java,
+        _ => ClientKind::Other,
+    };
     if let Some((cluster, node)) = request.meant_node()
         && (cluster, u32::try_from(node)) != (&*handler.broker.cluster_id, Ok(handler.broker.id))
     {
@@ -31,7 +34,7 @@ pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Started {
     response.api_keys = APIS.iter().filter(listed).map(row).collect();
     response.api_keys.extend(streams::rows().filter(|_| request.is_served));
     response.api_keys.sort_by_key(|row| row.api_key);
-    response.api_keys.extend(handler.is_mirror.then(standby::row));
+    response.api_keys.extend((handler.client == ClientKind::Mirror).then(standby::row));
     if !request.is_served {
         response.error_code = ResponseError::UnsupportedVersion.code();
     } else if request.version >= WITH_FEATURES {

@@ -26,7 +26,7 @@ use self::{
     session_slot::NO_SESSION,
 };
 use super::{
-    Context, KafkaHandler, code_by_id, divergence,
+    ClientKind, Context, KafkaHandler, code_by_id, divergence,
     leaders::Leaders,
     message_sets,
     metadata::number,
@@ -84,7 +84,7 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Started {
     let mut throttle = FetchThrottle::new(broker, context.quota_id());
     wanted.max_bytes = throttle.limit(wanted.max_bytes);
     let magic = message_sets::magic_of_fetch(version);
-    let barriers = if handler.is_mirror {
+    let barriers = if handler.client == ClientKind::Mirror {
         Barriers::Stored
     } else {
         Barriers::of_kafka_fetch(version, request.session_epoch >= 0)

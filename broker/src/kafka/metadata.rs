@@ -20,7 +20,7 @@ use tidemark_protocol::{
 };
 use uuid::Uuid;
 
-use super::{Context, reply::refused, security::authorized_operations};
+use super::{ClientKind, Context, reply::refused, security::authorized_operations};
 use crate::{
     access::CLUSTER,
     service::{self, metadata, topics::create_topic::create_topic},
@@ -76,7 +76,7 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
     // Tools ask for no topic or for all. Then they turn to each broker of the list, and would wait for one that is down.
     let follows_topics = asked.as_ref().is_some_and(|topics| !topics.is_empty());
     // Java's share consumer reads a partition from its new leader only after the old one has left the list.
-    let is_named = |id| follows_topics && !context.is_java && peers.is_named(id);
+    let is_named = |id| follows_topics && context.client != ClientKind::Java && peers.is_named(id);
     let named = found.brokers.iter().filter(|broker| !broker.fenced || is_named(broker.id));
     let response = if request.include_cluster_authorized_operations {
         MetadataResponse::default()

@@ -51,7 +51,7 @@ pub(in crate::kafka) fn begin(handler: &KafkaHandler, request: &Request) -> Star
     let context = Context {
         broker: handler.broker.clone(),
         is_private: handler.is_private,
-        is_java: handler.is_java,
+        client: handler.client,
         version: request.version,
         client_id: request.client_id.clone().map(StrBytes::from_string),
     };
