@@ -39,6 +39,7 @@ QUESTIONS = [
     ("Can I publish with curl?", "http-and-grpc", r"curl localhost:9092"),
     ("Is there a UI to look at messages?", "console", r"9644"),
     ("How do I create a topic?", "topics|commands/", r"tidemark topic create"),
+    ("UNKNOWN_TOPIC_OR_PARTITION", "topics", r"auto_create_topics"),
     ("How do I read a topic from the beginning?", "concepts", r"auto\.offset\.reset=earliest"),
     ("Give my app permission to write to a topic", "acls", r"user grant"),
     ("What is a partition?", "concepts", r"append-only log"),
