@@ -46,7 +46,7 @@
     [/^(concepts|guides\/testing)/, 1.35],
     [/^guides\//, 1.2],
     [/^operations\/(topics|consumer-groups|queues|schema-registry|http-and-grpc|console|acls|tls|authentication|installing)\./, 1.1],
-    [/^(tour|kafka|limits)/, 1],
+    [/^(tour|kafka|limits|operations\/problems\/cannot-connect)/, 1],
     [/^operations\//, 0.85],
     [/^(commands|index|figures)/, 0.7],
   ];

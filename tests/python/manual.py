@@ -40,6 +40,7 @@ QUESTIONS = [
     ("Is there a UI to look at messages?", "console", r"9644"),
     ("How do I create a topic?", "topics|commands/", r"tidemark topic create"),
     ("UNKNOWN_TOPIC_OR_PARTITION", "topics", r"auto_create_topics"),
+    ("Connection to node -1 (localhost/127.0.0.1:9092) could not be established", "cannot-connect", r"advertised_address"),
     ("How do I read a topic from the beginning?", "concepts", r"auto\.offset\.reset=earliest"),
     ("Give my app permission to write to a topic", "acls", r"user grant"),
     ("What is a partition?", "concepts", r"append-only log"),
