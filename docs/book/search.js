@@ -52,6 +52,15 @@
   ];
   const INTERNALS_WEIGHT = 0.45;
 
+  // The words that name the language of each guide. If a question has one, the guides of other languages count less.
+  const LANGUAGES = {
+    java: /\b(java|spring)\b/i,
+    python: /\bpython\b/i,
+    go: /\b(golang|franz-go|in go)\b/i,
+    nodejs: /\b(node\.?js|javascript|typescript|kafkajs)/i,
+  };
+  const OTHER_LANGUAGE_WEIGHT = 0.5;
+
   // What a word counts in a section's heading and in its page's title, if it counts 1 in the text.
   const HEADING_WEIGHT = 6;
   const PAGE_WEIGHT = 3;
@@ -123,6 +132,14 @@
     return weights.set(term, 1);
   }
 
+  function weightOf(address, question) {
+    const weight = WEIGHTS.find(([pattern]) => pattern.test(address))?.[1] ?? INTERNALS_WEIGHT;
+    const languages = Object.entries(LANGUAGES);
+    const own = languages.find(([guide]) => address.startsWith(`guides/${guide}.`))?.[1];
+    const isOtherLanguage = own && !own.test(question) && languages.some(([, pattern]) => pattern.test(question));
+    return isOtherLanguage ? weight * OTHER_LANGUAGE_WEIGHT : weight;
+  }
+
   function rank(index, sectionCount, question) {
     const scores = new Map();
     for (const [term, importance] of questionTerms(index, question)) {
@@ -136,8 +153,7 @@
       const rarity = Math.log(1 + sectionCount / best.size);
       for (const [section, score] of best) scores.set(section, (scores.get(section) ?? 0) + importance * rarity * score);
     }
-    const weight = (section) =>
-      WEIGHTS.find(([pattern]) => pattern.test(window.search.doc_urls[section.id]))?.[1] ?? INTERNALS_WEIGHT;
+    const weight = (section) => weightOf(window.search.doc_urls[section.id], question);
     const results = [...scores].map(([section, score]) => ({ section, score: score * weight(section) }));
     return results.sort((one, other) => other.score - one.score).map(({ section }) => section);
   }
