@@ -37,6 +37,7 @@
     maximum max limit
     fast faster speed throughput performance
     lose lost loss
+    lag behind backlog
     app application service
     setting configuration config`;
 
