@@ -42,6 +42,8 @@ QUESTIONS = [
     ("UNKNOWN_TOPIC_OR_PARTITION", "topics", r"auto_create_topics"),
     ("Connection to node -1 (localhost/127.0.0.1:9092) could not be established", "cannot-connect", r"advertised_address"),
     ("how to send message with headers", "concepts", r"RecordHeader"),
+    ("enable username and password authentication", "authentication", r"up --secure"),
+    ("create a topic", "topics", r"--partitions"),
     ("CommitFailedException", "consumer-groups", r"max\.poll\.interval\.ms"),
     ("how far behind is my consumer", "consumer-groups", r"group lag"),
     ("SerializationException: Unknown magic byte!", "schema-registry", r"schema ID"),
