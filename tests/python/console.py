@@ -136,6 +136,26 @@ def download_whole_or_not_at_all(page):
     assert "ff" * 5_000 in pathlib.Path(download.value.path()).read_text("utf-8-sig")
 
 
+def await_refresh(page):
+    """The page asks again only after it has rendered the previous response."""
+    for _ in range(2):
+        page.wait_for_event("response", lambda response: response.url.endswith("/api/cluster"))
+
+
+def typed_text_survives_a_refresh(page):
+    page.goto(HTTP + "#/topics/orders")
+    page.get_by_role("button", name="produce…").click()
+    dialog = page.get_by_role("dialog")
+    fields = [dialog.locator(f"[name={name}]") for name in ("topic", "key", "value")]
+    for field in fields:
+        field.fill("typed")
+    dialog.get_by_label("tombstone").check()
+    await_refresh(page)
+    assert [field.input_value() for field in fields] == ["typed"] * 3
+    assert dialog.get_by_label("tombstone").is_checked()
+    page.keyboard.press("Escape")
+
+
 def write_and_follow(page):
     page.goto(HTTP + "#/topics/orders")
     page.get_by_label("live").check()
@@ -238,6 +258,7 @@ def main():
                     download_whole_or_not_at_all(page)
                     set_back_and_undo(page)
                     redrive_dead_letters(page)
+                    typed_text_survives_a_refresh(page)
                     write_and_follow(page)
                     empty_lists_say_why(page)
                     follow_a_group_from_its_topic(page)

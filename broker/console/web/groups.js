@@ -105,7 +105,7 @@ function SeekDialog({ group, topics, onClose }) {
       <label>To <select value=${to} onChange=${(event) => edit(setTo)(event.target.value)}>
         <option value="earliest">earliest</option><option value="latest">latest</option><option value="time">a timestamp</option>
       </select></label>
-      ${to === 'time' && html`<label>Time <input type="datetime-local" step="1" value=${at} onChange=${(event) => edit(setAt)(event.target.value)} /></label>`}
+      ${to === 'time' && html`<label>Time <input type="datetime-local" step="1" defaultValue=${at} onChange=${(event) => edit(setAt)(event.target.value)} /></label>`}
       ${(state.planned ?? state.done) && html`<${Changes} changes=${(state.planned ?? state.done).changes} />`}
       <${Problem} text=${state.error} />
       ${state.done ? html`<p class="good" role="status">Done. To revert, click “Undo” under “Offset resets”.</p>`

@@ -149,7 +149,7 @@ function CopyDialog({ topic, chosen, onClose }) {
   };
   return html`<${Dialog} title="Resend ${counted(chosen.length, 'record')}" onClose=${onClose}>
     <form class="fields" onSubmit=${send}>
-      <label>To topic <input name="topic" value=${topic} required /></label>
+      <label>To topic <input name="topic" defaultValue=${topic} required /></label>
       <${Problem} text=${state.error} />
       ${state.done && html`<p class="good" role="status">${state.done}</p>`}
       <button class="main" disabled=${state.isBusy || state.done}>Send</button>
@@ -196,8 +196,8 @@ function Messages({ topic, fields, cluster }) {
       </span>
       <div class="filters" hidden=${!hasFilters}>
         <label><input type="checkbox" checked=${isLive} disabled=${filter.before !== '' || filter.offset !== ''} onChange=${(event) => setLive(event.target.checked)} />Live</label>
-        <label>Partition <input class="short" inputmode="numeric" placeholder="all" value=${filter.partition} onChange=${change('partition')} /></label>
-        ${filter.partition !== '' && html`<label>From offset <input class="short" inputmode="numeric" placeholder="end" value=${filter.offset} onChange=${(event) => { change('offset')(event); setLive(false); }} /></label>`}
+        <label>Partition <input class="short" inputmode="numeric" placeholder="all" defaultValue=${filter.partition} onChange=${change('partition')} /></label>
+        ${filter.partition !== '' && html`<label>From offset <input class="short" inputmode="numeric" placeholder="end" defaultValue=${filter.offset} onChange=${(event) => { change('offset')(event); setLive(false); }} /></label>`}
         <label>Before <input type="datetime-local" step="1" onChange=${before} /></label>
       </div>
     </form>

@@ -135,14 +135,14 @@ export function WriteDialog({ topic, original, record, onClose }) {
   const old = record && !isSame ? record : null;
   return html`<${Dialog} title=${original ? 'Resend a record' : 'Produce a record'} onClose=${onClose}>
     <form class="fields" onSubmit=${send}>
-      <label>Topic <input name="topic" value=${topic} required /></label>
+      <label>Topic <input name="topic" defaultValue=${topic} required /></label>
       <label>Partition <input name="partition" inputmode="numeric" pattern="[0-9]*" placeholder="by key" /></label>
       ${original && html`<label class="check"><input type="checkbox" checked=${isSame} disabled=${!isText} onChange=${(event) => setSame(event.target.checked)} />
         send unchanged ${!isText && '(binary, or too long to edit here)'}</label>`}
       ${!isSame && html`
-        <label>Key <input name="key" value=${plain(old?.key) ?? ''} placeholder="none" /></label>
+        <label>Key <input name="key" defaultValue=${plain(old?.key) ?? ''} placeholder="none" /></label>
         <label>Value <textarea name="value" rows="8">${plain(old?.value) ?? ''}</textarea></label>
-        <label class="check"><input type="checkbox" name="tombstone" checked=${old?.value === null} /> tombstone (null value)</label>
+        <label class="check"><input type="checkbox" name="tombstone" defaultChecked=${old?.value === null} /> tombstone (null value)</label>
         <label>Headers <textarea name="headers" rows="2" placeholder="name: value">${old?.headers.map(([name, value]) => `${name}: ${plain(value) ?? ''}`).join('\n')}</textarea></label>`}
       <${Problem} text=${state.error} />
       ${state.done && html`<p class="good" role="status">${state.done}</p>`}
