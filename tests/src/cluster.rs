@@ -510,7 +510,8 @@ impl Cluster {
     pub fn client_config(&self) -> ClientConfig {
         ClientConfig {
             bootstrap: self.bootstrap(),
-            connect_timeout: Duration::from_secs(1),
+            // A slow node is skipped soon, if there is another one to try.
+            connect_timeout: Duration::from_secs(if self.nodes.len() == 1 { 20 } else { 1 }),
             request_timeout: Duration::from_secs(5),
             ..ClientConfig::default()
         }

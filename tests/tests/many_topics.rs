@@ -3,6 +3,7 @@
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, ensure};
@@ -102,9 +103,13 @@ fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
 #[test]
 fn a_topic_with_several_pages_of_partitions_is_described() -> Result<()> {
     const PARTITIONS: u32 = 45_000;
-    cluster::with(ClusterConfig::nodes(1), |cluster| {
-        cluster.create_topic(NewTopic::new("wide").partitions(PARTITIONS))?;
-        let described = cluster.ask(async |admin| Ok(admin.describe_topic("wide").await?))?;
+    cluster::with(ClusterConfig::nodes(1).flag("broker-session-timeout", "1m"), |cluster| {
+        let described = cluster.ask(async |admin| {
+            // A debug build needs ten seconds of CPU time, and shares the machine with other tests.
+            let admin = admin.with_timeout(Duration::from_mins(5));
+            admin.create_topic(NewTopic::new("wide").partitions(PARTITIONS)).await?;
+            Ok(admin.describe_topic("wide").await?)
+        })?;
         ensure!(described.topic.partitions.len() == PARTITIONS as usize);
         ensure!(described.logs.iter().map(|log| log.partition).eq(0..PARTITIONS));
         Ok(())
