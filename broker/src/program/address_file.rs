@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{self, ErrorKind, Read as _},
+    net::SocketAddr,
     num::NonZeroU16,
     path::Path,
     time::Duration,
@@ -54,6 +55,10 @@ fn first_line(file: &Path) -> Result<Option<String>> {
         port.is_some(),
         "{address:?} has no port that clients can connect to; write HOST:PORT there"
     );
+    ensure!(
+        !address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified()),
+        "{address:?} is a wildcard address; write the host that clients connect to, such as localhost"
+    );
     Ok(Some(address.to_owned()))
 }
 
@@ -77,6 +82,9 @@ mod tests {
         assert!(read("\n").unwrap_err().contains("empty"));
         for address in ["localhost\n", "localhost:0\n", "localhost:null\n"] {
             assert!(read(address).unwrap_err().contains("has no port"), "{address}");
+        }
+        for address in ["0.0.0.0:32768\n", "[::]:32768\n"] {
+            assert!(read(address).unwrap_err().contains("wildcard"), "{address}");
         }
         assert!(read(&"x".repeat(1000)).unwrap_err().contains("too long"));
     }
