@@ -93,8 +93,13 @@ def java_text(file: ProtoFile) -> str:
     return "\n".join([file.text[: file.text.index("message ")], *messages, file.text[file.text.index("service ") :]])
 
 
+def registry_client(nodes: Nodes) -> SchemaRegistryClient:
+    """A client with an empty cache. It has no TLS to verify, and loading the system's CAs would take longer than its requests."""
+    return SchemaRegistryClient({"url": nodes.url(), "ssl.ca.location": False})
+
+
 def python_records(nodes: Nodes, file: ProtoFile, topic: str, registers: bool) -> Records:
-    client, context = SchemaRegistryClient({"url": nodes.url()}), SerializationContext(topic, MessageField.VALUE)
+    client, context = registry_client(nodes), SerializationContext(topic, MessageField.VALUE)
     descriptor(file)
     messages = {name: message(name, value) for name, value in file.values.items()}
     conf = {"auto.register.schemas": registers}
@@ -118,7 +123,7 @@ def store(nodes: Nodes, topic: str, records: Records) -> list[Any]:
 
 
 def check_readers(nodes: Nodes, file: ProtoFile, topic: str, records: Records) -> None:
-    client, context = SchemaRegistryClient({"url": nodes.url()}), SerializationContext(topic, MessageField.VALUE)
+    client, context = registry_client(nodes), SerializationContext(topic, MessageField.VALUE)
     for (name, record), decoded in zip(records.items(), store(nodes, topic, records), strict=True):
         text = nodes.http("GET", f"/schemas/ids/{schema_id(record)}").json()["schema"]
         wanted = message(name, file.values[name])
