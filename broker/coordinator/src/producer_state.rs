@@ -5,7 +5,7 @@
 //! transaction here, then [`ProducerStates::check`], appends the batch, and calls
 //! [`ProducerStates::replay`]. Followers and recovery only replay. All state except pending
 //! verifications comes from the log. A snapshot is a cache: if it is missing or damaged, the log is
-//! replayed from its start.
+//! replayed from its start, and the producers of earlier batches are unknown.
 
 mod check;
 mod marker;

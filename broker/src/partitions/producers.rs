@@ -5,6 +5,7 @@
 //! feeds it from the log, and rebuilds it after a truncation.
 
 mod limit;
+mod offloaded;
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
@@ -25,6 +26,7 @@ use tidemark_storage::{
 };
 
 use self::limit::Limit;
+pub(crate) use self::offloaded::summary_from_leader;
 use crate::{
     disk::{Log, SummaryJob},
     memory::state::ProducerMemory,
@@ -154,7 +156,11 @@ impl Producers {
         // The batches that follow an older summary are gone, and may have ended its transactions.
         let summary = log.summary().filter(|it| it.end_offset >= log.log_start_offset());
         if let Some(Summary { end_offset, content }) = summary {
-            match ProducerStates::from_snapshot(&content) {
+            let partial = offloaded::partial_snapshot(&content);
+            match ProducerStates::from_snapshot(partial.unwrap_or(&content)) {
+                Ok(states) if partial.is_some() => {
+                    self.states = states.idempotent_below(log.log_start_offset());
+                }
                 // Compaction may have removed the marker of such a transaction since.
                 Ok(states)
                     if end_offset < log.removals_end()

@@ -96,6 +96,10 @@ impl Remote {
         self.lock().has_bucket = true;
     }
 
+    pub(crate) fn has_bucket(&self) -> bool {
+        self.lock().has_bucket
+    }
+
     pub(crate) fn is_floor_unchecked(&self) -> bool {
         self.is_floor_unchecked.load(Ordering::Acquire)
     }

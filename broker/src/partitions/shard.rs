@@ -7,6 +7,7 @@
 
 mod candidacy;
 mod closing;
+mod command;
 mod effects;
 mod executor;
 mod flush_times;
@@ -34,13 +35,10 @@ use std::{
 };
 
 use foldhash::fast::FixedState;
-use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, PartitionEpoch, TopicPartition,
-    messages::{OpenTransaction, ReplicaLog},
-};
-use tidemark_replication::{Assignment, Committed, Event, ReplicaId, Token};
-use tidemark_storage::{Checkpoint, EpochEnd};
-use tokio::sync::{mpsc, oneshot};
+use tidemark_protocol::{ErrorCode, Failure, Offset, TopicPartition};
+use tidemark_replication::{Assignment, Committed, Event, Token};
+use tidemark_storage::Checkpoint;
+use tokio::sync::mpsc;
 
 #[cfg(feature = "simulation")]
 pub(crate) use self::snapshot::ReplicaFingerprint;
@@ -48,6 +46,7 @@ pub(crate) use self::snapshot::ReplicaFingerprint;
 pub use self::snapshot::ReplicaSnapshot;
 pub(crate) use self::{
     closing::Closed,
+    command::Command,
     executor::{PendingWork, SHARDS_PER_THREAD, ShardExecutor, serve},
     handle::{ShardBatch, ShardHandle, owner},
     markers::WriteMarker,
@@ -65,11 +64,11 @@ use self::{
     replicate::Incoming, write_behind::CachedPartitions,
 };
 use crate::{
-    disk::{CompactionJob, CompactionOutcome, Log, SummaryJob, watch::DiskWatch},
+    disk::{Log, SummaryJob, watch::DiskWatch},
     metrics::Metrics,
     partitions::{
         flusher::{Completion, Flushed, FlushedSender, Flusher},
-        producers::{ActiveProducer, Producers},
+        producers::Producers,
         view::{PartitionView, unknown_partition},
     },
     process::clock::Clock,
@@ -81,91 +80,6 @@ const COMMANDS_PER_WAKE_MAX: usize = 256;
 const FLUSH_RETRY: Duration = Duration::from_millis(500);
 /// Precision of deadlines, in milliseconds.
 const EXPIRY_STEP_MS: u64 = 10;
-
-/// A request that only the owner of a partition can serve.
-#[derive(Debug)]
-pub(crate) enum Command {
-    /// Append batches.
-    Produce(AppendRequest),
-    /// Continue with the batches of a producer whose transaction was verified by its coordinator.
-    Verified(Verified),
-    /// Append the end of a transaction.
-    WriteMarker(WriteMarker),
-    /// Take over an open log. The reply comes when the partition is served.
-    Adopt { adoption: Box<Adoption>, reply: oneshot::Sender<()> },
-    /// Apply a partition's metadata: settings, leader, in-sync replicas.
-    Assign { partition: TopicPartition, assigned: Box<Assigned> },
-    /// A follower reports its position.
-    FollowerPosition(FollowerPosition),
-    /// The stream of a follower ended.
-    FollowerLost { partition: TopicPartition, follower: ReplicaId },
-    /// The leader answered a position.
-    LeaderAnswer(Box<LeaderAnswer>),
-    /// The stream to this leader has ended, or there is a new one.
-    LeaderConnected { leader: BrokerId },
-    /// The controller answered a change of the in-sync set that was based on this epoch.
-    IsrAnswered {
-        partition: TopicPartition,
-        partition_epoch: PartitionEpoch,
-        answer: Result<(), ErrorCode>,
-    },
-    /// Reply when all earlier commands are done.
-    Barrier { reply: oneshot::Sender<()> },
-    /// Give up a partition and return its log. Pending requests fail with `reason`. `None`: the
-    /// partition is not here.
-    Release { partition: TopicPartition, reason: ErrorCode, reply: oneshot::Sender<Option<Log>> },
-    /// Raise the log start offset, at most to the high watermark, which is also the default.
-    Trim {
-        partition: TopicPartition,
-        before: Option<Offset>,
-        reply: oneshot::Sender<Result<Offset, Failure>>,
-    },
-    /// Describe logs for an election.
-    DescribeLogs {
-        partitions: Vec<TopicPartition>,
-        reply: oneshot::Sender<Vec<Option<ReplicaLog>>>,
-    },
-    /// Apply another replica's deletion, if the partition has no leader in this epoch.
-    RaiseLogStart {
-        partition: TopicPartition,
-        epoch: LeaderEpoch,
-        start: Offset,
-        reply: oneshot::Sender<()>,
-    },
-    /// Drop the local records below the partition's floor, which the bucket has.
-    Offload { partition: TopicPartition, reply: oneshot::Sender<Result<(), Failure>> },
-    /// Roll every active segment that has this many bytes.
-    RollLarge { bytes: u64 },
-    /// Append records from the bucket.
-    Import(Import),
-    /// Append for a mirror.
-    Mirror(MirrorWrite),
-    /// Find the end of a leader epoch. `None`: the partition is not here, or its log does not know.
-    EpochEnd {
-        partition: TopicPartition,
-        epoch: LeaderEpoch,
-        reply: oneshot::Sender<Option<EpochEnd>>,
-    },
-    /// List the open transactions of partitions led here.
-    OpenTransactions { reply: oneshot::Sender<Vec<OpenTransaction>> },
-    /// List the producers that a partition remembers. `None`: the partition is not here.
-    ActiveProducers {
-        partition: TopicPartition,
-        reply: oneshot::Sender<Option<Vec<ActiveProducer>>>,
-    },
-    /// Roll segments by age and apply retention, in a few partitions.
-    Maintain { partitions: Vec<TopicPartition>, reply: oneshot::Sender<()> },
-    /// Return a compaction job, if there is something to compact.
-    BeginCompaction { partition: TopicPartition, reply: oneshot::Sender<Option<CompactionJob>> },
-    /// Replace the compacted segments.
-    InstallCompaction { partition: TopicPartition, done: CompactionOutcome },
-    /// Take part in the repair of a log. Dropped if the partition is not here.
-    Repair { partition: TopicPartition, command: Box<RepairCommand> },
-    /// Return the checkpoints of a few partitions.
-    Checkpoints { partitions: Vec<TopicPartition>, reply: oneshot::Sender<CheckpointBatch> },
-    /// Answer pending requests, flush and close every log, and end.
-    Close { reply: oneshot::Sender<Closed> },
-}
 
 /// A partition's checkpoint.
 pub(crate) type LogCheckpoint = (TopicPartition, Checkpoint);
@@ -221,6 +135,8 @@ struct ShardContext {
     port: Arc<dyn ReplicaPort>,
     /// The batches of the leader's answer that is being processed.
     incoming: Incoming,
+    /// Instead, if that answer is `OutOfRange`: the producers below the leader's log start.
+    earlier_producers: Incoming,
     /// Produce requests that wait for their acknowledgements.
     awaiting: HashMap<Token, Awaiting, FixedState>,
     next_token: Token,
@@ -283,6 +199,7 @@ impl Shard {
             cached: CachedPartitions::default(),
             port,
             incoming: None,
+            earlier_producers: None,
             awaiting: HashMap::default(),
             next_token: 0,
             effects: Vec::new(),
@@ -418,6 +335,9 @@ impl Shard {
                 reply.send(()).ok();
             }
             Command::Offload { partition, reply } => drop(reply.send(self.offload(partition))),
+            Command::ProducersBelow { partition, start, reply } => {
+                drop(reply.send(self.producers_below(partition, start)));
+            }
             Command::RollLarge { bytes } => self.roll_large(bytes),
             Command::Import(import) => self.import(import),
             Command::Mirror(write) => self.write_mirrored(write),

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
     messages::{ReplicaPush, ReplicaRefusal},
@@ -15,7 +16,7 @@ use crate::{
     metrics::Metrics,
     partitions::{
         reads::{self, ColdReads, Read},
-        shard::Moved,
+        shard::{Command, Moved},
         view::PartitionView,
     },
 };
@@ -94,17 +95,22 @@ impl ReplicaAnswer {
             let headers_crc = follower_checks.then(|| batches.headers_crc());
             PushedAnswer { push, batches, headers_crc }
         };
-        let refused = |why| with(ReplicaPush { refusal: Some(why), ..push }, FileSlice::default());
+        let refused = async |why| {
+            let (why, payload) = with_payload(why, view).await;
+            let batch_bytes = u32::try_from(payload.len()).expect("a batch is shorter than 4 GiB");
+            with(ReplicaPush { refusal: Some(why), batch_bytes, ..push }, payload.into())
+        };
         let offset = match self.due {
             Due::Batches { offset } => offset,
             Due::Moved(Moved { high_watermark, log_start_offset }) => {
                 let moved = ReplicaPush { high_watermark, log_start_offset, ..push };
                 return with(moved, FileSlice::default());
             }
-            Due::Refusal(refusal) => return refused(refusal),
+            Due::Refusal(refusal) => return refused(refusal).await,
         };
         let Some(view) = view else {
-            return refused(ReplicaRefusal::Error { code: ErrorCode::UnknownTopicOrPartition });
+            return refused(ReplicaRefusal::Error { code: ErrorCode::UnknownTopicOrPartition })
+                .await;
         };
         let served = |read: Read| {
             // Batches go from the page cache to the socket only if the follower would notice that
@@ -126,8 +132,27 @@ impl ReplicaAnswer {
                 metrics.cluster().sent(answer.batches.len() as u64);
                 answer
             }
-            Err(failure) => refused(refusal(view, &failure)),
+            Err(failure) => refused(refusal(view, &failure)).await,
         }
+    }
+}
+
+/// A follower that starts over after offloaded records also gets their producers.
+async fn with_payload(
+    why: ReplicaRefusal,
+    view: Option<&Arc<PartitionView>>,
+) -> (ReplicaRefusal, Bytes) {
+    let (ReplicaRefusal::OutOfRange { log_start_offset: start, .. }, Some(view)) = (why, view)
+    else {
+        return (why, Bytes::new());
+    };
+    if !view.is_offloaded(start) {
+        return (why, Bytes::new());
+    }
+    let partition = view.id;
+    match view.shard.ask(|reply| Command::ProducersBelow { partition, start, reply }).await {
+        Ok(Some(producers)) => (why, producers),
+        Ok(None) | Err(_) => (ReplicaRefusal::Error { code: ErrorCode::NotLeader }, Bytes::new()),
     }
 }
 

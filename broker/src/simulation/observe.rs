@@ -142,6 +142,12 @@ impl SimBroker {
         view.is_some_and(|view| view.has_acknowledged_from(view.high_watermark()))
     }
 
+    /// The ids of the producers that a replica remembers.
+    #[doc(hidden)]
+    pub fn producer_ids(&self, id: TopicPartition) -> Option<Vec<i64>> {
+        self.shards.iter().find_map(|shard| shard.producer_ids(id))
+    }
+
     /// What a replica would tell a consumer that reads all its committed transactions at once.
     pub fn stable_part(&self, id: TopicPartition) -> Option<StablePart> {
         let view = self.broker.partitions.get(id)?;

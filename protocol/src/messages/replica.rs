@@ -85,7 +85,8 @@ pub struct ReplicaPush {
     /// Length of this partition's batches in the payload, in bytes. 0 with an accepted position:
     /// only the watermark or the log start has moved, and the position is not answered yet.
     pub batch_bytes: u32,
-    /// Why there are no batches; nothing else of the answer counts then.
+    /// Why there are no batches of the log; the offsets of the answer do not count then. The payload
+    /// of [`ReplicaRefusal::OutOfRange`] may be a batch with the producers of offloaded records.
     pub refusal: Option<ReplicaRefusal>,
     /// Tombstones below this offset may be missing in the leader's log, taken after the batches
     /// were read. A follower whose log ends before it, and that has not copied all of its log from

@@ -28,6 +28,14 @@ impl<D: Disk> Log<D> {
     ///
     /// From now on the caller must not let readers use offsets of the old log.
     pub fn restart_at(&mut self, offset: Offset) -> Result<(), StorageError> {
+        self.prepare_restart()?;
+        let incarnation = self.meta.incarnation + 1;
+        self.write_mark(|truncations| truncations.begin_restart(Restart { offset, incarnation }))?;
+        self.meta.incarnation = incarnation;
+        self.carry_out_restart(offset).map_err(|error| self.fence_interrupted(error.into()))
+    }
+
+    pub(super) fn prepare_restart(&mut self) -> Result<(), StorageError> {
         if self.shared.is_fenced() {
             return Err(StorageError::Fenced);
         }
@@ -37,10 +45,7 @@ impl<D: Disk> Log<D> {
             self.shared.create_dir()?;
             self.dir_exists = true;
         }
-        let incarnation = self.meta.incarnation + 1;
-        self.write_mark(|truncations| truncations.begin_restart(Restart { offset, incarnation }))?;
-        self.meta.incarnation = incarnation;
-        self.carry_out_restart(offset).map_err(|error| self.fence_interrupted(error.into()))
+        Ok(())
     }
 
     /// Carries out a restart whose mark is written.

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::Offset;
 
-use super::{Log, Shared};
+use super::{Log, Shared, StateFiles};
 use crate::{
     disk::{Disk, DiskError},
+    error::StorageError,
     file_names::SUMMARY_FILE,
     state_file::{self, Kind},
     summary::{SUMMARY_BYTES_MAX, Summary},
@@ -40,19 +42,28 @@ impl<D: Disk> std::fmt::Debug for SummaryJob<D> {
 
 impl<D: Disk> SummaryJob<D> {
     /// Replaces the summary on disk, unless the log was deleted, truncated or restarted since the
-    /// job was made. After an error there is still the older summary or none, and the next start
-    /// has to read more batches.
+    /// job was made, or a later summary was stored. After an error there is still the older summary
+    /// or none, and the next start has to read more batches.
     pub fn run(self) -> Result<(), DiskError> {
         let Stored { incarnation, truncations, .. } = self.stored;
-        let state_files = self.shared.state_files();
+        let mut state_files = self.shared.state_files();
         if state_files.deleted
             || state_files.incarnation > incarnation
             || state_files.truncations != truncations
+            || state_files.summary > Some((truncations, self.stored.summary.end_offset))
         {
             return Ok(());
         }
-        let path = self.shared.path(SUMMARY_FILE);
-        state_file::write(self.shared.disk(), &path, Kind::Summary, &self.stored)
+        self.stored.write(&self.shared, &mut state_files)
+    }
+}
+
+impl Stored {
+    fn write<D: Disk>(&self, shared: &Shared<D>, files: &mut StateFiles) -> Result<(), DiskError> {
+        files.summary = None;
+        state_file::write(shared.disk(), &shared.path(SUMMARY_FILE), Kind::Summary, self)?;
+        files.summary = Some((self.truncations, self.summary.end_offset));
+        Ok(())
     }
 }
 
@@ -69,6 +80,30 @@ impl<D: Disk> Log<D> {
         let (incarnation, truncations) = (self.meta.incarnation, self.truncations.count());
         let stored = Stored { incarnation, truncations, summary };
         SummaryJob { shared: Arc::clone(&self.shared), stored }
+    }
+
+    /// Like [`Self::restart_at`] the summary's end. Whenever the restart has happened, also after a
+    /// crash, the log has this summary.
+    ///
+    /// # Panics
+    /// If the summary is too long.
+    #[doc(hidden)]
+    pub fn restart_after(&mut self, summary: Summary) -> Result<(), StorageError> {
+        assert!(summary.content.len() <= SUMMARY_BYTES_MAX, "a summary is too long");
+        self.prepare_restart()?;
+        // It describes the next incarnation, so it is ignored until the restart is durable.
+        let (incarnation, truncations) = (self.meta.incarnation + 1, self.truncations.count() + 1);
+        let stored = Stored { incarnation, truncations, summary };
+        stored.write(&self.shared, &mut self.shared.state_files())?;
+        let restarted = self.restart_at(stored.summary.end_offset);
+        restarted.inspect_err(|_| self.shared.state_files().summary = None)
+    }
+
+    /// The end of the summary on disk, if it was stored since the log was opened or last truncated.
+    #[doc(hidden)]
+    pub fn stored_summary_end(&self) -> Option<Offset> {
+        let (truncations, end_offset) = self.shared.state_files().summary?;
+        (truncations == self.truncations.count()).then_some(end_offset)
     }
 
     /// The latest summary whose batches are all still in the log, if there is one. Reads from the
@@ -159,6 +194,35 @@ mod tests {
         drop(log);
         disk.power_loss();
         assert_eq!(open(&disk, None).summary(), Some(summary(5)));
+    }
+
+    #[test]
+    fn an_earlier_summary_does_not_replace_a_later_one() {
+        let mut log = open(&disk(), None);
+        append(&mut log, 5);
+        for end_offset in [4, 3] {
+            log.summary_job(summary(end_offset)).run().unwrap();
+        }
+        assert_eq!((log.summary(), log.stored_summary_end()), (Some(summary(4)), Some(4)));
+    }
+
+    #[test]
+    fn a_restart_and_its_summary_survive_a_loss_of_power_together() {
+        for operations in 0.. {
+            let disk = disk();
+            let mut log = open(&disk, None);
+            append(&mut log, 5);
+            disk.stop_at(disk.operations() + operations);
+            let is_complete = log.restart_after(summary(9)).is_ok();
+            drop(log);
+            disk.power_loss();
+            let log = open(&disk, None);
+            let has_restarted = log.log_start_offset() == 9;
+            assert_eq!(log.summary(), has_restarted.then(|| summary(9)), "after {operations}");
+            if is_complete {
+                return assert!(has_restarted && operations > 0);
+            }
+        }
     }
 
     #[test]

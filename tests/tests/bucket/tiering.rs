@@ -3,9 +3,11 @@
 use std::fs;
 
 use anyhow::Result;
+use tidemark_protocol::batch::with_producer;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig, Disk},
+    raw::{self, Raw},
 };
 
 use super::{Store, assert_holds, eventually, produce, records, sync};
@@ -60,6 +62,39 @@ fn offloaded_records_are_read_from_any_leader_and_a_new_replica_skips_them() -> 
         assert_holds(&cli, "orders", 1000..COUNT);
         cli.done(&["topic", "trim", "orders", "--before", "end", "--yes"]);
         eventually("tiering disabled", || Ok(cli.run(&disable).is_done()))
+    })
+}
+
+#[test]
+fn a_new_replica_recognizes_the_retry_of_an_offloaded_batch() -> Result<()> {
+    Store::new()?.with(3, |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "3");
+        enable(&cli);
+        let topic =
+            cluster.ask(async |admin| Ok(admin.describe_topic("orders").await?.topic.id))?;
+        let batch = with_producer(&raw::batch(&[b"once"]), 7, 0, 0);
+        let send = |cluster: &Cluster, node| {
+            eventually("the batch acknowledged at its first offset", || {
+                let outcome =
+                    Raw::open(cluster.broker(node)?)?.produce((topic, 0).into(), &batch)?;
+                let Ok(receipt) = outcome else { return Ok(false) };
+                assert_eq!(receipt.base_offset, 0, "node {node} has stored the batch again");
+                Ok(true)
+            })
+        };
+        let lost = cluster.await_leader("orders", 0, None)?;
+        send(cluster, lost)?;
+        produce(&cli, "orders", 0..COUNT);
+        await_offloaded(cluster)?;
+
+        cluster.kill(lost)?;
+        cluster.wipe(lost)?;
+        cluster.await_leader("orders", 0, Some(lost))?;
+        cluster.start_all()?;
+        cluster.await_in_sync("orders")?;
+        cli.done(&["partition", "transfer-leader", "orders/0", "--to", &lost.to_string()]);
+        send(cluster, lost)
     })
 }
 

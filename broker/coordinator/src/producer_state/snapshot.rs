@@ -44,6 +44,30 @@ impl ProducerStates {
         })
     }
 
+    /// The state from which to replay a log that starts at `offset`: the producers without
+    /// transactions, as far as their remembered batches are below it. Beyond the default limit, those
+    /// that have been idle the longest are left out.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn idempotent_below(&self, offset: Offset) -> Self {
+        let mut earlier = Self::new();
+        for (&id, known) in &self.log.producers {
+            if known.coordinator_epoch >= 0 || known.transaction_start.is_some() {
+                continue;
+            }
+            let batches = known.batches.iter().copied().filter(|it| it.last_offset < offset);
+            let batches: VecDeque<_> = batches.collect();
+            let Some(last) = batches.back() else { continue };
+            // A later batch or barrier is applied again by the replay.
+            let last_offset =
+                if known.last_offset < offset { known.last_offset } else { last.last_offset };
+            earlier.log.next_offset = earlier.log.next_offset.max(last_offset + 1);
+            earlier.log.insert(id, Producer { batches, last_offset, ..*known });
+        }
+        earlier.remove_surplus();
+        earlier
+    }
+
     /// Reads what [`ProducerStates::to_snapshot`] wrote. The bytes may be anything.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let Snapshot { next_offset, producers, ended, aborted } = decode_value(bytes)?;

@@ -55,6 +55,7 @@ impl Command {
             | Self::DescribeLogs { .. }
             | Self::RaiseLogStart { .. }
             | Self::Offload { .. }
+            | Self::ProducersBelow { .. }
             | Self::RollLarge { .. }
             | Self::Import(_)
             | Self::OpenTransactions { .. }

@@ -18,7 +18,10 @@ use super::{
     Shard, ShardContext, Urgency,
     partition::{Partition, log_config, replica_settings, storage_durability},
 };
-use crate::disk::{Log, watch::DiskState};
+use crate::{
+    disk::{Log, watch::DiskState},
+    partitions::producers::summary_from_leader,
+};
 
 /// After a smaller append the leader is unlikely to have more for the same partition.
 const SMALL_APPEND_BYTES: u64 = 32 << 10;
@@ -266,9 +269,12 @@ impl Partition {
             self.keeps_up_in = None;
             self.publish_follower_epoch();
         }
-        context.incoming = Some(batches);
+        match answer {
+            Answer::OutOfRange { .. } => context.earlier_producers = Some(batches),
+            _ => context.incoming = Some(batches),
+        }
         self.step(Event::Fetched(fetched), context);
-        context.incoming = None;
+        (context.incoming, context.earlier_producers) = (None, None);
         self.publish_refusal();
         if is_of_epoch && !is_refusal {
             // The high watermark waits for the ISR, so a log that ends below it has left the ISR.
@@ -411,8 +417,13 @@ impl Partition {
         self.cut("truncation", cut, context)
     }
 
-    /// Deletes all records and continues at `offset`.
+    /// Deletes all records and continues at `offset`, with the producers that the leader has sent.
     pub(super) fn restart_at(&mut self, offset: Offset, context: &mut ShardContext) -> Event {
+        let sent = context.earlier_producers.take().unwrap_or(Ok(Vec::new()));
+        let summary = match sent.and_then(|batches| summary_from_leader(&batches, offset)) {
+            Ok(summary) => summary,
+            Err(problem) => return self.refuse_batches(&problem),
+        };
         let end = self.log.log_end_offset();
         // An empty replica of a restored or offloaded partition loses nothing.
         if end > 0 {
@@ -422,7 +433,10 @@ impl Partition {
             );
         }
         self.view.candidacy.set_clean(false);
-        let cut = self.log.restart_at(offset);
+        let cut = match summary {
+            Some(summary) => self.log.restart_after(summary),
+            None => self.log.restart_at(offset),
+        };
         self.cut("starting over", cut, context)
     }
 
@@ -473,6 +487,7 @@ impl Partition {
         offset: Offset,
         context: &mut ShardContext,
     ) -> Option<Event> {
+        self.keep_producers_below(offset);
         match self.log.trim(offset) {
             Ok(offset) => {
                 self.view.wake_readers();

@@ -38,6 +38,11 @@ impl Shard {
         self.partitions.iter().map(|(id, partition)| (*id, partition.glance()))
     }
 
+    /// The ids of the producers that a partition remembers.
+    pub(crate) fn producer_ids(&self, id: TopicPartition) -> Option<Vec<i64>> {
+        self.partitions.get(&id).map(|partition| partition.producers.ids())
+    }
+
     /// The snapshot of one partition.
     pub(crate) fn look_at(
         &self,

@@ -1,5 +1,6 @@
 //! What a shard does for the bucket: drops offloaded records, and appends restored ones.
 
+use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
     batch::Batch,
@@ -35,6 +36,13 @@ impl Shard {
         let bytes = partition.raise_local_start(floor, &mut self.context)?;
         self.context.metrics.bucket().offloaded(bytes);
         Ok(())
+    }
+
+    /// See [`crate::partitions::producers::Producers::batch_below`]. `None` unless the partition is led here.
+    pub(super) fn producers_below(&self, id: TopicPartition, start: Offset) -> Option<Bytes> {
+        let partition =
+            self.partitions.get(&id).filter(|it| it.replica.leader_epoch().is_some())?;
+        Some(partition.producers.batch_below(start))
     }
 
     /// Rolls the segments of at least `bytes` that are being written, so that they can be offloaded.
@@ -97,11 +105,23 @@ impl Partition {
             return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
         }
         let size_before = self.log.size_bytes();
+        self.keep_producers_below(before);
         let trimmed = self.log.trim(before);
         let offset =
             trimmed.map_err(|error| self.storage_failure("deleting records", &error, context))?;
         self.step(Event::LogStartMoved { offset }, context);
         Ok(size_before.saturating_sub(self.log.size_bytes()))
+    }
+
+    /// Lets the producers below a new log start survive a crash. A follower cannot tell whether their
+    /// records are offloaded or deleted, because its metadata may be behind.
+    pub(super) fn keep_producers_below(&mut self, start: Offset) {
+        // An error must not prevent the trim, which may be what frees a full disk.
+        if self.view.remote.has_bucket()
+            && let Err(error) = self.producers.store_below(&self.log, start)
+        {
+            tracing::warn!(partition = %self.view.name(), %error, "cannot store a producer state snapshot");
+        }
     }
 
     /// Makes a log that is about to lead continue at the floor, if it lacks the record before it. That

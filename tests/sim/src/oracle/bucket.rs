@@ -1,9 +1,10 @@
-//! B1 to B20, the properties of the bucket. `chains` checks the store alone. `tiers` compares the
+//! B1 to B21, the properties of the bucket. `chains` checks the store alone. `tiers` compares the
 //! store and the results of fetches with the committed records in `archive`. `restores` checks
 //! restores by time against the `timeline`.
 
 mod archive;
 mod chains;
+mod producers;
 mod restores;
 mod tiers;
 mod timeline;

@@ -252,7 +252,7 @@ impl World {
 
     /// Passes the changes of a node's step to the bucket's oracles. Called before the scan.
     pub(super) fn observe_tiers(&mut self, id: NodeId) -> Verdict {
-        let Self { backup: Some(backup), model, core, nodes, unscanned, .. } = self else {
+        let Self { backup: Some(backup), model, core, nodes, unscanned, shape, .. } = self else {
             return Ok(());
         };
         let Some(broker) = nodes[&id].process().map(|process| &process.broker) else {
@@ -267,7 +267,11 @@ impl World {
             backup.tiers.archive(model, broker, (id, *partition));
         }
         let mut begun = model.begun.iter();
-        begun.try_for_each(|(key, start)| backup.tiers.begun(model, broker, *key, *start))
+        begun.try_for_each(|(key, start)| backup.tiers.begun(model, broker, *key, *start))?;
+        // A damaged `summary` file loses the producers of offloaded records.
+        unscanned.iter().filter(|_| !shape.survives_damage).try_for_each(|partition| {
+            backup.tiers.check_producers(model, (broker, (id, *partition)), &mut core.figures)
+        })
     }
 
     /// Gives the bucket's oracles a node's metadata. In an epilogue the model is no longer updated,

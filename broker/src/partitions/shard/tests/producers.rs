@@ -159,6 +159,30 @@ fn a_producer_whose_batches_have_left_a_busy_log_is_known_after_a_loss_of_power(
 }
 
 #[test]
+fn offloaded_producers_survive_a_loss_of_power_before_the_next_checkpoint() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1, 2]);
+    for node in [1, 2] {
+        pair[node].view.remote.set_has_bucket();
+    }
+    for sequence in 0..3 {
+        pair.try_numbered(1, numbered(0, sequence, 1)).unwrap();
+    }
+    pair[1].trim(Some(2)).unwrap();
+    pair.pump();
+    for node in [1, 2] {
+        pair.lose_power(node);
+        pair.lead(node, 1 + node, &[node]);
+        pair.pump();
+        assert_eq!(pair.ends(node).log_start_offset, 2);
+        for (sequence, offset) in (0..3).zip(0..) {
+            let receipt = pair.try_numbered(node, numbered(0, sequence, 1)).unwrap();
+            assert_eq!(offsets(&receipt), (offset, 1), "node {node}");
+        }
+    }
+}
+
+#[test]
 fn who_writes_nothing_for_a_day_is_forgotten_and_nobody_sooner() {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1]);

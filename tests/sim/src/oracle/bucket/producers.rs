@@ -1,0 +1,51 @@
+//! B21: a leader knows each idempotent producer whose last batch is only in the bucket, so that it would
+//! recognize a retry.
+
+use tidemark_broker::simulation::SimBroker;
+
+use super::Tiers;
+use crate::{
+    oracle::{Model, ReplicaKey, Verdict, require},
+    sim::figures::Figures,
+};
+
+impl Tiers {
+    /// Checks a replica that has just committed records.
+    pub fn check_producers(
+        &self,
+        model: &Model,
+        (broker, key): (&SimBroker, ReplicaKey),
+        figures: &mut Figures,
+    ) -> Verdict {
+        let (node, id) = key;
+        let leader = model.replicas.get(&key).filter(|it| it.led.is_some());
+        let (Some(leader), Some(committed)) = (leader, model.scan.partitions.get(&id)) else {
+            return Ok(());
+        };
+        let offloaded = self.deleted(id)..leader.start;
+        // Records that the scan has missed may be later batches of any producer.
+        if offloaded.is_empty()
+            || model.may_have_lost_data(id)
+            || committed.end < leader.start
+            || !committed.gaps.is_empty()
+        {
+            return Ok(());
+        }
+        let Some(known) = broker.producer_ids(id) else { return Ok(()) };
+        for (producer_id, producer) in &committed.producers {
+            let is_transactional = committed.open.contains_key(producer_id)
+                || committed.coordinators.contains_key(producer_id);
+            if offloaded.contains(&producer.last_offset) && !is_transactional {
+                figures.check("offloaded producers");
+                require(known.contains(producer_id), "B21", || {
+                    format!(
+                        "node {node} leads {id} without producer {producer_id}, whose batch at {} \
+                         is offloaded",
+                        producer.last_offset
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
