@@ -35,6 +35,7 @@ QUESTIONS = [
     ("My message is too large", "topics", r"max_batch_bytes"),
     ("RecordTooLargeException", "topics", r"max\.request\.size"),
     ("How do I set up a dead letter queue?", "queues|guides/", r"--dead-letters"),
+    ("retry failed messages dead letter queue", "queues|guides/", r"--attempts"),
     ("Can I schedule a message for later?", "queues", r"--delay"),
     ("Can I publish with curl?", "http-and-grpc", r"curl localhost:9092"),
     ("Is there a UI to look at messages?", "console", r"9644"),
