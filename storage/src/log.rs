@@ -105,7 +105,7 @@ struct StateFiles {
     truncations: u64,
     /// The incarnation in `partition.meta` on disk. An older one never replaces a newer one.
     incarnation: u64,
-    /// The truncation count and the end of the last summary that was stored since the log was opened.
+    /// The truncation count and the end of the summary on disk, if they are known.
     /// An earlier summary never replaces it.
     summary: Option<(u64, Offset)>,
     /// The log was deleted. No file may be created in its directory any more.

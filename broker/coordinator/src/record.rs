@@ -91,24 +91,29 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 pub(crate) fn decode_key<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
-    decode_part("key", bytes, KEY_BYTES_MAX)
+    decode_part("key", bytes, (KEY_BYTES_MAX, LIST_ELEMENTS_MAX))
 }
 
 pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
-    decode_part("value", bytes, BATCH_BYTES_MAX)
+    decode_part("value", bytes, (BATCH_BYTES_MAX, LIST_ELEMENTS_MAX))
+}
+
+/// Only its length limits a snapshot, because whatever was stored must be readable.
+pub(crate) fn decode_snapshot<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
+    decode_part("snapshot", bytes, (bytes.len(), bytes.len()))
 }
 
 fn decode_part<T: DeserializeOwned>(
     part: &'static str,
     bytes: &[u8],
-    limit_bytes: usize,
+    (limit_bytes, elements_max): (usize, usize),
 ) -> Result<T, RecordError> {
     if bytes.len() > limit_bytes {
         return Err(RecordError::TooLarge { part, bytes: bytes.len(), limit_bytes });
     }
     match bytes.split_first() {
         None => Err(RecordError::Empty { part }),
-        Some((&VERSION, body)) => messagepack::decode(body, LIST_ELEMENTS_MAX)
+        Some((&VERSION, body)) => messagepack::decode(body, elements_max)
             .map_err(|error| RecordError::Decode { part, error }),
         Some((&found, _)) => Err(RecordError::Version { part, found }),
     }

@@ -146,7 +146,7 @@ async fn with_payload(
     else {
         return (why, Bytes::new());
     };
-    if !view.is_offloaded(start) {
+    if view.remote_end().is_none() {
         return (why, Bytes::new());
     }
     let partition = view.id;

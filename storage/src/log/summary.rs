@@ -99,11 +99,14 @@ impl<D: Disk> Log<D> {
         restarted.inspect_err(|_| self.shared.state_files().summary = None)
     }
 
-    /// The end of the summary on disk, if it was stored since the log was opened or last truncated.
+    /// The end of the summary in the log's directory, if that is valid. May read from the disk.
     #[doc(hidden)]
     pub fn stored_summary_end(&self) -> Option<Offset> {
-        let (truncations, end_offset) = self.shared.state_files().summary?;
-        (truncations == self.truncations.count()).then_some(end_offset)
+        let (mut state_files, truncations) = (self.shared.state_files(), self.truncations.count());
+        if state_files.summary.is_none_or(|(known, _)| known != truncations) {
+            state_files.summary = self.summary_file().map(|it| (truncations, it.end_offset));
+        }
+        state_files.summary.map(|(_, end_offset)| end_offset)
     }
 
     /// The latest summary whose batches are all still in the log, if there is one. Reads from the
@@ -114,18 +117,22 @@ impl<D: Disk> Log<D> {
         });
         let known = known.map(|(_, summary)| summary);
         let end_offset = known.as_ref().map(|summary| summary.end_offset);
-        if !self.dir_exists || end_offset == Some(self.log_end_offset()) {
+        if end_offset == Some(self.log_end_offset()) {
             return known;
+        }
+        let later = |stored: &Summary| end_offset.is_none_or(|end| stored.end_offset > end);
+        self.summary_file().filter(later).or(known)
+    }
+
+    fn summary_file(&self) -> Option<Summary> {
+        if !self.dir_exists {
+            return None;
         }
         let path = self.shared.path(SUMMARY_FILE);
         let max_bytes = SUMMARY_BYTES_MAX + FILE_OVERHEAD_BYTES;
-        let stored: Option<Stored> =
-            state_file::read_cache(self.shared.disk(), &path, Kind::Summary, max_bytes);
-        let stored = stored.filter(|stored| {
-            self.describes_log(stored.incarnation, stored.truncations, &stored.summary)
-        });
-        let later = |stored: &Stored| end_offset.is_none_or(|end| stored.summary.end_offset > end);
-        stored.filter(later).map(|stored| stored.summary).or(known)
+        let Stored { incarnation, truncations, summary } =
+            state_file::read_cache(self.shared.disk(), &path, Kind::Summary, max_bytes)?;
+        self.describes_log(incarnation, truncations, &summary).then_some(summary)
     }
 
     fn describes_log(&self, incarnation: u64, truncations: u64, summary: &Summary) -> bool {
@@ -198,12 +205,18 @@ mod tests {
 
     #[test]
     fn an_earlier_summary_does_not_replace_a_later_one() {
-        let mut log = open(&disk(), None);
+        let disk = disk();
+        let mut log = open(&disk, None);
         append(&mut log, 5);
         for end_offset in [4, 3] {
             log.summary_job(summary(end_offset)).run().unwrap();
         }
         assert_eq!((log.summary(), log.stored_summary_end()), (Some(summary(4)), Some(4)));
+        drop(log);
+        let mut log = open(&disk, None);
+        assert_eq!(log.stored_summary_end(), Some(4));
+        log.truncate(3).unwrap();
+        assert_eq!(log.stored_summary_end(), None);
     }
 
     #[test]

@@ -9,10 +9,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Offset;
 
-use super::{AbortedTransaction, LogState, Producer, ProducerStates};
+use super::{AbortedTransaction, LogState, Producer, ProducerStates, next_sequence};
 use crate::{
     ProducerId,
-    record::{RecordError, decode_value, encode},
+    record::{RecordError, decode_snapshot, encode},
 };
 
 /// Why a snapshot cannot be used. The state can always be replayed from the log instead.
@@ -45,8 +45,7 @@ impl ProducerStates {
     }
 
     /// The state from which to replay a log that starts at `offset`: the producers without
-    /// transactions, as far as their remembered batches are below it. Beyond the default limit, those
-    /// that have been idle the longest are left out.
+    /// transactions, as far as their remembered batches are below it.
     #[doc(hidden)]
     #[must_use]
     pub fn idempotent_below(&self, offset: Offset) -> Self {
@@ -58,19 +57,38 @@ impl ProducerStates {
             let batches = known.batches.iter().copied().filter(|it| it.last_offset < offset);
             let batches: VecDeque<_> = batches.collect();
             let Some(last) = batches.back() else { continue };
+            // It has skipped sequence numbers after a barrier, which an unknown producer may do too.
+            let next = known.batches.get(batches.len());
+            if next.is_some_and(|next| next.first_sequence != next_sequence(last.last_sequence)) {
+                continue;
+            }
             // A later batch or barrier is applied again by the replay.
             let last_offset =
                 if known.last_offset < offset { known.last_offset } else { last.last_offset };
             earlier.log.next_offset = earlier.log.next_offset.max(last_offset + 1);
             earlier.log.insert(id, Producer { batches, last_offset, ..*known });
         }
-        earlier.remove_surplus();
         earlier
+    }
+
+    /// The snapshot of a state from [`Self::idempotent_below`], or `None` if that is empty. If it would
+    /// exceed `bytes_max`, the producers that have been idle the longest are left out.
+    #[doc(hidden)]
+    pub fn into_snapshot_within(mut self, bytes_max: usize) -> Option<Vec<u8>> {
+        while !self.log.producers.is_empty() {
+            let snapshot = self.to_snapshot();
+            if snapshot.len() <= bytes_max {
+                return Some(snapshot);
+            }
+            self.producers_max = self.log.keyed.len().max(self.log.idle.len()) * 3 / 4;
+            self.remove_surplus();
+        }
+        None
     }
 
     /// Reads what [`ProducerStates::to_snapshot`] wrote. The bytes may be anything.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let Snapshot { next_offset, producers, ended, aborted } = decode_value(bytes)?;
+        let Snapshot { next_offset, producers, ended, aborted } = decode_snapshot(bytes)?;
         let contradiction = |what| Err(SnapshotError::Contradiction(what));
         let mut log = LogState { next_offset, ended, ..LogState::default() };
         for (producer_id, producer) in producers.into_owned() {

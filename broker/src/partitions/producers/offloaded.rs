@@ -10,6 +10,7 @@ use tidemark_coordinator::ProducerStates;
 use tidemark_protocol::{
     Offset,
     batch::{Batch, BatchBuilder, Compression},
+    limits::BATCH_BYTES_MAX,
 };
 use tidemark_storage::{DiskError, Summary};
 
@@ -19,12 +20,16 @@ use crate::disk::Log;
 /// Precedes the snapshot in a partial summary. It is no version of a snapshot, so earlier releases
 /// ignore the summary.
 const PARTIAL_VERSION: u8 = 0x81;
+/// Leaves room for the headers of a batch and its record.
+const SNAPSHOT_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
 
 impl Producers {
     /// Stores the producers below `start`, unless the summary on disk has them. Blocks on the disk.
     pub(crate) fn store_below(&mut self, log: &Log, start: Offset) -> Result<(), DiskError> {
-        let is_stored = log.stored_summary_end().is_some_and(|end| end >= start);
-        if is_stored || start <= log.log_start_offset() || start > log.log_end_offset() {
+        if self.states.is_empty()
+            || !(log.log_start_offset().max(1)..=log.log_end_offset()).contains(&start)
+            || log.stored_summary_end().is_some_and(|end| end >= start)
+        {
             return Ok(());
         }
         let Some(summary) = partial_summary(&self.states, start) else { return Ok(()) };
@@ -36,16 +41,10 @@ impl Producers {
     /// The producers below `start`, for a follower: a batch whose only record is their snapshot.
     /// Empty if there are none.
     pub(crate) fn batch_below(&self, start: Offset) -> Bytes {
-        let earlier = self.states.idempotent_below(start);
-        if earlier.is_empty() {
-            return Bytes::new();
-        }
+        let Some(snapshot) = snapshot_below(&self.states, start) else { return Bytes::new() };
         let mut builder = BatchBuilder::new(Compression::None);
-        builder.push(0, None, Some(&earlier.to_snapshot()), &[]);
-        builder.build().unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot send the producers of offloaded records to a follower");
-            Bytes::new()
-        })
+        builder.push(0, None, Some(&snapshot), &[]);
+        builder.build().expect("a snapshot fits into a batch")
     }
 }
 
@@ -67,11 +66,12 @@ pub(super) fn partial_snapshot(content: &[u8]) -> Option<&[u8]> {
 }
 
 fn partial_summary(states: &ProducerStates, start: Offset) -> Option<Summary> {
-    let earlier = states.idempotent_below(start);
-    (!earlier.is_empty()).then(|| Summary {
-        end_offset: start,
-        content: [&[PARTIAL_VERSION], &*earlier.to_snapshot()].concat(),
-    })
+    let content = [&[PARTIAL_VERSION], &*snapshot_below(states, start)?].concat();
+    Some(Summary { end_offset: start, content })
+}
+
+fn snapshot_below(states: &ProducerStates, start: Offset) -> Option<Vec<u8>> {
+    states.idempotent_below(start).into_snapshot_within(SNAPSHOT_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -81,17 +81,42 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_partial_summary_has_the_bytes_of_its_fixture() {
+    /// The state after one batch for each producer id and sequence number, from offset 0 on.
+    fn after(written: impl IntoIterator<Item = (i64, i32)>) -> ProducerStates {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(1_000, None, Some(b"v"), &[]);
-        let (batch, mut states) = (builder.build().unwrap(), ProducerStates::new());
-        for (base_offset, (id, sequence)) in (0..).zip([(7, 0), (7, 1), (7, 2), (8, 0)]) {
-            let header = BatchHeader::parse(&with_producer(&batch, id, 0, sequence)).unwrap();
-            states.replay(&BatchHeader { base_offset, ..header }, Content::Data);
+        let batch = with_producer(&builder.build().unwrap(), 0, 0, 0);
+        let header = BatchHeader::parse(&batch).unwrap();
+        let mut states = ProducerStates::with_producers_max(usize::MAX);
+        for (base_offset, (producer_id, base_sequence)) in (0..).zip(written) {
+            let header = BatchHeader { base_offset, producer_id, base_sequence, ..header };
+            states.replay(&header, Content::Data);
         }
+        states
+    }
+
+    #[test]
+    fn a_partial_summary_has_the_bytes_of_its_fixture() {
+        let states = after([(7, 0), (7, 1), (7, 2), (8, 0)]);
         let fixture = include_bytes!("../../../../tests/data/partial-producers.summary");
         assert_eq!(partial_summary(&states, 2).unwrap().content, fixture);
         assert!(ProducerStates::from_snapshot(fixture).is_err(), "it is no complete snapshot");
+    }
+
+    #[test]
+    fn a_producer_that_has_skipped_sequence_numbers_is_left_out() {
+        assert_eq!(snapshot_below(&after([(7, 0), (7, 5)]), 1), None);
+    }
+
+    #[test]
+    fn only_its_length_limits_a_snapshot() {
+        let snapshot = snapshot_below(&after((0..200_001).map(|id| (id, 0))), 200_001).unwrap();
+        assert_eq!(ProducerStates::from_snapshot(&snapshot).unwrap().producers().len(), 200_001);
+
+        let snapshot = after((0..100).map(|id| (id, 0))).into_snapshot_within(1_000).unwrap();
+        let kept = ProducerStates::from_snapshot(&snapshot).unwrap();
+        assert!(
+            snapshot.len() <= 1_000 && kept.producer(99).is_some() && kept.producer(0).is_none()
+        );
     }
 }

@@ -408,12 +408,17 @@ impl Partition {
         if self.log.damaged_from().is_some_and(|damaged| offset <= damaged) {
             self.view.candidacy.set_clean(false);
         }
+        let start = self.log.log_start_offset();
         let cut = if offset < self.exposed_end {
             // After an unclean election, or to repair corruption.
             self.log.truncate_committed(offset)
         } else {
             self.log.truncate(offset)
         };
+        // The truncation may have invalidated the summary, and the state is about to be rebuilt.
+        if cut.is_ok() && self.log.log_start_offset() == start {
+            self.keep_producers_below(start);
+        }
         self.cut("truncation", cut, context)
     }
 
@@ -434,7 +439,7 @@ impl Partition {
         }
         self.view.candidacy.set_clean(false);
         let cut = match summary {
-            Some(summary) => self.log.restart_after(summary),
+            Some(summary) => self.restart_after(summary),
             None => self.log.restart_at(offset),
         };
         self.cut("starting over", cut, context)

@@ -7,6 +7,7 @@ use tidemark_protocol::{
     messages::{Acks, Durability},
 };
 use tidemark_replication::{Event, Produced};
+use tidemark_storage::{DiskError, StorageError, Summary};
 use tokio::sync::oneshot;
 
 use super::{
@@ -113,15 +114,34 @@ impl Partition {
         Ok(size_before.saturating_sub(self.log.size_bytes()))
     }
 
-    /// Lets the producers below a new log start survive a crash. A follower cannot tell whether their
-    /// records are offloaded or deleted, because its metadata may be behind.
+    /// Stores the producers below a log start. A follower cannot tell whether their records are
+    /// offloaded or deleted, because its metadata may be behind.
     pub(super) fn keep_producers_below(&mut self, start: Offset) {
         // An error must not prevent the trim, which may be what frees a full disk.
         if self.view.remote.has_bucket()
             && let Err(error) = self.producers.store_below(&self.log, start)
         {
-            tracing::warn!(partition = %self.view.name(), %error, "cannot store a producer state snapshot");
+            self.warn_of_unstored_producers(&error);
         }
+    }
+
+    /// Restarts the log at the end of a summary from the leader.
+    pub(super) fn restart_after(&mut self, summary: Summary) -> Result<(), StorageError> {
+        match self.log.restart_after(summary.clone()) {
+            // The old segments may have to make room for it first.
+            Err(StorageError::Disk(error)) if error.is_full() && !self.log.is_fenced() => {
+                self.log.restart_at(summary.end_offset)?;
+                if let Err(error) = self.log.summary_job(summary).run() {
+                    self.warn_of_unstored_producers(&error);
+                }
+                Ok(())
+            }
+            restarted => restarted,
+        }
+    }
+
+    fn warn_of_unstored_producers(&self, error: &DiskError) {
+        tracing::warn!(partition = %self.view.name(), %error, "cannot store a producer state snapshot");
     }
 
     /// Makes a log that is about to lead continue at the floor, if it lacks the record before it. That

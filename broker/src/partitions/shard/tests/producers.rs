@@ -183,6 +183,30 @@ fn offloaded_producers_survive_a_loss_of_power_before_the_next_checkpoint() {
 }
 
 #[test]
+fn offloaded_producers_survive_a_truncation_below_the_summary() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1, 2]);
+    pair[1].view.remote.set_has_bucket();
+    pair.try_numbered(1, numbered(0, 0, 1)).unwrap();
+    pair.try_numbered(1, batch(1, 1)).unwrap();
+    pair[1].trim(Some(1)).unwrap();
+    pair.pump();
+    // An unclean election loses this record.
+    pair.eligible = false;
+    pair.assign(1, 1, 1, &[1]);
+    pair.eligible = true;
+    let _lost = pair.produce(1, 1, Acks::All);
+    pair.drop_effects();
+    assert_eq!(pair[1].store_summaries(), 1);
+    pair.lead(2, 2, &[2]);
+    pair.pump();
+    assert_eq!(pair.ends(1).log_end_offset, 2);
+
+    pair.lead(1, 3, &[1]);
+    assert_eq!(offsets(&pair.try_numbered(1, numbered(0, 0, 1)).unwrap()), (0, 1));
+}
+
+#[test]
 fn who_writes_nothing_for_a_day_is_forgotten_and_nobody_sooner() {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1]);
