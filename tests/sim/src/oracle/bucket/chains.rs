@@ -261,12 +261,19 @@ impl Chains {
     }
 
     /// Finds an object that should have been deleted: it belongs to a deleted topic, or to one of
-    /// the `swept` partitions whose manifest does not need it.
-    pub fn garbage<'a>(&self, objects: &'a Objects, swept: &[TopicPartition]) -> Option<&'a str> {
+    /// the `swept` partitions whose manifest does not need it. Each of those comes with the number of the last
+    /// manifest that counts.
+    pub fn garbage<'a>(
+        &self,
+        objects: &'a Objects,
+        swept: &BTreeMap<TopicPartition, u64>,
+    ) -> Option<&'a str> {
         objects.keys().map(String::as_str).find(|name| {
             let Some(id) = partition_of(name) else { return false };
             let is_needed = self.newest(id).is_some_and(|link| link.names.contains(*name));
-            self.image.partition(id).is_none() || (swept.contains(&id) && !is_needed)
+            let counts = |last| !layout::is_manifest(name) || layout::number_of(name) <= Some(last);
+            self.image.partition(id).is_none()
+                || (swept.get(&id).is_some_and(|last| counts(*last)) && !is_needed)
         })
     }
 }

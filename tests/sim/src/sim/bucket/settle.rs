@@ -58,7 +58,9 @@ impl World {
         if awaits_sweeps {
             let shape = self.backup().shape;
             let within_ms = LATE_MS + 2 * shape.keep_deleted_ms + 10 * shape.grace_ms();
-            self.await_goal(("B14", within_ms * MS), Self::garbage)?;
+            // Each verification of an idle partition replaces its manifest, so later ones never all go.
+            let newest = self.newest_manifests();
+            self.await_goal(("B14", within_ms * MS), |it| it.garbage(&newest))?;
             self.core.figures.check("buckets without garbage");
         }
         self.destroy_and_restore(awaits_sweeps)
@@ -170,9 +172,16 @@ impl World {
         Ok(())
     }
 
-    fn garbage(&self) -> Option<String> {
+    fn newest_manifests(&self) -> BTreeMap<TopicPartition, u64> {
+        let newest = |id| Some((id, self.backup.as_ref()?.chains.newest(id)?.manifest.number));
+        self.copied_partitions().into_iter().filter_map(newest).collect()
+    }
+
+    fn garbage(&self, newest: &BTreeMap<TopicPartition, u64>) -> Option<String> {
         let backup = self.backup.as_ref()?;
-        let (store, swept) = (backup.store.lock(), self.copied_partitions());
+        let with_last = |id| (id, newest.get(&id).copied().unwrap_or(u64::MAX));
+        let swept = self.copied_partitions().into_iter().map(with_last).collect();
+        let store = backup.store.lock();
         let garbage = backup.chains.garbage(&store.objects, &swept)?;
         Some(format!("no manifest needs {garbage}"))
     }
