@@ -100,7 +100,8 @@ def run_until_disaster(site: Site, old: Cluster) -> tuple[list[Event], float, fl
         history.await_progress(with_commits=False)
         old.start(1)
         history.await_progress(with_commits=True)
-        wait_until("an offload", lambda: old.metric("tidemark_bucket_offloaded_bytes_total"))
+        # On a busy machine, the mock store serves only a few requests per second, and an offload needs many.
+        wait_until("an offload", lambda: old.metric("tidemark_bucket_offloaded_bytes_total"), 3 * PATIENCE_S)
         wait_until("a compaction", lambda: old.metric("tidemark_compaction_bytes_total"))
         wanted_ms = time.time() * 1000
 
