@@ -82,6 +82,16 @@ impl<D: Disk> Log<D> {
         SummaryJob { shared: Arc::clone(&self.shared), stored }
     }
 
+    /// Stores a summary even if a later one is stored, which a truncation is about to invalidate.
+    ///
+    /// # Panics
+    /// Like [`Self::summary_job`].
+    #[doc(hidden)]
+    pub fn replace_summary(&self, summary: Summary) -> Result<(), DiskError> {
+        let SummaryJob { shared, stored } = self.summary_job(summary);
+        stored.write(&shared, &mut shared.state_files())
+    }
+
     /// Like [`Self::restart_at`] the summary's end. Whenever the restart has happened, also after a
     /// crash, the log has this summary.
     ///

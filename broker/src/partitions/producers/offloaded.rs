@@ -38,6 +38,24 @@ impl Producers {
         log.summary_job(summary).run()
     }
 
+    /// Stores the producers below the log start, if a truncation at `offset` would invalidate the
+    /// summary that has them. Blocks on the disk.
+    pub(crate) fn store_before_truncation(
+        &mut self,
+        log: &Log,
+        offset: Offset,
+    ) -> Result<(), DiskError> {
+        let start = log.log_start_offset();
+        if !(1..=offset).contains(&start)
+            || log.stored_summary_end().is_none_or(|end| end <= offset)
+        {
+            return Ok(());
+        }
+        let Some(summary) = partial_summary(&self.states, start) else { return Ok(()) };
+        self.stored_end = 0;
+        log.replace_summary(summary)
+    }
+
     /// The producers below `start`, for a follower: a batch whose only record is their snapshot.
     /// Empty if there are none.
     pub(crate) fn batch_below(&self, start: Offset) -> Bytes {

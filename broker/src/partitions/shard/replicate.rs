@@ -408,6 +408,7 @@ impl Partition {
         if self.log.damaged_from().is_some_and(|damaged| offset <= damaged) {
             self.view.candidacy.set_clean(false);
         }
+        self.keep_producers_through_truncation(offset);
         let start = self.log.log_start_offset();
         let cut = if offset < self.exposed_end {
             // After an unclean election, or to repair corruption.
@@ -415,7 +416,7 @@ impl Partition {
         } else {
             self.log.truncate(offset)
         };
-        // The truncation may have invalidated the summary, and the state is about to be rebuilt.
+        // A checkpoint may have stored another summary since, and the state is about to be rebuilt.
         if cut.is_ok() && self.log.log_start_offset() == start {
             self.keep_producers_below(start);
         }

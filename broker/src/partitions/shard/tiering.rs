@@ -125,6 +125,15 @@ impl Partition {
         }
     }
 
+    /// Keeps those producers even if the process dies during a truncation at `offset`.
+    pub(super) fn keep_producers_through_truncation(&mut self, offset: Offset) {
+        if self.view.remote.has_bucket()
+            && let Err(error) = self.producers.store_before_truncation(&self.log, offset)
+        {
+            self.warn_of_unstored_producers(&error);
+        }
+    }
+
     /// Restarts the log at the end of a summary from the leader.
     pub(super) fn restart_after(&mut self, summary: Summary) -> Result<(), StorageError> {
         match self.log.restart_after(summary.clone()) {

@@ -182,8 +182,8 @@ fn offloaded_producers_survive_a_loss_of_power_before_the_next_checkpoint() {
     }
 }
 
-#[test]
-fn offloaded_producers_survive_a_truncation_below_the_summary() {
+/// Node 1 has offloaded a producer's batch, and is about to truncate below the end of its summary.
+fn before_a_truncation_below_the_summary() -> Pair {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1, 2]);
     pair[1].view.remote.set_has_bucket();
@@ -199,11 +199,35 @@ fn offloaded_producers_survive_a_truncation_below_the_summary() {
     pair.drop_effects();
     assert_eq!(pair[1].store_summaries(), 1);
     pair.lead(2, 2, &[2]);
+    pair
+}
+
+#[test]
+fn offloaded_producers_survive_a_truncation_below_the_summary() {
+    let mut pair = before_a_truncation_below_the_summary();
     pair.pump();
     assert_eq!(pair.ends(1).log_end_offset, 2);
 
     pair.lead(1, 3, &[1]);
     assert_eq!(offsets(&pair.try_numbered(1, numbered(0, 0, 1)).unwrap()), (0, 1));
+}
+
+#[test]
+fn offloaded_producers_survive_a_loss_of_power_during_a_truncation() {
+    for operations in 0.. {
+        let mut pair = before_a_truncation_below_the_summary();
+        let disk = pair[1].disk.clone();
+        disk.stop_at(disk.operations() + operations);
+        pair.pump();
+        if !disk.is_stopped() {
+            return assert!(pair.ends(1).log_end_offset == 2 && operations > 0);
+        }
+        pair.lose_power(1);
+        pair.lead(1, 3, &[1]);
+        pair.pump();
+        let receipt = pair.try_numbered(1, numbered(0, 0, 1)).unwrap();
+        assert_eq!(offsets(&receipt), (0, 1), "after {operations} operations");
+    }
 }
 
 #[test]
