@@ -1,6 +1,8 @@
 //! The final checks of a run: the stored state equals the leaders' state, all queues drain, and
 //! every finished record has a cause.
 
+use std::collections::BTreeMap;
+
 use tidemark_protocol::{
     Offset,
     api::Request as _,
@@ -12,7 +14,7 @@ use tidemark_protocol::{
 
 use super::{
     Run,
-    setup::{JOBS, LOSSY, ORDERED, PLAIN, Producer, QUEUES},
+    setup::{COMPACTED, JOBS, LOSSY, ORDERED, PLAIN, Producer, QUEUES},
     workers::Mode,
 };
 use crate::{
@@ -107,8 +109,15 @@ impl Run<'_> {
         self.wake()?;
         self.drain()?;
         for (group, target) in QUEUES {
-            let log =
+            let mut log =
                 self.pair.retry(("L11", "a read"), |pair| pair.read_all(Side::East, target))?;
+            if target.0 == COMPACTED {
+                // Replicas compact independently, so an earlier leader may have deleted a
+                // superseded record that this one still has.
+                let newest: BTreeMap<_, _> =
+                    log.iter().map(|record| (record.key.clone(), record.offset)).collect();
+                log.retain(|record| newest[&record.key] == record.offset);
+            }
             let topic = self.history.newest.topic(target.0).expect("it was created");
             let id = tidemark_protocol::TopicPartition { topic_id: topic.id, partition: target.1 };
             self.history.read_letters(self.pair).map_err(RunError::Safety)?;
