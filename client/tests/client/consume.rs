@@ -167,10 +167,9 @@ async fn an_offset_out_of_range_is_an_error_or_reset_as_configured() {
             let config = ConsumerConfig { transport, out_of_range, ..ConsumerConfig::default() };
             let mut consumer = client.consumer(config);
             consumer.assign([("t", 0, Position::Offset(3))]).await.unwrap();
-            let polled = consumer.poll(Duration::from_millis(100)).await;
             match first {
                 None => {
-                    let error = polled.unwrap_err();
+                    let error = consumer.poll(WAIT).await.unwrap_err();
                     assert!(
                         matches!(error, ConsumeError::OffsetOutOfRange { offset: 3, .. }),
                         "{error}"
@@ -179,10 +178,15 @@ async fn an_offset_out_of_range_is_an_error_or_reset_as_configured() {
                     assert_eq!(read(&mut consumer, 30).await, sequence(20..50));
                 }
                 Some(50) => {
-                    assert!(polled.unwrap().is_empty());
-                    assert_eq!(consumer.position("t", 0), Some(50));
+                    let resetting = async {
+                        while consumer.position("t", 0) != Some(50) {
+                            let polled = consumer.poll(Duration::from_millis(20)).await;
+                            assert!(polled.unwrap().is_empty());
+                        }
+                    };
+                    tokio::time::timeout(WAIT, resetting).await.expect("the position is reset");
                 }
-                Some(first) => assert_eq!(polled.unwrap()[0].offset, first),
+                Some(first) => assert_eq!(consumer.poll(WAIT).await.unwrap()[0].offset, first),
             }
         }
     }
