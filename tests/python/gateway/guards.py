@@ -202,11 +202,9 @@ def hosts(site: Site) -> None:
 
 
 def nested(depth: int) -> list[dict[str, str]]:
-    doubling = {f"d{n}": {"allOf": [{"$ref": f"#/definitions/d{n + 1}"}] * 2} for n in range(depth)}
     return [
         {"schema": '{"type":"array","items":' * depth + '"int"' + "}" * depth},
         {"schemaType": "JSON", "schema": '{"not":' * depth + "{}" + "}" * depth},
-        {"schemaType": "JSON", "schema": json.dumps({"$ref": "#/definitions/d0", "definitions": doubling})},
         {"schemaType": "PROTOBUF", "schema": "message M {" * depth + "}" * depth},
         {"schemaType": "PROTOBUF", "schema": "option (o) = " + "{a:" * depth + "1" + "}" * depth + ";"},
     ]

@@ -187,6 +187,15 @@ fn small_payloads_cannot_become_large() {
 }
 
 #[test]
+fn a_long_chain_of_references_is_refused() {
+    let definitions = list(10_000, |n| {
+        format!("'{n}':{{'allOf':[{0},{0}]}}", format_args!("{{'$ref':'#/$defs/{}'}}", n + 1))
+    });
+    let text = quoted(&format!("{{'$ref':'#/$defs/0','$defs':{{{definitions},'10000':{{}}}}}}"));
+    assert_too_large(64, || Schema::parse(Format::Json, &text, &[]));
+}
+
+#[test]
 fn exponential_work_is_refused() {
     let definitions = list(40, |n| {
         format!("'{n}':{{'allOf':[{0},{0}]}}", format_args!("{{'$ref':'#/$defs/{}'}}", n + 1))
