@@ -13,10 +13,12 @@ use std::{
 
 use axum::{
     body::Body,
-    http::{HeaderValue, Request, Response, StatusCode, header},
+    http::{HeaderValue, Method, Request, Response, StatusCode, header},
 };
 use futures_util::{FutureExt as _, future::BoxFuture};
-use tidemark_api::{ApiError, Gateway, Host, Reservation, is_api_path, is_grpc, is_health_check};
+use tidemark_api::{
+    ApiError, Gateway, Host, Reservation, is_api_path, is_grpc, is_health_check, resumes_stream,
+};
 use tidemark_protocol::{ErrorCode, Failure};
 use tokio::sync::Semaphore;
 
@@ -73,6 +75,8 @@ impl Handler for Routes {
 enum Kind {
     Registry,
     Http,
+    /// An HTTP request that continues a stream of events.
+    ResumedStream,
     Grpc,
 }
 
@@ -80,15 +84,18 @@ impl Kind {
     fn of<B>(request: &Request<B>) -> Self {
         match request.uri().path() {
             _ if is_grpc(request.headers()) => Self::Grpc,
-            path if is_api_path(path) => Self::Http,
-            _ => Self::Registry,
+            path if !is_api_path(path) => Self::Registry,
+            _ if request.method() == Method::GET && resumes_stream(request.headers()) => {
+                Self::ResumedStream
+            }
+            _ => Self::Http,
         }
     }
 
     fn name(self) -> &'static str {
         match self {
             Self::Registry => "registry",
-            Self::Http => "http",
+            Self::Http | Self::ResumedStream => "http",
             Self::Grpc => "grpc",
         }
     }
@@ -97,6 +104,7 @@ impl Kind {
         match self {
             Self::Registry => confluent::Error::from(failure).into_response(),
             Self::Http => ApiError::from(failure).into_http(),
+            Self::ResumedStream => ApiError::from(failure).into_resumed_stream(),
             Self::Grpc => ApiError::from(failure).into_grpc(),
         }
     }

@@ -57,6 +57,11 @@ fn curl_grpcio_and_a_browser_produce_and_consume() -> Result<()> {
 }
 
 #[test]
+fn a_starting_node_lets_a_browser_retry_its_stream() -> Result<()> {
+    run(&["starting"])
+}
+
+#[test]
 fn every_protocol_applies_the_same_acls() -> Result<()> {
     run(&["rights"])
 }

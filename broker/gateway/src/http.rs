@@ -13,6 +13,7 @@ use http_body_util::BodyExt as _;
 use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::ErrorCode;
 
+pub use self::read::resumes_stream;
 use crate::{
     ApiError, Call, REQUEST_BYTES_MAX, Target,
     messages::{

@@ -44,6 +44,7 @@ pub use self::{error::ApiError, hosts::is_own_host, http::read_body, target::Tar
 #[doc(hidden)]
 pub use self::{
     hosts::unknown_host,
+    http::resumes_stream,
     sessions::{SessionError, Sessions},
 };
 

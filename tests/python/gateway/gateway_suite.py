@@ -15,7 +15,7 @@ from generated import generated, generated_widely, upgraded
 from guards import hosts, limits, rights
 from lost_leader import failover
 from nodes import Site
-from pages import browser
+from pages import browser, starting
 from processes import scenario_directory
 from record_routes import grpcurl, records
 from registry_cases import cases
@@ -27,7 +27,7 @@ DEADLINE_S = 600
 SCENARIOS = {
     it.__name__: it for it in (routes, readable, records, rights, hosts, limits, browser, failover, python, others, grpcurl)
 }
-SCENARIOS |= {it.__name__: it for it in (cases, proxy, generated, generated_widely, upgraded)}
+SCENARIOS |= {it.__name__: it for it in (starting, cases, proxy, generated, generated_widely, upgraded)}
 
 
 def run(scenarios: Mapping[str, Callable[[Site], None]], description: str | None) -> None:

@@ -81,7 +81,8 @@ class Nodes:
     def url(self, node: int = 1) -> str:
         return f"{'https' if self.is_secured else 'http'}://{self.address(node)}"
 
-    def start(self, *nodes: int) -> None:
+    def start(self, *nodes: int, until: str = "is ready") -> None:
+        """Returns when each node has printed `until`."""
         logs, counts = {node: self.site.directory / f"{self.name}-{node}.log" for node in nodes}, {}
         for node, log in logs.items():
             flags = {"data_dir": log.with_suffix(""), "node_id": node, "listen": self.address(node)}
@@ -92,10 +93,10 @@ class Nodes:
                 flags["security_dir"] = self.security
             command = [self.site.programs / "tidemarkd", *(f"--{it.replace('_', '-')}={value}" for it, value in flags.items())]
             log.touch()
-            counts[node] = log.read_text().count("is ready") + 1
+            counts[node] = log.read_text().count(until) + 1
             self.processes[node] = self.stack.enter_context(running([str(it) for it in command], log, {}))
         for node, log in logs.items():
-            await_output(self.processes[node], log, "is ready", counts[node])
+            await_output(self.processes[node], log, until, counts[node])
 
     def kill(self, *nodes: int) -> None:
         for node in nodes:

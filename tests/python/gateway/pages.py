@@ -3,11 +3,12 @@
 import contextlib
 import functools
 import http.server
+import json
 import shutil
 import threading
 from collections.abc import Iterator
 
-from nodes import Site
+from nodes import Site, events
 from playwright.sync_api import sync_playwright
 from processes import HOST, PATIENCE_S
 
@@ -64,3 +65,18 @@ def browser(site: Site) -> None:
                 page.wait_for_function("values.length >= 3")
                 assert page.evaluate("values") == ["one", "two", "three"]
                 page.close()
+
+
+def starting(site: Site) -> None:
+    """A browser gives up after any status but 200, so a node that is not ready must send its refusal as an event."""
+    with site.nodes("starting", count=3) as nodes:
+        nodes.create_topic("feed")
+        nodes.cli("produce", "feed", stdin="one")
+        path, accept = "/v1/topics/feed/records", "text/event-stream"
+        with nodes.open("GET", path, accept=accept) as response:
+            last_id = next(events(response))["id"]
+        nodes.kill(1, 2, 3)
+        nodes.start(1, until="listening")
+        assert nodes.http("GET", path, accept=accept).status == 503
+        with nodes.open("GET", path, accept=accept, last_event_id=last_id) as response:
+            assert [(it["event"], json.loads(it["data"])["retriable"]) for it in events(response)] == [("failure", True)]

@@ -4,9 +4,12 @@ use std::{convert::Infallible, io::Write as _};
 
 use axum::{
     body::Body,
-    http::{HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts},
 };
-use futures_util::{StreamExt as _, stream};
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use serde::Serialize;
 use tidemark_formats::{json::OutputRecord, position::duration_ms};
 use tidemark_protocol::ErrorCode;
@@ -119,14 +122,33 @@ pub(super) async fn records(
         read_uncommitted,
         max_unacknowledged: 0,
     };
-    let events = match Box::pin(call.subscribe(request, None, PACE)).await {
-        Ok(events) => events,
-        // After any status but 200, a browser would not reconnect again.
-        Err(error) if error.is_retriable() && !last_id.is_empty() => {
-            stream::iter([Err(error)]).boxed()
+    match Box::pin(call.subscribe(request, None, PACE)).await {
+        Ok(events) => Ok(event_stream(events)),
+        Err(error) if resumes_stream(&parts.headers) => Ok(error.into_resumed_stream()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether a request continues a stream of events, as a browser's does after a broken connection.
+pub fn resumes_stream(headers: &HeaderMap) -> bool {
+    let text = |name| headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    text("accept").contains("text/event-stream") && !text("last-event-id").is_empty()
+}
+
+impl ApiError {
+    /// The response to a request that [resumes a stream](resumes_stream). A browser does not reconnect
+    /// after any status but 200, so a retriable error is sent as the stream's only event.
+    #[doc(hidden)]
+    pub fn into_resumed_stream(self) -> Response<Body> {
+        if self.is_retriable() {
+            event_stream(stream::iter([Err(self)]).boxed())
+        } else {
+            self.into_http()
         }
-        Err(error) => return Err(error),
-    };
+    }
+}
+
+fn event_stream(events: BoxStream<'static, Result<(Event, String), ApiError>>) -> Response<Body> {
     let chunks = events
         .map(|event| encode(event.as_ref()))
         .ready_chunks(CHUNK_EVENTS_MAX)
@@ -138,7 +160,7 @@ pub(super) async fn records(
         header::HeaderName::from_static("x-accel-buffering"),
         HeaderValue::from_static("no"),
     );
-    Ok(response)
+    response
 }
 
 fn wait_ms(text: &str) -> Result<u32, ApiError> {
