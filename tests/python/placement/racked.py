@@ -77,8 +77,9 @@ class Load:
         self.producer = Producer({**client, "enable.idempotence": True, "linger.ms": 1})
         self.sent = 0
         self.errors: list[KafkaError] = []
-        # The number of each acknowledged record, by its partition and offset.
-        self.acknowledged: dict[tuple[int | None, int | None], int] = {}
+        # The offset of each acknowledged record, by its number. librdkafka reports none if it has inferred the
+        # acknowledgement from that of a later batch.
+        self.acknowledged: dict[int, int | None] = {}
         # When each was sent, and the seconds until its acknowledgement.
         self.latencies: list[tuple[float, float]] = []
 
@@ -89,7 +90,7 @@ class Load:
             if error:
                 self.errors.append(error)
             else:
-                self.acknowledged[message.partition(), message.offset()] = number
+                self.acknowledged[number] = message.offset()
                 self.latencies.append((sent_at, message.latency() or 0.0))
 
         value = number.to_bytes(8).ljust(self.record_bytes, b"x")
@@ -126,7 +127,8 @@ class Load:
 
     def verify(self, **settings: str) -> None:
         """Every record was acknowledged, and is read once, at its offset."""
-        assert not self.errors and len(self.acknowledged) == self.sent, self.errors[:3]
+        assert not self.errors, self.errors[:3]
+        assert len(self.acknowledged) == self.sent, f"{len(self.acknowledged)} of {self.sent} records are acknowledged"
         consumer = Consumer({**self.client, "group.id": "verify", "enable.auto.commit": False, **settings})
         consumer.assign([TopicPartition(self.topic, it, OFFSET_BEGINNING) for it in range(self.partitions)])
         unread, deadline = dict(self.acknowledged), time.monotonic() + PATIENCE_S
@@ -134,5 +136,8 @@ class Load:
             assert time.monotonic() < deadline, f"{len(unread)} of {self.sent} records are missing"
             for message in consumer.consume(1_000, 0.2):
                 assert not message.error(), message.error()
-                assert unread.pop((message.partition(), message.offset())) == int.from_bytes((message.value() or b"")[:8])
+                number, place = int.from_bytes((message.value() or b"")[:8]), f"{message.partition()}@{message.offset()}"
+                assert number in unread and message.partition() == number % self.partitions, f"record {number} is extra at {place}"
+                offset = unread.pop(number)
+                assert offset in (None, message.offset()), f"record {number} was acknowledged at {offset}, but is at {place}"
         consumer.close()
