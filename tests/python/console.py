@@ -12,7 +12,7 @@ from playwright.sync_api import sync_playwright
 HTTP = f"http://{os.environ.get('HTTP')}/"
 SHOTS = os.environ.get("SHOTS")
 # A busy machine is slow; a person would still see nothing wrong.
-PATIENCE_MS = 20_000
+PATIENCE_MS = 60_000
 
 
 def browser_path():

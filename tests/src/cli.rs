@@ -15,7 +15,7 @@ use crate::{
 
 /// A command that runs for longer than this is considered hung. coreutils' `timeout` then ends it
 /// with exit code 124.
-const TIMEOUT_SECONDS: &str = "60";
+const TIMEOUT_SECONDS: &str = "180";
 
 /// Runs `tidemark` against a fixed list of brokers.
 #[derive(Clone, Debug)]

@@ -123,7 +123,7 @@ fn sync(cli: &Cli) {
 /// Asserts that the topic has exactly these records, each at its offset.
 #[track_caller]
 pub(crate) fn assert_holds(cli: &Cli, topic: &str, offsets: Range<u64>) {
-    let read = cli.done(&["consume", topic, "-e", "-f", "%o %v\n", "--timeout", "1m"]);
+    let read = cli.done(&["consume", topic, "-e", "-f", "%o %v\n", "--timeout", "3m"]);
     let mut expected = offsets.clone();
     for line in read.text().lines() {
         let offset = expected.next().unwrap_or_else(|| panic!("beyond {offsets:?}: {line}"));

@@ -101,7 +101,7 @@ def run_until_disaster(site: Site, old: Cluster) -> tuple[list[Event], float, fl
         old.start(1)
         history.await_progress(with_commits=True)
         # On a busy machine, the mock store serves only a few requests per second, and an offload needs many.
-        wait_until("an offload", lambda: old.metric("tidemark_bucket_offloaded_bytes_total"), 3 * PATIENCE_S)
+        wait_until("an offload", lambda: old.metric("tidemark_bucket_offloaded_bytes_total"), 2 * PATIENCE_S)
         wait_until("a compaction", lambda: old.metric("tidemark_compaction_bytes_total"))
         wanted_ms = time.time() * 1000
 
@@ -110,7 +110,7 @@ def run_until_disaster(site: Site, old: Cluster) -> tuple[list[Event], float, fl
             reported, cut_ms = status.get("recovery_point_ms"), status.get("cut_ms")
             return float(reported) if reported and cut_ms and min(reported, cut_ms) > wanted_ms else None
 
-        point_ms = wait_until("the recovery point and the cut to advance", recovery_point)
+        point_ms = wait_until("the recovery point and the cut to advance", recovery_point, 2 * PATIENCE_S)
         assert load.poll() is None, "the load has failed"
         disaster_ms = time.time() * 1000
         old.kill(*old.ports)

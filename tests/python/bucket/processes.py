@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 HOST = "127.0.0.1"
-PATIENCE_S = 90
+PATIENCE_S = 180
 LOG_LINES_SHOWN = 25
 PR_SET_PDEATHSIG = 1
 PRCTL = ctypes.CDLL(None).prctl

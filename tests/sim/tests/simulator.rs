@@ -11,7 +11,7 @@ use tidemark_sim::sim::{
 /// Without optimisation a seed takes twenty times as long as in `cargo sim`.
 const SEEDS: u64 = 21;
 /// The timeout only turns a hang into a failure.
-const TIMEOUT: Duration = Duration::from_mins(5);
+const TIMEOUT: Duration = Duration::from_mins(20);
 const OPTIONS: Options = Options {
     seconds: 12,
     verbosity: tidemark_sim::sim::trace::Verbosity::Hash,

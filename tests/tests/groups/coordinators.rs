@@ -279,7 +279,9 @@ fn every_broker_serves_kafka_offset_fetches() -> Result<()> {
 
 #[test]
 fn members_survive_the_death_of_their_coordinator() -> Result<()> {
-    cluster::with(config(3), |cluster| {
+    // On a busy machine, a failover takes longer than the short session of the other tests.
+    let config = ClusterConfig::nodes(3).flag("group-session-timeout", "30s");
+    cluster::with(config.flag("group-heartbeat-interval", "500ms"), |cluster| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let client = runtime.block_on(client(cluster))?;
         runtime.block_on(create(&client, "orders", 4))?;
