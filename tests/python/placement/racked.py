@@ -137,7 +137,7 @@ class Load:
             for message in consumer.consume(1_000, 0.2):
                 assert not message.error(), message.error()
                 number, place = int.from_bytes((message.value() or b"")[:8]), f"{message.partition()}@{message.offset()}"
-                assert number in unread and message.partition() == number % self.partitions, f"record {number} is extra at {place}"
+                assert number in unread and message.partition() == number % self.partitions, f"extra record {number} at {place}"
                 offset = unread.pop(number)
                 assert offset in (None, message.offset()), f"record {number} was acknowledged at {offset}, but is at {place}"
         consumer.close()
