@@ -24,7 +24,7 @@ class Racked(Nodes):
     old: tuple[int, ...] = ()
     metrics_ports: dict[int, int]
 
-    def start(self, *nodes: int) -> None:
+    def start(self, *nodes: int, until: str = "is ready") -> None:
         counts = {}
         for node in nodes:
             self.ports[node] = self.ports.get(node) or reserve_port()
@@ -38,10 +38,10 @@ class Racked(Nodes):
             programs = self.site.previous if node in self.old and self.site.previous else self.site.programs
             command = [str(programs / "tidemarkd"), *(f"--{it.replace('_', '-')}={value}" for it, value in flags.items())]
             log.touch()
-            counts[node] = log, log.read_text().count("is ready") + 1
+            counts[node] = log, log.read_text().count(until) + 1
             self.processes[node] = self.stack.enter_context(running(command, log, {}))
         for node, (log, count) in counts.items():
-            await_output(self.processes[node], log, "is ready", count)
+            await_output(self.processes[node], log, until, count)
 
     def ask(self, *arguments: str) -> Any:
         return json.loads(self.cli(*arguments, "-o", "json"))
