@@ -23,7 +23,7 @@ from load import KIB, MIB, Broker
 
 SOCKET_BUFFER = 64 * KIB
 # The normal client's patience with one step, as Kafka's default request timeout.
-PATIENCE_S = 90
+PATIENCE_S = 30
 
 Behaviour = Callable[[load.Streams], Awaitable[None]]
 

@@ -125,7 +125,7 @@ impl Partition {
         }
     }
 
-    /// Keeps those producers even if the process dies during a truncation at `offset`.
+    /// Stores the producers below the log start, so that a crash in a truncation cannot lose them.
     pub(super) fn keep_producers_through_truncation(&mut self, offset: Offset) {
         if self.view.remote.has_bucket()
             && let Err(error) = self.producers.store_before_truncation(&self.log, offset)
