@@ -109,19 +109,18 @@ impl Run<'_> {
         self.wake()?;
         self.drain()?;
         for (group, target) in QUEUES {
-            let mut log =
+            let log =
                 self.pair.retry(("L11", "a read"), |pair| pair.read_all(Side::East, target))?;
-            if target.0 == COMPACTED {
-                // Replicas compact independently, so an earlier leader may have deleted a
-                // superseded record that this one still has.
-                let newest: BTreeMap<_, _> =
-                    log.iter().map(|record| (record.key.clone(), record.offset)).collect();
-                log.retain(|record| newest[&record.key] == record.offset);
-            }
             let topic = self.history.newest.topic(target.0).expect("it was created");
             let id = tidemark_protocol::TopicPartition { topic_id: topic.id, partition: target.1 };
             self.history.read_letters(self.pair).map_err(RunError::Safety)?;
-            self.history.check_causes(id, &log, group != LOSSY).map_err(RunError::Safety)?;
+            self.history.check_values(id, &log, group != LOSSY).map_err(RunError::Safety)?;
+            // Replicas compact independently, so an earlier leader may have deleted, and thereby
+            // finished, a superseded record that this one still has.
+            let newest: BTreeMap<_, _> = log.iter().map(|it| (&it.key, it.offset)).collect();
+            let undeletable =
+                log.iter().filter(|it| target.0 != COMPACTED || newest[&it.key] == it.offset);
+            self.history.check_causes(id, undeletable).map_err(RunError::Safety)?;
             if group == ORDERED {
                 self.history.check_order(id, &log).map_err(RunError::Safety)?;
             }

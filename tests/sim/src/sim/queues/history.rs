@@ -225,20 +225,35 @@ impl History {
         Ok(())
     }
 
-    /// Checks that each record in `log` had a cause to finish. All records of the partition must be
-    /// finished.
-    pub(super) fn check_causes(
+    /// Checks that the workers got the values in `log`, and, if it `is_whole`, no other records.
+    pub(super) fn check_values(
         &self,
         partition: TopicPartition,
         log: &[Record],
         is_whole: bool,
     ) -> Verdict {
-        let (nothing, all) = (Events::default(), (partition, 0)..(partition, Offset::MAX));
-        for record in log {
-            let id = (partition, record.offset);
-            let events = self.records.get(&id).unwrap_or(&nothing);
+        for (id, events) in self.records.range((partition, 0)..(partition, Offset::MAX)) {
+            let Ok(index) = log.binary_search_by_key(&id.1, |it| it.offset) else {
+                require(!is_whole, "Q5", || format!("no committed record: {id:?}, {events:?}"))?;
+                continue;
+            };
+            let record = &log[index];
             let is_same = events.value.is_none() || events.value == record.value;
             require(is_same, "Q4", || format!("{record:?} was delivered as {events:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that each of these finished records had a cause to finish.
+    pub(super) fn check_causes<'a>(
+        &self,
+        partition: TopicPartition,
+        finished: impl Iterator<Item = &'a Record>,
+    ) -> Verdict {
+        let nothing = Events::default();
+        for record in finished {
+            let id = (partition, record.offset);
+            let events = self.records.get(&id).unwrap_or(&nothing);
             let requeued = covering(&self.requeued, id).filter(|it| it.is_certain);
             let since_us = requeued.map(|it| it.began_us).max().unwrap_or(0);
             let has_cause = events.accepts.iter().any(|(got_us, _)| *got_us >= since_us)
@@ -251,9 +266,7 @@ impl History {
                 format!("{id:?} is finished, but since {since_us}: {events:?}")
             })?;
         }
-        let is_in_log = |offset: &Offset| log.binary_search_by_key(offset, |it| it.offset).is_ok();
-        let stray = self.records.range(all).find(|((_, offset), _)| is_whole && !is_in_log(offset));
-        require(stray.is_none(), "Q5", || format!("no committed record: {stray:?}"))
+        Ok(())
     }
 
     /// Checks that no record was delivered before the earlier ones of its key were durably finished.
