@@ -26,7 +26,7 @@
     duplicate twice deduplicate
     replay rewind reprocess reread reset
     big large huge size
-    delete remove purge erase
+    delete remove purge erase clear
     keep retention expire ttl
     rest http curl
     ui gui browser console

@@ -27,7 +27,7 @@ QUESTIONS = [
     ("How do I use Avro with Python?", "guides/python", r"AvroSerializer"),
     ("What is the schema registry URL?", "schema-registry|guides/", r"schema\.registry\.url=http|on its Kafka port"),
     ("How do I add a field to my schema?", "schema-registry", r"BACKWARD"),
-    ("Why is my consumer not receiving any messages?", "concepts|guides/", r"earliest"),
+    ("Why is my consumer not receiving any messages?", "concepts|guides/|consumer-groups", r"earliest"),
     ("Are messages delivered in order?", "concepts", r"same key"),
     ("Why do I get the same message twice?", "concepts", r"at least once"),
     ("How do I replay old messages?", "consumer-groups", r"group seek"),
@@ -50,6 +50,9 @@ QUESTIONS = [
     ("SerializationException: Unknown magic byte!", "schema-registry", r"schema ID"),
     ("How do I read a topic from the beginning?", "concepts", r"auto\.offset\.reset=earliest"),
     ("Give my app permission to write to a topic", "acls", r"user grant"),
+    ("LEADER_NOT_AVAILABLE", "errors", r"Clients retry"),
+    ("manual commit offset", "recipes", r"commitSync"),
+    ("delete a topic", "topics", r"topic delete"),
     ("What is a partition?", "concepts", r"append-only log"),
 ]
 # The text from a heading to the next one.
