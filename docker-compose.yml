@@ -1,10 +1,10 @@
 # Three brokers, Prometheus and Grafana on one machine: a test cluster, and a template for a production one.
 #
-#   docker-compose up --build --detach
-#   docker-compose exec broker-1 tidemark cluster health
-#   docker-compose exec broker-1 tidemark topic create orders --partitions 6
-#   docker-compose kill broker-2        # the other two keep serving
-#   docker-compose down --volumes       # deletes everything
+#   docker compose up --build --detach
+#   docker compose exec broker-1 tidemark cluster health
+#   docker compose exec broker-1 tidemark topic create orders --partitions 6
+#   docker compose kill broker-2        # the other two keep serving
+#   docker compose down --volumes       # deletes everything
 #
 # Prometheus is at http://127.0.0.1:9090, Grafana at http://127.0.0.1:3000 (without a login), and the brokers' metrics and health
 # checks at http://127.0.0.1:9644 to 9646.
@@ -13,7 +13,7 @@
 # Clients in other containers connect to broker-1:9092,broker-2:9093,broker-3:9094.
 #
 # Without access to a container registry: `cargo build --release`, `sudo deploy/base-images.sh`, and then
-#   BUILDER=debian:bookworm-slim docker-compose up --build --detach broker-1 broker-2 broker-3 prometheus
+#   BUILDER=debian:bookworm-slim docker compose up --build --detach broker-1 broker-2 broker-3 prometheus
 
 x-broker: &broker
   image: tidemark:0.4.0

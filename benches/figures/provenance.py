@@ -12,7 +12,7 @@ from saved import FiguresError, Origin, Run
 
 # A change to these files cannot change a result, other than through a command that the page shows.
 NEUTRAL = ("*.md", "docs", ".ci", ".github", "benches/figures")
-# `.ci/long simulator` prints this line before it tests the mutants.
+# `.ci/long mutants` prints this line before it tests the mutants.
 MUTANTS_HEADER = re.compile(r"=== mutants of (\S+) on (\S+): (.+)")
 
 
@@ -40,11 +40,11 @@ def describe_origin(programs: Path, quick: bool) -> Origin:
 
 
 def saved_mutants_run(log: Path, origin: Origin) -> Run:
-    """Takes the part about mutants from the output of `.ci/long simulator`."""
+    """Takes the part about mutants from the output of `.ci/long mutants`."""
     text = log.read_text(errors="replace")
     headers = list(MUTANTS_HEADER.finditer(text))
     if not headers:
-        raise FiguresError(f"{log} has no line `=== mutants of COMMIT on HOST: COMMAND`; save the output of `.ci/long simulator`")
+        raise FiguresError(f"{log} has no line `=== mutants of COMMIT on HOST: COMMAND`; save the output of `.ci/long mutants`")
     commit, hostname, command = headers[-1].groups()
     if not origin.quick:
         if not re.fullmatch(r"[0-9a-f]{40}", commit) or changed_files(commit, origin.commit):

@@ -29,7 +29,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--binaries", type=Path, metavar="DIR", help="has tidemarkd and tidemark [a release build]")
     parser.add_argument("--benchmarks", type=Path, metavar="DIR", help="has the programs of benches/src/bin [a release build]")
     parser.add_argument("--system-tests", type=Path, metavar="FILE", help="the executable of the system tests [a debug build]")
-    parser.add_argument("--mutants-log", type=Path, metavar="FILE", help="the output of `.ci/long simulator` [test the mutants]")
+    parser.add_argument("--mutants-log", type=Path, metavar="FILE", help="the output of `.ci/long mutants` [test the mutants]")
     parser.add_argument("--quick", action="store_true", help="run each section briefly, and write only to target/")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--only", nargs="+", choices=list(TEXTS), help="measure these sections, even if they have results")
