@@ -92,9 +92,17 @@ impl Partition {
             // A deletion here deletes all older records too, and those in the bucket may be dated later.
             self.log.set_config(LogConfig { retention_ms: None, ..config.clone() });
         }
+        let start_before = self.log.log_start_offset();
         let retained = self.log.apply_retention(self.view.last_stable_offset(), context.wall_ms);
         self.log.set_config(config);
+        // Retention also completes a rise of the start that the disk had failed to record.
+        let is_offload =
+            self.log.log_start_offset() == start_before && self.view.remote_end().is_some();
         match retained {
+            Ok(dropped) if dropped.segments > 0 && is_offload => {
+                context.metrics.bucket().offloaded(dropped.bytes);
+                self.step(Event::LogStartMoved { offset: dropped.log_start }, context);
+            }
             Ok(deleted) if deleted.segments > 0 => {
                 tracing::info!(
                     topic = %self.view.topic, partition = self.view.id.partition,

@@ -6,6 +6,7 @@ mod follower_reads;
 mod lag;
 mod marker_removal;
 mod markers;
+mod offloading;
 mod pair;
 mod producers;
 mod removals;

@@ -271,7 +271,9 @@ impl World {
         // A damaged `summary` file loses the producers of offloaded records.
         unscanned.iter().filter(|_| !shape.survives_damage).try_for_each(|partition| {
             backup.tiers.check_producers(model, (broker, (id, *partition)), &mut core.figures)
-        })
+        })?;
+        let offloading = std::mem::take(&mut backup.tiers.offloading);
+        offloading.into_iter().try_for_each(|partition| self.disturb_offload(partition))
     }
 
     /// Gives the bucket's oracles a node's metadata. In an epilogue the model is no longer updated,

@@ -5,6 +5,7 @@
 mod addresses;
 mod guarantees;
 mod levels;
+mod offloading;
 mod page_cache;
 mod placement;
 mod quorum;

@@ -45,6 +45,8 @@ pub struct Tiers {
     /// The acknowledged trims.
     pub(super) trimmed: BTreeMap<TopicPartition, Offset>,
     floors: BTreeSet<(TopicPartition, Offset)>,
+    /// Partitions whose floor has risen since the world last took this list.
+    pub offloading: Vec<TopicPartition>,
     /// Topics for which copying was off at some time.
     uncopied: BTreeSet<TopicId>,
     /// The visible records of the entries that have been checked, by their object and end.
@@ -124,6 +126,7 @@ impl Tiers {
                 let floor = image.tiering(id).floor;
                 if floor > 0 && self.floors.insert((id, floor)) {
                     figures.happened("offloads");
+                    self.offloading.push(id);
                     require(config.is_tiered || offloads_all, "B6", || {
                         format!("{id} is offloaded, although no setting allows that")
                     })?;
