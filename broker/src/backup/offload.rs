@@ -12,7 +12,7 @@ use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, messages::BackupPr
 use tokio::time::Instant;
 
 use super::copier::{Step, Stop};
-use crate::partitions::shard::Command;
+use crate::partitions::{remote::Leadership, shard::Command};
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two drops for a nearly full disk, so that the first can show in its free space.
@@ -32,6 +32,7 @@ impl Step<'_> {
         if is_pressed || self.is_retention_due() {
             self.copier.retained_at = Some(Instant::now());
             if let Some(wanted) = self.last_to_drop(is_pressed).await?
+                && self.has_all_trims()
                 && let Some(Entry { object, end, last_epoch, .. }) =
                     self.last_intact(wanted.end).await?
             {
@@ -45,30 +46,45 @@ impl Step<'_> {
         self.drop_to_floor().await
     }
 
+    /// Whether the manifest has every acknowledged trim, and will have later ones before they are
+    /// acknowledged. A later leader takes the start of offloaded records only from there.
+    fn has_all_trims(&mut self) -> bool {
+        let has_them = self.copier.lead(Leadership::move_trims_to_manifest) == Some(true);
+        if !has_them {
+            (self.copier.retained_at, self.copier.relieved_at) = (None, None);
+            self.copier.has_more = true;
+        }
+        has_them
+    }
+
     /// Raises the floor again if a forced recovery has lost the entry that raised it. Otherwise the records
-    /// below the local start would count as deleted, and their only copy would leave the bucket. It must
-    /// precede this leader's first manifest, which hides that there was a recovery.
+    /// below the local start would count as deleted, and their only copy would leave the bucket. Every later
+    /// leader checks this, because the first may be a replica that had not dropped those records.
     pub(super) async fn recover_floor(&self) -> Result<(), Stop> {
         let (view, manifest, handle) = (self.view(), self.writer.manifest(), self.context.handle);
         let (partition, leader_epoch) = (view.id, self.copier.epoch);
         let (tiering, start) = (view.remote.tiering(), view.reader.log_start_offset());
         let was_allowed =
             tiering.is_remote || self.config.is_tiered || handle.offloads_when_full(self.image);
-        if !(is_recovery_between(manifest.epoch, leader_epoch)
-            && was_allowed
+        if !(was_allowed
             && self.config.may_offload
             && !tiering.is_importing
             && start > tiering.floor.max(manifest.start))
         {
             return Ok(());
         }
-        // A floor is always the end of an object. An acknowledged trim is in the manifest or in the cut.
+        // A lost floor is the end of an object from before the recovery.
         let entries = handle.bucket.entries_from(manifest, start - 1).await?;
-        let Some(last) = entries.first().filter(|it| it.end == start) else { return Ok(()) };
+        let is_floor =
+            |it: &&Entry| it.end == start && is_recovery_between(it.last_epoch, leader_epoch);
+        let Some(last) = entries.first().filter(is_floor) else { return Ok(()) };
         let cut = Cut::load(&handle.bucket, &self.context.node.cluster_id).await?.document;
         let trims = cut.as_ref().map_or(&[][..], |(cut, _)| cut.trims(partition));
         let trimmed_to = trims.iter().map(|(_, to)| *to).max().unwrap_or(0);
-        if trimmed_to >= start || self.copier.lead(|it| it.deleted_to >= start) != Some(false) {
+        // No records were offloaded while a trim was only in the cut.
+        if trimmed_to > manifest.start
+            || self.copier.lead(|it| it.deleted_to >= start) != Some(false)
+        {
             return Ok(());
         }
         tracing::warn!(

@@ -147,7 +147,10 @@ impl<D: Disk> Log<D> {
                 break;
             }
             total -= segment.end();
-            start = start.max(end);
+            // Otherwise it is empty, and goes only with a later one: its records may be missing.
+            if expired || oversize {
+                start = start.max(end);
+            }
             deleted.oversize_bytes += if expired { 0 } else { segment.end() };
         }
         if start > before || self.unrecorded_start == Some(start) {

@@ -98,6 +98,66 @@ fn a_new_replica_recognizes_the_retry_of_an_offloaded_batch() -> Result<()> {
     })
 }
 
+/// With this `bucket_lag`, the trim would reach the manifest only seconds after the offload.
+#[test]
+fn a_trim_just_before_the_first_offload_survives_a_crash() -> Result<()> {
+    let store = Store::new()?;
+    let config = ClusterConfig::nodes(1).flag("bucket-url", &store.url).flag("bucket-lag", "40s");
+    cluster::with(config, |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "1");
+        produce(&cli, "orders", 0..COUNT);
+        sync(&cli);
+        cli.done(&["topic", "trim", "orders", "--before", "10", "--yes"]);
+        enable(&cli);
+        await_offloaded(cluster)?;
+        cluster.kill(1)?;
+        cluster.start_all()?;
+        assert_holds(&cli, "orders", 10..COUNT);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_floor_that_a_forced_recovery_has_lost_is_raised_by_a_later_leader() -> Result<()> {
+    Store::new()?.with(3, |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "orders", "-r", "3", "--set", "segment_bytes=1MiB"]);
+        enable(&cli);
+        // The floor will be the end of a small object, which the next upload could include again.
+        for offsets in [0..COUNT - 1, COUNT - 1..COUNT] {
+            produce(&cli, "orders", offsets);
+            sync(&cli);
+        }
+        cluster.await_in_sync("orders")?;
+        cluster.await_caught_up(3)?;
+        // The survivor misses the offload, so it has all records and no floor.
+        cluster.kill(3)?;
+        cluster.await_controller(Some(3))?;
+        cli.done(&["topic", "alter", "orders", "--set", "local.retention.ms=1"]);
+        for node in [1, 2] {
+            eventually("the first segment gone", || Ok(!has_first_segment(cluster, node)?))?;
+        }
+        [1, 2].into_iter().try_for_each(|node| cluster.kill(node))?;
+        assert!(cluster.run_offline(3, &["--recover-quorum", "--yes"])?.0);
+        cluster.start_node(3)?;
+        for node in [1, 2] {
+            assert!(!cluster.run_offline(node, &[])?.0, "it learns of the recovery, and stops");
+            assert!(cluster.run_offline(node, &["--rejoin"])?.0);
+        }
+        cluster.start_all()?;
+        cluster.await_in_sync("orders")?;
+        produce(&cli, "orders", COUNT..COUNT + 10);
+        sync(&cli);
+
+        assert!(!has_first_segment(cluster, 1)?);
+        cli.done(&["partition", "transfer-leader", "orders/0", "--to", "1"]);
+        sync(&cli);
+        assert_holds(&cli, "orders", 0..COUNT + 10);
+        Ok(())
+    })
+}
+
 #[test]
 fn local_retention_from_before_the_bucket_drops_nothing_without_consent() -> Result<()> {
     let store = Store::new()?;

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
+use tidemark_controller::is_recovery_between;
 use tidemark_protocol::{LeaderEpoch, Offset, TimestampMs};
 
 use super::{Extract, Source, progress::Progress};
@@ -21,6 +22,8 @@ pub(crate) struct Leadership {
     pub(crate) confirmed_start: Offset,
     /// Those that the manifest lacks, in order.
     pub(crate) deletions: Vec<Deletion>,
+    /// Set once this leader is about to offload: the end of the trims that only the cut may have.
+    cut_trims_end: Option<Offset>,
     /// Trimmed records that are not copied yet. A restore may have to undo their trim.
     pub(crate) trimmed: Extract,
     /// Trims until this time cannot be undone.
@@ -85,6 +88,20 @@ impl Leadership {
     /// When each trim that the manifest lacks has happened, and its new log start.
     pub(crate) fn trims(&self) -> Vec<(TimestampMs, Offset)> {
         self.deletions.iter().filter(|it| it.is_trim).map(|it| (it.at_ms, it.start)).collect()
+    }
+
+    /// Whether a trim may be acknowledged before the manifest has it. After a forced recovery, another
+    /// replica may have offloaded records without this leader's knowledge.
+    pub(crate) fn may_trim_in_cut(&self) -> bool {
+        self.cut_trims_end.is_none() && !is_recovery_between(0, self.epoch)
+    }
+
+    /// Makes later trims wait for the manifest, and earlier ones due. Returns whether it has those.
+    pub(crate) fn move_trims_to_manifest(&mut self) -> bool {
+        let pending_end = self.trims().last().map_or(0, |(_, start)| *start);
+        let end = *self.cut_trims_end.get_or_insert(pending_end);
+        self.awaited_start = self.awaited_start.max(end);
+        self.confirmed_start >= end
     }
 
     /// Notes that the object at `base` is missing or corrupt. Returns whether that is new.

@@ -132,7 +132,7 @@ async fn record_in_cut(
     let is_possible = !view.remote.tiering().is_remote
         && node.image().feature_level() >= FeatureLevel::V4
         && bucket.state().trimmed_partitions < BATCHED_PARTITIONS_MAX;
-    let trims = view.remote.lead(Some(epoch), |it| it.trims())?;
+    let trims = view.remote.lead(Some(epoch), |it| it.may_trim_in_cut().then(|| it.trims()))??;
     // Retention may have deleted these records first, and the cut has only trims.
     trims.last().filter(|(_, trimmed_to)| *trimmed_to >= start)?;
     let request = RecordTrimsRequest::new(view.id, trims);

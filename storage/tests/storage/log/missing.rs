@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tidemark_protocol::{Offset, batch::Compression};
 use tidemark_storage::{
-    Checkpoint, Disk, Log, ReadError, RebuildPolicy, Residency, SegmentFiles,
+    Checkpoint, Disk, Log, LogConfig, ReadError, RebuildPolicy, Residency, SegmentFiles,
     testing::{Faults, SimDisk},
 };
 
@@ -45,6 +45,19 @@ fn refused(log: &Log<SimDisk>, model: &Model) -> Vec<Offset> {
         matches!(read, Err(ReadError::Corrupt { .. }))
     };
     (0..END).filter(is_refused).collect()
+}
+
+#[test]
+fn retention_without_limits_does_not_pass_segments_that_have_lost_their_records() {
+    let (place, log, _, _) = filled();
+    drop(log);
+    for (_, path) in &segments(&place)[..2] {
+        place.disk.shrink(path, 0).unwrap();
+    }
+    let config = LogConfig { retention_ms: None, retention_bytes: None, ..small_config() };
+    let (mut log, _) = place.open(&config, None).unwrap();
+    log.apply_retention(END, 1000).unwrap();
+    assert_eq!((log.log_start_offset(), log.damaged_from()), (0, Some(0)));
 }
 
 #[test]
