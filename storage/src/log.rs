@@ -205,6 +205,10 @@ pub struct Log<D: Disk> {
     start_marker: Option<String>,
     /// The log start, while the disk has refused to store it.
     unrecorded_start: Option<Offset>,
+    /// The log start before that.
+    recorded_start: Offset,
+    /// The segments from before a compaction whose installation has failed half-way.
+    uncompacted: Option<Arc<SegmentList<D>>>,
     compaction: compact::Progress,
     /// Segment files that compaction replaced.
     replaced: Vec<compact::ReplacedSegment>,
@@ -279,6 +283,8 @@ impl<D: Disk> Log<D> {
             truncations: Truncations::default(),
             start_marker: None,
             unrecorded_start: None,
+            recorded_start: 0,
+            uncompacted: None,
             compaction: compact::Progress::default(),
             replaced: Vec::new(),
             flushing: Weak::new(),
@@ -346,7 +352,8 @@ impl<D: Disk> Log<D> {
 
     /// What is durable now, for [`crate::DataDir::write_checkpoints`]. Reads nothing from disk.
     pub fn checkpoint(&self) -> Checkpoint {
-        let segments = self.shared.segments.load();
+        // The disk may still have the old segments, and an open notices those that were replaced.
+        let segments = self.uncompacted.clone().unwrap_or_else(|| self.shared.segments.load_full());
         // A truncation that stopped halfway is already counted. A recovery point after its offset
         // would claim batches that the next open removes, and no later truncation would explain why
         // they are missing.

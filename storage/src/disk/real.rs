@@ -242,7 +242,10 @@ impl Disk for RealDisk {
             return Err(DiskError::from_io(Operation::Write, path, source));
         }
         self.rename(&temporary, path)?;
-        self.sync_dir(parent(path))
+        // Never `Full`, which tells callers that nothing has changed.
+        let (operation, dir) = (Operation::SyncDir, parent(path));
+        let synced = File::open(dir).and_then(|handle| self.sync_all(&handle));
+        synced.map_err(|source| DiskError::Io { operation, path: dir.to_owned(), source })
     }
 
     fn space(&self, path: &Path) -> Result<Space> {

@@ -476,8 +476,8 @@ impl<D: Disk> Log<D> {
                 return Err(error);
             }
             if let Err(error) = self.replace(&segments) {
-                self.shared.fenced.store(true, Ordering::Release);
-                return Err(error.into());
+                self.uncompacted = Some(listed);
+                return Err(self.fence_interrupted(error.into()));
             }
         }
         if current {

@@ -179,7 +179,10 @@ impl<D: Disk> Log<D> {
     /// Whether the segments have synced every record, so that the log does not need the journal.
     pub fn is_synced(&self) -> bool {
         let is_flushed = self.flushed_offset() == self.log_end_offset();
-        is_flushed && !self.pins_journal() && !self.has_unsynced_bytes()
+        is_flushed
+            && !self.pins_journal()
+            && !self.has_unsynced_bytes()
+            && self.uncompacted.is_none()
     }
 
     /// Up to where a sync or an entry covers a segment.

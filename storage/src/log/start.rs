@@ -48,6 +48,7 @@ impl<D: Disk> Log<D> {
         self.make_dir_durable()?;
         let disk = self.shared.disk();
         state_file::write(disk, &self.shared.path(LOG_START_FILE), Kind::LogStart, &start)?;
+        self.unrecorded_start = None;
         if let Some(marker) = self.start_marker.take()
             && let Err(error) = disk.unlink(&self.shared.path(&marker))
         {
@@ -63,8 +64,16 @@ impl<D: Disk> Log<D> {
             Err(error) if error.is_full() && self.meta_durable => self.mark_log_start(start),
             other => other,
         };
+        self.recorded_start = self.durable_log_start_offset();
         self.unrecorded_start = recorded.is_err().then_some(start);
         recorded
+    }
+
+    /// The log start that a crash cannot undo. It is lower than the log start after a failed trim.
+    #[doc(hidden)]
+    pub fn durable_log_start_offset(&self) -> Offset {
+        let start = self.log_start_offset();
+        if self.unrecorded_start == Some(start) { self.recorded_start } else { start }
     }
 
     fn mark_log_start(&mut self, start: Offset) -> Result<(), DiskError> {

@@ -39,7 +39,7 @@ impl Partition {
     fn describe(&self) -> Option<ReplicaLog> {
         let mut log = ReplicaLog::default();
         log.leader_epoch = self.assigned_epoch?;
-        log.log_start_offset = self.log.log_start_offset();
+        log.log_start_offset = self.log.durable_log_start_offset();
         log.log_end_offset = self.log.log_end_offset();
         log.last_epoch = self.log.epochs().latest();
         log.committed_offset = self.replica.committed().map_or(0, |committed| committed.offset);

@@ -59,7 +59,10 @@ pub(super) fn run(
                 );
             }
             Effect::Refuse { to, refusal } => context.port.refuse(id, to, refusal),
-            Effect::Fetch { leader, position } => {
+            Effect::Fetch { leader, mut position } => {
+                // The leader acknowledges a trim once its followers have reported it.
+                position.log_start_offset =
+                    position.log_start_offset.min(partition.log.durable_log_start_offset());
                 context.port.position(leader, id, position, urgency);
             }
             Effect::Append { leader_epoch, removals_end } => {

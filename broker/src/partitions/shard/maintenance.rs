@@ -82,7 +82,13 @@ impl Partition {
         let (now, committed) = ((context.now_ms, context.wall_ms), self.replica.high_watermark());
         self.forget_aborted(|producers, log| producers.maintain(now, log, committed));
         if self.replica.leader_epoch().is_none() {
-            // A follower deletes only what its leader has deleted.
+            // A follower deletes only what its leader has deleted, which the disk may have failed to record.
+            let start = self.log.log_start_offset();
+            if self.log.durable_log_start_offset() < start
+                && let Err(error) = self.log.trim(start)
+            {
+                drop(self.storage_failure("deleting records", &error, context));
+            }
             return;
         }
         // Only below the last stable offset: consumers of committed transactions have not read the

@@ -305,11 +305,15 @@ impl Partition {
         }
         self.view.require_imported(self.replica.high_watermark())?;
         let before = before.unwrap_or(self.replica.high_watermark());
-        let deleted = self.raise_local_start(before, context)?;
-        context.metrics.disk().deleted(Deletion::Trim, deleted);
-        // The shard's time is that of its round, which may have begun before the request was sent.
-        let at_ms = context.clock.wall_ms() + 1;
-        self.view.remote.delete(remote::Deletion { start: before, at_ms, is_trim: true });
+        let start_before = self.log.log_start_offset();
+        let raised = self.raise_local_start(before, context);
+        // A trim that the disk has failed to record is in effect nevertheless.
+        if raised.is_ok() || self.log.log_start_offset() > start_before {
+            // The shard's time is that of its round, which may have begun before the request was sent.
+            let at_ms = context.clock.wall_ms() + 1;
+            self.view.remote.delete(remote::Deletion { start: before, at_ms, is_trim: true });
+        }
+        context.metrics.disk().deleted(Deletion::Trim, raised?);
         self.publish_replicated_log_start();
         Ok(self.view.log_start_offset())
     }

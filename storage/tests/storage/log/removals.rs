@@ -102,3 +102,24 @@ fn the_compaction_of_another_log_is_not_installed() {
     assert_eq!(log.install_compaction(done).unwrap(), CompactionStats::default());
     assert!(compact(&mut log, now_ms, 1000).unwrap().is_some(), "a pass of this log is still due");
 }
+
+#[test]
+fn a_checkpoint_after_a_failed_installation_fits_the_files() {
+    for operations in 0.. {
+        let place = Place::prepare(SimDisk::new(operations), Path::new("/"));
+        let (mut log, mut history, mut now_ms) =
+            (place.create(&config()), History::default(), 1000);
+        fill(&mut log, &mut history, &mut now_ms);
+        let done = log.compaction_job(all(&log), now_ms).expect("a pass is due").run().unwrap();
+        place.disk.stop_at(place.disk.operations() + operations);
+        if log.install_compaction(done).is_ok() {
+            return assert!(operations > 0);
+        }
+        let checkpoint = log.checkpoint();
+        drop(log);
+        place.disk.power_loss();
+        let (log, recovery) = place.open(&config(), Some(checkpoint)).unwrap();
+        assert_eq!(recovery.corrupt, [], "after {operations} operations");
+        history.check(&log);
+    }
+}

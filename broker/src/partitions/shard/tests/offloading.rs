@@ -1,10 +1,10 @@
-//! A rise of the log start that the disk fails to record is completed by the next retention pass.
+//! Rises of the log start that the disk fails to record.
 
 use tidemark_controller::Tiering;
 use tidemark_protocol::{Offset, messages::Acks};
 use tidemark_storage::testing::Faults;
 
-use super::{Command, ID, Pair};
+use super::{Command, ID, PAUSE_MS, Pair};
 
 const END: Offset = 3;
 
@@ -29,37 +29,57 @@ fn deleted_to(pair: &Pair) -> Offset {
     pair[1].view.remote.lead(None, |it| it.deleted_to).expect("it leads")
 }
 
-/// Fails each sync of `raise` in turn, and returns the pairs in which retention has completed it.
-fn completed_by_retention(floor: Offset, raise: impl Fn(&mut Pair) -> bool) -> Vec<Pair> {
-    let mut completed = Vec::new();
+#[test]
+fn an_offload_that_retention_completes_deletes_nothing_from_the_bucket() {
+    let mut completed = 0;
     for sound_syncs in 0.. {
-        let mut pair = with_failing_sync(floor, sound_syncs);
-        let has_succeeded = raise(&mut pair);
+        let mut pair = with_failing_sync(END, sound_syncs);
+        let _outcome = pair[1].ask(|reply| Command::Offload { partition: ID, reply });
         if pair[1].disk.failing_syncs() > 0 {
             break;
         }
         let bytes_before = pair[1].view.reader.size_bytes();
         pair[1].maintain();
-        if !has_succeeded && pair[1].view.reader.size_bytes() < bytes_before {
-            completed.push(pair);
-        }
-    }
-    assert!(!completed.is_empty(), "retention has completed nothing");
-    completed
-}
-
-#[test]
-fn an_offload_that_retention_completes_deletes_nothing_from_the_bucket() {
-    let offload =
-        |pair: &mut Pair| pair[1].ask(|reply| Command::Offload { partition: ID, reply }).is_ok();
-    for pair in completed_by_retention(END, offload) {
+        completed += u32::from(pair[1].view.reader.size_bytes() < bytes_before);
         assert_eq!((deleted_to(&pair), pair[1].view.log_start_offset()), (0, 0));
     }
+    assert!(completed > 0, "retention has completed nothing");
 }
 
 #[test]
-fn a_trim_above_the_floor_that_retention_completes_reaches_the_bucket() {
-    for pair in completed_by_retention(1, |pair| pair[1].trim(Some(END)).is_ok()) {
-        assert_eq!((deleted_to(&pair), pair[1].view.log_start_offset()), (END, END));
+fn a_failed_trim_that_is_in_effect_reaches_the_bucket() {
+    for sound_syncs in 0.. {
+        let mut pair = with_failing_sync(1, sound_syncs);
+        let _outcome = pair[1].trim(Some(2));
+        if pair[1].disk.failing_syncs() > 0 {
+            return assert!(sound_syncs > 0);
+        }
+        let local_start = pair[1].view.reader.log_start_offset();
+        assert_eq!(deleted_to(&pair), local_start, "after {sound_syncs} syncs");
     }
+}
+
+#[test]
+fn a_follower_reports_only_a_log_start_that_it_has_recorded() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1, 2]);
+    let _acknowledged = pair.produce(1, 3, Acks::All);
+    pair.pump();
+    pair[2].disk.set_faults(Faults { failing_syncs: u32::MAX, ..Faults::default() });
+    pair[1].trim(Some(2)).unwrap();
+    pair.pump();
+    assert_eq!(pair[2].view.reader.log_start_offset(), 2);
+    // New metadata makes the replica read the state of its log again, and report it.
+    pair.lead(1, 2, &[1, 2]);
+    pair.wait_ms(PAUSE_MS);
+    pair.pump();
+    assert_eq!(pair[1].view.candidacy.replicated_log_start(), 0);
+
+    pair[2].disk.set_faults(Faults::default());
+    pair[2].maintain();
+    let _acknowledged = pair.produce(1, 1, Acks::All);
+    pair.pump();
+    assert_eq!(pair[1].view.candidacy.replicated_log_start(), 2);
+    pair.lose_power(2);
+    assert_eq!(pair.ends(2).log_start_offset, 2);
 }
