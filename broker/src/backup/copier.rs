@@ -52,6 +52,8 @@ pub(super) struct Copier {
     /// When limits of age and size were last applied, and when records were last dropped for space.
     pub(super) retained_at: Option<Instant>,
     pub(super) relieved_at: Option<Instant>,
+    /// Objects below it were read back for an offload that must include later ones too.
+    pub(super) intact_end: Offset,
     /// When damaged objects were last looked at.
     pub(super) repaired_at: Option<Instant>,
     /// Like [`Manifest::verifying`], which has it only from the next commit on.
@@ -113,6 +115,7 @@ impl Copier {
             lost_at: context.handle.state().lost_at,
             retained_at: None,
             relieved_at: None,
+            intact_end: 0,
             repaired_at: None,
             verifying: None,
         }

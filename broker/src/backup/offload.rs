@@ -12,7 +12,10 @@ use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, messages::BackupPr
 use tokio::time::Instant;
 
 use super::copier::{Step, Stop};
-use crate::partitions::{remote::Leadership, shard::Command};
+use crate::partitions::{
+    remote::{Deletion, Leadership},
+    shard::Command,
+};
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two drops for a nearly full disk, so that the first can show in its free space.
@@ -31,10 +34,12 @@ impl Step<'_> {
         }
         if is_pressed || self.is_retention_due() {
             self.copier.retained_at = Some(Instant::now());
+            let intact_end = std::mem::take(&mut self.copier.intact_end);
             if let Some(wanted) = self.last_to_drop(is_pressed).await?
                 && self.has_all_trims()
                 && let Some(Entry { object, end, last_epoch, .. }) =
-                    self.last_intact(wanted.end).await?
+                    self.last_intact(intact_end, wanted.end).await?
+                && self.passes_removals(end)
             {
                 self.writer.confirm().await?;
                 self.require_shared(object).await?;
@@ -57,6 +62,16 @@ impl Step<'_> {
         has_them
     }
 
+    /// Whether a floor at `end` is past the tombstones that this log has dropped while it was compacted.
+    /// Otherwise a consumer could get a value from the bucket, and not its tombstone from the disk.
+    fn passes_removals(&mut self, end: Offset) -> bool {
+        let passes = end >= self.view().reader.removals_end();
+        if !passes {
+            self.copier.intact_end = end;
+        }
+        passes
+    }
+
     /// Raises the floor again if a forced recovery has lost the entry that raised it. Otherwise the records
     /// below the local start would count as deleted, and their only copy would leave the bucket. Every later
     /// leader checks this, because the first may be a replica that had not dropped those records.
@@ -64,12 +79,10 @@ impl Step<'_> {
         let (view, manifest, handle) = (self.view(), self.writer.manifest(), self.context.handle);
         let (partition, leader_epoch) = (view.id, self.copier.epoch);
         let (tiering, start) = (view.remote.tiering(), view.reader.log_start_offset());
-        let was_allowed =
-            tiering.is_remote || self.config.is_tiered || handle.offloads_when_full(self.image);
-        if !(was_allowed
-            && self.config.may_offload
-            && !tiering.is_importing
-            && start > tiering.floor.max(manifest.start))
+        // The topic's settings do not count: the recovery may have lost `remote.storage.enable` too.
+        if !self.config.may_offload
+            || tiering.is_importing
+            || start <= tiering.floor.max(manifest.start)
         {
             return Ok(());
         }
@@ -80,11 +93,14 @@ impl Step<'_> {
         let Some(last) = entries.first().filter(is_floor) else { return Ok(()) };
         let cut = Cut::load(&handle.bucket, &self.context.node.cluster_id).await?.document;
         let trims = cut.as_ref().map_or(&[][..], |(cut, _)| cut.trims(partition));
-        let trimmed_to = trims.iter().map(|(_, to)| *to).max().unwrap_or(0);
-        // No records were offloaded while a trim was only in the cut.
-        if trimmed_to > manifest.start
-            || self.copier.lead(|it| it.deleted_to >= start) != Some(false)
-        {
+        if trims.iter().any(|(_, trimmed_to)| *trimmed_to >= start) {
+            return Ok(());
+        }
+        for &(at_ms, start) in trims.iter().filter(|(_, trimmed_to)| *trimmed_to > manifest.start) {
+            // With a floor, the local start no longer shows this trim.
+            view.remote.delete(Deletion { start, at_ms, is_trim: true });
+        }
+        if self.copier.lead(|it| it.deleted_to >= start) != Some(false) {
             return Ok(());
         }
         tracing::warn!(
@@ -98,11 +114,15 @@ impl Step<'_> {
 
     /// Whether a running broker with a replica of this partition has asked for space, and may get it.
     pub(super) fn is_short_of_space(&self) -> bool {
-        let (image, short) = (self.image, self.image.short_of_space());
-        let is_allowed = self.config.is_tiered || self.context.handle.offloads_when_full(image);
+        let short = self.image.short_of_space();
         self.config.may_offload
-            && is_allowed
+            && self.has_consent()
             && self.running_replicas().any(|it| short.contains(&it))
+    }
+
+    /// Whether a setting allows offloading beyond the local retention.
+    fn has_consent(&self) -> bool {
+        self.config.is_tiered || self.context.handle.offloads_when_full(self.image)
     }
 
     fn running_replicas(&self) -> impl Iterator<Item = BrokerId> {
@@ -115,10 +135,17 @@ impl Step<'_> {
         self.view().reader.log_start_offset().max(self.view().remote.tiering().floor)
     }
 
-    /// The last entry up to `end` whose object can be read back intact, like all before it.
-    async fn last_intact(&mut self, end: Offset) -> Result<Option<Entry>, Stop> {
+    /// The last entry up to `end` whose object can be read back intact, like all before it. Those below
+    /// `intact_end` were read by the previous attempt.
+    async fn last_intact(
+        &mut self,
+        intact_end: Offset,
+        end: Offset,
+    ) -> Result<Option<Entry>, Stop> {
         let (bucket, mut entries) = (&self.context.handle.bucket, Vec::<Entry>::new());
-        while let from = entries.last().map_or(self.first_kept(), |last| last.end)
+        let is_sound = self.copier.lead(|it| it.damaged.is_empty()) == Some(true);
+        let first = self.first_kept().max(if is_sound { intact_end } else { 0 });
+        while let from = entries.last().map_or(first, |last| last.end)
             && from < end
             && entries.len() < OBJECTS_MAX
         {
@@ -209,10 +236,22 @@ impl Step<'_> {
             let kept = (local - local / 4).min(local.saturating_sub(bucket.object_bytes()));
             retention.bytes = Some(retention.bytes.map_or(kept, |bytes| bytes.min(kept)));
         }
-        if retention == Retention::default() || !self.config.may_offload || tiering.is_importing {
+        if !self.config.may_offload || tiering.is_importing {
+            return Ok(None);
+        }
+        // See `passes_removals`. The leader that raised the floor may have compacted less than this one.
+        let removals_end = view.reader.removals_end();
+        if removals_end > from && (is_pressed || (view.is_offloaded(from) && self.has_consent())) {
+            if manifest.end < removals_end {
+                return Ok(None);
+            }
+            return Ok(bucket.entries_from(manifest, removals_end - 1).await?.first().cloned());
+        }
+        if retention == Retention::default() {
             return Ok(None);
         }
         let last = retention.last_expired(bucket, manifest, from, now_ms).await?;
+        let last = last.filter(|last| last.end >= removals_end);
         // Followers have other segments, so under pressure it need not free one here.
         Ok(last.filter(|last| is_pressed || view.reader.has_segment_below(last.end)))
     }

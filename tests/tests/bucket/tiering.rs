@@ -10,7 +10,7 @@ use tidemark_tests::{
     raw::{self, Raw},
 };
 
-use super::{Store, assert_holds, eventually, produce, records, sync};
+use super::{Store, TIERED, assert_holds, done, eventually, produce, records, run, sync};
 
 const FIRST_SEGMENT: &str = "topics/orders/0/00000000000000000000.log";
 /// These records take about 20 MB, which is more than two objects.
@@ -123,7 +123,6 @@ fn a_floor_that_a_forced_recovery_has_lost_is_raised_by_a_later_leader() -> Resu
     Store::new()?.with(3, |cluster| {
         let cli = cluster.cli();
         cli.done(&["topic", "create", "orders", "-r", "3", "--set", "segment_bytes=1MiB"]);
-        enable(&cli);
         // The floor will be the end of a small object, which the next upload could include again.
         for offsets in [0..COUNT - 1, COUNT - 1..COUNT] {
             produce(&cli, "orders", offsets);
@@ -131,10 +130,10 @@ fn a_floor_that_a_forced_recovery_has_lost_is_raised_by_a_later_leader() -> Resu
         }
         cluster.await_in_sync("orders")?;
         cluster.await_caught_up(3)?;
-        // The survivor misses the offload, so it has all records and no floor.
+        // The survivor misses the offload, so it has all records, but neither floor nor settings.
         cluster.kill(3)?;
         cluster.await_controller(Some(3))?;
-        cli.done(&["topic", "alter", "orders", "--set", "local.retention.ms=1"]);
+        done(&cli, &format!("topic alter orders {TIERED}"));
         for node in [1, 2] {
             eventually("the first segment gone", || Ok(!has_first_segment(cluster, node)?))?;
         }
@@ -154,6 +153,59 @@ fn a_floor_that_a_forced_recovery_has_lost_is_raised_by_a_later_leader() -> Resu
         cli.done(&["partition", "transfer-leader", "orders/0", "--to", "1"]);
         sync(&cli);
         assert_holds(&cli, "orders", 0..COUNT + 10);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_leader_without_the_bucket_refuses_to_trim_offloaded_records() -> Result<()> {
+    Store::new()?.with(1, |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "1");
+        enable(&cli);
+        produce(&cli, "orders", 0..COUNT);
+        await_offloaded(cluster)?;
+        cluster.terminate(1)?;
+        cluster.set_flag(1, "bucket-url", "")?;
+        cluster.start_all()?;
+        let trim = run(&cli, "topic trim orders --before 10 --yes");
+        assert!(!trim.is_done(), "{}", trim.text());
+        trim.says(&["bucket_url"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_deleted_key_stays_deleted_when_a_compacted_topic_is_tiered() -> Result<()> {
+    Store::new()?.with(1, |cluster| {
+        let cli = cluster.cli();
+        let write = |text: &str| {
+            cli.pipe(&["produce", "orders", "-K", "=", "--tombstones"], text.as_bytes()).exits(0);
+        };
+        let fill = |keys| write(&records(keys).replace('\n', "=x\n"));
+        let values = || done(&cli, "consume orders -e -k gone -Z --timeout 3m").text().to_owned();
+        done(&cli, "topic create orders -s segment_bytes=1MiB -s min_cleanable_dirty_ratio=0.01");
+        write("gone=value\n");
+        fill(0..COUNT);
+        write("gone=\n");
+        fill(COUNT..COUNT + 3_000);
+        sync(&cli);
+        done(&cli, "topic alter orders -s cleanup_policy=compact -s delete_retention_ms=1");
+        eventually("the tombstone dropped", || Ok(values().is_empty()))?;
+
+        // This limit is reached between the value and its tombstone.
+        let tiered = "-s remote.storage.enable=true -s local.retention.bytes=10MiB";
+        done(&cli, &format!("topic alter orders -s cleanup_policy=delete {tiered}"));
+        // A second topic shows that retention has been applied since.
+        done(&cli, &format!("topic create other -s segment_bytes=1MiB {tiered}"));
+        produce(&cli, "other", 0..COUNT);
+        let other = cluster.files(1)?.join(FIRST_SEGMENT.replace("orders", "other"));
+        eventually("the other topic offloaded", || Ok(!fs::exists(&other)?))?;
+        assert_eq!(values(), "");
+
+        fill(2 * COUNT..3 * COUNT);
+        await_offloaded(cluster)?;
+        assert!(matches!(&*values(), "" | "value\nNULL\n"));
         Ok(())
     })
 }

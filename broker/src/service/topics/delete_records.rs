@@ -80,6 +80,9 @@ async fn trim(
     view.await_acknowledged().await;
     let topic = image.topic_by_id(partition.topic_id).filter(|topic| is_copied(topic));
     let bucket = broker.bucket.as_ref().filter(|_| topic.is_some());
+    if broker.bucket.is_none() {
+        refuse_offloaded(&view, before)?;
+    }
     if let Some((bucket, topic)) = bucket.zip(topic)
         && !topic.config.cleanup_policy.compact
     {
@@ -93,6 +96,18 @@ async fn trim(
         delete_from_bucket(bucket, &view, epoch).await?;
     }
     Ok(view.log_start_offset())
+}
+
+/// A trim that does not pass the floor is stored only in the manifest, so it needs the bucket.
+fn refuse_offloaded(view: &PartitionView, before: Option<Offset>) -> Result<(), Failure> {
+    if !view.is_offloaded(before.unwrap_or_else(|| view.high_watermark())) {
+        return Ok(());
+    }
+    let message = format!(
+        "these records of {} are in the bucket, and its leader has none; set `bucket_url` on every node",
+        view.name()
+    );
+    Err(Failure::new(ErrorCode::InvalidConfig, message))
 }
 
 /// Keeps the records that are about to be trimmed for their upload. The cut may be earlier than the
