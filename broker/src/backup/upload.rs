@@ -51,7 +51,8 @@ impl Step<'_> {
         }
         let is_whole = self.topic.config.cleanup_policy.compact
             || self.view().remote.tiering().is_importing
-            || self.view().reader.removals_end() > next.end;
+            || self.view().reader.removals_end() > next.end
+            || self.copier.jobs.wants_rewrite;
         if is_whole && !self.view().is_offloaded(local_start) {
             return Box::pin(self.upload_compacted(next, is_due)).await;
         }
@@ -60,7 +61,8 @@ impl Step<'_> {
         if !is_due || decided <= next.end {
             return Ok(());
         }
-        let (end, reopened) = (next.end, self.reopened(next, 0));
+        // If the topic was compacted before, those objects have tombstones that the log lacks.
+        let (end, reopened) = (next.end, self.reopened(next, self.view().reader.removals_end()));
         let upload = Upload {
             offsets: reopened.first().map_or(end, |first| first.base)..decided,
             extract: None,

@@ -143,7 +143,9 @@ impl Step<'_> {
             Err(error) => return Err(error.into()),
         }
         let is_deleted = entry.end <= next.start;
-        if self.topic.config.cleanup_policy.compact && !is_deleted {
+        let is_compacted =
+            self.topic.config.cleanup_policy.compact || entry.base < view.reader.removals_end();
+        if is_compacted && !is_deleted {
             self.copier.jobs.wants_rewrite = true;
             return Ok(false);
         }
