@@ -6,6 +6,7 @@ mod blackout;
 mod corruption;
 mod damage;
 mod files;
+mod flips;
 mod model;
 mod trims;
 mod volumes;
@@ -38,6 +39,7 @@ pub(super) struct Scripts {
     /// Nodes that must stay down until the script starts them.
     pub(super) held_down: BTreeSet<NodeId>,
     damaged: Option<Damaged>,
+    flips: Vec<flips::Flip>,
     /// While the random faults are suspended: the shape's `push_bytes` and `stalls_per_mille`.
     suspended: Option<(usize, u64)>,
 }

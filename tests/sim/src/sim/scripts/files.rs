@@ -16,7 +16,7 @@ use super::model::DamageScope;
 use crate::sim::{node::root, trace::Who, world::World};
 
 const SECTOR_BYTES: u64 = 512;
-const FILE_BYTES_MAX: usize = 64 << 20;
+pub(super) const FILE_BYTES_MAX: usize = 64 << 20;
 const SEGMENT: &str = "topics/.log";
 const JOURNAL: &str = "journal/";
 /// How a journal frame begins: this magic, the run id, the sequence number and the body's length.
@@ -112,10 +112,11 @@ impl World {
     /// Flips a bit on disk. In runs that verify repairs, the bit also flips in the page cache.
     /// Otherwise a dirty page would hide the damage from the verification, and a power loss would
     /// bring it back.
-    pub(in crate::sim) fn flip_bit(&self, id: NodeId, path: &Path, at: u64, bit: u8) {
+    pub(in crate::sim) fn flip_bit(&mut self, id: NodeId, path: &Path, at: u64, bit: u8) {
         let disk = &self.nodes[&id].disk;
         if self.shape.survives_damage {
             disk.bit_rot(path, at, bit);
+            self.note_flip(id, path, at, bit);
         } else {
             disk.bit_rot_on_medium(path, at, bit);
         }
