@@ -205,7 +205,7 @@ pub struct Log<D: Disk> {
     start_marker: Option<String>,
     /// The log start, while the disk has refused to store it.
     unrecorded_start: Option<Offset>,
-    /// The log start before that.
+    /// The last log start that the disk has stored. Only valid with `unrecorded_start`.
     recorded_start: Offset,
     /// The segments from before a compaction whose installation has failed half-way.
     uncompacted: Option<Arc<SegmentList<D>>>,

@@ -138,8 +138,8 @@ impl<D: Disk> Log<D> {
             let expired = self.is_expired(segment, now_ms);
             let oversize =
                 self.config.retention_bytes.is_some_and(|max| total - segment.end() >= max);
-            // An empty segment that others follow is deleted, too: a power loss may leave one at
-            // the start of the log, where it would stop retention.
+            // An empty segment must not stop retention: a power loss may leave one at the start of
+            // the log.
             let empty = segment.end() == 0;
             // The last segment is never deleted because of the log's size, only because of its age.
             let goes = if last { expired && !empty } else { expired || oversize || empty };
@@ -147,7 +147,7 @@ impl<D: Disk> Log<D> {
                 break;
             }
             total -= segment.end();
-            // Otherwise it is empty, and goes only with a later one: its records may be missing.
+            // An empty segment may have lost its records, so it alone does not raise the start.
             if expired || oversize {
                 start = start.max(end);
             }
