@@ -69,6 +69,11 @@ impl<D: Disk> Walk<D> {
         }
     }
 
+    /// Where the last read ended that failed although the walk may not have needed all of it.
+    pub(crate) fn failed_read_ahead(&self) -> Option<u64> {
+        (self.careful_until > 0).then_some(self.careful_until)
+    }
+
     /// Keeps a walk that does not populate away from bytes that may not be in memory.
     pub(crate) fn within(self, window_end_max: u64) -> Self {
         Self { window_end_max: window_end_max.min(self.end), ..self }

@@ -150,6 +150,9 @@ impl<D: Disk> LogReader<D> {
                 }
             }
         }
+        if let Some(until) = verified.walk.failed_read_ahead() {
+            self.find_unreadable(segment, file, floor, until);
+        }
         if let Some(start) = start {
             file.mark_verified(start.position..end.position);
         }
@@ -158,5 +161,29 @@ impl<D: Disk> LogReader<D> {
         } else {
             answer(segment, file, (start, end.position), end.offset, None)
         })
+    }
+
+    /// Quarantines the first unreadable batch between `floor` and the position `until`. A read has
+    /// met it without needing it, and its repair should not wait for the scrubber. Reading a bad
+    /// sector can take seconds, so nothing is done if the log is already known to be damaged.
+    fn find_unreadable(
+        &self,
+        segment: &Arc<Segment<D>>,
+        file: &Arc<OpenFile<D>>,
+        floor: IndexEntry,
+        until: u64,
+    ) {
+        if self.damaged_from().is_some() {
+            return;
+        }
+        let log_start = self.log_start_offset();
+        let mut verified = VerifyingWalk::new(segment, file, floor);
+        while verified.at.position < until
+            && let Ok(NextBatch::Batch(_)) = verified.next(|next| next.offset > log_start)
+        {}
+        if verified.walk.take_read_error().is_some() {
+            // The error concerns later reads of these offsets.
+            drop(self.damage::<()>(segment, file, verified.at.position, verified.at.offset));
+        }
     }
 }

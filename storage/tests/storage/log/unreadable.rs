@@ -97,6 +97,20 @@ fn bad_sectors_and_flipped_bits_are_quarantined() {
 }
 
 #[test]
+fn a_read_that_does_not_need_the_bad_sectors_that_it_meets_quarantines_them() {
+    // The first read skips the damaged batch, and the second stops before it.
+    for (offset, max_bytes) in [(22, 1 << 20), (2, 1)] {
+        let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+        let (log, model) = filled(&place);
+        let size = model.batches[0].bytes.len() as u64;
+        place.disk.make_unreadable(&oldest(&place), 22 * size - 100..22 * size);
+        place.disk.evict();
+        assert!(model.check_read(&log.reader(), offset, END, max_bytes) > offset);
+        check(log, &model, 20..22, &format!("a read at {offset}"));
+    }
+}
+
+#[test]
 fn a_file_that_is_cut_or_deleted_under_an_open_log_is_quarantined() {
     for is_deleted in [false, true] {
         for finder in ["read", "scrub", "compaction"] {
