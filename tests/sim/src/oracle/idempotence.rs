@@ -19,7 +19,7 @@ pub(super) fn check(
     header: &BatchHeader,
 ) -> Verdict {
     // A range that could not be scanned may contain later batches of the producer.
-    let read_from = committed.gaps.last().map_or(0, |gap| gap.end);
+    let read_from = committed.gaps.iter().map(|gap| gap.end).max().unwrap_or(0);
     let known = committed.known(header.producer_id).filter(|it| it.last_offset >= read_from);
     let next = known.map_or(header.base_sequence, |producer| {
         let same_epoch = producer.epoch == header.producer_epoch;

@@ -58,7 +58,7 @@ pub(super) struct Committed {
     pub(super) markers: BTreeMap<Epoch, bool>,
     /// The markers, by producer id and offset.
     pub(super) ended: BTreeMap<(i64, Offset), Ended>,
-    /// The offsets that could not be read.
+    /// The offsets that could not be read, or only after their compaction.
     pub(super) gaps: Vec<Range<Offset>>,
     /// The coordinator epoch that ended each producer's last transaction, and when its commit was
     /// seen.
@@ -153,6 +153,14 @@ impl Scan {
             }
         }
         Ok(())
+    }
+
+    /// Records that the batches from the scan's position up to `end` may lack records. Other
+    /// partitions wait for the transaction log, and can be compacted while that has no leader.
+    pub fn compacted_until(&mut self, partition: TopicPartition, end: Offset) {
+        let committed = self.partitions.entry(partition).or_default();
+        committed.gaps.push(committed.end..end);
+        self.missed(partition);
     }
 
     /// Disables the checks that depend on records that were damaged or deleted before the scan

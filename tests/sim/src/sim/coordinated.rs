@@ -239,6 +239,10 @@ impl World {
                 };
                 scan.take_coordinated(partition, &bytes(), end, committed_end)?;
             } else if coordinators.is_none() || !is_behind(model) {
+                if let Some(&compacted) = model.compacted.get(&partition).filter(|it| **it > from) {
+                    core.figures.happened("commits compacted before they were read");
+                    model.scan.compacted_until(partition, compacted);
+                }
                 model.scan.take(partition, &bytes(), end)?;
             } else {
                 core.figures.check("commits read later");
