@@ -91,6 +91,8 @@ struct Shared<D: Disk> {
     incomplete_from: AtomicU64,
     /// What this process has last found wrong with the log, for operators.
     damage_cause: ArcSwapOption<String>,
+    /// See [`LogReader::take_unreported_damage`].
+    has_unreported_damage: AtomicBool,
     /// Serialises changes to the small files of the directory. Readers of data never lock it.
     state_files: Mutex<StateFiles>,
 }
@@ -261,6 +263,7 @@ impl<D: Disk> Log<D> {
             only_in_memory: ArcSwap::default(),
             incomplete_from: AtomicU64::new(incomplete::COMPLETE),
             damage_cause: ArcSwapOption::empty(),
+            has_unreported_damage: AtomicBool::new(false),
             state_files: Mutex::default(),
         };
         Self {

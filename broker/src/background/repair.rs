@@ -61,6 +61,9 @@ async fn round(node: &Node, retries: &mut BTreeMap<TopicPartition, Retry>) -> bo
     retries.retain(|id, _| partitions.get(*id).is_some());
     let (mut others, mut has_progressed) = (OtherReplicas::new(node), false);
     for view in views {
+        if view.reader.take_unreported_damage() {
+            node.metrics.disk().checksum_failed();
+        }
         let leader_epoch = node.image().partition(view.id).map(|state| state.leader_epoch);
         let retry = retries.get(&view.id).filter(|retry| retry.leader_epoch == leader_epoch);
         let is_due = retry.is_none_or(|retry| retry.at <= Instant::now());

@@ -12,7 +12,7 @@ use std::{
 
 use tidemark_protocol::Offset;
 
-use super::Shared;
+use super::{Shared, StateFiles};
 use crate::{
     disk::{Disk, DiskError},
     error::OpenError,
@@ -24,7 +24,26 @@ const QUARANTINE_BYTES_MAX: usize = 1 << 20;
 
 /// Adds a range and merges it with those that it touches. Returns the merged range.
 pub(super) fn add<D: Disk>(shared: &Shared<D>, range: Range<Offset>) -> Range<Offset> {
+    add_locked(shared, &shared.state_files(), range)
+}
+
+/// Like [`add`], for a reader, which runs beside truncations. `is_current` says whether the damaged
+/// segment is still part of the log. It is called under the lock that [`clip`] takes, so the range
+/// cannot outlive a truncation and reject the batches that are written next.
+pub(super) fn add_if<D: Disk>(
+    shared: &Shared<D>,
+    range: Range<Offset>,
+    is_current: impl FnOnce() -> bool,
+) -> Option<Range<Offset>> {
     let state_files = shared.state_files();
+    is_current().then(|| add_locked(shared, &state_files, range))
+}
+
+fn add_locked<D: Disk>(
+    shared: &Shared<D>,
+    state_files: &StateFiles,
+    range: Range<Offset>,
+) -> Range<Offset> {
     let mut ranges = Vec::clone(&shared.quarantine.load());
     let merged = merge(&mut ranges, range);
     if !state_files.deleted
@@ -78,10 +97,10 @@ fn change_only_in_memory<D: Disk>(
 ///
 /// If the file can neither be replaced nor removed.
 pub(super) fn clip<D: Disk>(shared: &Shared<D>, kept: &Range<Offset>) -> Result<(), DiskError> {
-    if shared.quarantine.load().is_empty() && shared.only_in_memory.load().is_empty() {
+    let state_files = shared.state_files();
+    if is_empty(shared) {
         return Ok(());
     }
-    let state_files = shared.state_files();
     let served = Arc::new(clipped(&shared.only_in_memory.load(), kept));
     let is_served_same = shared.only_in_memory.swap(Arc::clone(&served)) == served;
     let ranges = shared.quarantine.load();
@@ -97,6 +116,16 @@ pub(super) fn clip<D: Disk>(shared: &Shared<D>, kept: &Range<Offset>) -> Result<
     }
     shared.quarantine.store(Arc::new(clipped));
     Ok(())
+}
+
+/// Like [`clip`], for the offsets below the log start. Nothing is written there again, so this need
+/// not wait for a reader that is about to add a range, or for a flush that holds the lock.
+pub(super) fn clip_below<D: Disk>(shared: &Shared<D>, start: Offset) -> Result<(), DiskError> {
+    if is_empty(shared) { Ok(()) } else { clip(shared, &(start..Offset::MAX)) }
+}
+
+fn is_empty<D: Disk>(shared: &Shared<D>) -> bool {
+    shared.quarantine.load().is_empty() && shared.only_in_memory.load().is_empty()
 }
 
 /// Removes offsets that a journal replay has rewritten from the list of the closed log in `dir`.

@@ -197,7 +197,7 @@ impl<D: Disk> Log<D> {
         if self.epochs.truncate_from_start(start) {
             self.epochs_version += 1;
         }
-        if let Err(error) = quarantine::clip(&self.shared, &(start..Offset::MAX)) {
+        if let Err(error) = quarantine::clip_below(&self.shared, start) {
             // This is harmless: nothing is ever written below the log start again.
             tracing::debug!(%error, "cannot save the list of damaged offsets");
         }

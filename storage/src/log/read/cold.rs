@@ -4,7 +4,7 @@
 //! two index entries does. A read therefore continues past the batches that it serves, up to the
 //! next index entry or the end of the segment, where the chain is also known.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use super::{AttemptError, LogReader, ReadOutcome, ReadRequest, answer, nothing};
 use crate::{
@@ -163,9 +163,9 @@ impl<D: Disk> LogReader<D> {
         })
     }
 
-    /// Quarantines the first unreadable batch between `floor` and the position `until`. A read has
-    /// met it without needing it, and its repair should not wait for the scrubber. Reading a bad
-    /// sector can take seconds, so nothing is done if the log is already known to be damaged.
+    /// Quarantines the first damage between `floor` and the position `until`. A read has met
+    /// unreadable bytes there without needing them, and their repair should not wait for the
+    /// scrubber. Reading a bad sector can take seconds, so a log with known damage is left alone.
     fn find_unreadable(
         &self,
         segment: &Arc<Segment<D>>,
@@ -178,12 +178,19 @@ impl<D: Disk> LogReader<D> {
         }
         let log_start = self.log_start_offset();
         let mut verified = VerifyingWalk::new(segment, file, floor);
-        while verified.at.position < until
-            && let Ok(NextBatch::Batch(_)) = verified.next(|next| next.offset > log_start)
-        {}
-        if verified.walk.take_read_error().is_some() {
-            // The error concerns later reads of these offsets.
-            drop(self.damage::<()>(segment, file, verified.at.position, verified.at.offset));
+        let found: Result<(), _> = loop {
+            let IndexEntry { position, offset, .. } = verified.at;
+            match verified.next(|next| next.offset > log_start) {
+                Ok(NextBatch::Batch(next)) if next.position < until => {}
+                Ok(NextBatch::Batch(_) | NextBatch::End) | Err(_) => return,
+                Ok(NextBatch::Damage) => break self.damage(segment, file, position, offset),
+                Ok(NextBatch::BrokenChain(entry)) => {
+                    break self.quarantine(segment, verified.confirmed.offset..entry.offset);
+                }
+            }
+        };
+        if matches!(found, Err(AttemptError::Failed(_))) {
+            self.shared.has_unreported_damage.store(true, Ordering::Release);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! What a read does with damage: finds out how far it extends, and quarantines it.
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+};
 
 use tidemark_protocol::Offset;
 
@@ -29,6 +32,13 @@ impl<D: Disk> LogReader<D> {
     #[doc(hidden)]
     pub fn damage_cause(&self) -> Option<Arc<String>> {
         self.shared.damage_cause.load_full()
+    }
+
+    /// Whether a read that succeeded has quarantined other offsets since the last call. No caller
+    /// got an error for that damage.
+    #[doc(hidden)]
+    pub fn take_unreported_damage(&self) -> bool {
+        self.shared.has_unreported_damage.swap(false, Ordering::AcqRel)
     }
 
     /// Reads and verifies these offsets, even if they are in memory, and so quarantines those that
@@ -98,14 +108,17 @@ impl<D: Disk> LogReader<D> {
         range: Range<Offset>,
         cause: String,
     ) -> Result<T, AttemptError> {
-        if !self.is_listed(segment) {
-            return Err(AttemptError::Changed);
-        }
-        tracing::error!(?range, cause, "corrupt data on disk: quarantined, not served");
-        self.shared.set_damage_cause(cause);
-        segment.recent.keep_all();
-        let range = quarantine::add(&self.shared, range);
-        Err(ReadError::Corrupt { range }.into())
+        let merged = quarantine::add_if(&self.shared, range.clone(), || {
+            let is_listed = self.is_listed(segment);
+            // Whoever sees the quarantine must also see its cause.
+            if is_listed {
+                tracing::error!(?range, cause, "corrupt data on disk: quarantined, not served");
+                self.shared.set_damage_cause(cause);
+                segment.recent.keep_all();
+            }
+            is_listed
+        });
+        Err(merged.map_or(AttemptError::Changed, |range| ReadError::Corrupt { range }.into()))
     }
 
     fn good_after(

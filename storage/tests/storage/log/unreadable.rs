@@ -106,6 +106,8 @@ fn a_read_that_does_not_need_the_bad_sectors_that_it_meets_quarantines_them() {
         place.disk.make_unreadable(&oldest(&place), 22 * size - 100..22 * size);
         place.disk.evict();
         assert!(model.check_read(&log.reader(), offset, END, max_bytes) > offset);
+        assert!(log.reader().take_unreported_damage());
+        assert!(!log.reader().take_unreported_damage());
         check(log, &model, 20..22, &format!("a read at {offset}"));
     }
 }
