@@ -61,8 +61,9 @@ pub(super) fn check_complete(
         let committed = scan.partitions.get(partition);
         committed.is_some_and(|committed| committed.markers.contains_key(&epoch))
     };
-    // A partition that has not been scanned to its end may still have the marker.
-    let is_read = |id: TopicPartition| committed_end(id).is_some_and(|end| scan.end(id) >= end);
+    // A partition that has not been scanned completely may still have the marker.
+    let has_gap = |id| scan.partitions.get(&id).is_some_and(|it| !it.gaps.is_empty());
+    let is_read = |id| !has_gap(id) && committed_end(id).is_some_and(|end| scan.end(id) >= end);
     let mut partitions = decision.partitions.iter();
     let missing = partitions.find(|partition| !has_marker(partition) && is_read(**partition));
     require(missing.is_none(), "S18", || {
