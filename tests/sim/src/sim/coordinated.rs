@@ -15,6 +15,7 @@ use super::{
         reader::Reader,
         transactor::Transactor,
     },
+    figures::Figures,
     node::Node,
     shape::{COPIES, GROUPS, KEYED, LEDGER, TRANSACTIONS, is_plain},
     world::{FIRST_CLASSIC, FIRST_COPIER, FIRST_MEMBER, FIRST_READER, FIRST_TRANSACTOR, World},
@@ -239,10 +240,7 @@ impl World {
                 };
                 scan.take_coordinated(partition, &bytes(), end, committed_end)?;
             } else if coordinators.is_none() || !is_behind(model) {
-                if let Some(&compacted) = model.compacted.get(&partition).filter(|it| **it > from) {
-                    core.figures.happened("commits compacted before they were read");
-                    model.scan.compacted_until(partition, compacted);
-                }
+                note_compaction(model, partition, &mut core.figures);
                 model.scan.take(partition, &bytes(), end)?;
             } else {
                 core.figures.check("commits read later");
@@ -406,6 +404,15 @@ impl World {
             self.model.scan.read(partition, &header)?;
         }
         Ok(())
+    }
+}
+
+/// Tells the scan if compaction has overtaken it.
+fn note_compaction(model: &mut Model, partition: TopicPartition, figures: &mut Figures) {
+    let scanned = model.scan.end(partition);
+    if let Some(&end) = model.compacted.get(&partition).filter(|end| **end > scanned) {
+        figures.happened("commits compacted before they were read");
+        model.scan.compacted_until(partition, end);
     }
 }
 
