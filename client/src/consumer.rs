@@ -135,6 +135,10 @@ impl Consumer {
         self
     }
 
+    pub(crate) fn set_out_of_range(&mut self, out_of_range: OutOfRange) {
+        Arc::make_mut(&mut self.config).out_of_range = out_of_range;
+    }
+
     /// Reads these partitions, and no others, from now on. A position other than an offset is
     /// looked up before this returns: `Latest` means the end at the time of the call.
     ///

@@ -9,7 +9,7 @@ use serde::Serialize;
 use tidemark_client::{
     AdminError, ConnectError, ConsumeError, GroupError, ProduceError, RequestError,
 };
-use tidemark_protocol::{ErrorCode, Failure};
+use tidemark_protocol::{ErrorCode, Failure, Offset, PartitionIndex};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
@@ -60,6 +60,13 @@ impl ApiError {
         let message =
             format!("no topic named {topic:?}; create it with POST /v1/topics or Topics.Create");
         Self::new(ErrorCode::UnknownTopicOrPartition, message)
+    }
+
+    pub(crate) fn deleted(topic: &str, partition: PartitionIndex, offset: Offset) -> Self {
+        let message = format!(
+            "{topic}/{partition} no longer has offset {offset}; read with `from` instead of the cursor"
+        );
+        Self::new(ErrorCode::OffsetOutOfRange, message)
     }
 
     pub fn failure(&self) -> &Failure {
@@ -241,10 +248,7 @@ impl From<ConsumeError> for ApiError {
         let code = match &error {
             ConsumeError::UnknownTopic { topic } => return Self::unknown_topic(topic),
             ConsumeError::OffsetOutOfRange { topic, partition, offset, .. } => {
-                let message = format!(
-                    "{topic}/{partition} no longer has offset {offset}; read with `from` instead of the cursor"
-                );
-                return Self::new(ErrorCode::OffsetOutOfRange, message);
+                return Self::deleted(topic, *partition, *offset);
             }
             ConsumeError::UnknownPartition { .. } => Some(ErrorCode::InvalidRequest),
             ConsumeError::Corrupt { .. } => Some(ErrorCode::CorruptData),

@@ -113,6 +113,37 @@ def over_http(nodes: Nodes, user: str) -> None:
     assert not api.unused, api.unused
 
 
+def resumed_streams(nodes: Nodes, user: str) -> None:
+    """A stream that reconnects misses no record, or is refused."""
+    nodes.create_topic("resumed")
+    records, stream = "/v1/topics/resumed/records", {"user": user, "accept": "text/event-stream"}
+
+    def produce(value: str) -> None:
+        nodes.http("POST", records, [{"value": value}], user=user).json()
+
+    produce("before")
+    member = f"{records}?group=tail&from=end"
+    with nodes.open("GET", member, None, 1, **stream) as response:
+        last_id = next(it["id"] for it in events(response) if it.get("event") == "assigned")
+    produce("meanwhile")
+    with nodes.open("GET", member, None, 1, **stream, last_event_id=last_id) as response:
+        received = events(response)
+        next(it for it in received if it.get("event") == "assigned")
+        produce("after")
+        value = next(json.loads(it["data"])["value"] for it in received if "event" not in it)
+        assert value == "meanwhile", value
+
+    cursor = nodes.http("GET", f"{records}?max_records=1", user=user).json()["cursor"]
+    for before, status in ((1, 200), (2, 410)):
+        nodes.cli("topic", "trim", "resumed", "--before", str(before), "--yes")
+        with nodes.open("GET", records, None, 1, **stream, last_event_id=cursor) as response:
+            assert response.status == status, (before, response.status)
+    # The trim has passed the group's offset.
+    with nodes.open("GET", member, None, 1, **stream) as response:
+        offset = next(json.loads(it["data"]).get("offset") for it in events(response) if "event" not in it)
+        assert offset == 2, offset
+
+
 def with_curl(nodes: Nodes, user: str) -> None:
     """The lines of the README."""
     nodes.create_topic("hello")
@@ -166,6 +197,7 @@ def records(site: Site) -> None:
                 nodes.create_user(user, "--admin")
             over_http(nodes, user)
             with_curl(nodes, user)
+            resumed_streams(nodes, user)
             with stubs.connect(nodes, user=user) as api:
                 over_grpc(api)
 

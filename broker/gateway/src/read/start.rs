@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use tidemark_client::{Admin, OffsetSpec};
@@ -20,6 +20,8 @@ use crate::{
 };
 
 const TOPICS_MAX: usize = 100;
+/// How long a partition without a leader may delay the resumption of a stream.
+const START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a request says about its start. Empty strings are absent options.
 #[derive(Debug, Default)]
@@ -130,6 +132,19 @@ impl Start {
             }
         }
         Ok(keys)
+    }
+}
+
+/// Fails if the records at the cursor have been deleted. A stream would find that out too, but only
+/// after its status 200, which makes a browser reconnect forever. So an unknown start is no error.
+pub(super) async fn check_retained(admin: &Admin, cursor: &Cursor) -> Result<(), ApiError> {
+    let partitions: Vec<_> = cursor.offsets.keys().map(|(topic, it)| (&**topic, *it)).collect();
+    let admin = admin.clone().with_timeout(START_TIMEOUT);
+    let starts = describe::offsets(&admin, &partitions, OffsetSpec::Earliest).await;
+    let mut starts = cursor.offsets.iter().zip(starts.unwrap_or_default());
+    match starts.find(|((_, next), start)| start.as_ref().is_ok_and(|it| it.offset > **next)) {
+        Some((((topic, partition), next), _)) => Err(ApiError::deleted(topic, *partition, *next)),
+        None => Ok(()),
     }
 }
 

@@ -17,6 +17,7 @@ use super::{
     DEFAULT_BYTES, Delivered, Start, assign, bounded, consumer_config,
     feed::{Feed, Limits},
     member::Member,
+    start::check_retained,
 };
 use crate::{
     ApiError, Call, Reservation,
@@ -107,6 +108,9 @@ impl Call {
             let (cursor, mut consumer) =
                 (start.resolve(&admin).await?, session.client.consumer(config));
             pace.check(cursor.offsets.len())?;
+            if !start.cursor.is_empty() {
+                check_retained(&admin, &cursor).await?;
+            }
             assign(&mut consumer, &cursor).await?;
             (Source::Own(Box::new(consumer), Instant::now() + PARTITIONS_INTERVAL), cursor)
         } else {
@@ -114,7 +118,9 @@ impl Call {
             pace.check(topics.iter().map(|topic| topic.partitions.len()).sum())?;
             let topics = topics.into_iter().map(|topic| (topic.name.into(), topic.id)).collect();
             let config = GroupConfig { consumer: config, ..group_config(&start, instance)? };
-            let member = Member::new(self.clone(), session.client.group_consumer(config));
+            let starts_at_end = config.start_at == StartAt::Latest;
+            let consumer = session.client.group_consumer(config).recovering_at_start();
+            let member = Member::new(self.clone(), consumer, starts_at_end);
             (
                 Source::Group(Box::new(member)),
                 Cursor { topics, group: start.group, ..Cursor::default() },
