@@ -21,7 +21,10 @@ pub(crate) async fn init_producer_id(
     }
     // Java's producers are idempotent by default, and end at this refusal.
     if !broker.may_some(Operation::Write, ResourceKind::Topic) {
-        broker.require(Operation::IdempotentWrite, CLUSTER)?;
+        broker.require(Operation::IdempotentWrite, CLUSTER).map_err(|refusal| {
+            let message = format!("{}; an ACL to write any topic is enough", refusal.message);
+            Failure::new(refusal.code, message)
+        })?;
     }
     let wait = timeout(request.timeout_ms);
     let taken =
