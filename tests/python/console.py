@@ -169,6 +169,60 @@ def write_and_follow(page):
     page.locator(".row", has_text="written in a browser").wait_for()
 
 
+def resend_keeps_order_and_unedited_fields(page):
+    def stored(offset):
+        record = page.request.get(f"{HTTP}console/api/record?topic=resent&partition=0&offset={offset}").json()
+        return record["key"], record["value"], record["headers"]
+
+    page.goto(HTTP + "#/topics/resent")
+    for offset in range(3):
+        page.get_by_label(f"Select 0/{offset}").check()
+    page.get_by_role("button", name="Resend 3…").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("button", name="Send").click()
+    dialog.get_by_text("3 records produced").wait_for()
+    assert [stored(offset) for offset in range(3, 6)] == [stored(offset) for offset in range(3)]
+    for offset in range(2):
+        page.keyboard.press("Escape")
+        page.goto(HTTP + "#/topics")
+        page.get_by_role("link", name="resent").wait_for()
+        page.goto(f"{HTTP}#/topics/resent/0/{offset}")
+        page.get_by_role("button", name="Resend").click()
+        dialog.get_by_label("send unchanged").uncheck()
+        dialog.get_by_role("button", name="Send").click()
+        dialog.get_by_text(f"at offset {6 + offset}").wait_for()
+        assert stored(6 + offset) == stored(offset), stored(6 + offset)
+    dialog.locator("[name=headers]").fill("a=b")
+    dialog.get_by_role("button", name="Send").click()
+    dialog.get_by_text("has no colon").wait_for()
+    page.keyboard.press("Escape")
+
+
+def write_elsewhere(page, values, status=200):
+    records = [{"value": value} for value in values]
+    response = page.request.post(f"{HTTP}console/api/records/write", data={"topic": "resent", "records": records}, headers={"x-tidemark-console": "1"})
+    assert response.status == status, response.text()
+    return response.text()
+
+
+def lists_have_no_gaps(page):
+    page.goto(HTTP + "#/topics/resent")
+    page.locator(".row").nth(7).wait_for()
+    write_elsewhere(page, ["unlisted"])
+    with page.expect_download() as download:
+        page.get_by_role("button", name="JSON").click()
+    assert "unlisted" not in pathlib.Path(download.value.path()).read_text()
+    page.get_by_label("live").check()
+    page.locator(".row", has_text="unlisted").wait_for()
+    write_elsewhere(page, ["filler"] * 495)
+    page.get_by_label("Select 0/503").wait_for()
+    page.get_by_label("live").uncheck()
+    assert page.locator(".row").count() == 500
+    page.get_by_role("button", name="Older records").click()
+    page.locator(".row").nth(503).wait_for()
+    assert "1 of 2 records were written" in write_elsewhere(page, ["small", "x" * 1_100_000], 502)
+
+
 def set_back_and_undo(page):
     page.goto(HTTP + "#/groups")
     page.get_by_role("link", name="billing").click()
@@ -260,6 +314,8 @@ def main():
                     redrive_dead_letters(page)
                     typed_text_survives_a_refresh(page)
                     write_and_follow(page)
+                    resend_keeps_order_and_unedited_fields(page)
+                    lists_have_no_gaps(page)
                     empty_lists_say_why(page)
                     follow_a_group_from_its_topic(page)
                     print("the first view takes {:.0f} ms, {:.0f} ms of the processor".format(*first_view_ms(context)))

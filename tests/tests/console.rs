@@ -53,6 +53,12 @@ async fn fill(address: &str) -> Result<()> {
     let long = "x".repeat(1_000_000);
     let record = ProducerRecord::to("misleading").key(long.clone()).value(long.clone());
     producer.send(record.header(long.clone(), "long")).await?.await?;
+    // A form would change these keys, values and headers.
+    client.admin().create_topic(NewTopic::new("resent")).await?;
+    for (key, value) in [("", "one\r\ntwo"), ("a\nb", "\nthree"), ("c", "four")] {
+        let record = ProducerRecord::to("resent").key(key).value(value).header("a:b", " c ");
+        producer.send(record).await?.await?;
+    }
     let videos = NewTopic::new("videos").partitions(2).setting("max_batch_bytes", "4MiB");
     client.admin().create_topic(videos).await?;
     for (partition, bytes) in [(0, 5_000), (1, 1_100_000)] {

@@ -36,6 +36,11 @@ impl Failure {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the broker is starting; see /health/ready")
     }
 
+    /// Puts `context` before the message.
+    pub(crate) fn context(self, context: &str) -> Self {
+        Self::new(self.status, format!("{context}: {}", self.message))
+    }
+
     fn from_code(code: Option<ErrorCode>, message: String) -> Self {
         let status = match code {
             Some(

@@ -81,16 +81,31 @@ pub(crate) async fn records(session: Session, body: Bytes) -> Outcome {
         records.push(copy(&client, original, &write.topic, write.partition).await?);
     }
     let producer = client.producer(ProducerConfig::default());
-    let mut sent = Vec::with_capacity(records.len());
+    let (count, mut sent, mut failure) = (records.len(), Vec::new(), None);
     for record in records {
-        sent.push(producer.send(record).await?);
+        match producer.send(record).await {
+            Ok(delivery) => sent.push(delivery),
+            Err(error) => {
+                failure = Some(error);
+                break;
+            }
+        }
     }
     let mut written = Vec::with_capacity(sent.len());
     for delivery in join_all(sent).await {
-        let delivered = delivery?;
-        written.push(Written { partition: delivered.partition, offset: delivered.offset });
+        match delivery {
+            Ok(it) => written.push(Written { partition: it.partition, offset: it.offset }),
+            Err(error) => failure = failure.or(Some(error)),
+        }
     }
-    respond(&written)
+    match failure.map(Failure::from) {
+        None => respond(&written),
+        Some(failure) if written.is_empty() => Err(failure),
+        Some(failure) => Err(failure.context(&format!(
+            "{} of {count} records were written, and sending again would duplicate them",
+            written.len()
+        ))),
+    }
 }
 
 async fn copy(

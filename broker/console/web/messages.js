@@ -14,6 +14,36 @@ const ROWS_MAX = 500;
 
 const placeOf = (record) => `${record.partition}/${record.offset}`;
 
+/** Those of `records` that a list lacks. */
+function unlisted(list, records) {
+  const known = new Set(list.records.map(placeOf));
+  return records.filter((record) => !known.has(placeOf(record)));
+}
+
+/** Raises a cursor, which has `partition:offset` pairs, so that the next page includes these records. */
+function cursorAbove(records, cursor = '') {
+  const ends = new Map(cursor.split(',').filter(Boolean).map((pair) => pair.split(':').map(Number)));
+  for (const { partition, offset } of records) ends.set(partition, Math.max(ends.get(partition) ?? 0, offset + 1));
+  return [...ends].map((pair) => pair.join(':')).join(',');
+}
+
+/** Drops the oldest rows of a live list. "Older records" loads them again. */
+function shortened(list) {
+  const dropped = list.records.slice(ROWS_MAX);
+  if (dropped.length === 0 || list.isBusy) return list;
+  return { ...list, records: list.records.slice(0, ROWS_MAX), cursor: cursorAbove(dropped, list.cursor), isEnd: false };
+}
+
+/** Sorts records by time, except that those of a partition keep the order of their offsets. */
+function oldestFirst(records) {
+  const newestMs = new Map();
+  const timed = [...records].sort((a, b) => a.offset - b.offset).map((record) => {
+    newestMs.set(record.partition, Math.max(newestMs.get(record.partition) ?? -Infinity, record.timestamp_ms));
+    return { record, ms: newestMs.get(record.partition) };
+  });
+  return timed.sort((a, b) => a.ms - b.ms).map(({ record }) => record);
+}
+
 /** The records that match, read back page by page. A search goes on by itself until a page is full. */
 function useRecords(topic, filter, isLive) {
   const [state, setState] = useState({ records: [] });
@@ -22,22 +52,23 @@ function useRecords(topic, filter, isLive) {
   const from = { before_ms: filter.before, offset: filter.partition === '' ? '' : filter.offset };
   const key = JSON.stringify([fields, from]);
 
-  const read = async (before, cursor) => {
+  /** Appends a page from `cursor` on, or starts the list again if there is none. */
+  const read = async (cursor) => {
     const mine = ++run.current;
-    let records = before;
+    const isFirst = cursor === undefined;
     let scanned = 0;
-    const wanted = records.length + PAGE;
-    setState((old) => ({ ...old, records, error: null, isBusy: true }));
+    let wanted = PAGE;
+    setState((old) => ({ ...(isFirst ? { records: [] } : old), error: null, isBusy: true }));
     try {
       for (;;) {
-        const page = await api(`records?${query({ ...fields, ...from, cursor, limit: wanted - records.length })}`);
+        const page = await api(`records?${query({ ...fields, ...from, cursor, limit: wanted })}`);
         if (mine !== run.current) return;
-        records = [...records, ...page.records];
         cursor = page.cursor;
         scanned += page.scanned;
-        const isBusy = !page.is_end && records.length < wanted;
-        setState({ records, cursor, scanned, isBusy, isEnd: page.is_end, reached: page.reached_ms });
-        if (!isBusy) return;
+        wanted -= page.records.length;
+        const progress = { cursor, scanned, isBusy: !page.is_end && wanted > 0, isEnd: page.is_end, reached: page.reached_ms };
+        setState((old) => ({ ...old, ...progress, records: [...old.records, ...unlisted(old, page.records)] }));
+        if (!progress.isBusy) return;
       }
     } catch (error) {
       if (mine === run.current) setState((old) => ({ ...old, isBusy: false, error: error.message }));
@@ -49,7 +80,7 @@ function useRecords(topic, filter, isLive) {
   };
 
   useEffect(() => {
-    read([], '');
+    read();
     return () => { run.current += 1; };
   }, [key]);
 
@@ -57,18 +88,18 @@ function useRecords(topic, filter, isLive) {
     if (!isLive) return undefined;
     let isOver = false;
     let timer;
-    let cursor = '';
+    let cursor;
     const look = async () => {
       try {
         const news = document.hidden ? null : await api(`records/new?${query({ ...fields, cursor })}`);
         if (isOver) return;
         if (news) {
+          // Following starts at the current end, so the list has to be loaded up to there.
+          if (cursor === undefined) read();
           cursor = news.cursor;
           setState((old) => {
-            const known = new Set(old.records.map(placeOf));
-            const fresh = news.records.filter((record) => !known.has(placeOf(record))).reverse();
-            const records = [...fresh, ...old.records].slice(0, ROWS_MAX);
-            return { ...old, records, skipped: (old.skipped ?? 0) + news.skipped, error: null };
+            const records = [...unlisted(old, news.records).reverse(), ...old.records];
+            return shortened({ ...old, records, skipped: (old.skipped ?? 0) + news.skipped, error: null });
           });
         }
       } catch (error) {
@@ -83,7 +114,7 @@ function useRecords(topic, filter, isLive) {
     };
   }, [key, isLive]);
 
-  return { ...state, stop, more: () => read(state.records, state.cursor) };
+  return { ...state, stop, more: () => read(state.cursor) };
 }
 
 function save(name, type, text) {
@@ -95,11 +126,11 @@ function save(name, type, text) {
 }
 
 /** Downloads what is shown, with whole values. */
-async function download(topic, filter, shown, kind) {
-  const offset = filter.partition === '' ? '' : filter.offset;
-  const fields = { topic, partition: filter.partition, search: filter.search, in: filter.in, before_ms: filter.before, offset };
+async function download(topic, filter, listed, kind) {
+  const fields = { topic, partition: filter.partition, search: filter.search, in: filter.in };
+  const shown = listed.length;
   const records = [];
-  let cursor = '';
+  let cursor = cursorAbove(listed);
   while (records.length < shown) {
     const page = await api(`records?${query({ ...fields, cursor, whole: true, limit: Math.min(PAGE, shown - records.length) })}`);
     const cut = page.records.find((it) => it.is_cut);
@@ -138,7 +169,8 @@ function CopyDialog({ topic, chosen, onClose }) {
   const [state, setState] = useState({});
   const send = async (event) => {
     event.preventDefault();
-    const copies = chosen.map(({ partition, offset }) => ({ topic, partition, offset }));
+    // The list shows the newest first, but the last copy of a key must be its newest record.
+    const copies = oldestFirst(chosen).map(({ partition, offset }) => ({ topic, partition, offset }));
     setState({ isBusy: true });
     try {
       const written = await api('records/write', { topic: new FormData(event.target).get('topic'), partition: null, copies });
@@ -177,7 +209,7 @@ function Messages({ topic, fields, cluster }) {
     setFilter({ ...filter, before: at });
     setLive(false);
   };
-  const get = (kind) => () => download(topic, filter, list.records.length, kind).catch((problem) => setError(problem.message));
+  const get = (kind) => () => download(topic, filter, list.records, kind).catch((problem) => setError(problem.message));
   const many = list.records.filter((record) => chosen[placeOf(record)]);
   const words = ['consume', topic, '--last', String(PAGE)];
   const isDated = list.records.some((record) => time(record.timestamp_ms).includes(' '));

@@ -102,30 +102,43 @@ export function Whole({ topic, listed, place, canWrite, isAlone }) {
   </div>`;
 }
 
-/** `name: value` lines. */
-const parseHeaders = (text) =>
+const headerLine = ([name, value]) => `${name}: ${plain(value) ?? ''}`;
+
+/** Parses `name: value` lines. The line of an `original` header stands for exactly that header. */
+const parseHeaders = (text, original) =>
   text.split('\n').filter((line) => line.trim()).map((line) => {
+    const same = original.find((header) => headerLine(header) === line);
+    if (same) return [same[0], plain(same[1])];
     const [name, ...value] = line.split(':');
+    if (value.length === 0) throw new Error(`the header ${JSON.stringify(line)} has no colon; write it as "name: value"`);
     return [name.trim(), value.join(':').trim()];
   });
 
+/** The record that a form describes. Browsers change line breaks, so fields that were not edited are taken from `record`. */
+function edited(form, record) {
+  const [key, value] = [plain(record?.key), plain(record?.value)];
+  const isSameKey = form.get('key') === key?.replace(/[\r\n]/g, '');
+  const isSameValue = form.get('value') === value?.replace(/\r\n?/g, '\n');
+  const text = isSameValue ? value : form.get('value');
+  return {
+    key: isSameKey ? key : form.get('key') || null,
+    value: form.get('tombstone') ? null : text,
+    headers: parseHeaders(form.get('headers'), record?.headers ?? []),
+  };
+}
+
 /** Writes a new record, or an old one again: as it was, byte for byte, or changed. */
 export function WriteDialog({ topic, original, record, onClose }) {
-  const isText = !record || !record.is_cut && [record.key, record.value, ...record.headers.map(([, value]) => value)].every((text) => text == null || (text.text != null && text.schema_id == null && isPrintable(text.text)));
+  const isText = !record || !record.is_cut && !record.headers.some((header) => /[\r\n]/.test(headerLine(header))) && [record.key, record.value, ...record.headers.map(([, value]) => value)].every((text) => text == null || (text.text != null && text.schema_id == null && isPrintable(text.text)));
   const [isSame, setSame] = useState(Boolean(original));
   const [state, setState] = useState({});
   const send = async (event) => {
     event.preventDefault();
     const form = new FormData(event.target);
     const partition = form.get('partition') === '' ? null : Number(form.get('partition'));
-    const fresh = () => ({
-      key: form.get('key') === '' ? null : form.get('key'),
-      value: form.get('tombstone') ? null : form.get('value'),
-      headers: parseHeaders(form.get('headers')),
-    });
-    const what = isSame ? { copies: [original] } : { records: [fresh()] };
     setState({ isBusy: true });
     try {
+      const what = isSame ? { copies: [original] } : { records: [edited(form, record)] };
       const [written] = await api('records/write', { topic: form.get('topic'), partition, ...what });
       setState({ done: `written to partition ${written.partition} at offset ${written.offset}` });
     } catch (error) {
@@ -136,14 +149,14 @@ export function WriteDialog({ topic, original, record, onClose }) {
   return html`<${Dialog} title=${original ? 'Resend a record' : 'Produce a record'} onClose=${onClose}>
     <form class="fields" onSubmit=${send}>
       <label>Topic <input name="topic" defaultValue=${topic} required /></label>
-      <label>Partition <input name="partition" inputmode="numeric" pattern="[0-9]*" placeholder="by key" /></label>
+      <label>Partition <input name="partition" inputmode="numeric" pattern="[0-9]{0,9}" placeholder="by key" /></label>
       ${original && html`<label class="check"><input type="checkbox" checked=${isSame} disabled=${!isText} onChange=${(event) => setSame(event.target.checked)} />
-        send unchanged ${!isText && '(binary, or too long to edit here)'}</label>`}
+        send unchanged ${!isText && '(binary, too long, or with a line break in a header, so it cannot be edited here)'}</label>`}
       ${!isSame && html`
         <label>Key <input name="key" defaultValue=${plain(old?.key) ?? ''} placeholder="none" /></label>
         <label>Value <textarea name="value" rows="8">${plain(old?.value) ?? ''}</textarea></label>
         <label class="check"><input type="checkbox" name="tombstone" defaultChecked=${old?.value === null} /> tombstone (null value)</label>
-        <label>Headers <textarea name="headers" rows="2" placeholder="name: value">${old?.headers.map(([name, value]) => `${name}: ${plain(value) ?? ''}`).join('\n')}</textarea></label>`}
+        <label>Headers <textarea name="headers" rows="2" placeholder="name: value">${old?.headers.map(headerLine).join('\n')}</textarea></label>`}
       <${Problem} text=${state.error} />
       ${state.done && html`<p class="good" role="status">${state.done}</p>`}
       <button class="main" disabled=${state.isBusy}>Send</button>
