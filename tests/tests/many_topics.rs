@@ -82,6 +82,7 @@ fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
         let health = health.exits_among(&[0, 6]).json();
         ensure!(health["topics"] == TOPICS, "{health}");
         let console = http::get(broker.http_address(), "/console/api/topics")?;
+        ensure!(console.status == 200, "{}", console.body);
         ensure!(serde_json::from_str::<Vec<serde_json::Value>>(&console.body)?.len() == TOPICS);
         ensure!(kafka_topics(broker)? == TOPICS);
 
