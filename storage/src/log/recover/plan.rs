@@ -178,12 +178,14 @@ impl Plan {
             .chain(rolled)
             .filter(|sealed| sealed.end.offset <= limit)
             .collect();
-        // A repair may have filled a gap since the checkpoint.
+        // A repair may have filled a gap since the checkpoint. That also counts if a truncation has
+        // voided the recovery point, because only the files after the last sealed one are scanned.
+        let sealed_before = sealed_before.max(kept.last().map_or(0, |last| last.end.offset));
         for (&base, &end) in compacted.0.range(..sealed_before) {
             let index = kept.partition_point(|sealed| sealed.base <= base);
             let before = kept[..index].last().filter(|sealed| sealed.end.offset > base);
             let is_in_gap = before.is_none_or(|sealed| bytes_of(sealed.base).is_none());
-            if is_in_gap && end.offset > self.log_start {
+            if is_in_gap && end.offset > self.log_start && end.offset <= limit {
                 kept.insert(index, SealedSegment { base, end });
             }
         }

@@ -152,6 +152,27 @@ fn every_kind_of_damage_is_repaired_for_good() {
 }
 
 #[test]
+fn a_filled_gap_survives_a_truncation_below_the_checkpoint() {
+    // The first checkpoint has the gap. The second still lists the lost segment as its last sealed
+    // one, and the log starts inside it.
+    for (log_start, lost) in [(0, 1), (44, 0)] {
+        let ((place, mut log), (_, mut peer)) = (filled(1, 2), filled(2, 2));
+        log.trim(log_start).unwrap();
+        peer.trim(log_start).unwrap();
+        let (mut log, before) = damaged(&place, log, |paths| place.disk.delete(&paths[lost]));
+        let checkpoint = if log_start == 0 { log.checkpoint() } else { before };
+        repair(&mut log, &peer).unwrap();
+        log.truncate(58).unwrap();
+        peer.truncate(58).unwrap();
+        drop(log);
+        place.disk.power_loss();
+        let (log, _) = place.open(&small_config(), Some(checkpoint)).unwrap();
+        assert_eq!(log.damaged_from(), None, "log start {log_start}");
+        assert_eq!(contents(&log), contents(&peer));
+    }
+}
+
+#[test]
 fn only_the_corrupt_batch_is_fetched() {
     let ((place, log), (_, peer)) = (filled(1, 2), filled(2, 2));
     let (mut log, _) = damaged(&place, log, |paths| place.disk.bit_rot(&paths[1], 800, 0));
