@@ -93,6 +93,8 @@ struct Shared<D: Disk> {
     damage_cause: ArcSwapOption<String>,
     /// See [`LogReader::take_unreported_damage`].
     has_unreported_damage: AtomicBool,
+    /// A copy of the leader-epoch history, for reads that cannot verify the checksum chain.
+    epochs: ArcSwap<EpochHistory>,
     /// Serialises changes to the small files of the directory. Readers of data never lock it.
     state_files: Mutex<StateFiles>,
 }
@@ -264,6 +266,7 @@ impl<D: Disk> Log<D> {
             incomplete_from: AtomicU64::new(incomplete::COMPLETE),
             damage_cause: ArcSwapOption::empty(),
             has_unreported_damage: AtomicBool::new(false),
+            epochs: ArcSwap::default(),
             state_files: Mutex::default(),
         };
         Self {
@@ -390,7 +393,13 @@ impl<D: Disk> Log<D> {
     pub fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) {
         if self.epochs.assign(epoch, start) {
             self.epochs_version += 1;
+            self.publish_epochs();
         }
+    }
+
+    /// Must follow every change that gives an offset another epoch.
+    fn publish_epochs(&self) {
+        self.shared.epochs.store(Arc::new(self.epochs.clone()));
     }
 
     /// The leader-epoch history of the log.

@@ -19,7 +19,7 @@ use std::{
 
 use tidemark_protocol::Offset;
 
-use super::{Log, Shared};
+use super::{Log, LogReader, Shared};
 use crate::{
     checkpoint::RecoveryPoint,
     disk::{Disk, DiskError, DiskFile},
@@ -162,7 +162,7 @@ impl<D: Disk> FlushJob<D> {
         segment: &Arc<Segment<D>>,
         seal: IndexEntry,
     ) -> Result<Arc<Vec<IndexEntry>>, DiskError> {
-        let mut entries = segment.load_older()?.to_vec();
+        let mut entries = LogReader::new(Arc::clone(&self.shared)).older_index(segment)?.to_vec();
         entries.extend(segment.recent.to_vec());
         entries.retain(|entry| entry.position < seal.position);
         let file = IndexFile { salt: segment.salt, seal, entries };

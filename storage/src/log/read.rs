@@ -394,7 +394,7 @@ impl<D: Disk> LogReader<D> {
         segment: &Arc<Segment<D>>,
         before: impl Fn(&IndexEntry) -> bool,
     ) -> Result<IndexEntry, AttemptError> {
-        let older = segment.load_older().or_else(|error| self.cannot_open(segment, error))?;
+        let older = self.older_index(segment).or_else(|error| self.cannot_open(segment, error))?;
         Ok(segment.floor_in(&older, before))
     }
 

@@ -191,7 +191,9 @@ impl<D: Disk> Opening<D> {
             }
             _ => self.scan_all()?,
         }
-        self.complete()
+        self.complete()?;
+        self.log.publish_epochs();
+        Ok(())
     }
 
     fn load_epochs(&mut self) {

@@ -85,6 +85,7 @@ impl<D: Disk> Log<D> {
         self.mark_complete()?;
         self.epochs = EpochHistory::default();
         self.epochs_version += 1;
+        self.publish_epochs();
         self.save_own_epochs()?;
         self.record_log_start(offset)?;
         self.write_meta()?;

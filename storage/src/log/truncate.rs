@@ -202,6 +202,7 @@ impl<D: Disk> Log<D> {
     fn forget_epochs(&mut self, offset: Offset) {
         if self.epochs.truncate_from_end(offset) {
             self.epochs_version += 1;
+            self.publish_epochs();
         }
     }
 

@@ -150,6 +150,14 @@ impl<D: Disk> LogReader<D> {
                 }
             }
         }
+        if let Some(start) = start.filter(|_| verified.confirmed.position < end.position)
+            && let Some(wrong) = self.first_with_wrong_epoch(file, start, end.position)?
+        {
+            if wrong.position == start.position {
+                return self.damage(segment, file, wrong.position, wrong.offset);
+            }
+            end = IndexEntry { position: wrong.position, offset: wrong.offset, ..end };
+        }
         if let Some(until) = verified.walk.failed_read_ahead() {
             self.find_unreadable(segment, file, floor, until);
         }
@@ -161,6 +169,44 @@ impl<D: Disk> LogReader<D> {
         } else {
             answer(segment, file, (start, end.position), end.offset, None)
         })
+    }
+
+    /// The first batch from `at` up to the position `until` whose leader epoch contradicts the log's
+    /// history. It replaces the checksum chain when damage keeps a read from the next index entry.
+    fn first_with_wrong_epoch(
+        &self,
+        file: &Arc<OpenFile<D>>,
+        mut at: BatchStart,
+        until: u64,
+    ) -> Result<Option<BatchStart>, DiskError> {
+        let epochs = self.shared.epochs.load();
+        let mut walk = Walk::new(Arc::clone(file), at.position, until, true);
+        while at.position < until {
+            let is_known = |epoch| epochs.epoch_at(at.offset).is_none_or(|known| known == epoch);
+            let header = match walk.peek() {
+                Ok(Some(header)) if is_known(header.leader_epoch) => header,
+                Ok(_) | Err(WalkError::NoBatch) => return Ok(Some(at)),
+                Err(WalkError::Disk(error)) => return Err(error),
+            };
+            walk.skip(&header);
+            at = BatchStart { position: walk.position(), offset: header.next_offset() };
+        }
+        Ok(None)
+    }
+
+    /// See [`Segment::load_older`]. Quarantines unreadable bytes that a rebuild of the index meets.
+    pub(in crate::log) fn older_index(
+        &self,
+        segment: &Arc<Segment<D>>,
+    ) -> Result<Arc<Vec<IndexEntry>>, DiskError> {
+        let failed_file = || segment.open_file().filter(|file| file.read_error().is_some());
+        let had_failed = failed_file().is_some();
+        let older = segment.load_older()?;
+        if let Some(file) = failed_file().filter(|_| !had_failed) {
+            let floor = segment.floor_in(&older, |entry| entry.offset <= self.log_start_offset());
+            self.find_unreadable(segment, &file, floor, segment.end());
+        }
+        Ok(older)
     }
 
     /// Quarantines the first damage between `floor` and the position `until`. A read has met

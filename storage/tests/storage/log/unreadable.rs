@@ -113,6 +113,42 @@ fn a_read_that_does_not_need_the_bad_sectors_that_it_meets_quarantines_them() {
 }
 
 #[test]
+fn a_flipped_epoch_is_not_served_when_damage_hides_the_next_index_entry() {
+    for is_reopened in [false, true] {
+        let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+        let (mut log, model) = filled(&place);
+        if is_reopened {
+            let checkpoint = log.close().unwrap();
+            log = place.open(&config(), Some(checkpoint)).unwrap().0;
+        }
+        let size = model.batches[0].bytes.len() as u64;
+        // The leader epoch of one batch, and the base offset of the next.
+        place.disk.bit_rot(&oldest(&place), 21 * size + 14, 0);
+        place.disk.bit_rot(&oldest(&place), 22 * size + 6, 0);
+        place.disk.evict();
+        assert_eq!(model.check_read(&log.reader(), 20, END, 1 << 20), 21);
+        let read = log.reader().read(21, END, 1 << 20, Residency::Any);
+        assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
+    }
+}
+
+#[test]
+fn bad_sectors_that_the_rebuild_of_an_index_meets_are_quarantined() {
+    let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+    let (log, _) = filled(&place);
+    let checkpoint = log.close().unwrap();
+    let names = place.disk.list(&place.dir).unwrap().into_iter().map(|it| place.dir.join(it.name));
+    let last = names.filter(|it| it.extension().is_some_and(|it| it == "log")).max().unwrap();
+    let (mut log, _) = place.open(&config(), Some(checkpoint)).unwrap();
+    place.disk.make_unreadable(&last, 1024..2048);
+    place.disk.evict();
+    // The last segment has no index file yet. The flush after its roll has to build one.
+    log.append(&[batch(Compression::None, 1, &[vec![7; 30 << 10]])], 1, 1000).unwrap();
+    flush(&mut log).unwrap();
+    assert!(log.damaged_from().is_some());
+}
+
+#[test]
 fn a_file_that_is_cut_or_deleted_under_an_open_log_is_quarantined() {
     for is_deleted in [false, true] {
         for finder in ["read", "scrub", "compaction"] {
