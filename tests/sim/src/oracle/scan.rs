@@ -141,6 +141,8 @@ impl Scan {
             committed.gaps.extend(is_gap.then_some(committed.end..batch.header.base_offset));
             committed.end = batch.header.next_offset();
             if is_gap {
+                // The gap may contain their markers.
+                committed.open.clear();
                 self.missed(partition);
             }
             if batch.header.producer_id >= 0 {
