@@ -1,6 +1,6 @@
 //! On the active controller's node: deletes the objects of topics that can no longer be restored.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_bucket::{BucketError, Sweeper, layout};
 use tidemark_protocol::TopicId;
@@ -10,10 +10,17 @@ use tokio::{
 };
 
 use super::{Context, catalog::is_in_charge};
+use crate::bucket::Timing;
 
 /// A directory that no catalog knows may belong to a restore in progress. It is kept for at least this
 /// many grace periods.
 const STRAY_GRACES: u32 = 3;
+
+/// How long a restore may take to write the manifests of one topic. It leaves a grace period for the
+/// topic's creation, after which the manifests could be purged.
+pub(super) fn restore_limit(timing: Timing) -> Duration {
+    timing.keep_deleted + timing.grace * (STRAY_GRACES - 1)
+}
 
 /// The deleted topics that have expired, and whether their objects are gone. `None` unless this node
 /// keeps the catalog.

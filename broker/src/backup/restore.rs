@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 use self::{report::Report, source::Source};
 use crate::{
     access::CLUSTER,
-    bucket::GROUPS_TOPIC,
+    bucket::{GROUPS_TOPIC, Timing},
     inventory::State,
     service::{Guarded, audit, timeout},
 };
@@ -40,6 +40,7 @@ const PARTITIONS_IN_FLIGHT: usize = 64;
 struct Restore<'a> {
     broker: &'a Guarded,
     bucket: &'a Bucket,
+    timing: Timing,
     request: &'a RestoreRequest,
     cluster_id: &'a str,
     catalog: &'a Catalog,
@@ -73,8 +74,17 @@ async fn restore_step(
         let Source { cluster_id, catalog, cut } =
             &source::find(broker, bucket, request, report).await?;
         let in_flight = Semaphore::new(PARTITIONS_IN_FLIGHT);
-        let restore =
-            Restore { broker, bucket, request, cluster_id, catalog, cut, report, in_flight };
+        let restore = Restore {
+            broker,
+            bucket,
+            timing: handle.timing,
+            request,
+            cluster_id,
+            catalog,
+            cut,
+            report,
+            in_flight,
+        };
         let mut response = restore.run().await?;
         (response.shortfalls, response.warnings) = report.take();
         Ok(response)

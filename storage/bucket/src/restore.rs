@@ -48,6 +48,8 @@ pub struct Plan {
     pub damage: Option<BucketError>,
     /// When its manifest was read.
     read_at: Instant,
+    /// The number of the newest intact manifest at that time.
+    read_number: u64,
 }
 
 /// The records of a partition as of a time, or else all that were copied. The result has no history.
@@ -71,6 +73,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         damage.get_or_insert(BucketError::missing(&name));
     }
     let state = document.map(|(manifest, _)| manifest).unwrap_or_default();
+    let read_number = state.number;
     let mut plan = Plan {
         // A partition of which nothing is left cannot hold back the others.
         complete_ms: damage.as_ref().and(Some(state.complete_ms)).filter(|_| state.number > 0),
@@ -80,6 +83,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         history_ms: None,
         damage,
         read_at,
+        read_number,
     };
     match Box::pin(plan.narrow(bucket, dir, wanted)).await {
         Ok(()) => {}
@@ -167,6 +171,7 @@ impl Plan {
         } else {
             first.borrowed.insert(from.to_owned());
         }
+        let claimed_at = Instant::now();
         for dir in &first.borrowed {
             bucket.create(&layout::claim(dir, to), Bytes::from(to.to_owned())).await?;
         }
@@ -174,12 +179,36 @@ impl Plan {
         (first.restored, first.verifying) = (Some(first.start..first.end), None);
         bucket.create(&layout::numbered(&layout::manifests(to), 1), first.encode()).await?;
         // A sweep sees a claim that is written within the grace period.
-        let is_late = self.read_at.elapsed() >= Duration::from_millis(first.grace_ms);
-        if is_late && !first.entries.is_empty() {
-            return Err(BucketError::TooSlow { dir: from.to_owned() });
+        let grace = Duration::from_millis(first.grace_ms);
+        if first.entries.is_empty() || self.read_at.elapsed() < grace {
+            return Ok(first);
         }
-        Ok(first)
+        // The check of a large partition always takes longer. Its claim is in time for the objects
+        // that the source has not dropped yet, unless a sweep has deleted it as abandoned.
+        if claimed_at.elapsed() < grace {
+            match is_still_referenced(bucket, (from, self.read_number), (to, &first)).await {
+                Ok(true) => return Ok(first),
+                Err(error) if !error.is_damage() => return Err(error),
+                Ok(false) | Err(_) => {}
+            }
+        }
+        Err(BucketError::TooSlow { dir: from.to_owned() })
     }
+}
+
+/// Whether the newest manifest in `from` needs every object that `first` has borrowed.
+async fn is_still_referenced(
+    bucket: &Bucket,
+    (from, read_number): (&str, u64),
+    (to, first): (&str, &Manifest),
+) -> Result<bool, BucketError> {
+    let Some(newest) = bucket.manifest(from).await? else { return Ok(false) };
+    if newest.number == read_number {
+        return Ok(true);
+    }
+    let kept = bucket.referenced(from, &newest).await?;
+    let needed = bucket.referenced(to, first).await?;
+    Ok(needed.iter().all(|name| kept.contains(name) || layout::is_in(name, to)))
 }
 
 /// Writes the first manifest of the partition in `to`, which refers to the objects of the one in

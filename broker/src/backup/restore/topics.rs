@@ -11,14 +11,16 @@ use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs, TopicId, TopicPartition, is_internal_topic,
     messages::{BackupTopic, TopicSettings},
 };
+use tokio::time::Instant;
 
 use super::{
     PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, leader_racks,
     partition::{self, Outline},
     topic_defaults,
 };
-use crate::service::{
-    cluster::topic_defaults::latest_image, refuse_internal, require_disk, timeout,
+use crate::{
+    backup::purge,
+    service::{cluster::topic_defaults::latest_image, refuse_internal, require_disk, timeout},
 };
 
 /// The source may have allocated producer ids after its last catalog. Its producers may still be
@@ -138,6 +140,7 @@ async fn one(
     let is_imported = !BucketConfig::of(&given).may_offload;
     let new_id =
         (creates && !shown.is_restored).then(|| TopicId(broker.tasks.random_id().into_bytes()));
+    let began = Instant::now();
     let outlining = stream::iter(0..source.partitions)
         .map(|index| partition::outline(restore, (source, index), (new_id, is_imported)));
     let outlines: Vec<_> = outlining.buffered(PARTITIONS_IN_FLIGHT).try_collect().await?;
@@ -165,6 +168,7 @@ async fn one(
         shown.suspended = suspend_retention(restore, &shown, &mut given)?;
     }
     if let Some(id) = new_id {
+        refuse_if_late(restore, name, began)?;
         let of = (source, shown.replication_factors.1);
         topic_defaults::preserve(broker.image().topic_defaults(), of, &mut given);
         let tiering = |it: &Outline| {
@@ -173,6 +177,20 @@ async fn one(
         create(restore, (id, &shown), given, outlines.iter().map(tiering).collect()).await?;
     }
     Ok(Restored { shown, complete_ms: outlines.iter().filter_map(|it| it.complete_ms).min() })
+}
+
+/// Fails if the topic's first manifests are so old that they may have been purged as abandoned.
+fn refuse_if_late(restore: &Restore<'_>, name: &str, began: Instant) -> Result<(), Failure> {
+    let limit = purge::restore_limit(restore.timing);
+    if began.elapsed() < limit {
+        return Ok(());
+    }
+    let message = format!(
+        "restoring topic {} took more than {limit:?}, so its first manifests may have been deleted; \
+         raise `bucket_keep_deleted` on this cluster, and try again",
+        quote(name)
+    );
+    Err(Failure::new(ErrorCode::NotReady, message))
 }
 
 /// Removes the limits that would delete the records again, and returns them.

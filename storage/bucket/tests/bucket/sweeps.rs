@@ -1,6 +1,10 @@
 //! Sweeps delete what nothing needs, and spare what restored partitions have claimed.
 
-use tidemark_bucket::{Bucket, BucketError, Sweeper, layout, restore::borrow, verify};
+use tidemark_bucket::{
+    Bucket, BucketError, Sweeper, layout,
+    restore::{Wanted, borrow, plan},
+    verify,
+};
 
 use crate::rig::{
     DIR, Fault, GRACE_MS, append, assert_holds, bucket, expire, lead, pass, sweep, trim, upload,
@@ -98,6 +102,28 @@ async fn a_restore_that_outlasts_the_grace_period_is_refused() {
     append(&bucket, &mut lead(&bucket, DIR, 1).await, 1).await;
     store.inject(&[Fault::Slow]);
     assert!(matches!(borrow(&bucket, DIR, CHILD, None).await, Err(BucketError::TooSlow { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_plan_is_refused_only_if_the_source_has_dropped_its_objects() {
+    for (appended, is_trimmed) in [(0, false), (5, false), (5, true)] {
+        let (bucket, _store) = bucket();
+        let mut source = lead(&bucket, DIR, 1).await;
+        append(&bucket, &mut source, 20).await;
+        let planned = plan(&bucket, DIR, Wanted::default()).await.unwrap();
+        pass(GRACE_MS).await;
+        append(&bucket, &mut source, appended).await;
+        if is_trimmed {
+            trim(&mut source, 4).await;
+            expire(&bucket, &mut source).await;
+            let refusal = planned.commit(&bucket, DIR, CHILD).await.unwrap_err();
+            assert!(matches!(refusal, BucketError::TooSlow { .. }), "{refusal}");
+        } else {
+            planned.commit(&bucket, DIR, CHILD).await.unwrap();
+            purge(&bucket, DIR).await;
+            assert_holds(&bucket, CHILD, 0..40).await;
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
