@@ -23,6 +23,8 @@ use tidemark_tests::{
     raw::Raw,
 };
 
+use crate::bucket::eventually;
+
 const TOPICS: usize = 15_000;
 /// How many topics are created concurrently.
 const PIPELINED: usize = 250;
@@ -81,9 +83,17 @@ fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
         let health = cli.run(&["cluster", "health", "-o", "json", "--timeout", "2m"]);
         let health = health.exits_among(&[0, 6]).json();
         ensure!(health["topics"] == TOPICS, "{health}");
-        let console = http::get(broker.http_address(), "/console/api/topics")?;
-        ensure!(console.status == 200, "{}", console.body);
-        ensure!(serde_json::from_str::<Vec<serde_json::Value>>(&console.body)?.len() == TOPICS);
+        // The console waits five seconds, which a debug build on a busy machine can exceed.
+        eventually("the console's list of topics", || {
+            let http::Response { status, body } =
+                http::get(broker.http_address(), "/console/api/topics")?;
+            if status == 502 && body.contains("did not respond") {
+                return Ok(false);
+            }
+            ensure!(status == 200, "{body}");
+            ensure!(serde_json::from_str::<Vec<serde_json::Value>>(&body)?.len() == TOPICS);
+            Ok(true)
+        })?;
         ensure!(kafka_topics(broker)? == TOPICS);
 
         cluster.ask(async |admin| {
