@@ -377,7 +377,7 @@ impl<D: Disk> Segment<D> {
             match walk.step(&mut at) {
                 Ok(true) => {}
                 Err(WalkError::Disk(error)) => return Err(error),
-                // A read of these bytes will find the damage and quarantine it.
+                // `LogReader::older_index` quarantines unreadable bytes, and reads find the rest.
                 Ok(false) | Err(WalkError::NoBatch) => break,
             }
             if at.position >= indexed + REBUILT_INTERVAL_BYTES && at.position < until.position {

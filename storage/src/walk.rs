@@ -69,7 +69,7 @@ impl<D: Disk> Walk<D> {
         }
     }
 
-    /// Where the last read ended that failed although the walk may not have needed all of it.
+    /// The end position of the last read-ahead that failed, if any did.
     pub(crate) fn failed_read_ahead(&self) -> Option<u64> {
         (self.careful_until > 0).then_some(self.careful_until)
     }

@@ -110,7 +110,7 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<T, AttemptError> {
         let merged = quarantine::add_if(&self.shared, range.clone(), || {
             let is_listed = self.is_listed(segment);
-            // Whoever sees the quarantine must also see its cause.
+            // The cause is stored before the range is published, for concurrent readers.
             if is_listed {
                 tracing::error!(?range, cause, "corrupt data on disk: quarantined, not served");
                 self.shared.set_damage_cause(cause);
