@@ -2,6 +2,7 @@
 dark. HTTP is the broker's HTTP address. Pictures of each view go to SHOTS, if that is set."""
 
 import csv
+import json
 import os
 import pathlib
 import shutil
@@ -198,9 +199,9 @@ def resend_keeps_order_and_unedited_fields(page):
     page.keyboard.press("Escape")
 
 
-def write_elsewhere(page, values, status=200):
-    records = [{"value": value} for value in values]
-    response = page.request.post(f"{HTTP}console/api/records/write", data={"topic": "resent", "records": records}, headers={"x-tidemark-console": "1"})
+def write_elsewhere(page, values, status=200, topic="resent", headers=()):
+    data = {"topic": topic, "partition": 0, "records": [{"value": value, "headers": list(headers)} for value in values]}
+    response = page.request.post(f"{HTTP}console/api/records/write", data=data, headers={"x-tidemark-console": "1"})
     assert response.status == status, response.text()
     return response.text()
 
@@ -221,6 +222,38 @@ def lists_have_no_gaps(page):
     page.get_by_role("button", name="Older records").click()
     page.locator(".row").nth(503).wait_for()
     assert "1 of 2 records were written" in write_elsewhere(page, ["small", "x" * 1_100_000], 502)
+
+
+def download_equals_a_list_that_skipped_records(page):
+    write_elsewhere(page, ["first"], topic="burst")
+    page.goto(HTTP + "#/topics/burst")
+    page.get_by_label("Select 0/0").wait_for()
+    with page.expect_response(lambda response: "/records?" in response.url):
+        page.get_by_label("live").check()
+    write_elsewhere(page, ["burst"] * 899 + ["x" * 3000], topic="burst")
+    page.get_by_label("Select 0/900").wait_for()
+    page.get_by_text("arrived too fast").wait_for()
+    page.get_by_label("live").uncheck()
+    with page.expect_download() as download:
+        page.get_by_role("button", name="JSON").click()
+    records = [json.loads(line) for line in pathlib.Path(download.value.path()).read_text().splitlines()]
+    assert [f"0/{record['offset']}" for record in records] == page.locator(".row .place").all_inner_texts()
+    assert records[0]["value"] == "x" * 3000
+
+
+def resend_tells_null_headers_from_empty_ones(page):
+    [written] = json.loads(write_elsewhere(page, ["headers"], topic="burst", headers=[["h", None], ["h", ""]]))
+    page.goto(f"{HTTP}#/topics/burst/0/{written['offset']}")
+    page.get_by_role("button", name="Resend").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("send unchanged").uncheck()
+    assert dialog.get_by_role("textbox", name="Headers").input_value() == "h\nh: "
+    dialog.get_by_label("Partition").fill("1")
+    dialog.get_by_role("button", name="Send").click()
+    dialog.get_by_text("partition 1 at offset 0").wait_for()
+    headers = page.request.get(f"{HTTP}console/api/record?topic=burst&partition=1&offset=0").json()["headers"]
+    assert [value and value["text"] for _, value in headers] == [None, ""], headers
+    page.keyboard.press("Escape")
 
 
 def set_back_and_undo(page):
@@ -316,6 +349,8 @@ def main():
                     write_and_follow(page)
                     resend_keeps_order_and_unedited_fields(page)
                     lists_have_no_gaps(page)
+                    download_equals_a_list_that_skipped_records(page)
+                    resend_tells_null_headers_from_empty_ones(page)
                     empty_lists_say_why(page)
                     follow_a_group_from_its_topic(page)
                     print("the first view takes {:.0f} ms, {:.0f} ms of the processor".format(*first_view_ms(context)))

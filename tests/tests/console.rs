@@ -59,6 +59,7 @@ async fn fill(address: &str) -> Result<()> {
         let record = ProducerRecord::to("resent").key(key).value(value).header("a:b", " c ");
         producer.send(record).await?.await?;
     }
+    client.admin().create_topic(NewTopic::new("burst").partitions(2)).await?;
     let videos = NewTopic::new("videos").partitions(2).setting("max_batch_bytes", "4MiB");
     client.admin().create_topic(videos).await?;
     for (partition, bytes) in [(0, 5_000), (1, 1_100_000)] {

@@ -125,20 +125,22 @@ function save(name, type, text) {
   setTimeout(() => URL.revokeObjectURL(link.href), 10000);
 }
 
-/** Downloads what is shown, with whole values. */
-async function download(topic, filter, listed, kind) {
-  const fields = { topic, partition: filter.partition, search: filter.search, in: filter.in };
-  const shown = listed.length;
-  const records = [];
-  let cursor = cursorAbove(listed);
-  while (records.length < shown) {
-    const page = await api(`records?${query({ ...fields, cursor, whole: true, limit: Math.min(PAGE, shown - records.length) })}`);
-    const cut = page.records.find((it) => it.is_cut);
-    if (cut) throw new Error(`record ${placeOf(cut)} has a field larger than 1 MiB; \`tidemark consume ${topic} -e -o json\` prints it in full`);
-    records.push(...page.records);
-    cursor = page.cursor;
-    if (page.is_end) break;
+/** A listed record with whole values. */
+async function uncut(topic, listed) {
+  if (!listed.is_cut) return listed;
+  const page = await api(`records?${query({ topic, partition: listed.partition, cursor: cursorAbove([listed]), whole: true, limit: 1 })}`);
+  const [record] = page.records;
+  if (record?.offset !== listed.offset || record.timestamp_ms !== listed.timestamp_ms) {
+    throw new Error(`record ${placeOf(listed)} can no longer be read; reload the list`);
   }
+  if (record.is_cut) throw new Error(`record ${placeOf(record)} has a field larger than 1 MiB; \`tidemark consume ${topic} -e -o json\` prints it in full`);
+  return record;
+}
+
+/** Downloads exactly the listed records. */
+async function download(topic, listed, kind) {
+  const records = [];
+  for (const record of listed) records.push(await uncut(topic, record));
   const headers = (record) => record.headers.map(([name, value]) => [name, plain(value)]);
   if (kind === 'csv') {
     const rows = records.map((it) => csvRow([it.partition, it.offset, new Date(it.timestamp_ms).toISOString(), plain(it.key), plain(it.value), JSON.stringify(headers(it))]));
@@ -209,7 +211,7 @@ function Messages({ topic, fields, cluster }) {
     setFilter({ ...filter, before: at });
     setLive(false);
   };
-  const get = (kind) => () => download(topic, filter, list.records, kind).catch((problem) => setError(problem.message));
+  const get = (kind) => () => download(topic, list.records, kind).then(() => setError(null), (problem) => setError(problem.message));
   const many = list.records.filter((record) => chosen[placeOf(record)]);
   const words = ['consume', topic, '--last', String(PAGE)];
   const isDated = list.records.some((record) => time(record.timestamp_ms).includes(' '));

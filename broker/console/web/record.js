@@ -102,17 +102,20 @@ export function Whole({ topic, listed, place, canWrite, isAlone }) {
   </div>`;
 }
 
-const headerLine = ([name, value]) => `${name}: ${plain(value) ?? ''}`;
+/** A header with a null value has no colon, so that it differs from an empty one. */
+const headerLine = ([name, value]) => (value == null && name.trim() ? name : `${name}: ${plain(value) ?? ''}`);
 
 /** Parses `name: value` lines. The line of an `original` header stands for exactly that header. */
-const parseHeaders = (text, original) =>
-  text.split('\n').filter((line) => line.trim()).map((line) => {
-    const same = original.find((header) => headerLine(header) === line);
-    if (same) return [same[0], plain(same[1])];
+function parseHeaders(text, original) {
+  const unused = new Set(original);
+  return text.split('\n').filter((line) => line.trim()).map((line) => {
+    const same = [...unused].find((header) => headerLine(header) === line);
+    if (unused.delete(same)) return [same[0], plain(same[1])];
     const [name, ...value] = line.split(':');
     if (value.length === 0) throw new Error(`the header ${JSON.stringify(line)} has no colon; write it as "name: value"`);
     return [name.trim(), value.join(':').trim()];
   });
+}
 
 /** The record that a form describes. Browsers change line breaks, so fields that were not edited are taken from `record`. */
 function edited(form, record) {
