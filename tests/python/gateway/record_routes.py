@@ -144,6 +144,33 @@ def resumed_streams(nodes: Nodes, user: str) -> None:
         assert offset == 2, offset
 
 
+def recreated_topic(nodes: Nodes, user: str) -> None:
+    """A member that reads from the end also commits its start in a topic that is created again."""
+    nodes.create_topic("recreated")
+    records, stream = "/v1/topics/recreated/records", {"user": user, "accept": "text/event-stream"}
+    member = f"{records}?group=successor&from=end"
+
+    def outlives_its_topic() -> bool:
+        """The stream ends if the member notices the deletion before the topic exists again."""
+        with nodes.open("GET", member, None, 1, **stream) as response:
+            received = events(response)
+            next(it for it in received if it.get("event") == "assigned")
+            nodes.cli("topic", "delete", "recreated", "--yes")
+            nodes.create_topic("recreated")
+            # Keep-alive events bound the wait.
+            for count, it in enumerate(received):
+                if it["event"] == "assigned" and json.loads(it["data"]).get("partitions"):
+                    return True
+                assert count < 4, "the new topic was not assigned"
+        return False
+
+    assert any(outlives_its_topic() for _ in range(20))
+    nodes.http("POST", records, [{"value": "meanwhile"}], user=user).json()
+    with nodes.open("GET", member, None, 1, **stream) as response:
+        values = (json.loads(it["data"])["value"] for it in itertools.islice(events(response), 6) if "event" not in it)
+        assert next(values, None) == "meanwhile"
+
+
 def with_curl(nodes: Nodes, user: str) -> None:
     """The lines of the README."""
     nodes.create_topic("hello")
@@ -198,6 +225,7 @@ def records(site: Site) -> None:
             over_http(nodes, user)
             with_curl(nodes, user)
             resumed_streams(nodes, user)
+            recreated_topic(nodes, user)
             with stubs.connect(nodes, user=user) as api:
                 over_grpc(api)
 

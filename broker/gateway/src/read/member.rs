@@ -2,12 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, mpsc},
     time::Duration,
 };
 
 use futures_util::FutureExt as _;
-use tidemark_client::{Admin, ConsumedBatch, GroupConsumer};
+use tidemark_client::{Admin, ConsumedBatch, GroupConsumer, Rebalance};
 use tidemark_protocol::{ErrorCode, Offset};
 use tokio::time::Instant;
 
@@ -32,6 +32,8 @@ pub(super) struct Member {
     uncommitted: BTreeMap<PartitionKey, Offset>,
     /// For each partition, how many records the stream had sent before it was assigned.
     assigned_at: BTreeMap<PartitionKey, u64>,
+    /// The partitions that polls have given up. The same poll may have got them again.
+    given_up: mpsc::Receiver<Vec<PartitionKey>>,
     /// The partitions whose revocation the client knows of, and its deadline.
     revocation: Option<(Vec<PartitionKey>, Instant)>,
     /// Whether the next poll gives up partitions.
@@ -43,8 +45,23 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn new(call: Call, consumer: GroupConsumer, starts_at_end: bool) -> Self {
         let (uncommitted, assigned_at, revocation, has_released) = Default::default();
-        let consumer = Some(consumer.holding_revocations());
-        Self { call, consumer, uncommitted, assigned_at, revocation, has_released, starts_at_end }
+        let (give_up, given_up) = mpsc::channel();
+        let consumer = Some(consumer.holding_revocations().on_rebalance(move |change| {
+            if let Rebalance::Revoked(keys) | Rebalance::Lost(keys) = change {
+                // The receiver is gone while a dropped member leaves.
+                give_up.send(keys.clone()).ok();
+            }
+        }));
+        Self {
+            call,
+            consumer,
+            uncommitted,
+            assigned_at,
+            given_up,
+            revocation,
+            has_released,
+            starts_at_end,
+        }
     }
 
     pub(super) fn consumer(&mut self) -> &mut GroupConsumer {
@@ -76,13 +93,15 @@ impl Member {
     ) -> Result<Option<Vec<PartitionKey>>, ApiError> {
         self.has_released = false;
         let assigned = self.consumer().assignment();
-        let has_changed = !assigned.iter().eq(self.assigned_at.keys());
+        let given_up: BTreeSet<_> = self.given_up.try_iter().flatten().collect();
+        let has_changed = !given_up.is_empty() || !assigned.iter().eq(self.assigned_at.keys());
         if has_changed {
-            let is_assigned = |key: &PartitionKey| assigned.binary_search(key).is_ok();
-            feed.retain(is_assigned);
-            feed.cursor.offsets.retain(|key, _| is_assigned(key));
-            self.uncommitted.retain(|key, _| is_assigned(key));
-            self.assigned_at.retain(|key, _| is_assigned(key));
+            let is_kept =
+                |key: &PartitionKey| assigned.binary_search(key).is_ok() && !given_up.contains(key);
+            feed.retain(is_kept);
+            feed.cursor.offsets.retain(|key, _| is_kept(key));
+            self.uncommitted.retain(|key, _| is_kept(key));
+            self.assigned_at.retain(|key, _| is_kept(key));
             let added = assigned.iter().filter(|it| !self.assigned_at.contains_key(*it));
             let added: BTreeSet<_> = added.cloned().collect();
             for key in &added {
@@ -168,8 +187,11 @@ impl Member {
         acked: Cursor,
         current: &Cursor,
     ) -> Result<(), ApiError> {
+        // The poll that this acknowledgement has interrupted may have lost partitions.
+        let assigned = self.consumer().assignment();
         let is_due = |(key, next): &(PartitionKey, Offset)| {
-            self.assigned_at.get(key).is_some_and(|at| *at < acked.sent)
+            assigned.binary_search(key).is_ok()
+                && self.assigned_at.get(key).is_some_and(|at| *at < acked.sent)
                 && Some(next) <= current.offsets.get(key)
         };
         let offsets: Vec<_> = acked.offsets.into_iter().filter(is_due).collect();
