@@ -218,7 +218,7 @@ impl Step<'_> {
             next.push(entry);
         }
         next.start = deleted_to.clamp(start, next.end);
-        self.copier.lead(|it| it.damaged.retain(|base, _| *base >= end));
+        self.copier.lead(|it| self.repaired.extend(it.damaged.range(..end).map(|(base, _)| base)));
         (self.copier.jobs, self.copier.verifying) = (Jobs::default(), None);
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! All changes of a partition's manifest are made by [`Copier::step`], one after the other. A step
 //! with nothing to do sends no request.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tidemark_bucket::{BucketError, Intact, Manifest, Moment, Sweeper, Writer, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
@@ -92,6 +92,9 @@ pub(super) struct Step<'a> {
     pub(super) is_housekeeping: bool,
     /// It starts no further upload or download after this.
     pub(super) deadline: Instant,
+    /// The base offsets of damaged objects that the next manifest does without. They are reported as
+    /// damaged until it is committed.
+    pub(super) repaired: BTreeSet<Offset>,
 }
 
 impl Copier {
@@ -227,6 +230,7 @@ impl Copier {
             config,
             is_housekeeping: false,
             deadline,
+            repaired: BTreeSet::new(),
         };
         let outcome = step.run().await;
         self.writer = Some(writer);
@@ -401,7 +405,11 @@ impl Step<'_> {
                 expired => expired?,
             }
         }
-        let damaged = self.copier.lead(|it| it.damaged.keys().copied().take(DAMAGED_MAX).collect());
+        let repaired = std::mem::take(&mut self.repaired);
+        let damaged = self.copier.lead(|it| {
+            let remaining = it.damaged.keys().filter(|base| !repaired.contains(base));
+            remaining.copied().take(DAMAGED_MAX).collect()
+        });
         next.damaged = damaged.unwrap_or_default();
         // After all reads of the log: a broker truncates only once it has stopped leading.
         if !self.copier.leads() {
@@ -416,6 +424,10 @@ impl Step<'_> {
         }
         self.copier.is_reconciled = self.config.is_copied;
         self.publish();
+        if !repaired.is_empty() {
+            self.copier.lead(|it| it.damaged.retain(|base, _| !repaired.contains(base)));
+            handle.cache.forget_failures();
+        }
         if self.copier.lead(|it| it.awaited_start > it.confirmed_start) == Some(true) {
             self.writer.confirm().await?;
             self.confirm_start();

@@ -109,9 +109,8 @@ impl Step<'_> {
         });
         let mut lost = 0;
         for base in damaged.unwrap_or_default() {
-            if self.repair_one(next, base).await? {
-                self.copier.lead(|it| it.damaged.remove(&base));
-                handle.cache.forget_failures();
+            if self.repaired.contains(&base) || self.repair_one(next, base).await? {
+                self.repaired.insert(base);
             } else {
                 lost += 1;
             }

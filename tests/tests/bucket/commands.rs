@@ -101,6 +101,7 @@ fn clean_keeps_the_objects_of_running_and_restored_clusters() -> Result<()> {
         let kept = cleaned["kept_bytes"].as_u64();
         assert!(kept > Some(100_000) && kept < Some(200_000), "{cleaned}");
         assert_holds(&cli, "kept", 0..100);
+        sync(&cli);
         cli.done(&["bucket", "verify", &store.url, "--deep"]);
         Ok(())
     })

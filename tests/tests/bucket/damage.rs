@@ -33,10 +33,14 @@ fn housekeeping_repairs_the_backup_and_reports_what_it_no_longer_has() -> Result
         }
         let before_ms = moment(&cli)?;
         done(&cli, "topic trim trimmed --before 90 --yes");
-        store.objects(&cli, "lost")?.iter().try_for_each(fs::remove_file)?;
-        store.objects(&cli, "corrupt")?.iter().try_for_each(|path| flip(path))?;
+        let (lost, corrupt) = (store.objects(&cli, "lost")?, store.objects(&cli, "corrupt")?);
+        // Otherwise the broker could repair both before they are verified.
+        cluster.pause(1)?;
+        lost.iter().try_for_each(fs::remove_file)?;
+        corrupt.iter().try_for_each(|path| flip(path))?;
         let verify = format!("bucket verify {} --deep", store.url);
         run(&cli, &verify).exits(1);
+        cluster.resume(1)?;
 
         offload_replaces_lost_objects_first(cluster, &store)?;
         a_corrupt_offloaded_object_is_a_health_problem(cluster, &store)?;
@@ -59,11 +63,17 @@ fn housekeeping_repairs_the_backup_and_reports_what_it_no_longer_has() -> Result
 fn offload_replaces_lost_objects_first(cluster: &Cluster, store: &Store) -> Result<()> {
     let cli = cluster.cli();
     done(&cli, "topic create orders -s segment_bytes=1MiB");
-    produce(&cli, "orders", 0..3_000);
-    sync(&cli);
+    // Each object is smaller than the one before, so they are not merged.
+    for offsets in [0..2_200, 2_200..2_700, 2_700..2_900, 2_900..2_980, 2_980..3_000] {
+        produce(&cli, "orders", offsets);
+        sync(&cli);
+    }
     store.objects(&cli, "orders")?.iter().try_for_each(fs::remove_file)?;
     done(&cli, &format!("topic alter orders {TIERED} --yes"));
     await_offloaded(cluster)?;
+    // The objects of records that are still on the disk may not have been replaced yet. For the others,
+    // it would be too late now.
+    sync(&cli);
     let read = done(&cli, &format!("consume orders --from {} -f %o,", store.url));
     assert_eq!(read.text().matches(',').count(), 3_000);
     Ok(())
@@ -177,7 +187,10 @@ fn a_sync_replaces_what_the_bucket_has_lost_before_it_succeeds() -> Result<()> {
         let backup = store.dir.path().join(cluster_id(&cli)?);
         sync(&cli);
         for lost in ["topics", "catalog", "cuts", ""] {
+            // A directory cannot be removed while the broker writes to it.
+            cluster.pause(1)?;
             fs::remove_dir_all(backup.join(lost))?;
+            cluster.resume(1)?;
             sync(&cli);
             done(&cli, &format!("bucket verify {} --deep", store.url));
             let read = done(&cli, &format!("consume orders --from {} -f %o,", store.url));

@@ -12,6 +12,7 @@ mod recovery;
 mod restore;
 mod settle;
 pub mod store;
+mod sync;
 
 use std::sync::{Arc, Mutex};
 

@@ -118,7 +118,7 @@ impl World {
         store.lock().damaged.entry(name).or_insert(found);
     }
 
-    fn pick_object(&mut self) -> Option<String> {
+    pub(super) fn pick_object(&mut self) -> Option<String> {
         let (chains, partitions) = (&self.backup.as_ref()?.chains, self.partitions());
         let links = partitions.into_iter().filter_map(|id| chains.newest(id));
         let live = links.map(|link| Entry::from_offset(&link.entries, link.manifest.start));
@@ -127,7 +127,7 @@ impl World {
     }
 
     /// Whether the backup needs an object, and a leader has its records.
-    fn is_replaceable(&self, name: &str) -> bool {
+    pub(super) fn is_replaceable(&self, name: &str) -> bool {
         let backup = self.backup.as_ref().filter(|_| self.quorum_leaders.is_none());
         let Some((id, entry)) = backup.and_then(|it| it.chains.entry_of(name)) else {
             return false;

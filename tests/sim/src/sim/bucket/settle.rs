@@ -33,6 +33,9 @@ impl World {
         let growing = self.copied_partitions().into_iter().filter(|id| Some(id.topic_id) == groups);
         let ends: BTreeMap<_, _> = growing.map(|id| (id, self.model.committed_end(id))).collect();
         self.await_goal(("B14", CATCH_UP_US), |it| it.uncopied(&ends))?;
+        if self.backup().shape.damages_objects {
+            self.sync_after_loss().map_err(RunError::Safety)?;
+        }
         // Only a download finds a flipped bit, and a node downloads one tiny object at a time.
         self.await_goal(("B19", 10 * CATCH_UP_US), Self::unrepaired_object)?;
         self.await_goal(("B14", CATCH_UP_US), |it| {
