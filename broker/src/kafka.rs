@@ -62,7 +62,8 @@ use crate::{
     access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
     broker::Broker,
     connection::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
-    metrics::Timing,
+    metrics::{Protocol, Timing},
+    partitions::refusals::Refusals,
     service::{self, Guarded, HIDDEN, fetch::Redirects, throttle::Reservation},
 };
 
@@ -96,6 +97,7 @@ pub(crate) struct KafkaHandler {
     reservation: Option<Reservation>,
     fetch_session: fetch::SessionSlot,
     redirects: Redirects,
+    refusals: Arc<Refusals>,
     share_sessions: share::session::Sessions,
 }
 
@@ -126,6 +128,7 @@ impl KafkaHandler {
             reservation: None,
             fetch_session: fetch::SessionSlot::default(),
             redirects: Redirects::default(),
+            refusals: Refusals::new(Protocol::Kafka),
             share_sessions: share::session::Sessions::default(),
         }
     }

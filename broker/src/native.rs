@@ -40,7 +40,8 @@ use crate::{
     cluster::copies::Process,
     connection::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
     login::Session,
-    metrics::Timing,
+    metrics::{Protocol, Timing},
+    partitions::refusals::Refusals,
     quotas::Admitted,
     service::{Guarded, throttle::Reservation},
 };
@@ -58,6 +59,7 @@ pub(crate) struct NativeHandler {
     /// in flight bounds this map.
     cancellable: HashMap<u32, oneshot::Sender<()>>,
     pushes: mpsc::Sender<Reply>,
+    refusals: Arc<Refusals>,
     /// The replication stream, if the peer is a follower of this broker.
     stream: Option<replicate::Stream>,
     /// The connection to another broker, if all frames are forwarded there.
@@ -101,6 +103,7 @@ impl NativeHandler {
             decoder: FrameDecoder::new(max_frame_bytes),
             cancellable: HashMap::new(),
             pushes,
+            refusals: Refusals::new(Protocol::Native),
             stream: None,
             relay: None,
             is_introduced: false,

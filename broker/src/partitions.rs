@@ -15,6 +15,7 @@ pub(crate) mod orphans;
 pub(crate) mod problems;
 pub(crate) mod producers;
 pub(crate) mod reads;
+pub(crate) mod refusals;
 pub(crate) mod registry;
 pub(crate) mod remote;
 pub(crate) mod shard;

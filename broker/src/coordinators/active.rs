@@ -57,6 +57,7 @@ impl Draft {
             partition: self.view.id,
             batches: [self.batch].into(),
             leader_epoch: Some(self.leader_epoch),
+            received: None,
             base_offset: Some(self.base_offset),
             transactional_id: None,
             keeps_epoch: false,

@@ -4,7 +4,7 @@
 use smallvec::SmallVec;
 use tidemark_controller::Image;
 use tidemark_protocol::{
-    ErrorCode, TopicId, TopicPartition,
+    ErrorCode, TopicPartition,
     kafka::{
         Request, ResponseError,
         messages::ApiKey,
@@ -24,6 +24,7 @@ use crate::{
     broker::Broker,
     connection::{Pending, Reply, Started},
     metrics::Protocol,
+    partitions::refusals::TopicHash,
     service::{
         Guarded,
         produce::{self, Outcome, PartitionData, PerPartition, Produce, is_authorized},
@@ -69,7 +70,7 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Start
         received_at: replier.received_at,
         partition_data,
     };
-    let mut producing = produce::begin(&handler.broker, image, produce).await;
+    let mut producing = produce::begin(&handler.broker, image, produce, &handler.refusals).await;
     let pending = async move {
         let mut outcomes = producing.outcomes().await;
         let pause = charge.settle(&context.broker, || is_authorized(&outcomes));
@@ -97,20 +98,21 @@ fn read<'r>(
     image: &Image,
     request: &'r Request,
 ) -> (Terms<'r>, SmallVec<[ProducedTopic; 1]>, PerPartition<PartitionData>) {
-    let (mut topics, mut partition_data, mut topic) =
-        (SmallVec::new(), PerPartition::new(), TopicId::ZERO);
+    let (mut topics, mut partition_data, mut current) =
+        (SmallVec::new(), PerPartition::new(), None);
     let terms = request.read_produce(|entry| match entry {
         Entry::Topic(next) => {
-            topic = match &next.key {
-                TopicKey::Name(name) => topic_id(broker, image, name),
-                TopicKey::Id(id) => *id,
-            };
+            current = Some(match &next.key {
+                TopicKey::Name(name) => (topic_id(broker, image, name), TopicHash::of(name)),
+                TopicKey::Id(id) => (*id, TopicHash::of(id)),
+            });
             topics.push(next);
         }
         Entry::Partition { index, records: batches } => {
+            let (topic_id, topic) = current.expect("a topic comes before its partitions");
             // A negative index maps to a nonexistent partition, and round-trips to the response.
-            let partition = TopicPartition { topic_id: topic, partition: index.cast_unsigned() };
-            partition_data.push(PartitionData { partition, leader_epoch: None, batches });
+            let partition = TopicPartition { topic_id, partition: index.cast_unsigned() };
+            partition_data.push(PartitionData { partition, topic, leader_epoch: None, batches });
         }
     });
     (terms, topics, partition_data)

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     connection::{Pending, Reply, Started},
     metrics::Protocol,
+    partitions::refusals::TopicHash,
     service::{
         produce::{self, PartitionData, Produce, is_authorized},
         throttle::ProduceCharge,
@@ -38,7 +39,7 @@ pub(super) async fn begin(handler: &mut NativeHandler, frame: Frame, replier: Re
     };
     let (broker, image) = (handler.broker.clone(), handler.broker.image());
     let charge = ProduceCharge::new((&broker, &image), "", held_bytes, reservation);
-    let mut producing = produce::begin(&broker, image, produce).await;
+    let mut producing = produce::begin(&broker, image, produce, &handler.refusals).await;
     let pending = async move {
         let outcomes = producing.outcomes().await;
         let pause = charge.settle(&broker, || is_authorized(&outcomes));
@@ -69,6 +70,7 @@ fn split(frame: Frame, request: ProduceRequest, received_at: Instant) -> Result<
     }
     let partition_data = request.partitions.into_iter().map(|part| PartitionData {
         partition: part.partition,
+        topic: TopicHash::of(&part.partition.topic_id),
         leader_epoch: part.leader_epoch,
         batches: payload.split_to(part.batch_bytes as usize),
     });

@@ -54,7 +54,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier
     handler.broker.tasks.spawn("follower", async move {
         // The first push must follow the response.
         if is_response_queued.await.is_ok() {
-            session.run(sessions, node, pushes).await;
+            Box::pin(session.run(sessions, node, pushes)).await;
         }
     });
     let response = response.when_placed(move || {

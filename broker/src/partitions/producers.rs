@@ -240,6 +240,15 @@ impl Producers {
         self.limit.has_room(of_unknown_producers(&self.states, batches), now_ms)
     }
 
+    /// Whether the batch has the sequence number that comes next, as far as the log tells.
+    pub(crate) fn is_next(&self, header: &BatchHeader) -> bool {
+        let known = self.states.producer(header.producer_id);
+        let last =
+            known.filter(|it| it.epoch == header.producer_epoch).and_then(|it| it.batches.back());
+        header.base_sequence
+            == last.and_then(|batch| batch.last_sequence.checked_add(1)).unwrap_or(0)
+    }
+
     /// Like [`Self::has_room`], for a leader that responds with the error.
     pub(crate) fn require_room(
         &mut self,
@@ -527,7 +536,7 @@ fn content(batch: &Batch) -> Content {
 }
 
 /// The error for refused batches. Nothing was appended.
-fn refusal(code: ErrorCode, id: TopicPartition) -> Failure {
+pub(super) fn refusal(code: ErrorCode, id: TopicPartition) -> Failure {
     let why = match code {
         ErrorCode::OutOfOrderSequence => {
             "out-of-order sequence number: an earlier batch from this producer is missing or \

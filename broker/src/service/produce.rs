@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use tidemark_controller::{Image, settings::SchemaRules};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicPartition,
-    batch::{Batch, TimestampType, batches},
+    batch::{Batch, BatchHeader, TimestampType, batches},
     messages::{Acks, Durability, Operation},
 };
 use tokio::{sync::oneshot, task::yield_now, time::timeout};
@@ -28,6 +28,7 @@ use crate::{
     cluster::presence::leaders_decided,
     metrics::Protocol,
     partitions::{
+        refusals::{Received, Refusals, TopicHash},
         shard::{self, Batches, Command, ProduceOutcome, ShardBatch},
         view::{PartitionView, unknown_partition},
     },
@@ -88,8 +89,31 @@ pub(crate) fn is_authorized(outcomes: &[Outcome]) -> bool {
 #[derive(Clone, Debug)]
 pub(crate) struct PartitionData {
     pub(crate) partition: TopicPartition,
+    pub(crate) topic: TopicHash,
     pub(crate) leader_epoch: Option<LeaderEpoch>,
     pub(crate) batches: Bytes,
+}
+
+impl PartitionData {
+    fn receive(&self, first: &BatchHeader, refusals: &Arc<Refusals>) -> Option<Received> {
+        refusals.receive((self.topic, self.partition), first)
+    }
+
+    /// Rejects the batches before they have reached their shard.
+    fn refuse(
+        &self,
+        mut rejection: BatchRejection,
+        broker: &Broker,
+        refusals: &Arc<Refusals>,
+    ) -> Submitted {
+        let records = claimed_records(&self.batches);
+        broker.metrics.requests().records_rejected(rejection.failure.code, records);
+        let first = BatchHeader::parse(&self.batches).ok();
+        if let Some(received) = first.and_then(|first| self.receive(&first, refusals)) {
+            rejection.failure = received.failed(rejection.failure, broker.clock.monotonic_ms());
+        }
+        Submitted::Refused(rejection)
+    }
 }
 
 /// A partition, its batches, and the schemas that they still have to be validated against.
@@ -111,7 +135,12 @@ pub(crate) struct Producing {
 /// Submits the batches to their shards, in call order. Waits only for room in the shards'
 /// mailboxes, for a pending leadership change to this broker, for the memory to decompress very large
 /// batches, and for schemas that this broker has not cached.
-pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Produce) -> Producing {
+pub(crate) async fn begin(
+    broker: &Guarded,
+    mut image: Arc<Image>,
+    produce: Produce,
+    refusals: &Arc<Refusals>,
+) -> Producing {
     let mut queued_at = produce.received_at;
     let led = produce.partition_data.iter().map(|data| broker.partitions.led(data.partition));
     let led: PerPartition<_> = led.collect();
@@ -146,9 +175,7 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
         let (view, batches, _) = match admitted {
             Ok(admitted) => admitted,
             Err(refusal) => {
-                let records = claimed_records(&data.batches);
-                broker.metrics.requests().records_rejected(refusal.failure.code, records);
-                begun.push((id, Submitted::Refused(refusal)));
+                begun.push((id, data.refuse(refusal, broker, refusals)));
                 continue;
             }
         };
@@ -160,6 +187,7 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
         let append_time_ms = stamped.map(|first| first.max_timestamp);
         let request = shard::AppendRequest {
             partition: id,
+            received: first.and_then(|first| data.receive(first, refusals)),
             batches,
             leader_epoch: data.leader_epoch,
             base_offset: None,
@@ -174,7 +202,7 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
         };
         let queued = match work.add(&view.shard, Command::Produce(request)).await {
             Ok(()) => Submitted::Queued { outcome, append_time_ms },
-            Err(failure) => Submitted::Refused(failure.into()),
+            Err(failure) => data.refuse(failure.into(), broker, refusals),
         };
         begun.push((id, queued));
     }

@@ -139,6 +139,7 @@ impl Process {
             partition: ID,
             batches: [Batch::parse(&mut batch.build().unwrap()).unwrap()].into(),
             leader_epoch: None,
+            received: None,
             base_offset: None,
             transactional_id: None,
             keeps_epoch: false,

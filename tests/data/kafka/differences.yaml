@@ -72,6 +72,22 @@
 "`ListOffsets` with a duplicate partition":
 - {at: "ListOffsets.topics.partitions", case: "ListOffsets: a partition twice"}
 
+"A sequence gap right after a retriable error for the partition, on the same connection":
+- {at: "Produce.responses.partitionResponses.errorCode", kafka: 45, tidemark: 5, case: "Produce: a gap behind a batch that can be retried"}
+- {at: "Produce.responses.partitionResponses.logStartOffset", kafka: 0, tidemark: -1, case: "Produce: a gap behind a batch that can be retried"}
+
+"A batch behind a new producer's first batch, which got a retriable error on the same connection":
+- {at: "Produce.responses.partitionResponses.errorCode", kafka: 0, tidemark: 5, case: "Produce: a batch behind a first one that can be retried"}
+- {at: "Produce.responses.partitionResponses.baseOffset", kafka: 0, tidemark: -1, case: "Produce: a batch behind a first one that can be retried"}
+- {at: "Produce.responses.partitionResponses.logStartOffset", kafka: 0, tidemark: -1, case: "Produce: a batch behind a first one that can be retried"}
+- {at: "Produce.responses.partitionResponses.errorCode", kafka: 45, tidemark: 0, case: "Produce: a batch behind a first one that can be retried"}
+- {at: "Produce.responses.partitionResponses.baseOffset", kafka: -1, tidemark: 0, case: "Produce: a batch behind a first one that can be retried"}
+- {at: "Produce.responses.partitionResponses.errorCode", kafka: 0, tidemark: 5, case: "Produce: a batch behind a first one whose topic was unknown"}
+- {at: "Produce.responses.partitionResponses.baseOffset", kafka: 0, tidemark: -1, case: "Produce: a batch behind a first one whose topic was unknown"}
+- {at: "Produce.responses.partitionResponses.logStartOffset", kafka: 0, tidemark: -1, case: "Produce: a batch behind a first one whose topic was unknown"}
+- {at: "Produce.responses.partitionResponses.errorCode", kafka: 45, tidemark: 0, case: "Produce: a batch behind a first one whose topic was unknown"}
+- {at: "Produce.responses.partitionResponses.baseOffset", kafka: -1, tidemark: 0, case: "Produce: a batch behind a first one whose topic was unknown"}
+
 "`Produce` with several batches for a partition":
 - {at: "Produce.responses.partitionResponses.*", kafka: 87, tidemark: 0, case: "Produce: damaged records"}
 - {at: "Produce.responses.partitionResponses.*", kafka: -1, tidemark: 0, case: "Produce: damaged records"}

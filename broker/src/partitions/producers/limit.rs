@@ -16,7 +16,7 @@ use tidemark_coordinator::{
 };
 use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader, ids::is_keyed_producer};
 
-use crate::memory::state::ProducerMemory;
+use crate::{memory::state::ProducerMemory, partitions::refusals::IN_FLIGHT_MS};
 
 /// The memory of one producer in one partition, with its five last batches.
 const PRODUCER_BYTES: usize = 400;
@@ -26,8 +26,6 @@ const EVICTIONS_MAX: usize = 100_000;
 const MARKS: u64 = 16;
 /// After a log is opened, producers have this long to retry before their timestamps are believed.
 const GRACE_MS: u64 = 60_000;
-/// Batches that were in flight behind a refused one have arrived after this long.
-const IN_FLIGHT_MS: u64 = 60_000;
 
 /// One partition's part of the memory.
 #[derive(Debug)]

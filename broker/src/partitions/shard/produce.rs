@@ -19,7 +19,8 @@ use crate::{
     disk::watch::DiskState,
     metrics::{Flow, FlushStage, Protocol, Stage},
     partitions::{
-        producers::Admitted,
+        producers::{Admitted, refusal},
+        refusals::Received,
         view::{check_epoch, in_sync_of, unknown_partition},
     },
 };
@@ -36,6 +37,8 @@ pub(crate) struct AppendRequest {
     pub(crate) partition: TopicPartition,
     /// Never empty.
     pub(crate) batches: Batches,
+    /// The first batch, if an idempotent producer has sent it over a connection.
+    pub(crate) received: Option<Received>,
     pub(crate) leader_epoch: Option<LeaderEpoch>,
     /// Required offset of the first record, for a coordinator: it is the only writer of its
     /// partition and counts offsets itself.
@@ -64,7 +67,14 @@ impl AppendRequest {
         let records = self.batches.iter().map(|batch| u64::from(batch.header.record_count));
         context.metrics.requests().records_rejected(failure.code, records.sum());
         // The connection may have closed.
-        drop(self.reply.send(Err(failure)));
+        drop(self.reply.send(Err(failed(self.received, failure, context))));
+    }
+}
+
+fn failed(received: Option<Received>, failure: Failure, context: &ShardContext) -> Failure {
+    match received {
+        Some(received) => received.failed(failure, context.now_ms),
+        None => failure,
     }
 }
 
@@ -73,11 +83,13 @@ impl AppendRequest {
 pub(super) struct Awaiting {
     reply: oneshot::Sender<ProduceOutcome>,
     appended_at: Instant,
+    /// A batch whose outcome is unknown may be truncated, and is then sent again.
+    received: Option<Received>,
 }
 
 impl Awaiting {
     pub(super) fn new(reply: oneshot::Sender<ProduceOutcome>, appended_at: Instant) -> Self {
-        Self { reply, appended_at }
+        Self { reply, appended_at, received: None }
     }
 
     pub(super) fn answer(
@@ -107,7 +119,7 @@ impl Awaiting {
                     log_start_offset: partition.view.log_start_offset(),
                 })
             }
-            Err(code) => Err(partition.in_doubt(code)),
+            Err(code) => Err(failed(self.received, partition.in_doubt(code), context)),
         };
         // The connection may have closed.
         drop(self.reply.send(outcome));
@@ -118,8 +130,7 @@ impl Shard {
     pub(super) fn produce(&mut self, produce: AppendRequest) {
         let id = produce.partition;
         let Some(partition) = self.partitions.get_mut(&id) else {
-            drop(produce.reply.send(Err(unknown_partition(id))));
-            return;
+            return produce.refuse(unknown_partition(id), &self.context);
         };
         let context = &mut self.context;
         if produce.transactional_id.is_some() {
@@ -215,7 +226,8 @@ impl Partition {
         if produce.acks == Acks::None {
             drop(produce.reply.send(Ok(unacknowledged(self, &offsets))));
         } else {
-            context.awaiting.insert(token, Awaiting::new(produce.reply, context.now));
+            let AppendRequest { reply, received, .. } = produce;
+            context.awaiting.insert(token, Awaiting { reply, appended_at: context.now, received });
         }
         Produced {
             token,
@@ -245,6 +257,9 @@ impl Partition {
         }
         self.producers.require_room(self.view.id, &produce.batches, context.now_ms)?;
         match self.producers.admit(self.view.id, &produce.batches, guard, produce.keeps_epoch)? {
+            Admitted::New if self.would_overtake(produce, context) => {
+                return Err(refusal(ErrorCode::OutOfOrderSequence, self.view.id));
+            }
             Admitted::New => {}
             Admitted::Repeated(offsets) => {
                 // The original may be cached, and this request may not wait for its flush.
@@ -257,6 +272,12 @@ impl Partition {
             Admitted::Unverified(guard) => return Ok(Taken::Unverified(guard)),
         }
         self.write(&produce.batches, (produce.acks, epoch), context).map(Taken::Appended)
+    }
+
+    /// Whether the request skips sequence numbers that a refused batch may still fill.
+    pub(super) fn would_overtake(&self, produce: &AppendRequest, context: &ShardContext) -> bool {
+        produce.received.as_ref().is_some_and(|it| it.follows_refusal(context.now_ms))
+            && !self.producers.is_next(&produce.batches[0].header)
     }
 
     /// Appends admitted batches. Returns their base offset.

@@ -169,6 +169,7 @@ async fn append(broker: &Broker, events: &[AuditEvent]) -> Result<u64, Failure> 
         partition: view.id,
         batches: [batch].into(),
         leader_epoch: None,
+        received: None,
         base_offset: None,
         transactional_id: None,
         keeps_epoch: false,

@@ -16,6 +16,7 @@ use crate::{
     access::{Caller, Identity},
     broker::Broker,
     metrics::Protocol,
+    partitions::refusals::{Refusals, TopicHash},
     queues::letters,
     service::{
         Guarded,
@@ -46,6 +47,7 @@ async fn produce(
     let leader = leader
         .ok_or_else(|| Failure::new(ErrorCode::NotLeader, "their partition has no leader"))?;
     let outcome = if leader == broker.id {
+        let topic = TopicHash::of(&partition.topic_id);
         let request = Produce {
             acks,
             durability,
@@ -54,9 +56,15 @@ async fn produce(
             transactional_id: None,
             keeps_epoch: false,
             received_at: broker.clock.now(),
-            partition_data: smallvec![PartitionData { partition, leader_epoch: None, batches }],
+            partition_data: smallvec![PartitionData {
+                partition,
+                topic,
+                leader_epoch: None,
+                batches
+            }],
         };
-        let mut producing = produce::begin(&broker, image, request).await;
+        let refusals = Refusals::new(Protocol::Native);
+        let mut producing = produce::begin(&broker, image, request, &refusals).await;
         producing.outcomes().await.pop().map(|outcome| outcome.result.map(drop))
     } else {
         let batch_bytes = u32::try_from(batches.len()).expect("a batch is far below 4 GiB");

@@ -154,3 +154,71 @@ a timeout of zero:
 - versions: 9
 - topic: $a
 - Produce: {acks: -1, timeoutMs: 0, topicData: [{name: $a, partitionData: [{index: 0, records: [one]}]}]}
+
+a gap behind a batch that can be retried:
+- versions: 9
+- topic: $a
+- given: true
+  InitProducerId@4: {transactionalId: null, transactionTimeoutMs: 60000}
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData: [{name: $a, partitionData: [{index: 0, records: [{values: [one], producerId: <producerId>, producerEpoch: 0, baseSequence: 0}]}]}]
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData: [{index: 0, records: [{values: [two], producerId: <producerId>, producerEpoch: 0, baseSequence: 1, crc: 7}]}]
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData: [{name: $a, partitionData: [{index: 0, records: [{values: [three], producerId: <producerId>, producerEpoch: 0, baseSequence: 2}]}]}]
+
+a batch behind a first one that can be retried:
+- versions: 9
+- topic: $a
+- given: true
+  InitProducerId@4: {transactionalId: null, transactionTimeoutMs: 60000}
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData: [{index: 0, records: [{values: [one], producerId: <producerId>, producerEpoch: 0, baseSequence: 0, crc: 7}]}]
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData: [{index: 0, records: [{values: [two], producerId: <producerId>, producerEpoch: 0, baseSequence: 1}]}]
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData: [{index: 0, records: [{values: [one], producerId: <producerId>, producerEpoch: 0, baseSequence: 0}]}]
+
+a batch behind a first one whose topic was unknown:
+- versions: 9
+- given: true
+  InitProducerId@4: {transactionalId: null, transactionTimeoutMs: 60000}
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData: [{index: 0, records: [{values: [one], producerId: <producerId>, producerEpoch: 0, baseSequence: 0}]}]
+- topic: $a
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData: [{index: 0, records: [{values: [two], producerId: <producerId>, producerEpoch: 0, baseSequence: 1}]}]
+- Produce:
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData: [{index: 0, records: [{values: [one], producerId: <producerId>, producerEpoch: 0, baseSequence: 0}]}]

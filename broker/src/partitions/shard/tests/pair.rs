@@ -354,6 +354,7 @@ impl Pair {
             partition: ID,
             batches: batches(bytes).map(Result::unwrap).collect(),
             leader_epoch: None,
+            received: None,
             base_offset: None,
             transactional_id: None,
             keeps_epoch: false,

@@ -9,7 +9,13 @@ use tidemark_protocol::{
 };
 
 use super::pair::{Pair, batch};
-use crate::partitions::shard::{Command, ProduceOutcome};
+use crate::{
+    metrics::Protocol,
+    partitions::{
+        refusals::{Refusals, TopicHash},
+        shard::{Command, ProduceOutcome},
+    },
+};
 
 /// A batch of producer 7 in epoch `epoch`.
 fn numbered(epoch: i16, sequence: i32, records: u32) -> Bytes {
@@ -74,6 +80,30 @@ fn a_repeated_batch_is_not_acknowledged_before_it_is_committed() {
     assert_eq!(offsets(&answered(&mut first).unwrap()), (0, 2));
     assert_eq!(offsets(&answered(&mut again).unwrap()), (0, 2));
     assert_eq!(pair.ends(2).log_end_offset, 2);
+}
+
+#[test]
+fn no_batch_overtakes_the_refused_first_batch_of_a_producer() {
+    let (mut pair, refusals) = (Pair::new(), Refusals::new(Protocol::Native));
+    // Several batches at once are appended as a group.
+    let send = |pair: &mut Pair, sequences: &[i32]| {
+        let mut outcomes = Vec::new();
+        for sequence in sequences {
+            let (mut produce, outcome) = pair.request(1, numbered(0, *sequence, 1), Acks::All);
+            produce.received = refusals
+                .receive((TopicHash::of(&"orders"), produce.partition), &produce.batches[0].header);
+            pair[1].tell(Command::Produce(produce));
+            outcomes.push(outcome);
+        }
+        pair.pump();
+        let result = |it| answered(it).map(|it| it.base_offset).map_err(|it| it.code);
+        outcomes.iter_mut().map(result).collect::<Vec<_>>()
+    };
+    pair.lead(2, 1, &[1, 2]);
+    assert_eq!(send(&mut pair, &[0]), [Err(ErrorCode::NotLeader)]);
+    pair.lead(1, 2, &[1, 2]);
+    assert_eq!(send(&mut pair, &[1, 2]), [Err(ErrorCode::OutOfOrderSequence); 2]);
+    assert_eq!(send(&mut pair, &[0, 1, 2]), [Ok(0), Ok(1), Ok(2)]);
 }
 
 #[test]
