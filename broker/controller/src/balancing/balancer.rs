@@ -101,6 +101,8 @@ impl fmt::Display for State {
 pub struct Balancer {
     load: Load,
     samples: u32,
+    /// The variance of the averages in `load`, as a fraction of that of one measurement.
+    variance: f64,
     /// The brokers that were alive in the last round, and since when that has not changed.
     runs: Vec<(BrokerId, BrokerEpoch)>,
     steady_since_ms: u64,
@@ -165,9 +167,17 @@ impl Balancer {
             return Err(Pause::StaleReports);
         }
         self.samples = (self.samples + 1).min(SAMPLES_MAX);
-        load.smooth(&self.load, 1.0 / f64::from(self.samples));
+        let weight = 1.0 / f64::from(self.samples);
+        load.smooth(&self.load, weight);
         self.load = load;
+        self.variance = (1.0 - weight).powi(2) * self.variance + weight.powi(2);
         Ok(())
+    }
+
+    /// The standard deviation of the averages, relative to the one that they approach. It is almost
+    /// 2 when a new controller plans for the first time.
+    fn noise(&self) -> f64 {
+        (self.variance * f64::from(2 * SAMPLES_MAX - 1)).sqrt().max(1.0)
     }
 
     /// Adds the moves that have just ended to the load. Returns whether there are any.
@@ -218,6 +228,7 @@ impl Balancer {
             } else {
                 Precision::Loose
             },
+            noise: self.noise(),
             replica_steps_max: (image.balancing.settings.moves_max as usize)
                 .saturating_sub(running),
             leader_steps_max: LEADER_STEPS_MAX,

@@ -42,6 +42,8 @@ pub(crate) struct Rules<'a> {
     pub(crate) is_last_resort: &'a dyn Fn(&Step) -> bool,
     /// Unless it is [`Precision::Exact`], a partition gets at most one step.
     pub(crate) precision: Precision,
+    /// How many times noisier the measured traffic is than its long-running average. It is at least 1.
+    pub(crate) noise: f64,
     pub(crate) replica_steps_max: usize,
     pub(crate) leader_steps_max: usize,
 }
@@ -65,6 +67,7 @@ pub fn balance_by_load(
         permits: &|_| true,
         is_last_resort: &|_| false,
         precision: Precision::Exact,
+        noise: 1.0,
         replica_steps_max: moves_max,
         leader_steps_max: moves_max,
     };
@@ -133,7 +136,8 @@ impl Planner<'_> {
     }
 
     fn measure(&mut self) {
-        let scale = |resource| Scale::of(&self.model, resource, self.rules.precision);
+        let Rules { precision, noise, .. } = *self.rules;
+        let scale = |resource| Scale::of(&self.model, resource, precision, noise);
         self.scales = Resource::ALL.map(scale).into();
     }
 
@@ -412,7 +416,7 @@ impl Planner<'_> {
         }
         let resources = [(Resource::Disk, "disk use"), (Resource::Traffic, "traffic")];
         resources.into_iter().find_map(|(resource, name)| {
-            let scale = Scale::of(model, resource, Precision::Loose);
+            let scale = Scale::of(model, resource, Precision::Loose, self.rules.noise);
             let order = model.sorted_by(|broker| broker.level(resource));
             let is_far = |broker: &usize| {
                 (model.brokers[*broker].level(resource) - scale.mean).abs() > scale.tolerance

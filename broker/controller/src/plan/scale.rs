@@ -45,15 +45,24 @@ pub(super) struct Scale {
     /// How much less than the difference an overshoot must be. At rest, more than noise can explain.
     gain: f64,
     negligible: f64,
+    is_worth_balancing: bool,
 }
 
 impl Scale {
-    pub(super) fn of(model: &Model<'_>, resource: Resource, precision: Precision) -> Self {
+    /// At rest, the tolerance for traffic is multiplied by `noise`; see `Rules::noise`.
+    pub(super) fn of(
+        model: &Model<'_>,
+        resource: Resource,
+        precision: Precision,
+        noise: f64,
+    ) -> Self {
         let mean = model.mean(resource, None);
         let racks = model.brokers.iter().map(|broker| broker.rack + 1).max().unwrap_or(0);
         let tolerance = precision.tolerance(resource, mean);
         let margin = tolerance.min(Precision::Close.tolerance(resource, mean)) / 2.0;
+        let is_worth_balancing = mean > tolerance;
         let is_noisy = precision == Precision::Loose && resource == Resource::Traffic;
+        let tolerance = if is_noisy { tolerance * noise } else { tolerance };
         Self {
             resource,
             mean,
@@ -62,6 +71,7 @@ impl Scale {
             margin,
             gain: if is_noisy { 2.0 * tolerance } else { margin },
             negligible: NEGLIGIBLE * mean / model.mean(Resource::Replicas, None).max(1.0),
+            is_worth_balancing,
         }
     }
 
@@ -95,7 +105,7 @@ impl Scale {
 
     /// Whether there is enough of the resource to balance, and the shift moves some.
     pub(super) fn is_affected(&self, model: &Model<'_>, shift: Shift) -> bool {
-        self.mean > self.tolerance && self.levels(model, shift).is_some()
+        self.is_worth_balancing && self.levels(model, shift).is_some()
     }
 
     /// The level that two brokers should approach.

@@ -102,6 +102,27 @@ fn new_brokers_fill_and_nothing_moves_once_the_moves_are_forgotten() {
 }
 
 #[test]
+fn a_new_controller_ignores_a_burst_of_traffic_but_not_a_lasting_rise() {
+    const RATE: u64 = 4 << 20;
+    fn set_rates_led_by_broker_1(world: &mut World, rate: u64) {
+        for (id, load) in &mut world.loads {
+            load.1 = if world.rig.partition(*id).leader == Some(1) { rate } else { RATE };
+        }
+    }
+    let mut world = small();
+    set_rates_led_by_broker_1(&mut world, RATE);
+    world.converge();
+    world.clock_ms += 2 * DAY_MS;
+    world.fail_over();
+    set_rates_led_by_broker_1(&mut world, 10 * RATE);
+    world.round();
+    set_rates_led_by_broker_1(&mut world, RATE);
+    world.stays_still(40);
+    set_rates_led_by_broker_1(&mut world, 2 * RATE);
+    world.until(40, |state| *state == State::Moving);
+}
+
+#[test]
 fn a_nearly_full_disk_is_relieved_first_and_a_small_one_is_not_filled() {
     let mut world = small();
     world.capacities.extend([(1, 310 * GIB), (5, 20 * GIB)]);
