@@ -53,7 +53,7 @@ class Benchmark:
         command = [str(word) for word in (self.options.programs / "tidemark", "--brokers", brokers, *arguments)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise BenchmarkError(f"`{' '.join(command)}` failed: {done.stderr}")
+            raise BenchmarkError(f"`{' '.join(command)}` failed: {done.stderr or done.stdout}")
         return done.stdout
 
     def report(self, *arguments: object) -> Any:
@@ -141,6 +141,8 @@ class Benchmark:
     def read(self) -> None:
         through_broker, direct = [], []
         with self.restored(partitions=1):
+            # The restore can end before the new cluster has written the catalog that `bucket list` needs.
+            self.tidemark("bucket", "status", "--sync")
             source = min(self.report("bucket", "list", self.url)["clusters"], key=lambda one: one["written_ms"])
             for _ in range(self.options.rounds):
                 began = time.monotonic()

@@ -9,6 +9,7 @@ import argparse
 import contextlib
 import io
 import os
+import signal
 import socket
 import struct
 import tempfile
@@ -242,9 +243,15 @@ def memory_is_bounded(programs: Path, data: Path, options: argparse.Namespace) -
         while broker.metric(USED) > limit / 4:
             assert time.monotonic() < deadline, "the write cache does not get its memory back"
             time.sleep(0.2)
-        for _ in range(3):
+        # The broker can write its cache back at any moment, so it is frozen for the check and the kill.
+        while True:
             ledger.produce(line, requests[-1][-100:], ALL)
-    assert ledger.missing_from_segments(data, requests[-1][-100:]), "the kill has not hit any cached batch"
+            broker.process.send_signal(signal.SIGSTOP)
+            os.waitpid(broker.process.pid, os.WUNTRACED)
+            if ledger.missing_from_segments(data, requests[-1][-100:]):
+                break
+            assert time.monotonic() < deadline, "no batch stays in the write cache"
+            broker.process.send_signal(signal.SIGCONT)
 
     began = time.monotonic()
     with started(programs, data, flags) as (broker, line):

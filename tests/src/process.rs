@@ -143,7 +143,7 @@ pub enum Mount {
 impl Mount {
     /// The arguments to put before a command so that it runs with this file system mounted on
     /// `dir`.
-    pub(crate) fn wrap(&self, dir: &Path) -> Vec<OsString> {
+    pub fn wrap(&self, dir: &Path) -> Vec<OsString> {
         // A private mount namespace hides the mount from other processes. A user namespace (`-r`)
         // avoids the need for root, but cannot mount an image.
         let (namespaces, kind, options, source) = match self {

@@ -29,8 +29,11 @@ LOG_LINES_SHOWN = 40
 
 
 def contract(site: Site) -> None:
-    """The crate's tests of a store, without the proxy."""
-    variables = site.store.endpoint(site.store.port) | site.store.credentials | {"TIDEMARK_TEST_BUCKET_URL": site.url}
+    """The crate's tests of a store.
+
+    They need the proxy too: moto's conditional writes are not atomic, and a busy Azurite resets connections that are reused.
+    """
+    variables = site.endpoint | site.store.credentials | {"TIDEMARK_TEST_BUCKET_URL": site.url}
     command = ["cargo", "test", "--quiet", "-p", "tidemark-bucket", "--test", "bucket", "store::"]
     subprocess.run(command, env=environment(variables), check=True)
 
