@@ -55,10 +55,14 @@ def throughput(runs: Runs) -> str:
     return blocks(
         paragraph(
             f"A load generator sends 64 KiB batches to {runs['versus'].flag('--partitions')} partitions on one broker, or on "
-            "three in the last column. Kafka fsyncs with `flush.messages=1`, and is bold where it is ahead."
+            "three in the last column. Kafka has a heap of 1 GiB, uses `flush.messages=1` in the rows with fsync, and is bold "
+            "where it is ahead."
         ),
-        table(["Load", "Kafka", "Tidemark", "Native protocol", "Native, 3 replicas"], rows),
-        f"TLS multiplies the broker's CPU time by {number(produce)} for producing, and by {number(consume)} for consuming.",
+        table(["Load", "Kafka", "Tidemark, Kafka protocol", "Native protocol", "Native, 3 replicas"], rows),
+        paragraph(
+            f"Without fsync, TLS multiplies one broker's CPU time by {number(produce)} for producing, and by {number(consume)} "
+            "for consuming."
+        ),
     )
 
 
@@ -80,7 +84,8 @@ def failover(runs: Runs) -> str:
         table(["Client", "Tidemark, ms", "Kafka, ms"], [*rows, ["Native client", spread(native), ""]]),
         paragraph(
             "Brokers have their default settings. Kafka waits for a session timeout. Tidemark notices the closed connections, "
-            "and waits for `broker_session_timeout` only if a machine fails silently, which is not measured here."
+            "and waits for `broker_session_timeout` only if a machine fails silently, which is not measured here. "
+            "franz-go pauses for up to 5 s if it has just fetched metadata, which these runs avoid."
         ),
     )
 
@@ -129,13 +134,14 @@ def object_storage(runs: Runs) -> str:
     (served,) = run.numbers(r"served a record by # s")
     return blocks(
         paragraph(
-            f"Three nodes take {run.count('--rate'):,} records/s with `bucket_lag={run.flag('--lag')}`. The bucket is a local "
-            "directory; a real store adds latency and CPU time."
+            f"Three nodes take {run.count('--rate'):,} records/s with `bucket_lag={run.flag('--lag')}`. The bucket is a "
+            "directory in memory; a real store adds latency and CPU time."
         ),
         table(["Figure", "With the bucket", "Without"], rows),
         paragraph(
             f"The oldest recovery point (RPO) was {number(oldest)} s. In one run, new nodes served a restored topic of "
-            f"{run.count('--partitions'):,} partitions after {number(served)} s (RTO)."
+            f"{run.count('--mib'):,} MiB and {run.count('--partitions'):,} partitions, some of them empty, after "
+            f"{number(served)} s (RTO)."
         ),
     )
 
@@ -204,6 +210,8 @@ def mutants(runs: Runs) -> str:
     text += f", half of those within {counted(median_high(seeds), 'seed')}." if seeds else "."
     if missed := [f"`{name}`" for name, count in results.items() if count is None]:
         text += f" Within its time limit, it did not detect {listed(missed)}."
+        if tried := [int(count) for count in re.findall(r"not found in (\d+) seeds", runs["mutants"].output)]:
+            text += f" That limit allowed at most {counted(max(tried), 'seed')} for each."
     return paragraph(text)
 
 

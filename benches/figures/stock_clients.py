@@ -13,6 +13,8 @@ CLIENTS = {"java": "Java", "librdkafka": "librdkafka"}
 SYSTEMS = ("tidemark", "kafka")
 FOOTNOTE_MARKS = "ᵃᵇᶜᵈᵉᶠᵍʰⁱʲᵏ"
 SATURATED = 0.9
+# A caveat of benches/stock/measure.py.
+NOT_SUSTAINED = "the rate was not sustained"
 
 # A client and a number of partitions.
 Case = tuple[str, int]
@@ -35,7 +37,8 @@ HEADLINE = (PEAK, P50, P99)
 COSTS = (
     Column("peak", "broker_cpu_us", "CPU at peak, µs/record", "CPU at peak"),
     Column("fixed", "broker_cpu_us", "CPU at the fixed load, µs/record", "CPU at the fixed load"),
-    Column("peak", "device_writes_per_s", "Device writes/s per broker at peak", "device writes"),
+    Column("peak", "device_writes_per_s", "Device writes/s per broker at peak", "device writes at peak"),
+    Column("fixed", "device_writes_per_s", "The same at the fixed load", "device writes at the fixed load"),
 )
 
 
@@ -108,8 +111,10 @@ class StockResults:
         peaks = [rounds for (_, load, _), rounds in self.rounds.items() if load == "peak"]
         busy = sum(median(each["metrics"]["busy_share"] for each in rounds) >= SATURATED for rounds in peaks)
         saturation = f"The CPUs were saturated at {busy} of the {len(peaks)} peaks, so a larger machine may give other ratios."
+        backlog = "Where the fixed load was not sustained, latency measures a backlog on this machine."
         footnotes = "; ".join(f"{FOOTNOTE_MARKS[at]}{caveat}" for at, caveat in enumerate(self.caveats))
-        return " ".join(filter(None, [saturation if busy else "", footnotes and f"In at least one round: {footnotes}."]))
+        footnotes = footnotes and f"In at least one round: {footnotes}."
+        return " ".join(filter(None, [saturation if busy else "", backlog if NOT_SUSTAINED in self.caveats else "", footnotes]))
 
     def headline(self) -> str:
         return blocks(paragraph(self.setup()), self.table(HEADLINE), paragraph(f"{self.verdict(HEADLINE)} {self.notes()}"))
