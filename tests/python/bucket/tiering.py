@@ -20,7 +20,9 @@ def round_trip(site: Site) -> None:
         await_offloaded(old, "orders", 0)
         ledger.write(old, 200)
         ledger.check(old)
-        assert old.metric("tidemark_bucket_offloaded_bytes_total") > 0 and old.metric(FROM_BUCKET) > 0
+        assert old.metric(FROM_BUCKET) > 0
+        # With a slow store or a nearly full disk, the first offload can end inside a segment, and so free nothing.
+        wait_until("a segment to be freed", lambda: old.metric("tidemark_bucket_offloaded_bytes_total"))
         old.sync()
     site.run("tidemark", "bucket", "verify", site.url, "--deep")
     values = site.run("tidemark", "consume", "orders", "--from", site.url, "--read-committed", "-f", "%v\\n").encode().split()
