@@ -55,6 +55,10 @@ impl Settings {
     pub fn excludes(&self, topic: &str) -> bool {
         self.exclude.iter().any(|pattern| wildcard::matches(pattern, topic))
     }
+
+    fn stay_ms(&self) -> TimestampMs {
+        (self.interval_ms * STAY_INTERVALS).cast_signed()
+    }
 }
 
 /// A step that the balancer has begun. Its `Display` is the reason.
@@ -157,7 +161,7 @@ impl Balancing {
         if step.goal != Goal::FullDisk && self.held.contains_key(&step.partition) {
             return false;
         }
-        let stay_ms = (self.settings.interval_ms * STAY_INTERVALS).cast_signed();
+        let stay_ms = self.settings.stay_ms();
         let moves = self.moves_of(step.partition);
         let forbids = |earlier: &Move| {
             if let Some((cancelled_ms, _)) = earlier.cancelled {

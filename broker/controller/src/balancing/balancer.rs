@@ -4,7 +4,7 @@
 //! Its own state is only what has been measured, and for how long. A new one therefore waits, and can
 //! neither repeat nor reverse what its predecessor did.
 
-use std::{collections::BTreeMap, fmt};
+use std::{cell::Cell, collections::BTreeMap, fmt};
 
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, Offset, PartitionEpoch, TimestampMs, TopicPartition, ids::AUDIT_TOPIC,
@@ -112,6 +112,9 @@ pub struct Balancer {
     ended_ms: BTreeMap<(TopicPartition, TimestampMs), u64>,
     /// Whether the last plan had steps, or moves were running.
     is_busy: bool,
+    /// When it continues with the steps for traffic that recent moves have postponed. Otherwise a
+    /// difference could remain just below the threshold to begin, and noise would cross that later.
+    resume_ms: Option<TimestampMs>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -215,25 +218,33 @@ impl Balancer {
         let running = image.running_moves().count();
         // The replicas on a full disk are out of sync, and nothing else moves until that is over.
         let pause = image.balancing_pause(&[]);
+        let has_begun =
+            self.is_busy || running > 0 || self.resume_ms.is_some_and(|at| at <= now_ms);
+        let later_ms = now_ms.saturating_add(image.balancing.settings.stay_ms());
+        let has_postponed = Cell::new(false);
         let rules = Rules {
             is_movable: &|topic, id| {
                 &*topic.name != AUDIT_TOPIC && image.is_balanced_automatically(topic, id)
             },
             permits: &|step| {
-                (pause.is_none() || step.goal == Goal::FullDisk) && image.permits_step(step, now_ms)
+                let is_permitted = image.permits_step(step, now_ms);
+                if !is_permitted && step.goal == Goal::Traffic && image.permits_step(step, later_ms)
+                {
+                    has_postponed.set(true);
+                }
+                is_permitted && (pause.is_none() || step.goal == Goal::FullDisk)
             },
             is_last_resort: &|step| image.balancing.is_return(step, now_ms),
-            precision: if self.is_busy || running > 0 {
-                Precision::Close
-            } else {
-                Precision::Loose
-            },
+            precision: if has_begun { Precision::Close } else { Precision::Loose },
             noise: self.noise(),
             replica_steps_max: (image.balancing.settings.moves_max as usize)
                 .saturating_sub(running),
             leader_steps_max: LEADER_STEPS_MAX,
         };
         let mut plan = plan::balance_within(image, &self.load, &rules);
+        if has_begun {
+            self.resume_ms = has_postponed.get().then_some(later_ms);
+        }
         // Further steps may be possible once the reports show the space.
         let awaits_space = self.is_busy
             && is_space_late

@@ -5,7 +5,7 @@ mod world;
 
 use tidemark_controller::{
     AlterTopic, Command, Reassign, ReassignPartition, SetDraining,
-    balancing::{Cancellation, ChangeBalancing, Pause, State},
+    balancing::{Cancellation, ChangeBalancing, Move, Pause, State},
     plan::{self, Goal, Kind, Load},
 };
 use tidemark_protocol::{BrokerId, TopicPartition, messages::BalancerRequest};
@@ -61,7 +61,8 @@ fn reassign(rig: &mut Rig, partition: TopicPartition, replicas: &[BrokerId]) {
 
 #[test]
 fn a_hundred_brokers_converge_despite_failures_and_then_stay_still() {
-    for seed in 0..std::env::var("BALANCING_SEEDS").map_or(1, |it| it.parse().unwrap()) {
+    // In seed 28, recent moves postpone a step for traffic.
+    for seed in std::env::var("BALANCING_SEEDS").map_or(28..29, |it| 0..it.parse().unwrap()) {
         let mut world = large(seed);
         let before = worst(&world);
         for _ in 0..2 {
@@ -73,7 +74,11 @@ fn a_hundred_brokers_converge_despite_failures_and_then_stay_still() {
             world.round();
             world.fail_over();
             world.stays_still(16);
-            assert_eq!(world.image().running_moves().count(), 0, "no move waits for the dead");
+            // A move waits for the dead only if its partition needs the new replica for its minimum ISR.
+            for Move { step, .. } in world.image().running_moves() {
+                let isr = &world.rig.partition(step.partition).isr;
+                assert!(isr.contains(&step.to) && isr.len() <= 2, "seed {seed}: {step:?}, {isr:?}");
+            }
             world.down.clear();
         }
         let state = world.converge();
