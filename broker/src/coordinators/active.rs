@@ -61,6 +61,7 @@ impl Draft {
             base_offset: Some(self.base_offset),
             transactional_id: None,
             keeps_epoch: false,
+            orders_retries: false,
             acks: Acks::All,
             durability: Durability::Topic,
             // Clients have deadlines of their own; the coordinator waits as long as it leads.

@@ -38,6 +38,9 @@ const NONE: i64 = -1;
 const WITH_TOPIC_IDS: i16 = 13;
 /// The first version in which every transaction has its own epoch (KIP-890).
 const WITH_EPOCH_PER_TRANSACTION: i16 = 12;
+/// The first version for which an unknown producer must begin at sequence 0 or retry. `KafkaJS` uses
+/// version 7, and its retries can lose records that have no key.
+const WITH_ORDERED_RETRIES: i16 = 8;
 
 pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Started {
     let replier = Replier::new(&handler.broker, &request);
@@ -67,6 +70,7 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Start
         protocol: Protocol::Kafka,
         transactional_id: terms.transactional_id.map(Into::into),
         keeps_epoch: request.version < WITH_EPOCH_PER_TRANSACTION,
+        orders_retries: request.version >= WITH_ORDERED_RETRIES,
         received_at: replier.received_at,
         partition_data,
     };

@@ -81,6 +81,7 @@ fn split(frame: Frame, request: ProduceRequest, received_at: Instant) -> Result<
         protocol: Protocol::Native,
         transactional_id: request.transactional_id.map(Into::into),
         keeps_epoch: false,
+        orders_retries: false,
         received_at,
         partition_data: partition_data.collect(),
     })

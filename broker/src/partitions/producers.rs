@@ -249,6 +249,20 @@ impl Producers {
             == last.and_then(|batch| batch.last_sequence.checked_add(1)).unwrap_or(0)
     }
 
+    /// Whether an unknown producer begins above sequence number 0, with a batch that is not known to be
+    /// a retry. Either its state was lost or has expired, or its first batch has yet to arrive.
+    pub(crate) fn may_lack_predecessor(&self, header: &BatchHeader) -> bool {
+        header.producer_id >= 0
+            && header.base_sequence > 0
+            && self.states.producer(header.producer_id).is_none()
+            && !self.limit.is_first_refused(header)
+    }
+
+    /// Notes that such a batch was refused. Without memory for the note, its retry is refused too.
+    pub(crate) fn await_retry(&mut self, header: &BatchHeader, now_ms: u64) {
+        self.limit.note_refusal(header, now_ms);
+    }
+
     /// Like [`Self::has_room`], for a leader that responds with the error.
     pub(crate) fn require_room(
         &mut self,

@@ -52,6 +52,8 @@ pub(crate) struct Produce {
     pub(crate) transactional_id: Option<Arc<str>>,
     /// Whether the producer's transactions share an epoch, as before KIP-890.
     pub(crate) keeps_epoch: bool,
+    /// See [`shard::AppendRequest::orders_retries`].
+    pub(crate) orders_retries: bool,
     /// The timeout starts here, or at the end of a wait for leadership.
     pub(crate) received_at: Instant,
     pub(crate) partition_data: PerPartition<PartitionData>,
@@ -193,6 +195,7 @@ pub(crate) async fn begin(
             base_offset: None,
             transactional_id,
             keeps_epoch: produce.keeps_epoch,
+            orders_retries: produce.orders_retries,
             acks: produce.acks,
             durability: produce.durability,
             deadline_ms,

@@ -143,6 +143,7 @@ impl Process {
             base_offset: None,
             transactional_id: None,
             keeps_epoch: false,
+            orders_retries: false,
             acks: Acks::All,
             durability: Durability::Disk,
             deadline_ms: 1000,

@@ -88,6 +88,12 @@
 - {at: "Produce.responses.partitionResponses.errorCode", kafka: 45, tidemark: 0, case: "Produce: a batch behind a first one whose topic was unknown"}
 - {at: "Produce.responses.partitionResponses.baseOffset", kafka: -1, tidemark: 0, case: "Produce: a batch behind a first one whose topic was unknown"}
 
+"An unknown idempotent producer that begins above sequence number 0, from `Produce` version 8":
+- {at: "Produce.responses.partitionResponses.errorCode", kafka: 0, tidemark: 5, case: "Produce: an idempotent producer"}
+- {at: "Produce.responses.partitionResponses.errorCode", kafka: 45, tidemark: 5, case: "Produce: an idempotent producer"}
+- {at: "Produce.responses.partitionResponses.baseOffset", kafka: 0, tidemark: -1, case: "Produce: an idempotent producer"}
+- {at: "Produce.responses.partitionResponses.logStartOffset", kafka: 0, tidemark: -1, case: "Produce: an idempotent producer"}
+
 "`Produce` with several batches for a partition":
 - {at: "Produce.responses.partitionResponses.*", kafka: 87, tidemark: 0, case: "Produce: damaged records"}
 - {at: "Produce.responses.partitionResponses.*", kafka: -1, tidemark: 0, case: "Produce: damaged records"}

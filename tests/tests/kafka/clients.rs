@@ -115,6 +115,11 @@ fn java_clients() -> Result<()> {
 }
 
 #[test]
+fn a_new_java_producer_loses_nothing_if_its_first_batch_is_split() -> Result<()> {
+    run_java("first-batches")
+}
+
+#[test]
 fn kcat_writes_reads_and_joins_a_group() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = start(&dir)?;

@@ -40,7 +40,7 @@ pub(super) struct Limit {
     /// The first maintenance of this log, and its end then.
     opened: Option<(u64, Offset)>,
     /// The first refused batch of each producer. An unknown producer may begin at any sequence number,
-    /// so a later batch could otherwise overtake it when memory becomes free.
+    /// so a later batch could otherwise overtake it.
     refused: BTreeMap<(ProducerId, ProducerEpoch), Refused>,
     /// Until then, `refused` may lack producers.
     incomplete_until_ms: u64,
@@ -71,9 +71,8 @@ impl Limit {
     /// Takes state that was read from a summary, or is about to be read from the log.
     pub(super) fn adopt(&mut self, states: &mut ProducerStates) {
         // No leader with the same limit has more, so it has evicted the surplus as idle.
-        let broker_max = self.memory.share.limit_bytes / PRODUCER_BYTES;
         let stored = states.producers().len();
-        states.set_producers_max(broker_max.max(stored).max(PARTITION_PRODUCERS_MAX));
+        states.set_producers_max(self.producers_max().max(stored).max(PARTITION_PRODUCERS_MAX));
         self.charge(states);
     }
 
@@ -140,24 +139,43 @@ impl Limit {
         unknown: impl Iterator<Item = &'a BatchHeader>,
         now_ms: u64,
     ) -> usize {
-        let producers_max = self.memory.share.limit_bytes / PRODUCER_BYTES;
         self.memory.share.refusals.fetch_add(1, Relaxed);
         // The id of a keyed write is used for a single request.
         for header in unknown.filter(|header| !is_keyed_producer(header.producer_id)) {
-            let key = (header.producer_id, header.producer_epoch);
-            let note = Refused { sequence: header.base_sequence, until_ms: now_ms + IN_FLIGHT_MS };
-            if let Some(known) = self.refused.get_mut(&key) {
-                if !is_sequence_before(known.sequence, note.sequence) {
-                    *known = note;
-                }
-            } else if self.memory.refused_count.load(Relaxed) < producers_max / 4 {
-                self.memory.refused_count.fetch_add(1, Relaxed);
-                self.refused.insert(key, note);
-            } else if !self.may_overtake(header, now_ms) {
-                self.incomplete_until_ms = note.until_ms;
+            if !self.note_refusal(header, now_ms) && !self.may_overtake(header, now_ms) {
+                self.incomplete_until_ms = now_ms + IN_FLIGHT_MS;
             }
         }
-        producers_max
+        self.producers_max()
+    }
+
+    /// Remembers the first refused batch of an unknown producer. Returns `false` if there is no room.
+    pub(super) fn note_refusal(&mut self, header: &BatchHeader, now_ms: u64) -> bool {
+        let key = (header.producer_id, header.producer_epoch);
+        let note = Refused { sequence: header.base_sequence, until_ms: now_ms + IN_FLIGHT_MS };
+        if let Some(known) = self.refused.get_mut(&key) {
+            if !is_sequence_before(known.sequence, note.sequence) {
+                *known = note;
+            }
+            return true;
+        }
+        let has_room = self.memory.refused_count.load(Relaxed) < self.producers_max() / 4;
+        if has_room {
+            self.memory.refused_count.fetch_add(1, Relaxed);
+            self.refused.insert(key, note);
+        }
+        has_room
+    }
+
+    /// Whether this is a retry of the first batch of its producer that was refused here.
+    pub(super) fn is_first_refused(&self, header: &BatchHeader) -> bool {
+        let first = self.refused.get(&(header.producer_id, header.producer_epoch));
+        first.is_some_and(|first| first.sequence == header.base_sequence)
+    }
+
+    /// The limit of the whole broker.
+    fn producers_max(&self) -> usize {
+        self.memory.share.limit_bytes / PRODUCER_BYTES
     }
 
     /// Evicts idle producers. `offsets`: the committed offset and the end of the log.
@@ -168,7 +186,8 @@ impl Limit {
         (committed, end): (Offset, Offset),
     ) {
         let notes = self.refused.len();
-        self.refused.retain(|_, note| now_ms < note.until_ms);
+        self.refused
+            .retain(|(id, _), note| now_ms < note.until_ms && states.producer(*id).is_none());
         self.memory.refused_count.fetch_sub(notes - self.refused.len(), Relaxed);
 
         let (idle_ms, limit_bytes) = (self.memory.idle_ms, self.memory.share.limit_bytes);

@@ -47,6 +47,9 @@ pub(crate) struct AppendRequest {
     pub(crate) transactional_id: Option<Arc<str>>,
     /// Whether the producer's next transaction has the same epoch, as before KIP-890.
     pub(crate) keeps_epoch: bool,
+    /// Whether the producer may send a batch while an earlier one is failing, even on another broker,
+    /// but retries them in order. The Java producer does that.
+    pub(crate) orders_retries: bool,
     pub(crate) acks: Acks,
     pub(crate) durability: Durability,
     /// When the request expires, in monotonic milliseconds.
@@ -150,6 +153,8 @@ enum Taken {
     /// The batches are duplicates of those at these offsets.
     Repeated(Range<Offset>),
     Unverified(Guard),
+    /// An earlier batch may be missing, so these are appended only when they are retried.
+    Deferred,
 }
 
 impl Partition {
@@ -171,6 +176,16 @@ impl Partition {
                 self.repeated(produce, offsets, context);
             }
             Ok(Taken::Unverified(guard)) => return Some((guard, produce)),
+            Ok(Taken::Deferred) => {
+                let message = format!(
+                    "{}: the producer is unknown here, and does not begin at sequence number 0; \
+                     nothing was appended, so retry after its earlier batches have completed",
+                    self.view.name()
+                );
+                // The partition remembers this refusal, so it needs no room in the connection's list.
+                let produce = AppendRequest { received: None, ..produce };
+                produce.refuse(Failure::new(ErrorCode::NotReady, message), context);
+            }
             Err(failure) => produce.refuse(failure, context),
         }
         None
@@ -255,6 +270,10 @@ impl Partition {
                 format!("{name} ends at {log_end}, not at {expected}: another writer appended");
             return Err(Failure::new(ErrorCode::InvalidUpdateVersion, message));
         }
+        if self.needs_retry(produce) {
+            self.producers.await_retry(&produce.batches[0].header, context.now_ms);
+            return Ok(Taken::Deferred);
+        }
         self.producers.require_room(self.view.id, &produce.batches, context.now_ms)?;
         match self.producers.admit(self.view.id, &produce.batches, guard, produce.keeps_epoch)? {
             Admitted::New if self.would_overtake(produce, context) => {
@@ -272,6 +291,14 @@ impl Partition {
             Admitted::Unverified(guard) => return Ok(Taken::Unverified(guard)),
         }
         self.write(&produce.batches, (produce.acks, epoch), context).map(Taken::Appended)
+    }
+
+    /// Whether only a retry can show that the request does not overtake its producer's first batch.
+    /// A transaction needs none, because it cannot commit without that batch.
+    pub(super) fn needs_retry(&self, produce: &AppendRequest) -> bool {
+        produce.orders_retries
+            && produce.transactional_id.is_none()
+            && self.producers.may_lack_predecessor(&produce.batches[0].header)
     }
 
     /// Whether the request skips sequence numbers that a refused batch may still fill.

@@ -173,6 +173,7 @@ async fn append(broker: &Broker, events: &[AuditEvent]) -> Result<u64, Failure> 
         base_offset: None,
         transactional_id: None,
         keeps_epoch: false,
+        orders_retries: false,
         acks: Acks::All,
         durability: Durability::Topic,
         deadline_ms: broker.clock.monotonic_ms() + u64::from(TIMEOUT_MS),

@@ -55,6 +55,7 @@ async fn produce(
             protocol: Protocol::Native,
             transactional_id: None,
             keeps_epoch: false,
+            orders_retries: false,
             received_at: broker.clock.now(),
             partition_data: smallvec![PartitionData {
                 partition,

@@ -47,5 +47,9 @@ pub(super) fn check_acknowledged(scan: &Scan, written: &Written) -> Verdict {
     let at = committed.and_then(|it| it.numbers.get(&(epoch, number.sequence)));
     require(at == Some(&offset), "S16", || {
         format!("{partition}: {number:?} is acknowledged at {offset}; it is committed at {at:?}")
+    })?;
+    let has_first = |it: &Committed| !it.gaps.is_empty() || it.numbers.contains_key(&(epoch, 0));
+    require(committed.is_some_and(has_first), "S16", || {
+        format!("{partition}: {number:?} has overtaken the first batch of its producer epoch")
     })
 }

@@ -28,5 +28,5 @@ fn every_mutant_patch_applies() {
         }
     }
     mutants::apply_patches(copy.path()).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(mutants::names().len(), 136, "update this count when you add a mutant");
+    assert_eq!(mutants::names().len(), 137, "update this count when you add a mutant");
 }

@@ -358,6 +358,7 @@ impl Pair {
             base_offset: None,
             transactional_id: None,
             keeps_epoch: false,
+            orders_retries: false,
             acks,
             durability: Durability::Topic,
             deadline_ms: u64::MAX,

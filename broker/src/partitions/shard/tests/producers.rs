@@ -1,6 +1,8 @@
 //! Idempotent producers across two shards: producer state survives a leader change, and retries are
 //! deduplicated.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -39,6 +41,31 @@ impl Pair {
         let mut produced = self.produce_batches(node, bytes, Acks::All);
         self.pump();
         answered(&mut produced)
+    }
+
+    /// Sends batches to node 1 on one connection. They wait together, so they can be appended as a group.
+    fn pipeline(
+        &mut self,
+        refusals: &Arc<Refusals>,
+        orders_retries: bool,
+        sequences: &[i32],
+    ) -> Vec<Result<u64, ErrorCode>> {
+        let mut outcomes = Vec::new();
+        for sequence in sequences {
+            let (mut produce, outcome) = self.request(1, numbered(0, *sequence, 1), Acks::All);
+            produce.orders_retries = orders_retries;
+            produce.received = refusals
+                .receive((TopicHash::of(&"orders"), produce.partition), &produce.batches[0].header);
+            self[1].tell(Command::Produce(produce));
+            outcomes.push(outcome);
+        }
+        self.pump();
+        let result = |it| answered(it).map(|it| it.base_offset).map_err(|it| it.code);
+        outcomes.iter_mut().map(result).collect()
+    }
+
+    fn pipeline_on_new_connection(&mut self, sequences: &[i32]) -> Vec<Result<u64, ErrorCode>> {
+        self.pipeline(&Refusals::new(Protocol::Kafka), true, sequences)
     }
 }
 
@@ -85,25 +112,30 @@ fn a_repeated_batch_is_not_acknowledged_before_it_is_committed() {
 #[test]
 fn no_batch_overtakes_the_refused_first_batch_of_a_producer() {
     let (mut pair, refusals) = (Pair::new(), Refusals::new(Protocol::Native));
-    // Several batches at once are appended as a group.
-    let send = |pair: &mut Pair, sequences: &[i32]| {
-        let mut outcomes = Vec::new();
-        for sequence in sequences {
-            let (mut produce, outcome) = pair.request(1, numbered(0, *sequence, 1), Acks::All);
-            produce.received = refusals
-                .receive((TopicHash::of(&"orders"), produce.partition), &produce.batches[0].header);
-            pair[1].tell(Command::Produce(produce));
-            outcomes.push(outcome);
-        }
-        pair.pump();
-        let result = |it| answered(it).map(|it| it.base_offset).map_err(|it| it.code);
-        outcomes.iter_mut().map(result).collect::<Vec<_>>()
-    };
+    let send = |pair: &mut Pair, sequences: &[i32]| pair.pipeline(&refusals, false, sequences);
     pair.lead(2, 1, &[1, 2]);
     assert_eq!(send(&mut pair, &[0]), [Err(ErrorCode::NotLeader)]);
     pair.lead(1, 2, &[1, 2]);
     assert_eq!(send(&mut pair, &[1, 2]), [Err(ErrorCode::OutOfOrderSequence); 2]);
     assert_eq!(send(&mut pair, &[0, 1, 2]), [Ok(0), Ok(1), Ok(2)]);
+}
+
+#[test]
+fn no_batch_overtakes_a_first_batch_that_went_to_another_broker() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1, 2]);
+    assert_eq!(pair.pipeline_on_new_connection(&[1, 2]), [Err(ErrorCode::NotReady); 2]);
+    assert_eq!(pair.pipeline_on_new_connection(&[0, 1, 2]), [Ok(0), Ok(1), Ok(2)]);
+}
+
+#[test]
+fn a_forgotten_producer_continues_with_the_retry_of_its_oldest_batch() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1, 2]);
+    for sequence in [41, 42, 40, 41] {
+        assert_eq!(pair.pipeline_on_new_connection(&[sequence]), [Err(ErrorCode::NotReady)]);
+    }
+    assert_eq!(pair.pipeline_on_new_connection(&[40, 41, 42]), [Ok(0), Ok(1), Ok(2)]);
 }
 
 #[test]

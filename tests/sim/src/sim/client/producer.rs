@@ -2,12 +2,16 @@
 //! partition, and records the responses. There are three kinds: one never retries a request that
 //! may have been applied, one does, and one is idempotent, so each batch is written once however
 //! often it is sent.
+//!
+//! Over Kafka's protocol, an idempotent producer also restarts with a new id, and has its first two
+//! batches of a partition in flight together. Like the Java producer, it may send them to different
+//! brokers, and retries the second only after the first has completed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidemark_protocol::{
-    ErrorCode, NodeId, TopicPartition,
+    ErrorCode, LeaderEpoch, NodeId, TopicPartition,
     batch::{BatchBuilder, Compression},
     messages::Acks,
 };
@@ -34,6 +38,8 @@ const PADDING_MAX: u64 = 600;
 const KEYS: u64 = 12;
 /// Transactions use so few keys that compaction soon removes all records of most of them.
 const TRANSACTIONAL_KEYS: u64 = 3;
+/// How many of a thousand idle producers that pipeline restart before their next batch.
+const RESTARTS_PER_MILLE: u64 = 30;
 /// The timers for the next send, and for retrying the waiting batches.
 const NEXT: u64 = 1;
 const AGAIN: u64 = 2;
@@ -50,8 +56,23 @@ struct Sending {
     /// Whether a broker has rejected its sequence number or epoch, so that the producer must start
     /// a new epoch.
     is_miscounted: bool,
+    /// Whether this attempt began before the previous batch had completed.
+    is_pipelined: bool,
     /// The outstanding request, or `None` while the batch waits for a retry.
     asked: Option<Correlation>,
+}
+
+impl Sending {
+    fn request(&self, acks: Acks, leader_epoch: Option<LeaderEpoch>) -> Request {
+        Request::Produce {
+            partition: self.partition,
+            leader_epoch,
+            acks,
+            timeout_ms: 1_000,
+            batches: self.batch.clone(),
+            transactional_id: None,
+        }
+    }
 }
 
 /// A producer without transactions.
@@ -150,8 +171,7 @@ impl Producer {
         } else {
             self.caller.partitions()
         };
-        // Each partition has at most one batch in flight, so that a later batch cannot overtake a
-        // retry.
+        // A partition's batches complete first, so that a later batch cannot overtake a retry.
         let is_free = |id: &&TopicPartition| {
             self.sending.iter().all(|it| it.partition != **id)
                 && !(self.skips_leaderless && self.caller.leader(**id).is_none())
@@ -161,9 +181,40 @@ impl Producer {
             return self.refresh(io);
         }
         let partition = *io.core.random.pick(&free);
+        if self.may_pipeline() && self.sending.is_empty() && io.core.chance(RESTARTS_PER_MILLE) {
+            self.numbers = Numbers::default();
+        }
         if self.retries == Retries::Idempotent && !self.numbers.has_identity() {
             return self.identify(io);
         }
+        let mut first = self.next_batch(partition, history, io);
+        if self.may_pipeline() && first.number.is_some_and(|number| number.sequence == 0) {
+            io.core.figures.fault("first batches pipelined");
+            // Its metadata was stale until the second batch.
+            first.asked = Some(self.caller.ask_any_node(first.request(self.acks, None), io));
+            let second = Sending { is_pipelined: true, ..self.next_batch(partition, history, io) };
+            self.sending.extend([first, second]);
+        } else {
+            self.sending.push(first);
+        }
+        self.try_all(history, io);
+    }
+
+    /// A keeper does not, because it also uses the versions of `Produce` from before Kafka 2.4. None
+    /// does after the faults, when each write must succeed promptly.
+    fn may_pipeline(&self) -> bool {
+        (self.retries, self.acks) == (Retries::Idempotent, Acks::All)
+            && self.caller.speaks_kafka == Some(true)
+            && !self.is_keeper
+            && !self.skips_leaderless
+    }
+
+    fn next_batch(
+        &mut self,
+        partition: TopicPartition,
+        history: &mut History,
+        io: &mut ClientIo<'_>,
+    ) -> Sending {
         let count = io.core.draw(1, 4);
         let values: Vec<Value> = (0..count).map(|at| self.value(at)).collect();
         self.next_value += count;
@@ -184,7 +235,7 @@ impl Producer {
             ..Send::durable(named(partition), 0, self.retries)
         };
         let op = history.invoke(self.caller.id, io.core.now_us() * 1_000, Action::Send(send));
-        self.sending.push(Sending {
+        Sending {
             op,
             partition,
             batch,
@@ -192,9 +243,9 @@ impl Producer {
             maybe_written: false,
             number,
             is_miscounted: false,
+            is_pipelined: false,
             asked: None,
-        });
-        self.try_all(history, io);
+        }
     }
 
     fn value(&self, at: u64) -> Value {
@@ -216,8 +267,12 @@ impl Producer {
     /// Sends each waiting batch whose partition has a leader, and fails those that have timed out.
     fn try_all(&mut self, history: &mut History, io: &mut ClientIo<'_>) {
         let now_us = io.core.now_us();
-        let mut stale = false;
-        for sending in self.sending.iter_mut().filter(|sending| sending.asked.is_none()) {
+        let (mut stale, mut partitions) = (false, BTreeSet::new());
+        for sending in &mut self.sending {
+            let is_oldest = partitions.insert(sending.partition);
+            if sending.asked.is_some() || !(is_oldest || sending.is_pipelined) {
+                continue;
+            }
             let Some((leader, leader_epoch)) = self.caller.leader(sending.partition) else {
                 stale = true;
                 continue;
@@ -225,20 +280,12 @@ impl Producer {
             if now_us >= sending.deadline_us {
                 continue;
             }
-            let request = Request::Produce {
-                partition: sending.partition,
-                leader_epoch: Some(leader_epoch),
-                acks: self.acks,
-                timeout_ms: 1_000,
-                batches: sending.batch.clone(),
-                transactional_id: None,
-            };
+            let request = sending.request(self.acks, Some(leader_epoch));
             sending.asked = Some(self.caller.ask(leader, request, io));
         }
         let over = |sending: &Sending| sending.asked.is_none() && now_us >= sending.deadline_us;
-        let (over, rest) = std::mem::take(&mut self.sending).into_iter().partition(over);
-        self.sending = rest;
-        for sending in over {
+        while let Some(at) = self.sending.iter().position(over) {
+            let sending = self.sending.remove(at);
             self.end(&sending, history, io);
         }
         if stale {
@@ -284,6 +331,9 @@ impl Producer {
             io.core.note(who, "acked", [offset, u64::from(epoch)], || {
                 format!("{} at {offset} in epoch {epoch}", sending.partition)
             });
+            if self.sending.iter().any(|next| next.partition == sending.partition) {
+                self.try_all(history, io);
+            }
             return;
         }
         let sending = &mut self.sending[at];
@@ -293,6 +343,10 @@ impl Producer {
         io.core.note(Who::Client(self.caller.id), "not acked", [0, 0], || {
             format!("{}: {reply:?}", sending.partition)
         });
+        if std::mem::take(&mut sending.is_pipelined) {
+            // The previous batch may explain any error.
+            return self.refresh(io);
+        }
         sending.is_miscounted |= sending.number.is_some() && is_about_numbers(&reply);
         let may_repeat = !indeterminate || self.retries != Retries::Never;
         if reply.is_retriable() && may_repeat && !sending.is_miscounted {
@@ -307,6 +361,11 @@ impl Producer {
     }
 
     fn end(&mut self, sending: &Sending, history: &mut History, io: &mut ClientIo<'_>) {
+        // Two batches that were in flight together are abandoned together.
+        let other = self.sending.iter().position(|it| it.partition == sending.partition);
+        if let Some(other) = other.map(|at| self.sending.remove(at)) {
+            self.end(&Sending { maybe_written: true, ..other }, history, io);
+        }
         if let Some(number) = sending.number {
             let is_over = sending.maybe_written || sending.is_miscounted;
             self.numbers.give_up(sending.partition, number, is_over);

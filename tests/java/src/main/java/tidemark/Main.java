@@ -15,6 +15,7 @@ public final class Main {
             Map.entry("classic-group", new Handover("classic")),
             Map.entry("consumer-group", new Handover("consumer")),
             Map.entry("feed", new Feed()),
+            Map.entry("first-batches", new FirstBatches()),
             Map.entry("follow", new Follow()),
             Map.entry("groups", new Groups()),
             Map.entry("instances", new Instances()),
