@@ -249,16 +249,21 @@ impl Producers {
             == last.and_then(|batch| batch.last_sequence.checked_add(1)).unwrap_or(0)
     }
 
-    /// Whether an unknown producer begins above sequence number 0, with a batch that is not known to be
-    /// a retry. Either its state was lost or has expired, or its first batch has yet to arrive.
+    /// Whether an unknown producer begins above sequence number 0, outside a transaction. Either its state
+    /// was lost or has expired, or its first batch has yet to arrive.
     pub(crate) fn may_lack_predecessor(&self, header: &BatchHeader) -> bool {
         header.producer_id >= 0
             && header.base_sequence > 0
+            && !header.is_transactional()
             && self.states.producer(header.producer_id).is_none()
-            && !self.limit.is_first_refused(header)
     }
 
-    /// Notes that such a batch was refused. Without memory for the note, its retry is refused too.
+    /// See [`Limit::refused_ms`].
+    pub(crate) fn refused_ms(&self, header: &BatchHeader) -> Option<u64> {
+        self.limit.refused_ms(header)
+    }
+
+    /// Notes that a batch was refused. Without memory for the note, its retry is refused too.
     pub(crate) fn await_retry(&mut self, header: &BatchHeader, now_ms: u64) {
         self.limit.note_refusal(header, now_ms);
     }

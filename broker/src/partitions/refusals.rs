@@ -99,13 +99,19 @@ impl Refusals {
 impl Received {
     /// Whether an earlier batch of the producer in this partition may still have to be sent again.
     pub(super) fn follows_refusal(&self, now_ms: u64) -> bool {
+        self.earlier_refusal_ms(now_ms).is_some()
+    }
+
+    /// The latest time at which such a batch may have been refused.
+    pub(super) fn earlier_refusal_ms(&self, now_ms: u64) -> Option<u64> {
         if now_ms >= self.refusals.until_ms.load(Relaxed) {
-            return false;
+            return None;
         }
         let recent = self.refusals.recent();
-        let is_before =
-            |(it, until_ms): &(BatchId, u64)| now_ms < *until_ms && it.is_before(self.batch);
-        now_ms < recent.incomplete_until_ms || recent.batches.iter().any(is_before)
+        let earlier = recent.batches.iter().filter(|(it, _)| it.is_before(self.batch));
+        let until_ms =
+            earlier.map(|(_, until_ms)| *until_ms).fold(recent.incomplete_until_ms, u64::max);
+        (now_ms < until_ms).then(|| until_ms - IN_FLIGHT_MS)
     }
 
     /// Notes that the batch has failed. Returns the error for the client.

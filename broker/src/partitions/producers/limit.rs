@@ -167,10 +167,10 @@ impl Limit {
         has_room
     }
 
-    /// Whether this is a retry of the first batch of its producer that was refused here.
-    pub(super) fn is_first_refused(&self, header: &BatchHeader) -> bool {
-        let first = self.refused.get(&(header.producer_id, header.producer_epoch));
-        first.is_some_and(|first| first.sequence == header.base_sequence)
+    /// When this batch was last refused here, unless an earlier one of its producer was refused too.
+    pub(super) fn refused_ms(&self, header: &BatchHeader) -> Option<u64> {
+        let first = self.refused.get(&(header.producer_id, header.producer_epoch))?;
+        (first.sequence == header.base_sequence).then(|| first.until_ms - IN_FLIGHT_MS)
     }
 
     /// The limit of the whole broker.

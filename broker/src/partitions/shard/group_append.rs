@@ -77,7 +77,10 @@ impl Partition {
         let AppendRequest { acks, leader_epoch, .. } = group[0];
         let disk = self.disk_state(context);
         let Ok(epoch) = self.may_append(disk, acks, leader_epoch, context) else { return };
-        if group.iter().any(|one| self.needs_retry(one) || self.would_overtake(one, context)) {
+        if group
+            .iter()
+            .any(|one| self.needs_retry(one, context) || self.would_overtake(one, context))
+        {
             return;
         }
         let mut batches = Vec::with_capacity(group.len());

@@ -270,7 +270,7 @@ impl Partition {
                 format!("{name} ends at {log_end}, not at {expected}: another writer appended");
             return Err(Failure::new(ErrorCode::InvalidUpdateVersion, message));
         }
-        if self.needs_retry(produce) {
+        if self.needs_retry(produce, context) {
             self.producers.await_retry(&produce.batches[0].header, context.now_ms);
             return Ok(Taken::Deferred);
         }
@@ -294,17 +294,27 @@ impl Partition {
     }
 
     /// Whether only a retry can show that the request does not overtake its producer's first batch.
-    /// A transaction needs none, because it cannot commit without that batch.
-    pub(super) fn needs_retry(&self, produce: &AppendRequest) -> bool {
-        produce.orders_retries
-            && produce.transactional_id.is_none()
-            && self.producers.may_lack_predecessor(&produce.batches[0].header)
+    pub(super) fn needs_retry(&self, produce: &AppendRequest, context: &ShardContext) -> bool {
+        let header = &produce.batches[0].header;
+        if !self.producers.may_lack_predecessor(header) {
+            return false;
+        }
+        let earlier_ms =
+            produce.received.as_ref().and_then(|it| it.earlier_refusal_ms(context.now_ms));
+        match self.producers.refused_ms(header) {
+            // Earlier batches are retried first. If none has failed again, none is missing.
+            Some(refused_ms) => earlier_ms.is_some_and(|it| it >= refused_ms),
+            None => produce.orders_retries || earlier_ms.is_some(),
+        }
     }
 
-    /// Whether the request skips sequence numbers that a refused batch may still fill.
+    /// Whether the request skips sequence numbers that a refused batch may still fill, in the cases that
+    /// [`Self::needs_retry`] does not cover: in a transaction, or after a mirror's promotion.
     pub(super) fn would_overtake(&self, produce: &AppendRequest, context: &ShardContext) -> bool {
+        let header = &produce.batches[0].header;
         produce.received.as_ref().is_some_and(|it| it.follows_refusal(context.now_ms))
-            && !self.producers.is_next(&produce.batches[0].header)
+            && !self.producers.is_next(header)
+            && !self.producers.may_lack_predecessor(header)
     }
 
     /// Appends admitted batches. Returns their base offset.

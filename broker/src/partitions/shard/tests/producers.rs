@@ -116,7 +116,7 @@ fn no_batch_overtakes_the_refused_first_batch_of_a_producer() {
     pair.lead(2, 1, &[1, 2]);
     assert_eq!(send(&mut pair, &[0]), [Err(ErrorCode::NotLeader)]);
     pair.lead(1, 2, &[1, 2]);
-    assert_eq!(send(&mut pair, &[1, 2]), [Err(ErrorCode::OutOfOrderSequence); 2]);
+    assert_eq!(send(&mut pair, &[1, 2]), [Err(ErrorCode::NotReady); 2]);
     assert_eq!(send(&mut pair, &[0, 1, 2]), [Ok(0), Ok(1), Ok(2)]);
 }
 
@@ -136,6 +136,31 @@ fn a_forgotten_producer_continues_with_the_retry_of_its_oldest_batch() {
         assert_eq!(pair.pipeline_on_new_connection(&[sequence]), [Err(ErrorCode::NotReady)]);
     }
     assert_eq!(pair.pipeline_on_new_connection(&[40, 41, 42]), [Ok(0), Ok(1), Ok(2)]);
+}
+
+#[test]
+fn a_retry_waits_only_if_an_earlier_batch_may_have_failed_again() {
+    // The refusals are of this partition, or of more others than a connection can remember.
+    for (partitions, orders_retries) in
+        [(0..1, true), (0..1, false), (1..300, true), (1..300, false)]
+    {
+        let (mut pair, refusals) = (Pair::new(), Refusals::new(Protocol::Kafka));
+        pair.lead(1, 1, &[1, 2]);
+        let (earlier, _) = pair.request(1, numbered(0, 3, 1), Acks::All);
+        for _ in 0..2 {
+            for distance in partitions.clone() {
+                let mut id = earlier.partition;
+                id.partition += distance;
+                let received =
+                    refusals.receive((TopicHash::of(&"orders"), id), &earlier.batches[0].header);
+                received.unwrap().failed(Failure::new(ErrorCode::NotLeader, ""), pair.now_ms());
+            }
+            pair.wait_ms(1);
+            assert_eq!(pair.pipeline(&refusals, orders_retries, &[9]), [Err(ErrorCode::NotReady)]);
+            pair.wait_ms(1);
+        }
+        assert_eq!(pair.pipeline(&refusals, orders_retries, &[9, 10]), [Ok(0), Ok(1)]);
+    }
 }
 
 #[test]
