@@ -441,6 +441,7 @@ impl Producers {
         // Compaction may have merged empty batches with some that are known already.
         if header.base_offset >= self.states.next_offset() {
             self.states.replay(&header, content(batch));
+            self.limit.forget_refusal(&header);
             if is_barrier(batch) {
                 match kept_by_barrier(batch) {
                     Some(kept_from) => self.states.carry_producers_over(kept_from),

@@ -167,6 +167,13 @@ impl Limit {
         has_room
     }
 
+    /// Makes room for another producer's refusal, because the log now has a batch of this one.
+    pub(super) fn forget_refusal(&mut self, header: &BatchHeader) {
+        if self.refused.remove(&(header.producer_id, header.producer_epoch)).is_some() {
+            self.memory.refused_count.fetch_sub(1, Relaxed);
+        }
+    }
+
     /// When this batch was last refused here, unless an earlier one of its producer was refused too.
     pub(super) fn refused_ms(&self, header: &BatchHeader) -> Option<u64> {
         let first = self.refused.get(&(header.producer_id, header.producer_epoch))?;
@@ -186,8 +193,7 @@ impl Limit {
         (committed, end): (Offset, Offset),
     ) {
         let notes = self.refused.len();
-        self.refused
-            .retain(|(id, _), note| now_ms < note.until_ms && states.producer(*id).is_none());
+        self.refused.retain(|_, note| now_ms < note.until_ms);
         self.memory.refused_count.fetch_sub(notes - self.refused.len(), Relaxed);
 
         let (idle_ms, limit_bytes) = (self.memory.idle_ms, self.memory.share.limit_bytes);
@@ -255,9 +261,10 @@ impl Drop for Limit {
 #[cfg(test)]
 mod tests {
     use tidemark_coordinator::producer_state::Content;
-    use tidemark_protocol::batch::{BatchBuilder, Compression, with_producer};
+    use tidemark_protocol::batch::{Batch, BatchBuilder, Compression, with_producer};
 
     use super::*;
+    use crate::partitions::producers::Producers;
 
     const IDLE_MS: u64 = 600_000;
     /// Every batch has the timestamp 0, which is long ago.
@@ -269,9 +276,13 @@ mod tests {
     }
 
     fn header(producer_id: i64, sequence: i32) -> BatchHeader {
+        batch(producer_id, sequence).header
+    }
+
+    fn batch(producer_id: i64, sequence: i32) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(0, None, None, &[]);
-        BatchHeader::parse(&with_producer(&builder.build().unwrap(), producer_id, 0, sequence))
+        Batch::parse(&mut with_producer(&builder.build().unwrap(), producer_id, 0, sequence))
             .unwrap()
     }
 
@@ -339,6 +350,18 @@ mod tests {
         assert!(!leader.admits(100, 6, IN_FLIGHT_MS) && leader.admits(100, 5, IN_FLIGHT_MS));
         leader.maintain(IN_FLIGHT_MS);
         assert!(leader.admits(100, 6, IN_FLIGHT_MS) && leader.admits(102, 9, IN_FLIGHT_MS));
+    }
+
+    #[test]
+    fn an_appended_retry_makes_room_for_the_next_refusal() {
+        // There is memory for one note.
+        let mut producers = Producers::new(memory(4), 0);
+        for (id, offset) in [(100, 0), (101, 1)] {
+            let retried = batch(id, 5);
+            producers.await_retry(&retried.header, 7);
+            assert_eq!(producers.refused_ms(&retried.header), Some(7));
+            producers.appended(&[retried], offset);
+        }
     }
 
     #[test]
