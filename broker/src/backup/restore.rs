@@ -17,6 +17,8 @@ mod source;
 mod topic_defaults;
 mod topics;
 
+use std::time::Duration;
+
 use tidemark_bucket::{Bucket, Catalog, CatalogTopic, Cut};
 use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs,
@@ -27,6 +29,7 @@ use tokio::sync::Semaphore;
 use self::{report::Report, source::Source};
 use crate::{
     access::CLUSTER,
+    background::readiness::reach_active_controller,
     bucket::{GROUPS_TOPIC, Timing},
     inventory::State,
     service::{Guarded, audit, timeout},
@@ -35,6 +38,8 @@ use crate::{
 /// Most topics in a page of the plan, and in one step.
 const TOPICS_MAX: usize = 1_000;
 const PARTITIONS_IN_FLIGHT: usize = 64;
+/// Enough for several elections.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One step in progress.
 struct Restore<'a> {
@@ -70,6 +75,7 @@ async fn restore_step(
     let (broker, bucket, request) = (&broker, &handle.bucket, &request);
     let restoring = async {
         broker.await_current(request.timeout_ms).await?;
+        await_latest_metadata(broker, request).await?;
         let report = &Report::new(request);
         let Source { cluster_id, catalog, cut } =
             &source::find(broker, bucket, request, report).await?;
@@ -96,6 +102,21 @@ async fn restore_step(
             ErrorCode::Timeout,
             "the restore has not finished; run it again to resume",
         ))
+    })
+}
+
+/// Each step decides from the metadata what is restored already, and another node may have run the step
+/// before it. With older metadata, it would skip a topic's offsets, or replace a user's new password.
+async fn await_latest_metadata(broker: &Guarded, request: &RestoreRequest) -> Result<(), Failure> {
+    // This expires before the step does, so that the client learns the cause.
+    let wait = CONTROLLER_TIMEOUT.min(timeout(request.timeout_ms) / 2);
+    tokio::time::timeout(wait, reach_active_controller(broker)).await.map_err(|_elapsed| {
+        let message = format!(
+            "node {} cannot reach the active controller; check that a majority of the controllers \
+             is running",
+            broker.id
+        );
+        Failure::new(ErrorCode::Timeout, message)
     })
 }
 

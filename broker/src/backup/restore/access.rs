@@ -1,4 +1,4 @@
-//! Restores quotas, users and ACLs. What this cluster has already is kept.
+//! Restores quotas, users and ACLs. The users and ACLs that this cluster has already are kept.
 
 use std::collections::BTreeMap;
 

@@ -33,7 +33,6 @@ use crate::{
     cluster::peers::pause,
     service::{
         Guarded,
-        cluster::topic_defaults::latest_image,
         find_coordinator::known_coordinator,
         groups::offsets::{commit_offsets, fetch_offsets_anywhere},
         transactions::join::is_worth_another_try,
@@ -71,9 +70,7 @@ pub(super) async fn restore(
     only: Option<TopicId>,
     response: &mut RestoreResponse,
 ) -> Result<(), Failure> {
-    // Another node may have restored the topics. With older metadata, their offsets would be skipped.
-    let image = latest_image(restore.broker, restore.request.timeout_ms).await?;
-    let at_ms = restore.request.at_ms;
+    let (image, at_ms) = (restore.broker.image(), restore.request.at_ms);
     let wanted = restore.catalog.topics.iter().filter(|it| only.is_none_or(|id| id == it.id));
     let targets = wanted.clone().filter_map(|it| {
         let (id, is_deleted) = (restored_as(&image, &it.name, it.id)?, it.deleted_ms.is_some());

@@ -30,7 +30,7 @@ pub(super) async fn find(
     report: &Report,
 ) -> Result<Source, Failure> {
     let (cluster_id, Intact { document, damage, .. }) = choose(node, bucket, request).await?;
-    let Some((catalog, _)) = document else {
+    let Some((mut catalog, _)) = document else {
         return Err(damage.expect("a cluster without a catalog is not chosen").into());
     };
     if let Some(damage) = damage {
@@ -54,7 +54,22 @@ pub(super) async fn find(
         report
             .warn("an earlier release wrote this backup, so it has only the topics' last settings");
     }
+    if is_own {
+        add_recent_deletions(node, &mut catalog);
+    }
     Ok(Source { cluster_id, catalog, cut })
+}
+
+/// The tombstones of a deleted topic's offsets can reach the bucket before the catalog records the
+/// deletion. The restore would then take them for deletions by the groups, and restore no offsets.
+fn add_recent_deletions(node: &Node, catalog: &mut Catalog) {
+    let (image, now_ms) = (node.image(), node.clock.wall_ms());
+    // A newer catalog has all deletions that this node knows, and may have topics that it does not know.
+    if catalog.metadata_index < image.metadata_index() {
+        for topic in catalog.topics.iter_mut().filter(|it| image.topic_by_id(it.id).is_none()) {
+            topic.deleted_ms.get_or_insert(now_ms);
+        }
+    }
 }
 
 async fn choose(

@@ -10,10 +10,7 @@ use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
 use super::{Restore, leader_racks};
 use crate::{
     audit::Action,
-    service::{
-        audit::cluster::CLUSTER_NAME,
-        cluster::topic_defaults::{commit, latest_image},
-    },
+    service::{audit::cluster::CLUSTER_NAME, cluster::topic_defaults::commit},
 };
 
 /// Names the defaults in the plan, which a dry run shows too.
@@ -36,7 +33,7 @@ pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
     if restore.is_own_backup() || theirs.is_empty() {
         return Ok(());
     }
-    let image = latest_image(broker, request.timeout_ms).await?;
+    let image = broker.image();
     let (mut changes, here) = (settings::SettingChanges::new(), image.topic_defaults());
     let mut theirs = theirs.clone();
     leader_racks::adapt(restore, &image, "the set of topic defaults", &mut theirs);

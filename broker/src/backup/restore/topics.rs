@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     backup::purge,
-    service::{cluster::topic_defaults::latest_image, refuse_internal, require_disk, timeout},
+    service::{refuse_internal, require_disk, timeout},
 };
 
 /// The source may have allocated producer ids after its last catalog. Its producers may still be
@@ -90,8 +90,6 @@ pub(super) async fn create_all(
     restore: &Restore<'_>,
     topics: &[(TopicId, String)],
 ) -> Result<Vec<BackupTopic>, Failure> {
-    // Their own settings depend on the current defaults.
-    latest_image(restore.broker, restore.request.timeout_ms).await?;
     let created = for_all(restore, topics, true).await?;
     let index = restore.broker.image().metadata_index();
     // An error means that the broker is stopping, and the topics exist all the same.
@@ -127,8 +125,7 @@ async fn one(
     let (Restore { broker, request, report, .. }, image) = (restore, restore.broker.image());
     let mut shown = shown(&image, source, name);
     if shown.is_name_taken {
-        let message = format!("topic {} already exists; restore under another name", quote(name));
-        return Err(Failure::new(ErrorCode::TopicExists, message));
+        return Err(name_taken(restore, &image, name));
     }
     check_topic_name(name)?;
     refuse_internal(name, "restored")?;
@@ -177,6 +174,17 @@ async fn one(
         create(restore, (id, &shown), given, outlines.iter().map(tiering).collect()).await?;
     }
     Ok(Restored { shown, complete_ms: outlines.iter().filter_map(|it| it.complete_ms).min() })
+}
+
+/// Once a restored topic is backed up, its name no longer stands for the deleted one.
+fn name_taken(restore: &Restore<'_>, image: &Image, name: &str) -> Failure {
+    let mut namesakes =
+        restore.catalog.topics.iter().filter(|it| it.name == name && !it.is_expired);
+    let origin = namesakes.find(|it| restored_as(image, name, it.id).is_some());
+    let resume = origin.map(|it| format!(", or resume its restore by giving the id {}", it.id));
+    let (name, resume) = (quote(name), resume.unwrap_or_default());
+    let message = format!("topic {name} already exists; restore under another name{resume}");
+    Failure::new(ErrorCode::TopicExists, message)
 }
 
 /// Fails if the topic's first manifests are so old that they may have been purged as abandoned.

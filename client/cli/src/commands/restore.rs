@@ -1,6 +1,7 @@
 //! `tidemark cluster restore` and `tidemark topic restore`: restore from the brokers' bucket, in steps
 //! that can all be repeated.
 
+mod catch_up;
 mod downloads;
 mod report;
 
@@ -306,6 +307,12 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     }
     warn_of_fewer_replicas(&planned);
     restore.survey(&planned).await?;
+    if with_groups.is_some()
+        && planned.iter().any(|topic| topic.is_deleted)
+        && restore.admin.metadata(Some(Vec::new())).await?.cluster_id == restore.report.source
+    {
+        catch_up::await_offsets(&restore.admin, &mut restore.report).await;
+    }
     restore.topics(&planned).await?;
     if with_groups.is_some() && !restore.report.topics.is_empty() {
         restore.groups(with_groups).await?;
