@@ -31,6 +31,11 @@ fn the_registry_keeps_its_contract_and_is_taken_over_with_its_ids() -> Result<()
 }
 
 #[test]
+fn a_permanent_deletion_does_not_fail_concurrent_registry_requests() -> Result<()> {
+    run(&["deletions"])
+}
+
+#[test]
 fn records_are_encoded_decoded_and_validated_by_schema() -> Result<()> {
     run(&["readable"])
 }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        RegistryCall, RegistryRequest, RegistryResponse, SchemaDefinition, SettingsChange,
-        StoredSchema, VersionFilter, Versions,
+        RegistryCall, RegistryRequest, RegistryResponse, SchemaDefinition, SchemaKey,
+        SettingsChange, StoredSchema, VersionFilter, Versions,
     },
     subject,
 };
@@ -104,10 +104,10 @@ impl Call<'_> {
                 self.look_up(subject, definition, normalize, deleted).await
             }
             RegistryCall::Check { subject, definition, against, .. } => {
-                self.check(subject, definition, against).await
+                self.repeat(|| self.check(subject.clone(), definition.clone(), against)).await
             }
             RegistryCall::Register { subject, definition, normalize } => {
-                self.register(subject, definition, normalize).await
+                self.repeat(|| self.register(&subject, definition.clone(), normalize)).await
             }
             RegistryCall::Import { subject, definition, import } => {
                 self.import(subject, definition, import).await
@@ -122,6 +122,33 @@ impl Call<'_> {
                 Ok(response)
             }
             call => self.direct(call).await,
+        }
+    }
+
+    /// Starts a call again, until the deadline, whenever its subject has changed between two steps.
+    async fn repeat<F>(&self, attempt: impl Fn() -> F) -> Result<RegistryResponse, Failure>
+    where
+        F: Future<Output = Result<RegistryResponse, Failure>>,
+    {
+        loop {
+            match Box::pin(attempt()).await {
+                Err(failure)
+                    if failure.code == ErrorCode::RegistryChanged
+                        && Instant::now() < self.deadline => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// The schema of a version that an earlier step has listed, and that may have been deleted since.
+    async fn listed_schema(&self, subject: &str, id: u32) -> Result<Arc<StoredSchema>, Failure> {
+        let context = subject::context_of(subject);
+        match self.broker.registry.schema(SchemaKey::Id(id), context, self.deadline).await {
+            Err(failure) if failure.code == ErrorCode::UnknownSchema => {
+                let message = format!("schema {id} of {subject:?} was just deleted; try again");
+                Err(Failure::new(ErrorCode::RegistryChanged, message))
+            }
+            outcome => outcome,
         }
     }
 

@@ -1,12 +1,14 @@
 //! The routes that list. All of them take `offset` and `limit`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use serde::Serialize;
 use serde_json::Value;
 use tidemark_api::Target;
+use tidemark_formats::confluent::SchemaBody;
 use tidemark_protocol::{
-    messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
+    ErrorCode, Failure,
+    messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},
     subject::{self, DEFAULT_CONTEXT, context_of},
 };
 
@@ -22,11 +24,24 @@ const ANY_CONTEXT: &str = ":*:";
 /// Most entries in a list of whole schemas, as in Confluent's registry.
 const SCHEMAS_MAX: usize = 1_000;
 const LIST_BYTES_MAX: usize = 16 << 20;
+const ATTEMPTS_MAX: usize = 100;
 
 #[derive(Serialize)]
 struct SubjectVersion {
     subject: String,
     version: u32,
+}
+
+/// The schemas that a request has read. Its later attempts read only new ones, so they are unlikely
+/// to meet another deletion.
+#[derive(Default)]
+struct Bodies {
+    by_version: BTreeMap<(String, u32, u32), SchemaBody>,
+    bytes: usize,
+}
+
+fn key(version: &SchemaVersion) -> (String, u32, u32) {
+    (version.subject.clone(), version.version, version.id)
 }
 
 fn too_large() -> Error {
@@ -41,26 +56,58 @@ fn too_large() -> Error {
 
 impl Exchange<'_> {
     pub(super) async fn list_subjects(&mut self) -> Outcome {
+        let _turn = self.lists.acquire().await;
         let versions = self.by_prefix(true, usize::MAX).await?;
         Ok(json(&versions.into_iter().map(|it| it.subject).collect::<Vec<_>>()))
     }
 
+    /// Lists again if a version is deleted permanently before its schema is read. Skipping it would
+    /// shorten a page, or hide a subject from `latestOnly`.
     pub(super) async fn list_schemas(&mut self) -> Outcome {
-        let latest_only = self.target.flag("latestOnly")?;
-        let (versions, mut bodies, mut bytes) =
-            (self.by_prefix(latest_only, SCHEMAS_MAX).await?, Vec::new(), 0);
-        let _turn = self.lists.acquire().await;
+        let (mut read, _turn) = (Bodies::default(), self.lists.acquire().await);
+        for _ in 0..ATTEMPTS_MAX {
+            let latest_only = self.target.flag("latestOnly")?;
+            let versions = self.by_prefix(latest_only, SCHEMAS_MAX).await?;
+            if self.read_missing(&versions, &mut read).await? {
+                let bodies = versions.iter().map(|it| &read.by_version[&key(it)]);
+                return Ok(json(&bodies.collect::<Vec<_>>()));
+            }
+            // The attempt has taken the parameters.
+            self.target = Target::parse(&self.parts.uri)?;
+        }
+        let message = "schemas are deleted faster than they can be listed; try again";
+        Err(Failure::new(ErrorCode::RegistryChanged, message).into())
+    }
+
+    /// Returns whether `read` now has all of `versions`.
+    async fn read_missing(
+        &mut self,
+        versions: &[SchemaVersion],
+        read: &mut Bodies,
+    ) -> Result<bool, Error> {
+        let mut is_complete = true;
         for version in versions {
-            let stored = self
-                .stored(SchemaKey::Id(version.id), context_of(&version.subject).to_owned())
-                .await?;
-            bytes += stored.definition.bytes();
-            if bytes > LIST_BYTES_MAX {
+            let Entry::Vacant(entry) = read.by_version.entry(key(version)) else { continue };
+            let Some(stored) = self.schema_of(version).await? else {
+                is_complete = false;
+                continue;
+            };
+            read.bytes += stored.definition.bytes();
+            if read.bytes > LIST_BYTES_MAX {
                 return Err(too_large());
             }
-            bodies.push(self.describe(Some(version), stored).await?);
+            entry.insert(self.describe(Some(version.clone()), stored).await?);
         }
-        Ok(json(&bodies))
+        Ok(is_complete)
+    }
+
+    /// `None` if the version has been deleted permanently since it was listed.
+    async fn schema_of(&self, version: &SchemaVersion) -> Result<Option<StoredSchema>, Error> {
+        match self.stored(SchemaKey::Id(version.id), context_of(&version.subject).to_owned()).await
+        {
+            Err(error) if error.is_not_found() => Ok(None),
+            outcome => outcome.map(Some),
+        }
     }
 
     pub(super) async fn list_versions(&mut self, name: &str) -> Outcome {
@@ -77,7 +124,7 @@ impl Exchange<'_> {
             })
             .await?;
         }
-        let versions = self.list(VersionFilter::Subject(subject), usize::MAX, |_| true).await?;
+        let versions = self.list(VersionFilter::Subject(subject), |_| true).await?;
         Ok(json(&versions.iter().map(|it| it.version).collect::<Vec<_>>()))
     }
 
@@ -92,11 +139,9 @@ impl Exchange<'_> {
             keys.iter().zip(&values).all(|(key, value)| metadata["properties"][key] == *value)
         };
         let subject = self.subject(name);
-        let versions =
-            self.list(VersionFilter::Subject(subject.clone()), usize::MAX, |_| true).await?;
+        let versions = self.list(VersionFilter::Subject(subject.clone()), |_| true).await?;
         for version in versions.into_iter().rev() {
-            let stored =
-                self.stored(SchemaKey::Id(version.id), context_of(&subject).to_owned()).await?;
+            let Some(stored) = self.schema_of(&version).await? else { continue };
             if stored.definition.metadata.as_deref().is_some_and(has_all) {
                 return Ok(json(&self.describe(Some(version), stored).await?));
             }
@@ -112,7 +157,7 @@ impl Exchange<'_> {
         let is_new = |it: &SchemaVersion| {
             with_versions || std::mem::replace(&mut last, it.subject.clone()) != it.subject
         };
-        let versions = self.list(filter, usize::MAX, is_new).await?.into_iter();
+        let versions = self.list(filter, is_new).await?.into_iter();
         Ok(if with_versions {
             json(
                 &versions
@@ -135,7 +180,7 @@ impl Exchange<'_> {
             .await?;
         let version = found.versions.first().map_or(0, |it| it.version);
         let (filter, mut ids) = (VersionFilter::Referencing { subject, version }, BTreeSet::new());
-        let versions = self.list(filter, usize::MAX, |it| ids.insert(it.id)).await?;
+        let versions = self.list(filter, |it| ids.insert(it.id)).await?;
         Ok(json(&versions.iter().map(|it| it.id).collect::<BTreeSet<_>>()))
     }
 
@@ -146,7 +191,7 @@ impl Exchange<'_> {
         Ok(json(&["."].into_iter().chain(named).skip(offset).take(limit).collect::<Vec<_>>()))
     }
 
-    /// Without a prefix, lists all contexts.
+    /// Without a prefix, lists all contexts. The caller holds a permit of `lists`.
     async fn by_prefix(
         &mut self,
         latest_only: bool,
@@ -162,11 +207,20 @@ impl Exchange<'_> {
             let (context, its) = subject::split(&it.subject);
             its.starts_with(name) && (context.is_empty() || !is_default_only)
         };
-        self.list(VersionFilter::Prefix { prefix, latest_only }, count_max, matches).await
+        self.select(VersionFilter::Prefix { prefix, latest_only }, count_max, matches).await
+    }
+
+    async fn list(
+        &mut self,
+        filter: VersionFilter,
+        matches: impl FnMut(&SchemaVersion) -> bool,
+    ) -> Result<Vec<SchemaVersion>, Error> {
+        let _turn = self.lists.acquire().await;
+        self.select(filter, usize::MAX, matches).await
     }
 
     /// The versions that the parameters `deleted`, `deletedOnly`, `offset` and `limit` select.
-    async fn list(
+    async fn select(
         &mut self,
         filter: VersionFilter,
         count_max: usize,
@@ -174,7 +228,7 @@ impl Exchange<'_> {
     ) -> Result<Vec<SchemaVersion>, Error> {
         let (deleted, deleted_only) =
             (self.target.flag("deleted")?, self.target.flag("deletedOnly")?);
-        let ((mut offset, limit), _turn) = (self.window()?, self.lists.acquire().await);
+        let (mut offset, limit) = self.window()?;
         let (mut versions, mut after, mut bytes) = (Vec::new(), None, 0);
         loop {
             let page = self.call(RegistryCall::List { filter: filter.clone(), after }).await?;

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{
-        Compatibility, RegistryResponse, RegistrySettings, SchemaDefinition, SchemaKey, Versions,
-    },
-    subject::context_of,
+    messages::{Compatibility, RegistryResponse, RegistrySettings, SchemaDefinition, Versions},
 };
 use tidemark_schema::{Policy, Schema};
 use tokio::time::Instant;
@@ -70,8 +67,7 @@ impl Call<'_> {
                     format!("the check of {} versions has not finished; try again", versions.len());
                 return Err(Failure::new(ErrorCode::NotReady, message));
             }
-            let stored =
-                registry.schema(SchemaKey::Id(id), context_of(subject), self.deadline).await?;
+            let stored = self.listed_schema(subject, id).await?;
             let old = match registry.parsed(stored, self.deadline).await {
                 Ok(old) => old,
                 Err(failure) if failure.code.is_retriable() => return Err(failure),

@@ -7,11 +7,9 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
         AddBasis, RegistryCall, RegistryMode, RegistryResponse, SchemaDefinition, SchemaImport,
-        SchemaKey, SchemaType, StoreCall,
+        SchemaType, StoreCall,
     },
-    subject::context_of,
 };
-use tokio::time::Instant;
 
 use super::{Call, compatibility::to_check};
 use crate::registry::Candidate;
@@ -66,24 +64,8 @@ impl Call<'_> {
         Ok(state)
     }
 
-    /// Starts again whenever the subject changes between the check and the write.
+    /// Fails with `RegistryChanged` if the subject changes between the check and the write.
     pub(super) async fn register(
-        &self,
-        subject: String,
-        definition: SchemaDefinition,
-        normalize: bool,
-    ) -> Result<RegistryResponse, Failure> {
-        loop {
-            match Box::pin(self.try_register(&subject, definition.clone(), normalize)).await {
-                Err(failure)
-                    if failure.code == ErrorCode::RegistryChanged
-                        && Instant::now() < self.deadline => {}
-                outcome => return outcome,
-            }
-        }
-    }
-
-    async fn try_register(
         &self,
         subject: &str,
         definition: SchemaDefinition,
@@ -131,11 +113,7 @@ impl Call<'_> {
         state: &RegistryResponse,
     ) -> Result<bool, Failure> {
         let Some((_, id)) = state.live.last() else { return Ok(false) };
-        let latest = self
-            .broker
-            .registry
-            .schema(SchemaKey::Id(*id), context_of(subject), self.deadline)
-            .await?;
+        let latest = self.listed_schema(subject, *id).await?;
         let (own, latest) = (&mut candidate.definition, &latest.definition);
         let mut has_inherited = false;
         for (own, its) in [(&mut own.metadata, &latest.metadata), (&mut own.rules, &latest.rules)] {

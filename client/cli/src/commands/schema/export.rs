@@ -1,8 +1,10 @@
 //! `tidemark schema export`.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tidemark_client::Admin;
+use tidemark_client::{Admin, ErrorCode};
 use tidemark_formats::confluent::{ConfigBody, SchemaBody, format_guid};
 use tidemark_protocol::{
     messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},
@@ -16,6 +18,7 @@ use crate::{
 };
 
 const REQUESTS_IN_FLIGHT: usize = 16;
+const ATTEMPTS_MAX: usize = 100;
 
 /// Print all subjects, ids and compatibility levels as JSON, which `schema import` reads
 #[derive(Debug, Args)]
@@ -26,9 +29,7 @@ pub(crate) struct ExportArgs {}
 
 pub(super) async fn run(admin: &Admin, ExportArgs {}: &ExportArgs) -> Result<Exit, CliError> {
     let mut snapshot = Snapshot::new();
-    let all = VersionFilter::Prefix { prefix: String::new(), latest_only: false };
-    let bodies = stream::iter(admin.schema_versions(all).await?).map(|it| body(admin, it));
-    snapshot.versions = bodies.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+    snapshot.versions = all_versions(admin).await?;
     snapshot.max_ids.extend(admin.registry(RegistryCall::Contexts).await?.contexts);
     loop {
         let after = snapshot.settings.keys().next_back().cloned();
@@ -45,12 +46,48 @@ pub(super) async fn run(admin: &Admin, ExportArgs {}: &ExportArgs) -> Result<Exi
     output::print_bytes(&json).map(|()| Exit::Success)
 }
 
-async fn body(admin: &Admin, version: SchemaVersion) -> Result<SchemaBody, CliError> {
-    let schema = admin.schema(SchemaKey::Id(version.id), context_of(&version.subject)).await?;
+/// Lists again if a version is deleted permanently before its schema is read. Skipping it would not
+/// do, because a version that has been read may reference it.
+async fn all_versions(admin: &Admin) -> Result<Vec<SchemaBody>, CliError> {
+    let key = |it: &SchemaVersion| (it.subject.clone(), it.version, it.id);
+    // Each schema is read once, so later attempts are short and unlikely to meet a deletion.
+    let mut schemas = BTreeMap::new();
+    for _ in 0..ATTEMPTS_MAX {
+        let all = VersionFilter::Prefix { prefix: String::new(), latest_only: false };
+        let versions = admin.schema_versions(all).await?;
+        let unread: Vec<_> = versions.iter().filter(|it| !schemas.contains_key(&key(it))).collect();
+        let reading = stream::iter(&unread).map(|it| schema_of(admin, it));
+        let read: Vec<_> = reading.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+        let is_complete = read.iter().all(Option::is_some);
+        schemas.extend(unread.iter().zip(read).filter_map(|(it, schema)| Some((key(it), schema?))));
+        if is_complete {
+            let bodies = versions.into_iter().map(|it| {
+                let schema = schemas.remove(&key(&it)).expect("each version is listed once");
+                body(it, schema)
+            });
+            return Ok(bodies.collect());
+        }
+    }
+    Err(CliError::error("schemas are deleted faster than the export can read them")
+        .with_hint("try again when the permanent deletions have finished"))
+}
+
+/// `None` if the version has been deleted permanently.
+async fn schema_of(
+    admin: &Admin,
+    version: &SchemaVersion,
+) -> Result<Option<StoredSchema>, CliError> {
+    match admin.schema(SchemaKey::Id(version.id), context_of(&version.subject)).await {
+        Err(error) if error.code() == Some(ErrorCode::UnknownSchema) => Ok(None),
+        outcome => Ok(Some(outcome?)),
+    }
+}
+
+fn body(version: SchemaVersion, schema: StoredSchema) -> SchemaBody {
     let StoredSchema { guid, definition, .. } = schema;
     let mut body = SchemaBody::of(definition);
     (body.version, body.id) = (Some(version.version.into()), Some(version.id.into()));
     (body.subject, body.guid) = (Some(version.subject), Some(format_guid(&guid)));
     body.deleted = version.is_deleted.then_some(true);
-    Ok(body)
+    body
 }
