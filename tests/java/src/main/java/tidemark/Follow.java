@@ -2,6 +2,7 @@ package tidemark;
 
 import java.time.Duration;
 import java.util.List;
+import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
@@ -16,13 +17,29 @@ final class Follow implements Scenario {
         try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(List.of(words.get(0)));
             for (boolean isReady = false; ; ) {
-                consumer.poll(Duration.ofSeconds(1)).forEach(record -> System.out.println("record " + record.value()));
+                poll(consumer).forEach(record -> System.out.println("record " + record.value()));
                 if (!isReady && !consumer.assignment().isEmpty()) {
                     consumer.assignment().forEach(consumer::position);
                     System.out.println("ready");
                     isReady = true;
                 }
             }
+        }
+    }
+
+    /**
+     * Survives a bug of kafka-clients 4.4.0, as "Switching by DNS" advises. On {@code REBOOTSTRAP_REQUIRED} the client closes all its
+     * connections, and then fails on the other responses that it has already received.
+     */
+    private static ConsumerRecords<String, String> poll(KafkaConsumer<String, String> consumer) {
+        try {
+            return consumer.poll(Duration.ofSeconds(1));
+        } catch (IllegalStateException error) {
+            if (!String.valueOf(error.getMessage()).startsWith("There are no in-flight requests")) {
+                throw error;
+            }
+            error.printStackTrace();
+            return ConsumerRecords.empty();
         }
     }
 }
