@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        RegistryCall, RegistryRequest, RegistryResponse, SchemaDefinition, SchemaKey,
-        SettingsChange, StoredSchema, VersionFilter, Versions,
+        RegistryCall, RegistryRequest, RegistryResponse, SchemaDefinition, SettingsChange,
+        StoredSchema, VersionFilter, Versions,
     },
     subject,
 };
@@ -131,24 +131,18 @@ impl Call<'_> {
         F: Future<Output = Result<RegistryResponse, Failure>>,
     {
         loop {
-            match Box::pin(attempt()).await {
-                Err(failure)
-                    if failure.code == ErrorCode::RegistryChanged
-                        && Instant::now() < self.deadline => {}
+            let failure = match Box::pin(attempt()).await {
+                // An earlier step has found the id, so the schema has been deleted since.
+                Err(Failure { code: ErrorCode::UnknownSchema, message }) => {
+                    let message = format!("{message} any more; try again");
+                    Failure::new(ErrorCode::RegistryChanged, message)
+                }
+                Err(failure) if failure.code == ErrorCode::RegistryChanged => failure,
                 outcome => return outcome,
+            };
+            if Instant::now() >= self.deadline {
+                return Err(failure);
             }
-        }
-    }
-
-    /// The schema of a version that an earlier step has listed, and that may have been deleted since.
-    async fn listed_schema(&self, subject: &str, id: u32) -> Result<Arc<StoredSchema>, Failure> {
-        let context = subject::context_of(subject);
-        match self.broker.registry.schema(SchemaKey::Id(id), context, self.deadline).await {
-            Err(failure) if failure.code == ErrorCode::UnknownSchema => {
-                let message = format!("schema {id} of {subject:?} was just deleted; try again");
-                Err(Failure::new(ErrorCode::RegistryChanged, message))
-            }
-            outcome => outcome,
         }
     }
 

@@ -1,60 +1,117 @@
-"""Requests that list versions and then read their schemas, while other clients delete versions permanently."""
+"""Requests that read the registry in several steps, while other clients change it."""
 
+import contextlib
 import json
+import select
+import socket
+import socketserver
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from nodes import Nodes, Site
+from processes import HOST
 
-KEPT = [f"kept-{it:02}" for it in range(30)]
-# It sorts last, so its schemas are read longest after the list.
-CHANGING = "temporary"
-ROUNDS = 15
-
-
-def schema(field: str, stage: str) -> dict[str, Any]:
-    """All of these are compatible with each other."""
-    text = json.dumps({"type": "record", "name": "Order", "fields": [{"name": field, "type": "long", "default": 0}]})
-    return {"schema": text, "metadata": {"properties": {"stage": stage}}}
+KEPT = [f"kept{it:02}" for it in range(20)]
+ROUNDS = 10
+PAGE_VERSIONS = 2000
 
 
-def register_and_delete(nodes: Nodes, prefix: str, stop: threading.Event) -> int:
-    """Returns how many versions it has deleted."""
-    count = 0
-    while not stop.is_set():
-        count += 1
-        body = schema(f"{prefix}{count}", "draft")
-        nodes.http("POST", f"/subjects/{CHANGING}/versions", body).json()
-        version = nodes.http("POST", f"/subjects/{CHANGING}", body).json()["version"]
-        for query in ("", "?permanent=true"):
-            nodes.http("DELETE", f"/subjects/{CHANGING}/versions/{version}{query}").json()
-    return count
+def schema(name: str, field: str = "id", stage: str = "final", references: Sequence[str] = ()) -> dict[str, Any]:
+    """Those of the same name are compatible with each other."""
+    return {
+        "schema": json.dumps({"type": "record", "name": name, "fields": [{"name": field, "type": "long", "default": 0}]}),
+        "metadata": {"properties": {"stage": stage}},
+        "references": [{"name": it, "subject": it, "version": 1} for it in references],
+    }
 
 
-def subjects(versions: list[dict[str, Any]]) -> list[str]:
-    return sorted({it["subject"] for it in versions})
+def register(nodes: Nodes, subject: str, body: dict[str, Any]) -> None:
+    nodes.http("POST", f"/subjects/{subject}/versions", body).json()
+
+
+@contextlib.contextmanager
+def repeatedly(change: Callable[[int], None]) -> Iterator[None]:
+    """Calls `change` with 0, 1, 2 and so on in another thread."""
+    stop = threading.Event()
+
+    def repeat() -> int:
+        count = 0
+        while not stop.is_set():
+            change(count)
+            count += 1
+        return count
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+        assert writer.result() > 0, "the registry did not change"
+
+
+def export(nodes: Nodes) -> list[dict[str, Any]]:
+    versions: list[dict[str, Any]] = json.loads(nodes.cli("schema", "export"))["versions"]
+    referenced = {it["subject"] for version in versions for it in version.get("references", [])}
+    missing = referenced - {it["subject"] for it in versions}
+    assert not missing, f"the export references {missing}, but lacks them"
+    return versions
 
 
 def deletions(site: Site) -> None:
-    every, stop = [*KEPT, CHANGING], threading.Event()
-    with site.nodes("deletions") as nodes, ThreadPoolExecutor() as pool:
-        for index, subject in enumerate(every):
-            nodes.http("POST", f"/subjects/{subject}/versions", schema(f"kept{index}", "final")).json()
-        nodes.http("PUT", f"/config/{CHANGING}", {"compatibility": "FULL_TRANSITIVE"}).json()
-        check = f"/compatibility/subjects/{CHANGING}/versions"
-        reads: list[tuple[Callable[[], Any], Any]] = [
-            (lambda: subjects(json.loads(nodes.cli("schema", "export"))["versions"]), every),
-            (lambda: subjects(nodes.http("GET", "/schemas?deleted=true").json()), every),
-            (lambda: subjects(nodes.http("GET", "/schemas?deleted=true&latestOnly=true&offset=1").json()), every[1:]),
-            (lambda: nodes.http("GET", f"/subjects/{CHANGING}/metadata?key=stage&value=final&deleted=true").json()["version"], 1),
-            (lambda: nodes.http("POST", check, schema("new", "draft")).json()["is_compatible"], True),
-        ]
-        writers = [pool.submit(register_and_delete, nodes, prefix, stop) for prefix in "ab"]
-        try:
-            for read, expected in reads * ROUNDS:
-                assert (found := read()) == expected, f"{found} instead of {expected}"
-        finally:
-            stop.set()
-        assert sum(it.result() for it in writers) > 0, "no version was deleted during the reads"
+    """`orders` gets versions that are deleted permanently, together with a subject that they reference."""
+
+    def change(count: int) -> None:
+        part = f"part{count}"
+        register(nodes, part, schema(part))
+        register(nodes, "orders", schema("orders", part, "draft", [*KEPT, part]))
+        version = nodes.http("GET", "/subjects/orders/versions").json()[-1]
+        for query in ("", "?permanent=true"):
+            for path in (f"orders/versions/{version}", part):
+                nodes.http("DELETE", f"/subjects/{path}{query}").json()
+
+    def lasting(versions: list[dict[str, Any]]) -> list[str]:
+        return sorted({it["subject"] for it in versions if not it["subject"].startswith("part")})
+
+    every, check = [*KEPT, "orders"], "/compatibility/subjects/orders/versions?verbose=true"
+    with site.nodes("deletions") as nodes:
+        for subject in every:
+            register(nodes, subject, schema(subject))
+        with repeatedly(change):
+            for _ in range(ROUNDS):
+                assert lasting(export(nodes)) == every
+                assert lasting(nodes.http("GET", "/schemas?deleted=true&latestOnly=true&offset=1").json()) == every[1:]
+            for _ in range(ROUNDS * 10):
+                resolved = nodes.http("GET", "/schemas?deleted=true&subjectPrefix=orders&format=resolved").json()
+                assert lasting(resolved) == ["orders"]
+                assert nodes.http("GET", "/subjects/orders/metadata?key=stage&value=final&deleted=true").json()["version"] == 1
+                verdict = nodes.http("POST", check, schema("orders", "new")).json()
+                assert verdict["is_compatible"], verdict
+
+
+def paged_export(site: Site) -> None:
+    """After the first page of the list, a version is added to it, and one that references it to the second."""
+    has_changed = threading.Event()
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            with socket.create_connection((HOST, nodes.ports[1])) as broker, contextlib.suppress(ConnectionError):
+                peers = {broker: self.request, self.request: broker}
+                while data := (sender := select.select(list(peers), [], [])[0][0]).recv(1 << 16):
+                    if b"kept0" in data and b"kept1" in data and not has_changed.is_set():
+                        has_changed.set()
+                        register(nodes, "a", schema("part"))
+                        register(nodes, "z", schema("whole", references=["a"]))
+                    peers[sender].sendall(data)
+
+    with socketserver.ThreadingTCPServer((HOST, 0), Relay) as relay:
+        address = f"{HOST}:{relay.server_address[1]}"
+        with site.nodes("paged", advertised_address=address) as nodes:
+            threading.Thread(target=relay.serve_forever, daemon=True).start()
+            nodes.stack.callback(relay.shutdown)
+            nodes.variables["TIDEMARK_BROKERS"] = address
+            for index in range(PAGE_VERSIONS + 1):
+                register(nodes, f"kept{index}", schema("kept"))
+            assert len(export(nodes)) == PAGE_VERSIONS + 3

@@ -1,6 +1,6 @@
 //! The routes that list. All of them take `offset` and `limit`.
 
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::Value;
@@ -32,16 +32,20 @@ struct SubjectVersion {
     version: u32,
 }
 
-/// The schemas that a request has read. Its later attempts read only new ones, so they are unlikely
-/// to meet another deletion.
-#[derive(Default)]
-struct Bodies {
-    by_version: BTreeMap<(String, u32, u32), SchemaBody>,
-    bytes: usize,
-}
+/// The schemas that a request has read, with their sizes. Its later attempts read only new ones, so
+/// they are unlikely to meet another deletion.
+type Bodies = BTreeMap<(String, u32, u32), (SchemaBody, usize)>;
 
 fn key(version: &SchemaVersion) -> (String, u32, u32) {
     (version.subject.clone(), version.version, version.id)
+}
+
+/// `None` if a version, or one that it references, has been deleted permanently since it was listed.
+fn unless_deleted<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
+    match outcome {
+        Err(error) if error.is_not_found() => Ok(None),
+        outcome => outcome.map(Some),
+    }
 }
 
 fn too_large() -> Error {
@@ -69,7 +73,7 @@ impl Exchange<'_> {
             let latest_only = self.target.flag("latestOnly")?;
             let versions = self.by_prefix(latest_only, SCHEMAS_MAX).await?;
             if self.read_missing(&versions, &mut read).await? {
-                let bodies = versions.iter().map(|it| &read.by_version[&key(it)]);
+                let bodies = versions.iter().map(|it| &read[&key(it)].0);
                 return Ok(json(&bodies.collect::<Vec<_>>()));
             }
             // The attempt has taken the parameters.
@@ -85,29 +89,30 @@ impl Exchange<'_> {
         versions: &[SchemaVersion],
         read: &mut Bodies,
     ) -> Result<bool, Error> {
-        let mut is_complete = true;
+        let (mut earlier, mut total_bytes) = (std::mem::take(read), 0);
         for version in versions {
-            let Entry::Vacant(entry) = read.by_version.entry(key(version)) else { continue };
-            let Some(stored) = self.schema_of(version).await? else {
-                is_complete = false;
-                continue;
+            let found = match earlier.remove(&key(version)) {
+                None => unless_deleted(self.body_of(version).await)?,
+                known => known,
             };
-            read.bytes += stored.definition.bytes();
-            if read.bytes > LIST_BYTES_MAX {
+            let Some((body, bytes)) = found else { continue };
+            total_bytes += bytes;
+            if total_bytes > LIST_BYTES_MAX {
                 return Err(too_large());
             }
-            entry.insert(self.describe(Some(version.clone()), stored).await?);
+            read.insert(key(version), (body, bytes));
         }
-        Ok(is_complete)
+        Ok(read.len() == versions.len())
     }
 
-    /// `None` if the version has been deleted permanently since it was listed.
-    async fn schema_of(&self, version: &SchemaVersion) -> Result<Option<StoredSchema>, Error> {
-        match self.stored(SchemaKey::Id(version.id), context_of(&version.subject).to_owned()).await
-        {
-            Err(error) if error.is_not_found() => Ok(None),
-            outcome => outcome.map(Some),
-        }
+    async fn body_of(&mut self, version: &SchemaVersion) -> Result<(SchemaBody, usize), Error> {
+        let stored = self.schema_of(version).await?;
+        let bytes = stored.definition.bytes();
+        Ok((self.describe(Some(version.clone()), stored).await?, bytes))
+    }
+
+    async fn schema_of(&self, version: &SchemaVersion) -> Result<StoredSchema, Error> {
+        self.stored(SchemaKey::Id(version.id), context_of(&version.subject).to_owned()).await
     }
 
     pub(super) async fn list_versions(&mut self, name: &str) -> Outcome {
@@ -141,9 +146,11 @@ impl Exchange<'_> {
         let subject = self.subject(name);
         let versions = self.list(VersionFilter::Subject(subject.clone()), |_| true).await?;
         for version in versions.into_iter().rev() {
-            let Some(stored) = self.schema_of(&version).await? else { continue };
-            if stored.definition.metadata.as_deref().is_some_and(has_all) {
-                return Ok(json(&self.describe(Some(version), stored).await?));
+            let Some(stored) = unless_deleted(self.schema_of(&version).await)? else { continue };
+            if stored.definition.metadata.as_deref().is_some_and(has_all)
+                && let Some(body) = unless_deleted(self.describe(Some(version), stored).await)?
+            {
+                return Ok(json(&body));
             }
         }
         Err(Error::new(SCHEMA_NOT_FOUND, format!("no version of {subject:?} has this metadata")))

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{Compatibility, RegistryResponse, RegistrySettings, SchemaDefinition, Versions},
+    messages::{
+        Compatibility, RegistryResponse, RegistrySettings, SchemaDefinition, SchemaKey, Versions,
+    },
+    subject::context_of,
 };
 use tidemark_schema::{Policy, Schema};
 use tokio::time::Instant;
@@ -67,10 +70,13 @@ impl Call<'_> {
                     format!("the check of {} versions has not finished; try again", versions.len());
                 return Err(Failure::new(ErrorCode::NotReady, message));
             }
-            let stored = self.listed_schema(subject, id).await?;
+            let stored =
+                registry.schema(SchemaKey::Id(id), context_of(subject), self.deadline).await?;
             let old = match registry.parsed(stored, self.deadline).await {
                 Ok(old) => old,
                 Err(failure) if failure.code.is_retriable() => return Err(failure),
+                // The version and one that it references have just been deleted.
+                Err(failure) if failure.code == ErrorCode::UnknownSchema => return Err(failure),
                 Err(Failure { message, .. }) => {
                     return Ok(vec![format!(
                         "version {version} cannot be parsed ({message}); soft-delete it"

@@ -7,8 +7,9 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
         AddBasis, RegistryCall, RegistryMode, RegistryResponse, SchemaDefinition, SchemaImport,
-        SchemaType, StoreCall,
+        SchemaKey, SchemaType, StoreCall,
     },
+    subject::context_of,
 };
 
 use super::{Call, compatibility::to_check};
@@ -113,7 +114,11 @@ impl Call<'_> {
         state: &RegistryResponse,
     ) -> Result<bool, Failure> {
         let Some((_, id)) = state.live.last() else { return Ok(false) };
-        let latest = self.listed_schema(subject, *id).await?;
+        let latest = self
+            .broker
+            .registry
+            .schema(SchemaKey::Id(*id), context_of(subject), self.deadline)
+            .await?;
         let (own, latest) = (&mut candidate.definition, &latest.definition);
         let mut has_inherited = false;
         for (own, its) in [(&mut own.metadata, &latest.metadata), (&mut own.rules, &latest.rules)] {

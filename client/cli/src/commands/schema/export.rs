@@ -1,6 +1,6 @@
 //! `tidemark schema export`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -8,7 +8,7 @@ use tidemark_client::{Admin, ErrorCode};
 use tidemark_formats::confluent::{ConfigBody, SchemaBody, format_guid};
 use tidemark_protocol::{
     messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},
-    subject::context_of,
+    subject::{canonical, context_of, qualified},
 };
 
 use super::snapshot::Snapshot;
@@ -52,6 +52,7 @@ async fn all_versions(admin: &Admin) -> Result<Vec<SchemaBody>, CliError> {
     let key = |it: &SchemaVersion| (it.subject.clone(), it.version, it.id);
     // Each schema is read once, so later attempts are short and unlikely to meet a deletion.
     let mut schemas = BTreeMap::new();
+    let mut missing_before = BTreeSet::new();
     for _ in 0..ATTEMPTS_MAX {
         let all = VersionFilter::Prefix { prefix: String::new(), latest_only: false };
         let versions = admin.schema_versions(all).await?;
@@ -60,16 +61,35 @@ async fn all_versions(admin: &Admin) -> Result<Vec<SchemaBody>, CliError> {
         let read: Vec<_> = reading.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
         let is_complete = read.iter().all(Option::is_some);
         schemas.extend(unread.iter().zip(read).filter_map(|(it, schema)| Some((key(it), schema?))));
-        if is_complete {
-            let bodies = versions.into_iter().map(|it| {
-                let schema = schemas.remove(&key(&it)).expect("each version is listed once");
-                body(it, schema)
-            });
-            return Ok(bodies.collect());
+        if !is_complete {
+            continue;
+        }
+        let entries: Vec<_> = versions.iter().map(|it| (it, &schemas[&key(it)])).collect();
+        // The list comes in pages, so it can lack a version that was added or deleted between two of
+        // them. One that is missing twice is hidden from this user.
+        let missing = missing_references(&entries);
+        if missing.is_subset(&missing_before) {
+            return Ok(entries.into_iter().map(|(it, schema)| body(it, schema)).collect());
+        }
+        missing_before = missing;
+    }
+    Err(CliError::error("the registry changes faster than the export can read it")
+        .with_hint("try again when fewer schemas are being registered and deleted"))
+}
+
+/// The subjects and versions that `entries` reference but do not contain.
+fn missing_references(entries: &[(&SchemaVersion, &StoredSchema)]) -> BTreeSet<(String, u32)> {
+    let mut referenced = BTreeSet::new();
+    for (version, schema) in entries {
+        for reference in &schema.definition.references {
+            let subject = qualified(context_of(&version.subject), &reference.subject);
+            referenced.insert((canonical(&subject).unwrap_or(subject), reference.version));
         }
     }
-    Err(CliError::error("schemas are deleted faster than the export can read them")
-        .with_hint("try again when the permanent deletions have finished"))
+    for (version, _) in entries {
+        referenced.remove(&(version.subject.clone(), version.version));
+    }
+    referenced
 }
 
 /// `None` if the version has been deleted permanently.
@@ -83,11 +103,11 @@ async fn schema_of(
     }
 }
 
-fn body(version: SchemaVersion, schema: StoredSchema) -> SchemaBody {
+fn body(version: &SchemaVersion, schema: &StoredSchema) -> SchemaBody {
     let StoredSchema { guid, definition, .. } = schema;
-    let mut body = SchemaBody::of(definition);
+    let mut body = SchemaBody::of(definition.clone());
     (body.version, body.id) = (Some(version.version.into()), Some(version.id.into()));
-    (body.subject, body.guid) = (Some(version.subject), Some(format_guid(&guid)));
+    (body.subject, body.guid) = (Some(version.subject.clone()), Some(format_guid(guid)));
     body.deleted = version.is_deleted.then_some(true);
     body
 }
