@@ -19,7 +19,7 @@ from pages import browser, starting
 from processes import scenario_directory
 from record_routes import grpcurl, records
 from registry_cases import cases
-from registry_races import deletions, paged_export
+from registry_races import deletions, hidden_reference, paged_export
 from registry_routes import readable, routes
 from rest_proxy import proxy
 from serializers import others, python
@@ -28,7 +28,8 @@ DEADLINE_S = 600
 SCENARIOS = {
     it.__name__: it for it in (routes, readable, records, rights, hosts, limits, browser, failover, python, others, grpcurl)
 }
-SCENARIOS |= {it.__name__: it for it in (starting, cases, deletions, paged_export, proxy, generated, generated_widely, upgraded)}
+SCENARIOS |= {it.__name__: it for it in (starting, cases, proxy, generated, generated_widely, upgraded)}
+SCENARIOS |= {it.__name__: it for it in (deletions, hidden_reference, paged_export)}
 
 
 def run(scenarios: Mapping[str, Callable[[Site], None]], description: str | None) -> None:

@@ -115,3 +115,17 @@ def paged_export(site: Site) -> None:
             for index in range(PAGE_VERSIONS + 1):
                 register(nodes, f"kept{index}", schema("kept"))
             assert len(export(nodes)) == PAGE_VERSIONS + 3
+
+
+def hidden_reference(site: Site) -> None:
+    """A referenced version that ACLs hide is not a race, so the export finishes with a warning."""
+    with site.nodes("hidden", is_secured=True) as nodes:
+        nodes.create_user("admin", "--admin")
+        nodes.create_user("reader", "--consume", "orders", "--group", "reader")
+        for topic, references in (("secret", []), ("orders", ["secret-value"])):
+            nodes.create_topic(topic)
+            nodes.http("POST", f"/subjects/{topic}-value/versions", schema(topic, references=references), user="admin").json()
+        for user in ("admin", "reader"):
+            done = nodes.run("--login", f"{user}/tidemark.toml", "schema", "export", TIDEMARK_SECURITY_DIR="")
+            assert done.returncode == 0, done
+            assert (b'version 1 of "secret-value"' in done.stderr) == (user == "reader"), done

@@ -46,8 +46,8 @@ pub(super) async fn run(admin: &Admin, ExportArgs {}: &ExportArgs) -> Result<Exi
     output::print_bytes(&json).map(|()| Exit::Success)
 }
 
-/// Lists again if a version is deleted permanently before its schema is read. Skipping it would not
-/// do, because a version that has been read may reference it.
+/// Lists again if a version is deleted permanently before its schema is read. It cannot be skipped,
+/// because a version that has been read may reference it.
 async fn all_versions(admin: &Admin) -> Result<Vec<SchemaBody>, CliError> {
     let key = |it: &SchemaVersion| (it.subject.clone(), it.version, it.id);
     // Each schema is read once, so later attempts are short and unlikely to meet a deletion.
@@ -69,6 +69,12 @@ async fn all_versions(admin: &Admin) -> Result<Vec<SchemaBody>, CliError> {
         // them. One that is missing twice is hidden from this user.
         let missing = missing_references(&entries);
         if missing.is_subset(&missing_before) {
+            for (subject, version) in missing {
+                output::note(format_args!(
+                    "warning: the export references version {version} of {subject:?} but does not \
+                     contain it; export as a user whose ACLs allow it to describe that subject"
+                ));
+            }
             return Ok(entries.into_iter().map(|(it, schema)| body(it, schema)).collect());
         }
         missing_before = missing;
