@@ -21,10 +21,12 @@ from confluent_kafka.admin import (
 from events import TOPIC, changes, report, search
 from nodes import PASSWORD, Nodes, Site, basic
 from processes import HOST, PATIENCE_S, environment, reserve_port, wait_until
+from tidemark_client import Client
 from wire import Kafka, array, i8, i16, i32, i64, text
 
 # Another address of the loopback interface, which tells a client from the gateway.
 CLIENT = "127.0.0.9"
+SEARCH_AUDIT = 140
 
 
 def stop(nodes: Nodes, node: int) -> None:
@@ -170,6 +172,11 @@ def restarts(site: Site) -> None:
         nodes.flags = {"audit_retention": "1s"}
         nodes.start(1)
         wait_until("the retention", lambda: "retention has deleted" in " ".join(report(nodes, *since)["gaps"]))
+        with Client(HOST, nodes.ports[1]) as client:
+            # The next page of a search that began before the deletion.
+            everything, next_offset = [0, None, None, None, None, None, 0], 0
+            (_, _, gaps), _ = client.call(SEARCH_AUDIT, [everything, next_offset])
+        assert "retention has deleted events during the search" in gaps, gaps
 
         stop(nodes, 1)
         nodes.flags = {"audit_retention": "8s"}

@@ -68,6 +68,7 @@ pub(crate) async fn search(
 
 const BEFORE_UPGRADE: &str =
     "events from before the cluster reached feature level 4 are only in the logs of the nodes";
+const DELETED_MEANWHILE: &str = "retention has deleted events during the search";
 
 fn was_upgraded(image: &Image) -> bool {
     image.founding_level().is_none_or(|level| level < store::LEVEL)
@@ -146,13 +147,15 @@ pub(super) async fn read_page(
     let (mut page, now_ms) = (SearchAuditResponse::default(), broker.clock.wall_ms());
     let mut next = match request.from {
         Some(from) => from,
-        None => {
+        None => loop {
+            let log_start = view.log_start_offset();
             match find_start(broker, &view, (request.query.since_ms, end), &mut page.gaps).await {
+                Err(_) if view.log_start_offset() > log_start => {}
                 // The scan reaches the corrupt events, and reports them.
-                Err(failure) if failure.code == ErrorCode::CorruptData => view.log_start_offset(),
-                found => found?,
+                Err(failure) if failure.code == ErrorCode::CorruptData => break log_start,
+                found => break found?,
             }
-        }
+        },
     };
     for _ in 0..READS_MAX {
         if next >= end || !page.events.is_empty() {
@@ -160,6 +163,11 @@ pub(super) async fn read_page(
         }
         let read = match read(broker, &view, next, READ_BYTES).await {
             Ok(read) => read,
+            Err(_) if view.log_start_offset() > next => {
+                page.gaps.push(DELETED_MEANWHILE.to_owned());
+                next = view.log_start_offset();
+                continue;
+            }
             Err(failure) => {
                 let ranges = view.reader.quarantined();
                 let last = ranges.iter().find(|it| it.contains(&next)).ok_or(failure)?.end - 1;
