@@ -143,6 +143,21 @@ async fn measure_at(
 
 async fn measure(node: &Node, one: OffsetToMeasure) -> Result<PartitionLag, Failure> {
     let view = node.find_partition(one.partition)?;
+    loop {
+        let log_start_offset = view.log_start_offset();
+        match try_measure(node, &view, one).await {
+            // Retention or a trim may have deleted the first unread record meanwhile.
+            Err(_) if view.log_start_offset() > log_start_offset => {}
+            measured => return measured,
+        }
+    }
+}
+
+async fn try_measure(
+    node: &Node,
+    view: &Arc<PartitionView>,
+    one: OffsetToMeasure,
+) -> Result<PartitionLag, Failure> {
     view.leader_epoch(None)?;
     let high_watermark = view.latest_offset()?;
     let log_start_offset = view.known_log_start_offset()?;
@@ -151,8 +166,8 @@ async fn measure(node: &Node, one: OffsetToMeasure) -> Result<PartitionLag, Fail
         let (written_ms, bytes) = view.estimate_remote(from)?;
         (high_watermark.saturating_sub(from), Some(written_ms), bytes + view.reader.size_bytes())
     } else {
-        let (records, first_unread_ms) = unread(node, &view, from..high_watermark).await?;
-        (records, first_unread_ms, share_of_bytes(&view, records))
+        let (records, first_unread_ms) = unread(node, view, from..high_watermark).await?;
+        (records, first_unread_ms, share_of_bytes(view, records))
     };
     let age_ms = first_unread_ms.map_or(0, |ms| non_negative(node.clock.wall_ms() - ms));
     let image = node.image();
