@@ -222,6 +222,11 @@ fn a_promotion_waits_for_the_trims_of_the_source() -> Result<()> {
 }
 
 #[test]
+fn verify_skips_records_that_the_source_deletes_meanwhile() -> Result<()> {
+    through_relay("trimmed_during_verify")
+}
+
+#[test]
 fn verify_waits_for_the_quota_of_the_source() -> Result<()> {
     through_relay("quota")
 }

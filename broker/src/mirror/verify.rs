@@ -54,15 +54,22 @@ async fn verify_part(
 ) -> Result<VerifyMirrorResponse, Failure> {
     let mut response = VerifyMirrorResponse::default();
     (response.next, response.end) = (from, sides.view.latest_offset()?);
+    // The copy follows the source's log start, so its own must be the older of the two readings.
+    let local_start = sides.view.known_log_start_offset()?;
     let Some(start) = sides.source_start(deadline).await? else { return Ok(response) };
     response.next = from.max(start);
-    if response.next < sides.view.known_log_start_offset()?.min(response.end) {
+    if response.next < local_start.min(response.end) {
         response.difference = Some(response.next);
     }
     if response.next >= response.end || response.difference.is_some() {
         return Ok(response);
     }
-    let Some(part) = sides.read(response.next, deadline).await? else { return Ok(response) };
+    let part = match sides.read(response.next, deadline).await {
+        // The next request finds out whether the source has deleted these records, too.
+        Err(_) if sides.view.log_start_offset() > local_start => None,
+        part => part?,
+    };
+    let Some(part) = part else { return Ok(response) };
     response.next = part.end;
     let comparison = sides.compare(part).await?;
     // Each side compacts on its own schedule.

@@ -138,6 +138,23 @@ def trimmed(pair: Pair) -> None:
     assert copy.cli("consume", "people", "-e").startswith("kept\n")
 
 
+def trimmed_during_verify(pair: Pair) -> None:
+    """The log start of the source is out of date when `verify` learns it."""
+    source, copy, relay = pair.source, pair.copy, pair.relay
+    source.cli("topic", "create", "people")
+    source.produce("people", "deleted", "kept")
+    copy.cli("mirror", "start", "old")
+    copy.await_record("people", "kept")
+
+    def trim() -> None:
+        source.cli("topic", "trim", "people", "--before", "1", "--yes")
+        wait_until("the trim of the copy", lambda: copy.cli("consume", "people", "-e", code=None).startswith("kept\n"))
+
+    relay.before_response[LIST_OFFSETS] = trim
+    [topic] = json.JSONDecoder().raw_decode(copy.cli("mirror", "verify", "old", "-o", "json"))[0]["topics"]
+    assert topic["equal_records"] == 1 and not topic["differences"], topic
+
+
 def quota(pair: Pair) -> None:
     """`verify` takes longer than the timeout of its requests."""
     source, copy = pair.source, pair.copy
@@ -212,7 +229,7 @@ def idle_topics(pair: Pair) -> None:
 
 
 def main() -> None:
-    scenarios = (oldest, recreated, recreated_alike, trimmed, quota, compacted, idle, idle_topics)
+    scenarios = (oldest, recreated, recreated_alike, trimmed, trimmed_during_verify, quota, compacted, idle, idle_topics)
     scenario = {it.__name__: it for it in scenarios}[sys.argv[2]]
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         scenario(Pair(Path(sys.argv[1]).resolve(), Path(directory), stack))

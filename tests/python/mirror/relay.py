@@ -5,6 +5,7 @@ import contextlib
 import socket
 import struct
 import threading
+from collections.abc import Callable
 
 from processes import HOST
 
@@ -30,6 +31,8 @@ class Relay:
         self.requests: collections.Counter[int] = collections.Counter()
         self.passes_fetches, self.holds_fetch, self.evicts = threading.Event(), threading.Event(), threading.Event()
         self.passes_fetches.set()
+        # By API key: what to do once, before the next response is passed on.
+        self.before_response: dict[int, Callable[[], None]] = {}
         self.connections: list[socket.socket] = []
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -60,6 +63,8 @@ class Relay:
                 response = read_frame(broker)
                 if key == API_VERSIONS:
                     self.hide_versions(response, version)
+                if action := self.before_response.pop(key, None):
+                    action()
                 self.bytes[key] += len(request) + len(response)
                 self.requests[key] += 1
                 client.sendall(response)
