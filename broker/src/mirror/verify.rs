@@ -54,7 +54,7 @@ async fn verify_part(
 ) -> Result<VerifyMirrorResponse, Failure> {
     let mut response = VerifyMirrorResponse::default();
     (response.next, response.end) = (from, sides.view.latest_offset()?);
-    // The copy follows the source's log start, so its own must be the older of the two readings.
+    // Read before the source's log start, so that a trim in between does not look like lost records.
     let local_start = sides.view.known_log_start_offset()?;
     let Some(start) = sides.source_start(deadline).await? else { return Ok(response) };
     response.next = from.max(start);
@@ -66,7 +66,11 @@ async fn verify_part(
     }
     let part = match sides.read(response.next, deadline).await {
         // The next request finds out whether the source has deleted these records, too.
-        Err(_) if sides.view.log_start_offset() > local_start => None,
+        Err(Failure { code: ErrorCode::OffsetOutOfRange, .. })
+            if sides.view.log_start_offset() > local_start =>
+        {
+            None
+        }
         part => part?,
     };
     let Some(part) = part else { return Ok(response) };
