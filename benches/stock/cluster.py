@@ -1,4 +1,4 @@
-"""Three-node clusters of Apache Kafka, Tidemark or the stand-in on loopback."""
+"""Clusters of Apache Kafka, Tidemark or the stand-in on loopback. They have three nodes by default."""
 
 import contextlib
 import glob
@@ -20,11 +20,13 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 NODES = (1, 2, 3)
 ADMIN_TIMEOUT = 120
 KAFKA_CLUSTER_ID = "dGlkZW1hcmstc3RvY2stMQ"
-# The JVM options of kafka-server-start.sh.
-KAFKA_JVM = (
-    "-Xms1G -Xmx1G -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 "
+# The JVM options that all of Kafka's scripts set.
+KAFKA_SCRIPT_JVM = (
+    "-server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 "
     "-XX:+ExplicitGCInvokesConcurrent -XX:MaxInlineLevel=15 -Djava.awt.headless=true"
 ).split()
+# The JVM options of kafka-server-start.sh.
+KAFKA_JVM = ["-Xms1G", "-Xmx1G", *KAFKA_SCRIPT_JVM]
 
 
 def kafka_classpath(pom: Path = REPOSITORY / "tests/java/kafka/pom.xml") -> str:
@@ -61,12 +63,12 @@ class Kafka:
     classpath: str
     topic_config: dict[str, str] = field(default_factory=dict)
 
-    def prepare(self, node: int, data: Path, port: int) -> list[str]:
+    def prepare(self, node: int, data: Path, port: int, nodes: Sequence[int]) -> list[str]:
         """Formats the node's storage and returns its command line."""
         settings = {
             "process.roles": "broker,controller",
             "node.id": node,
-            "controller.quorum.voters": ",".join(f"{voter}@{address(port, voter, second=True)}" for voter in NODES),
+            "controller.quorum.voters": ",".join(f"{voter}@{address(port, voter, second=True)}" for voter in nodes),
             "controller.listener.names": "CONTROLLER",
             "listeners": f"PLAINTEXT://{address(port, node)},CONTROLLER://{address(port, node, second=True)}",
             "advertised.listeners": f"PLAINTEXT://{address(port, node)}",
@@ -92,14 +94,14 @@ class Tidemark:
     topic_config: dict[str, str] = field(default_factory=dict)
     settings: dict[str, str] = field(default_factory=dict)
 
-    def prepare(self, node: int, data: Path, port: int) -> list[str]:
+    def prepare(self, node: int, data: Path, port: int, nodes: Sequence[int]) -> list[str]:
         """Returns the node's command line."""
         settings = {
             "node-id": node,
             "data-dir": data,
             "listen": address(port, node),
             "http-listen": address(port, node, second=True),
-            "controllers": ",".join(f"{voter}@{address(port, voter)}" for voter in NODES),
+            "controllers": ",".join(f"{voter}@{address(port, voter)}" for voter in nodes),
             **self.settings,
         }
         return [str(self.program), *(f"--{name}={value}" for name, value in settings.items())]
@@ -115,7 +117,7 @@ class StandIn:
     program: Path
     topic_config: dict[str, str] = field(default_factory=dict)
 
-    def prepare(self, _node: int, _data: Path, port: int) -> list[str]:
+    def prepare(self, _node: int, _data: Path, port: int, _nodes: Sequence[int]) -> list[str]:
         """Returns the command line."""
         return [str(self.program), str(port)]
 
@@ -127,13 +129,15 @@ System = Kafka | Tidemark | StandIn
 
 
 class Cluster:
-    def __init__(self, system: System, directory: Path, port: int, brokers: list[subprocess.Popen[bytes]]) -> None:
-        self.system, self.directory, self.brokers = system, directory, brokers
-        self.bootstrap = ",".join(address(port, node) for node in NODES)
+    def __init__(
+        self, system: System, directory: Path, port: int, brokers: list[subprocess.Popen[bytes]], nodes: Sequence[int]
+    ) -> None:
+        self.system, self.directory, self.brokers, self.nodes = system, directory, brokers, nodes
+        self.bootstrap = ",".join(address(port, node) for node in nodes)
         self.admin = AdminClient({"bootstrap.servers": self.bootstrap, "reconnect.backoff.max.ms": 200, "log_level": 0})
 
     def check_alive(self) -> None:
-        for node, broker in zip(NODES, self.brokers, strict=False):
+        for node, broker in zip(self.nodes, self.brokers, strict=False):
             if broker.poll() is not None:
                 log = tail(self.directory / f"{node}.log")
                 raise BenchmarkError(f"broker {node} exited with code {broker.returncode}:\n{log}")
@@ -141,16 +145,17 @@ class Cluster:
     def is_ready(self) -> bool:
         self.check_alive()
         try:
-            return len(self.admin.list_topics(timeout=1).brokers) == len(NODES)
+            return len(self.admin.list_topics(timeout=1).brokers) == len(self.nodes)
         except KafkaException:
             return False
 
     def create_topic(self, name: str, partitions: int, replicated: bool) -> None:
         """An unreplicated topic has all its partitions on the first broker."""
-        placement = {"replication_factor": len(NODES)} if replicated else {"replica_assignment": [[NODES[0]]] * partitions}
+        nodes = self.nodes
+        placement = {"replication_factor": len(nodes)} if replicated else {"replica_assignment": [[nodes[0]]] * partitions}
         topic = NewTopic(name, partitions, config=self.system.topic_config, **placement)
         self.admin.create_topics([topic], operation_timeout=ADMIN_TIMEOUT, request_timeout=ADMIN_TIMEOUT)[name].result()
-        replicas = partitions * (len(NODES) if replicated else 1)
+        replicas = partitions * (len(nodes) if replicated else 1)
         wait_until(lambda: self.is_in_sync(name), f"the replicas of {name}")
         if isinstance(self.system, Kafka):
             # Kafka publishes a topic before its brokers have created the logs.
@@ -170,24 +175,27 @@ class Cluster:
 
     def stored_replicas(self, topic: str) -> int:
         self.check_alive()
-        return sum(len(glob.glob(self.system.partition_glob(topic), root_dir=self.directory / str(node))) for node in NODES)
+        pattern = self.system.partition_glob(topic)
+        return sum(len(glob.glob(pattern, root_dir=self.directory / str(node))) for node in self.nodes)
 
 
 @contextlib.contextmanager
-def running_cluster(system: System, directory: Path, port: int, cgroups: Sequence[IoCgroup]) -> Iterator[Cluster]:
+def running_cluster(
+    system: System, directory: Path, port: int, cgroups: Sequence[IoCgroup], nodes: Sequence[int] = NODES
+) -> Iterator[Cluster]:
     check_ports(port)
-    nodes = NODES[:1] if isinstance(system, StandIn) else NODES
+    processes = nodes[:1] if isinstance(system, StandIn) else nodes
     with contextlib.ExitStack() as cleanup:
         directory.mkdir()
         cleanup.callback(shutil.rmtree, directory)
         with ThreadPoolExecutor() as pool:
-            commands = list(pool.map(lambda node: system.prepare(node, directory / str(node), port), nodes))
+            commands = list(pool.map(lambda node: system.prepare(node, directory / str(node), port, nodes), processes))
         brokers = [
             cleanup.enter_context(child(command, directory / f"{node}.log"))
-            for node, command in zip(nodes, commands, strict=True)
+            for node, command in zip(processes, commands, strict=True)
         ]
         for cgroup, broker in zip(cgroups, brokers, strict=False):
             cgroup.add(broker.pid)
-        cluster = Cluster(system, directory, port, brokers)
+        cluster = Cluster(system, directory, port, brokers, nodes)
         wait_until(cluster.is_ready, "the brokers to start")
         yield cluster

@@ -147,18 +147,25 @@ def bottleneck(metrics: Metrics, cap: int | None) -> str:
     return "client" if metrics["producer_thread_share"] >= SATURATED else "brokers"
 
 
+def general_caveats(metrics: Metrics) -> list[str]:
+    """Reasons to distrust a run of any load."""
+    checks = {
+        "too short for a steady state at this latency": metrics["ack_p50_ms"] / 1e3 > metrics["seconds"] / 2,
+        "JIT compilers were still busy": metrics["jit_share"] > 2 * JIT_QUIET,
+        "other processes or the kernel used over 20% of the CPUs": metrics["other_share"] > 0.2,
+    }
+    return [text for text, applies in checks.items() if applies]
+
+
 def caveats(metrics: Metrics, rate: int, seconds: float) -> list[str]:
-    """Reasons to distrust a run."""
+    """Reasons to distrust a timed run with a consumer."""
     checks = {
         "the rate was not sustained": metrics["records_per_s"] < 0.95 * rate,
         "the consumer fell behind": metrics["consumed_per_s"] < 0.9 * metrics["records_per_s"],
-        "too short for a steady state at this latency": metrics["ack_p50_ms"] / 1e3 > metrics["seconds"] / 2,
         "shortened by --disk-gib": metrics["seconds"] < 0.9 * seconds,
-        "JIT compilers were still busy": metrics["jit_share"] > 2 * JIT_QUIET,
-        "other processes or the kernel used over 20% of the CPUs": metrics["other_share"] > 0.2,
         "records were consumed twice": metrics["duplicates"] > 0,
     }
-    return [text for text, applies in checks.items() if applies]
+    return [text for text, applies in checks.items() if applies] + general_caveats(metrics)
 
 
 @dataclass(frozen=True)
