@@ -1,4 +1,4 @@
-"""The commands of each section. Their rounds and durations let a whole run finish in 55 minutes on two cores."""
+"""The commands of each section. Their rounds and durations let a whole run finish in about an hour on two cores."""
 
 from dataclasses import dataclass
 
@@ -25,6 +25,8 @@ class Section:
     commands: dict[str, Command]
     # Only for commands that measure no time.
     concurrent: bool = False
+    # Whether it uses nothing of the checkout but benches/stock, and so can measure the programs of any commit.
+    standalone: bool = False
 
 
 def plan(quick: bool) -> dict[str, Section]:
@@ -116,6 +118,16 @@ def plan(quick: bool) -> dict[str, Section]:
                 ),
             },
             concurrent=True,
+        ),
+        "one-broker": Section(
+            {
+                "one-broker": Command(
+                    f"benches/stock/one_broker.py --records {size(700_000, 5000)} --rounds {rounds} "
+                    f"--warm-up {size(120, 0)} --repeats {size(3, 0)}",
+                    f"--tidemarkd {{programs}}/tidemarkd --dir {{scratch}} {JSON}",
+                )
+            },
+            standalone=True,
         ),
         "stock": Section(
             {

@@ -12,28 +12,35 @@ from saved import FiguresError, Origin, Run
 
 # A change to these files cannot change a result, other than through a command that the page shows.
 NEUTRAL = ("*.md", "docs", ".ci", ".github", "benches/figures")
+# All that a standalone section uses of the checkout.
+STANDALONE_FILES = ("benches/stock", "tests/java/kafka")
 # `.ci/long mutants` prints this line before it tests the mutants.
 MUTANTS_HEADER = re.compile(r"=== mutants of (\S+) on (\S+): (.+)")
 
 
-def changed_files(*commits: str) -> list[str]:
+def changed_files(*commits: str, within: tuple[str, ...] = (".",)) -> list[str]:
     """Between two commits, or between one and the working tree."""
-    command = ["git", "diff", "--name-only", *commits, "--", ".", *(f":!{pattern}" for pattern in NEUTRAL)]
+    command = ["git", "diff", "--name-only", *commits, "--", *within, *(f":!{pattern}" for pattern in NEUTRAL)]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     if done.returncode:
         raise FiguresError(f"this repository does not have the commit {' or '.join(commits)}: {done.stderr.strip()}")
     return done.stdout.splitlines()
 
 
-def describe_origin(programs: Path, quick: bool) -> Origin:
-    """The commit is the one that the binaries name. The benchmarks in the checkout must be of that commit, too."""
+def describe_origin(programs: Path, quick: bool, standalone: bool = False) -> Origin:
+    """The commit is the one that the binaries name. The benchmarks in the checkout must be of that commit, too.
+
+    For standalone sections, it is enough that the repository has that commit, and that their benchmark is committed.
+    """
     printed = [run_tool([programs / name, "--version"]) for name in PRODUCT]
     version, _, commit = printed[0].removeprefix("tidemarkd ").removesuffix(")").partition(" (")
     if not quick:
         if not re.fullmatch(r"[0-9a-f]{7,40}", commit) or printed[1] != f"tidemark {version} ({commit})":
             raise FiguresError(f"the binaries do not name one commit ({'; '.join(printed)}); build both from a clean checkout")
-        if changed := changed_files(commit):
+        if (changed := changed_files(commit)) and not standalone:
             raise FiguresError(f"the binaries are of {commit}, but {changed[0]} has changed; rebuild, or check out that commit")
+        if standalone and (changed := changed_files("HEAD", within=STANDALONE_FILES)):
+            raise FiguresError(f"{changed[0]} has uncommitted changes; commit them, so that the figures can be repeated")
     checksums = {name: hashlib.sha256((programs / name).read_bytes()).hexdigest() for name in PRODUCT}
     file_system = run_tool(["findmnt", "--noheadings", "--output=FSTYPE", "-T", programs]).split()[-1]
     return Origin(commit or "unknown", version, checksums, f"{describe_host()}, {file_system}", platform.node(), quick)

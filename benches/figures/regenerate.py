@@ -2,6 +2,7 @@
 """Measures one commit on this machine, and rewrites docs/figures.md and the README's Performance section.
 
 Sections that are already measured for these binaries on this machine are kept, so the same command resumes a run.
+With --only, the other sections of the page stay as they are, and need no saved results.
 """
 
 import argparse
@@ -13,15 +14,17 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "stock"))
 
-from documents import figures_page, updated_readme
+from documents import figures_page, with_sections
 from host import BenchmarkError, exit_on_signals
 from launch import REPOSITORY, Launcher, await_idle
 from plan import Section, plan
 from provenance import check_all_mutants_tested, describe_origin, saved_mutants_run
+from readme_section import updated_readme
 from saved import FiguresError, Measurement, Origin, Runs, load_consistent
 from section_texts import TEXTS, mutant_results, section_text
 
 DIRECTORY = REPOSITORY / "target/figures"
+PAGE = "docs/figures.md"
 
 
 def parse_options() -> argparse.Namespace:
@@ -31,9 +34,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--system-tests", type=Path, metavar="FILE", help="the executable of the system tests [a debug build]")
     parser.add_argument("--mutants-log", type=Path, metavar="FILE", help="the output of `.ci/long mutants` [test the mutants]")
     parser.add_argument("--quick", action="store_true", help="run each section briefly, and write only to target/")
-    mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--only", nargs="+", choices=list(TEXTS), help="measure these sections, even if they have results")
-    mode.add_argument("--render", action="store_true", help="measure nothing, and write the pages from the saved results")
+    parser.add_argument("--only", nargs="+", choices=list(TEXTS), help="measure and rewrite only these sections")
+    parser.add_argument("--render", action="store_true", help="measure nothing, and write the pages from the saved results")
     return parser.parse_args()
 
 
@@ -64,7 +66,9 @@ def measure(options: argparse.Namespace, results: Path) -> None:
     """A section that fails does not keep the others from being measured."""
     launcher = Launcher(DIRECTORY)
     launcher.add_product(options.binaries)
-    origin, sections = describe_origin(launcher.programs, options.quick), plan(options.quick)
+    sections = plan(options.quick)
+    standalone = all(sections[name].standalone for name in options.only or sections)
+    origin = describe_origin(launcher.programs, options.quick, standalone)
     wanted = options.only or [name for name, section in sections.items() if not is_measured(results, name, section, origin)]
     if options.mutants_log:
         accept(results, "mutants", origin, {"mutants": saved_mutants_run(options.mutants_log, origin)})
@@ -84,12 +88,13 @@ def measure(options: argparse.Namespace, results: Path) -> None:
             say(f"{name}: failed after {time.monotonic() - began:.0f} s: {error}")
 
 
-def render(results: Path, quick: bool) -> None:
-    measurements = load_consistent(results, TEXTS)
-    if measurements["stock"].origin.quick and not quick:
+def render(results: Path, quick: bool, only: list[str] | None = None) -> None:
+    measurements = load_consistent(results, only or TEXTS)
+    if not quick and any(each.origin.quick for each in measurements.values()):
         raise FiguresError(f"{results} holds the results of a quick run; run the command without --render")
-    readme = updated_readme((REPOSITORY / "README.md").read_text(), measurements)
-    for path, text in {"docs/figures.md": figures_page(measurements), "README.md": readme}.items():
+    page = with_sections((REPOSITORY / PAGE).read_text(), measurements) if only else figures_page(measurements)
+    readme = updated_readme((REPOSITORY / "README.md").read_text(), page)
+    for path, text in {PAGE: page, "README.md": readme}.items():
         target = results / Path(path).name if quick else REPOSITORY / path
         target.write_text(text)
         say(f"wrote {target}")
@@ -110,7 +115,7 @@ def main() -> None:
         try:
             if not options.render:
                 measure(options, results)
-            render(results, options.quick)
+            render(results, options.quick, options.only)
         except (FiguresError, BenchmarkError, OSError) as error:
             sys.exit(f"error: {error}")
 

@@ -15,7 +15,7 @@ class FiguresError(Exception):
 
 @dataclass(frozen=True)
 class Origin:
-    """What was measured, and where. All sections of a page have the same origin."""
+    """What was measured, and where. Sections that are written together have the same origin."""
 
     commit: str
     version: str

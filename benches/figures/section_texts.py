@@ -5,6 +5,8 @@ import re
 from collections.abc import Callable
 from statistics import median_high
 
+from comparison import COLD_JVM, Comparison, Figure, explain_flags
+from one_broker_text import one_broker
 from saved import FiguresError, Run, Runs
 from stock_clients import StockResults
 from typeset import blocks, counted, listed, number, paragraph, spread, table
@@ -16,6 +18,7 @@ PRODUCERS = {
     "librdkafka-tuned": "librdkafka with shorter backoffs",
     "franz-go": "franz-go",
 }
+MEMORY_ROW = "Memory per broker, MiB"
 # The load and unit of a row of `versus`, and its label.
 LARGE_BATCHES = {
     ("produce 1024 B x 8, flushed", "MB/s"): "Produce with fsync, MB/s",
@@ -23,7 +26,7 @@ LARGE_BATCHES = {
     ("consume 1024 B x 8", "MB/s"): "Consume, MB/s",
     ("produce 1024 B x 8, flushed", "s CPU/GB"): "CPU to produce with fsync, s/GB",
     ("consume 1024 B x 8", "s CPU/GB"): "CPU to consume, s/GB",
-    ("anonymous RSS after all loads", "MiB"): "Memory per broker, MiB",
+    ("anonymous RSS after all loads", "MiB"): MEMORY_ROW,
 }
 SCHEMA_CASES = {
     "native produce, off": "Native produce",
@@ -44,11 +47,13 @@ def throughput(runs: Runs) -> str:
     lines = [line for line in runs["versus"].output.splitlines() if line.startswith("| ")]
     head, *body = ([cell.strip() for cell in line.strip("|").split("|")] for line in lines)
     found = {(cells[0], cells[1]): dict(zip(head, cells, strict=True)) for cells in body}
-    rows = []
+    flags = [COLD_JVM] if re.search(r"--warm-up-mib 0\b", runs["versus"].command) else []
+    rows, comparisons = [], []
     for (load, unit), label in LARGE_BATCHES.items():
         kafka, ours, native, replicated = (float(found[load, unit][it]) for it in ("Kafka", "as Kafka", "broker", "3 replicas"))
-        is_ahead = kafka > ours if unit == "MB/s" else kafka < ours
-        rows.append([label, f"**{number(kafka)}**" if is_ahead else number(kafka), *map(number, (ours, native, replicated))])
+        comparison = Comparison(Figure([ours]), Figure([kafka], flags), more_is_better=unit == "MB/s")
+        rows.append([label, comparison.kafka_text(), *map(number, (ours, native, replicated))])
+        comparisons.append(comparison)
     produce, consume = (
         runs["tls"].numbers(rf"^{verb}, CPU time +s/GB +\S+ \S+ +\S+ \S+ +#")[0] for verb in ("produce", "consume")
     )
@@ -56,7 +61,8 @@ def throughput(runs: Runs) -> str:
         paragraph(
             f"A load generator sends 64 KiB batches to {runs['versus'].flag('--partitions')} partitions on one broker, or on "
             "three in the last column. Kafka has a heap of 1 GiB, uses `flush.messages=1` in the rows with fsync, and is bold "
-            "where it is ahead."
+            "where it is ahead. "
+            + (explain_flags(comparisons) or "Its JVM has a warm-up of fixed size, and its CPU time includes JIT compilation.")
         ),
         table(["Load", "Kafka", "Tidemark, Kafka protocol", "Native protocol", "Native, 3 replicas"], rows),
         paragraph(
@@ -83,9 +89,13 @@ def failover(runs: Runs) -> str:
         ),
         table(["Client", "Tidemark, ms", "Kafka, ms"], [*rows, ["Native client", spread(native), ""]]),
         paragraph(
-            "Brokers have their default settings. Kafka waits for a session timeout. Tidemark notices the closed connections, "
-            "and waits for `broker_session_timeout` only if a machine fails silently, which is not measured here. "
-            "franz-go pauses for up to 5 s if it has just fetched metadata, which these runs avoid."
+            "Brokers have their default settings. The connections of a killed process close at once. Tidemark notices that, "
+            "whereas Kafka waits for a session timeout. franz-go pauses for up to 5 s if it has just fetched metadata, so the "
+            "benchmark waits that long before a kill."
+        ),
+        paragraph(
+            "No other failure is measured here. After a silent machine failure, Tidemark waits for `broker_session_timeout`. "
+            "The figures do not apply to a hung disk or a partial network failure either; see [Known issues](known-issues.md)."
         ),
     )
 
@@ -147,13 +157,18 @@ def object_storage(runs: Runs) -> str:
 
 
 def mirrors(runs: Runs) -> str:
+    # The command also runs MirrorMaker 2, but measures it from its first record on.
+    copiers = (("mirror", "Mirror", ()), ("MirrorMaker 2", "MirrorMaker 2", (COLD_JVM,)))
     figures = r"# MiB/s, # µs of CPU per record; lag # ms \(p99 # ms\)"
     rows = [
-        [label, *map(number, runs["mirror"].numbers(f"^{name}: {figures}"))]
-        for name, label in (("mirror", "Mirror"), ("MirrorMaker 2", "MirrorMaker 2"))
+        [label, *(Figure([value], flags).text() for value in runs["mirror"].numbers(f"^{name}: {figures}"))]
+        for name, label, flags in copiers
     ]
     return blocks(
-        "A topic is copied from Kafka to Tidemark, in one run each. MirrorMaker has two tasks and a cold JVM.",
+        paragraph(
+            "A topic is copied from three Kafka brokers to three Tidemark nodes, in one run. MirrorMaker's figures are "
+            f"[flagged](../benches/README.md#flagged-rounds), because {COLD_JVM}."
+        ),
         table(["Copied by", "MiB/s", "CPU, µs/record", "Lag p50, ms", "p99, ms"], rows),
     )
 
@@ -185,10 +200,7 @@ def faults(runs: Runs) -> str:
     }
     rows = [[label, number(runs[key].seconds / 60), *(f"{it:,.0f}" for it in counts[key])] for key, label in labels.items()]
     return blocks(
-        paragraph(
-            "These [tests](testing.md) ran concurrently, each on three nodes of the measured build. They found no anomaly; "
-            "one would have kept this page from being generated."
-        ),
+        "These [tests](testing.md) run concurrently, each on three nodes of the measured build. They found no anomaly.",
         table(["Run", "Minutes", "Faults", "Records checked"], rows),
     )
 
@@ -217,6 +229,7 @@ def mutants(runs: Runs) -> str:
 
 # The heading and text of each section, in the order of the page. Other pages link to the headings.
 TEXTS: dict[str, tuple[str, Callable[[Runs], str]]] = {
+    "one-broker": ("One broker", one_broker),
     "stock": ("Stock clients", stock),
     "throughput": ("Large batches", throughput),
     "failover": ("Failover", failover),

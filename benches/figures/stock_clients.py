@@ -3,18 +3,18 @@
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from statistics import median
 from typing import Any
 
+from comparison import KAFKA, NOT_COMPARABLE, Comparison, Figure, explain_flags
 from saved import FiguresError, Run
-from typeset import blocks, counted, listed, number, paragraph, table
+from typeset import blocks, counted, listed, paragraph, table
 
 CLIENTS = {"java": "Java", "librdkafka": "librdkafka"}
 SYSTEMS = ("tidemark", "kafka")
-FOOTNOTE_MARKS = "ᵃᵇᶜᵈᵉᶠᵍʰⁱʲᵏ"
-SATURATED = 0.9
-# A caveat of benches/stock/measure.py.
-NOT_SUSTAINED = "the rate was not sustained"
+NO_LATENCY = "Three-node latency could not be compared"
+STARVED = "because three JVM brokers starve there"
+# The machines that are too small for three JVM brokers.
+CORES = {1: "one core", 2: "two cores"}
 
 # A client and a number of partitions.
 Case = tuple[str, int]
@@ -58,25 +58,19 @@ class StockResults:
                 raise FiguresError(f"{key} has {len(self.rounds[key])} of {run.count('--rounds')} rounds")
         self.rate = self.rounds[self.cases[0], "fixed", "kafka"][0]["case"]["rate"]
         self.kafka = f"Kafka {self.environment['Kafka and its Java client']}"
-        self.caveats = list(dict.fromkeys(caveat for each in run.report["rounds"] for caveat in each["caveats"]))
 
-    def values(self, case: Case, column: Column, system: str) -> list[float]:
-        return [each["metrics"][column.metric] for each in self.rounds[case, column.load, system]]
+    def compare(self, case: Case, column: Column) -> Comparison:
+        ours, theirs = (Figure.of_rounds(self.rounds[case, column.load, system], column.metric) for system in SYSTEMS)
+        return Comparison(ours, theirs, column.more_is_better)
 
-    def kafka_is_ahead(self, case: Case, column: Column) -> bool:
-        ours, theirs = (median(self.values(case, column, system)) for system in SYSTEMS)
-        return theirs > ours if column.more_is_better else theirs < ours
+    def comparisons(self, columns: Sequence[Column]) -> list[Comparison]:
+        return [self.compare(case, column) for column in columns for case in self.cases]
 
     def cell(self, case: Case, column: Column) -> str:
-        ours, theirs = (self.values(case, column, system) for system in SYSTEMS)
-        texts = [number(median(ours)), number(median(theirs))]
-        if self.kafka_is_ahead(case, column):
-            texts[1] = f"**{texts[1]}**"
-        for place, system in enumerate(SYSTEMS):
-            caveats = {caveat for each in self.rounds[case, column.load, system] for caveat in each["caveats"]}
-            texts[place] += "".join(FOOTNOTE_MARKS[at] for at, caveat in enumerate(self.caveats) if caveat in caveats)
-        overlap = min(ours) <= max(theirs) and min(theirs) <= max(ours)
-        return (" ≈ " if overlap else " / ").join(texts)
+        comparison = self.compare(case, column)
+        if comparison.tidemark.flags and comparison.kafka.flags:
+            return NOT_COMPARABLE
+        return (" ≈ " if comparison.ranges_overlap() else " / ").join([comparison.tidemark.text(), comparison.kafka_text()])
 
     def table(self, columns: Sequence[Column]) -> str:
         rows = [[f"{CLIENTS[case[0]]}, {case[1]:,}", *(self.cell(case, column) for column in columns)] for case in self.cases]
@@ -92,12 +86,15 @@ class StockResults:
         return listed(parts)
 
     def verdict(self, columns: Sequence[Column]) -> str:
-        lost = {column: [case for case in self.cases if self.kafka_is_ahead(case, column)] for column in columns}
-        total, count = len(columns) * len(self.cases), sum(map(len, lost.values()))
+        lost = {column: [case for case in self.cases if self.compare(case, column).winner() == KAFKA] for column in columns}
+        valid, count = sum(each.is_valid() for each in self.comparisons(columns)), sum(map(len, lost.values()))
+        if not valid:
+            return "No cell can be compared."
+        cells = f"the {counted(valid, 'cell')} that can be compared"
         if not count:
-            return f"Kafka has the better median in none of these {total} comparisons."
+            return f"Kafka has the better median in none of {cells}."
         places = "; ".join(f"{column.name} {self.where(cases)}" for column, cases in lost.items() if cases)
-        return f"Kafka has the better median, shown in bold, in {count} of these {total} comparisons: {places}."
+        return f"Kafka has the better median, shown in bold, in {count} of {cells}: {places}."
 
     def setup(self) -> str:
         return (
@@ -107,17 +104,24 @@ class StockResults:
             f"overlap. Latency is from producer to consumer, at a fixed load of {self.rate:,} records/s."
         )
 
-    def notes(self) -> str:
-        peaks = [rounds for (_, load, _), rounds in self.rounds.items() if load == "peak"]
-        busy = sum(median(each["metrics"]["busy_share"] for each in rounds) >= SATURATED for rounds in peaks)
-        saturation = f"The CPUs were saturated at {busy} of the {len(peaks)} peaks, so a larger machine may give other ratios."
-        backlog = "Where the fixed load was not sustained, latency measures a backlog on this machine."
-        footnotes = "; ".join(f"{FOOTNOTE_MARKS[at]}{caveat}" for at, caveat in enumerate(self.caveats))
-        footnotes = footnotes and f"In at least one round: {footnotes}."
-        return " ".join(filter(None, [saturation if busy else "", backlog if NOT_SUSTAINED in self.caveats else "", footnotes]))
+    def latency_note(self) -> str:
+        if not all(each.kafka.flags for each in self.comparisons([P50, P99])):
+            return ""
+        cpus = int(self.environment["Host"].split()[0])
+        if cpus not in CORES:
+            return f"{NO_LATENCY} on {cpus} cores."
+        return (
+            f"{NO_LATENCY} on {CORES[cpus]}, {STARVED}. That also favors Tidemark in the cells without a flag, so "
+            "[One broker](#one-broker) is the fairer comparison."
+        )
 
     def headline(self) -> str:
-        return blocks(paragraph(self.setup()), self.table(HEADLINE), paragraph(f"{self.verdict(HEADLINE)} {self.notes()}"))
+        return blocks(
+            paragraph(self.setup()),
+            paragraph(self.latency_note()),
+            self.table(HEADLINE),
+            paragraph(f"{self.verdict(HEADLINE)} {explain_flags(self.comparisons(HEADLINE))}"),
+        )
 
     def costs(self) -> str:
         # Some file systems have no block device whose writes could be counted.

@@ -13,10 +13,12 @@ from unittest.mock import patch
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "stock"))
 
-from documents import figures_page, updated_readme
+from comparison import Comparison, Figure
+from documents import Page, figures_page, unwrapped, with_sections
 from launch import REPOSITORY
 from plan import plan
 from provenance import check_all_mutants_tested, describe_origin, saved_mutants_run
+from readme_section import updated_readme
 from regenerate import is_measured, render
 from saved import FiguresError, Measurement, Origin, Run, load_consistent
 from section_texts import TEXTS, section_text
@@ -102,11 +104,25 @@ def stock_report(change: Callable[[Round], None] = lambda _: None) -> dict[str, 
         case = {"client": client, "load": load, "partitions": partitions, "rate": 2000 if load == "fixed" else 0}
         rounds.append({"case": case, "system": system, "metrics": metrics, "caveats": []})
         change(rounds[-1])
-    return {"environments": [{"Kafka and its Java client": "4.4.0", "librdkafka": "2.16.0"}], "rounds": rounds, "failures": []}
+    environment = {"Kafka and its Java client": "4.4.0", "librdkafka": "2.16.0", "Host": ORIGIN.hardware}
+    return {"environments": [environment], "rounds": rounds, "failures": []}
 
 
-def measurements() -> dict[str, Measurement]:
-    reports = REPORTS | {"stock": stock_report()}
+def one_broker_report(change: Callable[[Round], None] = lambda _: None) -> dict[str, Any]:
+    """Tidemark is better only in CPU time, and there the ranges overlap, unless `change` alters a round."""
+    figures = {"kafka": (80_000, 5.5, 1000), "tidemark": (60_000, 5, 2000)}
+    rounds = []
+    for system, (size, partitions), noise in product(figures, ((100, 12), (1024, 12), (1024, 1)), (0.9, 1, 1.1)):
+        names = ("records_per_s", "broker_cpu_us", "device_bytes")
+        metrics = {name: noise * value for name, value in zip(names, figures[system], strict=True)}
+        case = {"record_bytes": size, "partitions": partitions}
+        rounds.append({"case": case, "system": system, "metrics": metrics, "caveats": []})
+        change(rounds[-1])
+    return {"environment": {"Kafka": "4.4.0"}, "rounds": rounds, "replaced": []}
+
+
+def measurements(changed_reports: dict[str, Any] | None = None) -> dict[str, Measurement]:
+    reports = REPORTS | {"stock": stock_report(), "one-broker": one_broker_report()} | (changed_reports or {})
     return {
         name: Measurement(
             ORIGIN,
@@ -124,6 +140,12 @@ def text(section: str, **changes: Run) -> str:
 
 def stock_text(report: dict[str, Any]) -> str:
     return text("stock", stock=Run(PLAN["stock"].commands["stock"].shown, 60, "", report))
+
+
+def published(reports: dict[str, Any]) -> tuple[str, str]:
+    """The page and the README, unwrapped."""
+    page = figures_page(measurements(reports))
+    return unwrapped(page), " ".join(updated_readme("## Performance\n", page).split())
 
 
 class Rendering(unittest.TestCase):
@@ -144,12 +166,26 @@ class Rendering(unittest.TestCase):
         self.assertEqual(linked - {heading.lower().replace(" ", "-") for heading in headings}, set())
 
     def test_only_the_performance_section_of_the_readme_changes(self) -> None:
-        readme = updated_readme("# T\n\n## Performance\n\nStale.\n\n## Next\n\nKept.\n", measurements())
+        page = figures_page(measurements())
+        readme = updated_readme("# T\n\n## Performance\n\nStale.\n\n## Next\n\nKept.\n", page)
         self.assertRegex(readme, r"(?s)\A# T\n\n## Performance\n\n\w.*\S\n\n## Next\n\nKept.\n\Z")
         self.assertNotIn("Stale", readme)
-        self.assertIn("| librdkafka, 1,000 | 40,000 / 20,000 | 10 / 20 | 10 / 20 |", readme)
-        self.assertEqual(updated_readme(readme, measurements()), readme)
-        self.assertRaisesRegex(FiguresError, "Performance", updated_readme, "# T\n", measurements())
+        self.assertEqual(updated_readme(readme, page), readme)
+        self.assertRaisesRegex(FiguresError, "Performance", updated_readme, "# T\n", page)
+
+    def test_the_committed_readme_agrees_with_the_committed_page(self) -> None:
+        readme, page = ((REPOSITORY / path).read_text() for path in ("README.md", "docs/figures.md"))
+        self.assertEqual(with_sections(page, {}), page)
+        self.assertEqual(updated_readme(readme, page), readme)
+
+    def test_the_one_broker_results_name_each_winner(self) -> None:
+        page, readme = published({})
+        self.assertIn("| 1 KiB, 1 partition | Records/s | 60,000 (54,000 to 66,000) | 80,000 (72,000 to 88,000) | 0.75 |", page)
+        self.assertIn("| 100 B, 12 partitions | 60,000 / **80,000** | **5.0** ≈ 5.5 | 2,000 / **1,000** |", readme)
+        self.assertIn("loses most of this test.** Kafka wins 6 of the 9 comparisons, and Tidemark 3.", readme)
+
+    def test_the_readme_quotes_memory_and_failover(self) -> None:
+        self.assertRegex(published({})[1], r"2\.0 MiB when empty, and 9\.0 MiB .* 900 MiB.* 140 ms with Java \(Kafka: 140 ms\)")
 
     def test_losses_are_named_and_shown_in_bold(self) -> None:
         def lose(each: Round) -> None:
@@ -158,22 +194,20 @@ class Rendering(unittest.TestCase):
                 if each["case"]["client"] == "java" and each["case"]["partitions"] > 12:
                     each["metrics"]["records_per_s"] /= 4
 
-        self.assertIn("better median in none of these 18", stock_text(stock_report()))
+        self.assertIn("better median in none of the 18 cells", stock_text(stock_report()))
         lost = stock_text(stock_report(lose))
-        self.assertIn("8 of these 18 comparisons: peak throughput with Java at 100 and 1,000 partitions; p50 latency in", lost)
+        self.assertIn("8 of the 18 cells that can be compared", lost)
+        self.assertIn("compared: peak throughput with Java at 100 and 1,000 partitions; p50 latency in", lost)
         self.assertIn("| Java, 100 | 10,000 / **20,000** | 40 / **20** | 10 / 20 |", lost)
         self.assertIn("| Consume, MB/s | **850** | 800 |", text("throughput"))
         self.assertIn("| CPU to produce with fsync, s/GB | 7.0 | 1.0 |", text("throughput"))
 
-    def test_noise_and_doubtful_rounds_are_marked(self) -> None:
+    def test_overlapping_ranges_are_marked(self) -> None:
         def disturb(each: Round) -> None:
             if each["system"] == "kafka" and each["case"]["load"] == "peak":
                 each["metrics"]["records_per_s"] *= 1.9
-                each["caveats"].append("JIT compilers were still busy")
 
-        disturbed = stock_text(stock_report(disturb))
-        self.assertIn("| Java, 12 | 40,000 ≈ 38,000ᵃ | 10 / 20 |", disturbed)
-        self.assertIn("ᵃJIT compilers were still busy", disturbed)
+        self.assertIn("| Java, 12 | 40,000 ≈ 38,000 | 10 / 20 |", stock_text(stock_report(disturb)))
 
     def test_faults_and_records_are_summed_over_rounds(self) -> None:
         rows = re.findall(r"\| 1\.0 \| (\d+) \| (\d+) \|", text("faults"))
@@ -181,6 +215,92 @@ class Rendering(unittest.TestCase):
 
     def test_mutants_that_were_not_found_are_named(self) -> None:
         self.assertRegex(text("mutants"), "detected 1 of 3 .* not detect `wiped-disk-is-trusted` and `journal-commit`")
+
+
+class Flags(unittest.TestCase):
+    def test_a_comparison_with_a_flagged_side_has_no_result(self) -> None:
+        good, flagged = Figure([1, 3]), Figure([2, 4], ["busy"])
+        self.assertEqual({flagged.text(), flagged.text_with_range()}, {"not comparable"})
+        for ours, theirs in ((good, flagged), (flagged, good)):
+            result = Comparison(ours, theirs, more_is_better=True)
+            self.assertEqual((result.winner(), result.ratio(), result.ranges_overlap()), (None, "not comparable", False))
+
+    def test_nothing_that_is_published_depends_on_the_values_of_a_flagged_cell(self) -> None:
+        def pages(system: str, factor: float) -> tuple[str, str]:
+            """Only the first round of each cell is flagged."""
+            seen = []
+
+            def change(each: Round) -> None:
+                if each["system"] == system and each["case"]["partitions"] == 12:
+                    each["metrics"] = {name: factor * value for name, value in each["metrics"].items()}
+                    each["caveats"] = [] if each["case"] in seen else ["busy"]
+                    seen.append(each["case"])
+
+            return published({"stock": stock_report(change), "one-broker": one_broker_report(change)})
+
+        for system in ("kafka", "tidemark"):
+            page, readme = pages(system, 1)
+            self.assertEqual(pages(system, 0.01), (page, readme))
+            self.assertEqual(pages(system, 100), (page, readme))
+            self.assertIn("none of the 12 cells that can be compared", page)
+            self.assertEqual(page.count(f"{system.title()}'s flags were: busy."), 2)
+            self.assertIn("Kafka wins 2 of the 3 comparisons", readme)
+            self.assertIn("| 1 KiB, 12 partitions | not comparable | not comparable | not comparable |", readme)
+
+    def test_latency_is_said_to_be_incomparable_only_if_it_is(self) -> None:
+        def starve(each: Round) -> None:
+            each["caveats"] = ["behind"] * (each["system"] == "kafka" and each["case"]["load"] == "fixed")
+
+        page, readme = published({"stock": stock_report(starve)})
+        self.assertIn("| Java, 12 | 40,000 / 20,000 | 10 / not comparable |", page)
+        self.assertIn("latency could not be compared on two cores, because three JVM brokers starve", page)
+        self.assertIn("starve on two cores, so three-node latency could not be compared", readme)
+        self.assertNotIn("could not be compared", " ".join(published({})))
+
+    def test_the_figures_of_a_cold_jvm_are_left_out(self) -> None:
+        self.assertIn(f"| Mirror | 138 | 6.5 | 1.0 | 10 | | MirrorMaker 2 |{' not comparable |' * 4}", text("mirrors"))
+        cold = Run(plan(quick=True)["throughput"].commands["versus"].shown, 1, OUTPUTS["versus"])
+        self.assertIn("| Consume, MB/s | not comparable | 800 |", text("throughput", versus=cold))
+
+
+class SingleSections(unittest.TestCase):
+    def setUp(self) -> None:
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.enterContext(patch("regenerate.REPOSITORY", self.directory))
+        self.enterContext(patch("regenerate.say"))
+        others = measurements()
+        self.new = others.pop("one-broker")
+        self.page, self.readme = self.directory / "docs/figures.md", self.directory / "README.md"
+        self.before = figures_page(others)
+        self.page.parent.mkdir()
+        self.page.write_text(self.before)
+        self.readme.write_text("## Performance\n")
+
+    def rewrite(self, measurement: Measurement) -> str:
+        measurement.save(self.directory, "one-broker")
+        render(self.directory, quick=False, only=["one-broker"])
+        return self.page.read_text()
+
+    def test_a_section_of_the_same_origin_gives_the_page_of_a_whole_run(self) -> None:
+        self.assertEqual(self.rewrite(self.new), figures_page(measurements()))
+
+    def test_a_section_of_another_origin_states_it_and_the_others_stay(self) -> None:
+        origin = replace(ORIGIN, commit="ffffffff", version="0.5.0", hardware="4 CPUs (Other)")
+        before, after = Page.parse(self.before), Page.parse(self.rewrite(replace(self.new, origin=origin)))
+        self.assertIn("0.5.0 (commit ffffffff), measured on 2030-01-02 with 4 CPUs (Other).", after.sections.pop("one-broker"))
+        self.assertIn("has not been measured", before.sections.pop("one-broker"))
+        self.assertEqual(after, before)
+        self.assertIn("version 0.5.0 on 4 CPUs and version 0.4.0 on 2 CPUs", self.readme.read_text())
+
+    def test_a_failed_quick_or_incomplete_section_changes_nothing(self) -> None:
+        report = one_broker_report()
+        for reason, measurement in {
+            "failed: no space": replace(self.new, failure="no space"),
+            "quick run": replace(self.new, origin=replace(ORIGIN, quick=True)),
+            "2 of 3 rounds": measurements({"one-broker": report | {"rounds": report["rounds"][1:]}})["one-broker"],
+        }.items():
+            self.assertRaisesRegex(FiguresError, reason, self.rewrite, measurement)
+        self.assertEqual((self.page.read_text(), self.readme.read_text()), (self.before, "## Performance\n"))
 
 
 class Refusals(unittest.TestCase):
@@ -211,7 +331,7 @@ class Refusals(unittest.TestCase):
         changes: dict[str, Any] = {"commit": "ffffffff", "checksums": {}, "hardware": "64 CPUs", "hostname": "b", "quick": True}
         for field, value in changes.items():
             replace(self.saved["scale"], origin=replace(ORIGIN, **{field: value})).save(self.directory, "scale")
-            self.assert_refused(f"scale and stock differ in {field}$")
+            self.assert_refused(f"scale and one-broker differ in {field}$")
 
     def test_quick_results_are_not_published(self) -> None:
         for name, measurement in self.saved.items():
@@ -220,18 +340,20 @@ class Refusals(unittest.TestCase):
             self.assertRaisesRegex(FiguresError, "quick run", render, self.directory, quick=False)
 
     def test_binaries_that_are_not_of_the_checked_out_commit(self) -> None:
-        def origin(broker: str, client: str, changed: list[str]) -> Origin:
+        def origin(broker: str, client: str, changed: list[str], uncommitted: list[str] | None = None) -> Origin:
             for name, version in (("tidemarkd", broker), ("tidemark", client)):
                 (self.directory / name).write_text(f"#!/bin/sh\necho '{name} {version}'\n")
                 (self.directory / name).chmod(0o755)
-            with patch("provenance.changed_files", return_value=changed):
-                return describe_origin(self.directory, quick=False)
+            with patch("provenance.changed_files", side_effect=[changed, uncommitted]):
+                return describe_origin(self.directory, quick=False, standalone=uncommitted is not None)
 
         version = "0.4.0 (0123abcd)"
         self.assertEqual(origin(version, version, []).commit, "0123abcd")
         self.assertRaisesRegex(FiguresError, "one commit", origin, version, "0.4.0 (ffffffff)", [])
         self.assertRaisesRegex(FiguresError, "one commit", origin, "0.4.0", "0.4.0", [])
         self.assertRaisesRegex(FiguresError, "Cargo.lock has changed", origin, version, version, ["Cargo.lock"])
+        self.assertEqual(origin(version, version, ["Cargo.lock"], uncommitted=[]).commit, "0123abcd")
+        self.assertRaisesRegex(FiguresError, "host.py has uncommitted", origin, version, version, [], ["benches/stock/host.py"])
 
     def test_a_missing_or_failed_round(self) -> None:
         report = stock_report()

@@ -5,8 +5,6 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from statistics import median
 
-from saved import Run
-
 LINE_WIDTH = 130
 
 
@@ -32,8 +30,8 @@ def listed(items: Sequence[str]) -> str:
     return " and ".join(filter(None, [", ".join(items[:-1]), items[-1]]))
 
 
-def paragraph(text: str) -> str:
-    return textwrap.fill(text, LINE_WIDTH, break_long_words=False, break_on_hyphens=False)
+def paragraph(text: str, indent: str = "") -> str:
+    return textwrap.fill(text, LINE_WIDTH, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -41,8 +39,13 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([lines[0], "|---|" + "--:|" * (len(head) - 1), *lines[1:]])
 
 
-def commands(runs: Iterable[Run]) -> str:
-    return "\n".join(["```sh", *(run.command for run in runs), "```"])
+def table_rows(text: str) -> list[list[str]]:
+    """The cells below the head of the only table in a text."""
+    return [line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| ")][1:]
+
+
+def commands(lines: Iterable[str]) -> str:
+    return "\n".join(["```sh", *lines, "```"])
 
 
 def blocks(*parts: str) -> str:
