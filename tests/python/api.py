@@ -1,9 +1,10 @@
-"""Compares the crates' public API with that of each release: `python3 tests/python/api.py`, in the repository.
+"""Compares the crates' public API with that of each release: `python3 tests/python/api.py [RELEASE...]`, in the repository.
 
 Prints each difference that can keep a program from compiling, and then exits with 1. Only the first release has tolerated
-differences, in `tests/data/api-differences.txt`. It reads rustdoc's JSON, and compares types by their last names. It does not look
-at the bounds of generics."""
+differences, in `tests/data/api-differences.txt`. Apart from those, the hidden enum `api::Api` may gain variants. It reads rustdoc's
+JSON, and compares types by their last names. It does not look at the bounds of generics."""
 
+import argparse
 import io
 import json
 import os
@@ -14,7 +15,7 @@ import tarfile
 from pathlib import Path
 
 FIRST_RELEASE = "87e1a3f"
-RELEASES = (FIRST_RELEASE, "710ffec4", "f786c966")
+RELEASES = (FIRST_RELEASE, "710ffec4", "f786c966", "ae804fde")
 TEST_CRATES = ("tests", "benches", "checker", "sim", "tidy")
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target/api"
@@ -23,6 +24,10 @@ KNOWN = ROOT / "tests/data/api-differences.txt"
 UNSTABLE_TRAITS = ("Freeze", "UnsafeUnpin", "StructuralPartialEq")
 # The key under which a type lists what a program must name to build, match or implement it.
 PARTS = " parts"
+# The table of native APIs is exhaustive so that the broker must handle each new one. Other programs use `message::Api`.
+MAY_GROW = ("tidemark_protocol::api::Api", "tidemark_client::protocol::api::Api")
+# Every release has these. If one is not found, rustdoc's output was not understood, and a comparison would find no difference.
+LANDMARKS = ("tidemark_client::Client", "tidemark_client::Client::connect", "tidemark_protocol::ErrorCode")
 
 
 def documented(source: Path) -> dict[str, dict]:
@@ -147,6 +152,8 @@ def differences(then: Api, now: Api):
         elif path.endswith(PARTS):
             if path not in now.items and was:
                 yield f"closed: {path.removesuffix(PARTS)}"
+            elif path.removesuffix(PARTS) in MAY_GROW:
+                continue
             elif added := [part for part in now.items.get(path, "").split() if part not in was.split()]:
                 yield f"added: {path.removesuffix(PARTS)}: {' '.join(added)}"
         elif not now.is_same(was, now.items[path]):
@@ -159,6 +166,8 @@ def is_compatible(release: str, now: Api) -> bool:
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(WORK / release, filter="data")
     then = Api(documented(WORK / release))
+    if missing := [path for path in LANDMARKS if path not in then.items]:
+        sys.exit(f"the documentation of {release} lacks {', '.join(missing)}, so it cannot be compared")
     known = KNOWN.read_text().splitlines() if release == FIRST_RELEASE else []
     # A type that several modules export counts once.
     found = {re.sub(r"(?<=::)([a-z_]+::)+(?=[A-Z])", "", line) for line in differences(then, now)}
@@ -168,8 +177,13 @@ def is_compatible(release: str, now: Api) -> bool:
 
 
 def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("releases", nargs="*", help=f"some of: {', '.join(RELEASES)} [default: all]")
+    releases = parser.parse_args().releases or RELEASES
+    if unknown := [release for release in releases if release not in RELEASES]:
+        parser.error(f"unknown releases: {', '.join(unknown)}; the releases are: {', '.join(RELEASES)}")
     now = Api(documented(ROOT))
-    incompatible = [release for release in RELEASES if not is_compatible(release, now)]
+    incompatible = [release for release in releases if not is_compatible(release, now)]
     return 1 if incompatible else 0
 
 
