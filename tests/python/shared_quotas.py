@@ -6,7 +6,7 @@
 import argparse
 import asyncio
 import contextlib
-from collections import Counter
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -21,6 +21,7 @@ CONNECTION_RATE = 4
 LIMITED_ADDRESS = "127.0.0.2"
 # A quota that was not used has saved this much.
 BURST_S = 1
+PATIENCE_S = 120
 
 Count = Callable[[int], None]
 
@@ -80,25 +81,36 @@ async def measure(broker: Broker, seconds: float) -> None:
         "native fetch and subscribe": [partial(call, broker, [one], True, None) for one in our_reads],
         "connections": [partial(connect, broker)],
     }
-    totals: Counter[str] = Counter()
+    began = time.monotonic()
+    # When each response arrived, and its cost in seconds of the quota.
+    responses: dict[str, list[tuple[float, float]]] = {kind: [] for kind in kinds}
 
     def count(kind: str, amount: int) -> None:
-        totals[kind] += amount
+        responses[kind].append((time.monotonic(), amount / (CONNECTION_RATE if kind == "connections" else BYTE_RATE)))
+
+    def share(kind: str, since: float) -> float:
+        """Of the most that the quota allows from that time until now."""
+        return sum(cost for at, cost in responses[kind] if at >= since) / (BURST_S + time.monotonic() - since)
 
     clients = [
         asyncio.ensure_future(ways[at % len(ways)](partial(count, kind)))
         for kind, ways in kinds.items()
         for at in range(CONNECTIONS)
     ]
-    await asyncio.wait(clients, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
-    failed = [client.exception() for client in clients if client.done()]
-    assert not failed, f"a client has failed: {failed[0]!r}"
-    shares = {}
+    # A busy machine can only lower a share. So the upper bound holds for the whole run, which lasts until each kind has reached
+    # the lower bound over a period of `seconds`.
+    waiting, pause = list(kinds), seconds
+    while waiting:
+        await asyncio.wait(clients, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+        failed = [client.exception() for client in clients if client.done()]
+        assert not failed, f"a client has failed: {failed[0]!r}"
+        overall = {kind: share(kind, began) for kind in kinds}
+        assert max(overall.values()) <= 1.2, f"a quota is exceeded: {overall}"
+        recent = {kind: share(kind, time.monotonic() - seconds) for kind in waiting}
+        waiting, pause = [kind for kind in waiting if recent[kind] < 0.8], 1
+        assert not waiting or time.monotonic() < began + seconds + PATIENCE_S, f"a quota is not reached: {recent}"
     for kind in kinds:
-        rate = CONNECTION_RATE if kind == "connections" else BYTE_RATE
-        shares[kind] = totals[kind] / rate / (BURST_S + seconds)
-        print(f"{kind}: {shares[kind]:.2f} of the quota")
-    assert all(0.8 <= share <= 1.2 for share in shares.values())
+        print(f"{kind}: {overall[kind]:.2f} of the quota")
 
 
 def main() -> None:

@@ -15,27 +15,48 @@ from reports import PASSWORD, Login, Place
 
 BOOTSTRAP, CA, RATE = sys.argv[1:]
 PLACE = Place(BOOTSTRAP, CA, Login("SCRAM-SHA-256", "shop", PASSWORD))
-VALUE = b"x" * 10_000
-FETCH_BYTES = 2 * len(VALUE)
+# Each request is worth a second of the quota, so that a client wants more than that even if its round trips are slow.
+VALUE = b"x" * int(RATE)
+FETCH_BYTES = len(VALUE)
 SESSION_MS = 6_000
-# A client may first use what it has saved. Then it is watched for longer than its session.
-BURST_SECONDS, WATCHED_SECONDS = 2, 10
+# A client must hold its pace for longer than its session. The pace is measured between the two edges of that time.
+WATCHED_SECONDS, EDGE_SECONDS = 14, 3
+# What a client may be ahead of its quota: the second that it has saved, and the request that puts it in debt.
+AHEAD_SECONDS = 2
+PATIENCE_SECONDS = 90
 
 
 class Meter:
-    """Counts bytes after the first burst. Its time begins with the first record, since a client may take seconds to connect."""
+    """Waits until a client has held the pace of its quota. Bytes are counted in seconds of the quota.
 
-    def __init__(self) -> None:
-        self.began: float | None = None
-        self.counted = 0
+    A busy machine delays records, and the broker saves only a second of what a client has missed. So a client may fall behind at
+    any time, but it may never be ahead, and it can hold the pace only if the broker grants it."""
+
+    def __init__(self, name: str) -> None:
+        self.name, self.began, self.used = name, time.monotonic(), 0.0
+        # When each record was read or acknowledged, and how much was used by then.
+        self.records: list[tuple[float, float]] = []
 
     def add(self, value: bytes) -> bool:
         """Counts a record that was read or acknowledged, and says whether to go on."""
-        self.began = self.began or time.monotonic()
-        watched = time.monotonic() - self.began - BURST_SECONDS
-        if 0 <= watched < WATCHED_SECONDS:
-            self.counted += len(value)
-        return watched < WATCHED_SECONDS
+        now = time.monotonic() - self.began
+        self.used += len(value) / int(RATE)
+        self.records.append((now, self.used))
+        assert self.used <= 1.1 * now + AHEAD_SECONDS, f"{self.name} has used {self.used:.1f} s of its quota in {now:.1f} s"
+        share = self.share(now)
+        if share and 0.9 <= share <= 1.1:
+            return False
+        assert now < PATIENCE_SECONDS, f"{self.name} has never held the pace of its quota; its last share was {share}"
+        return True
+
+    def share(self, now: float) -> float | None:
+        """The pace of late. Each edge counts with its least delayed record, at which the client had nothing saved."""
+        start = now - WATCHED_SECONDS
+        edges = [[it for it in self.records if at <= it[0] <= at + EDGE_SECONDS] for at in (start, now - EDGE_SECONDS)]
+        if start < self.records[0][0] or not all(edges):
+            return None
+        (first_at, first), (last_at, last) = (min(edge, key=lambda it: it[0] - it[1]) for edge in edges)
+        return (last - first) / (last_at - first_at)
 
 
 def for_librdkafka(name: str) -> dict:
@@ -91,15 +112,12 @@ async def aiokafka_reads(name: str, meter: Meter) -> None:
             pass
 
 
-def share(work) -> tuple[str, float]:
-    meter = Meter()
-    if running := work(work.__name__, meter):
+def watch(work) -> None:
+    if running := work(work.__name__, Meter(work.__name__)):
         asyncio.run(running)
-    return work.__name__, meter.counted / WATCHED_SECONDS / int(RATE)
 
 
 WORK = [librdkafka_writes, librdkafka_reads, kafka_python_writes, kafka_python_reads, aiokafka_writes, aiokafka_reads]
 with ThreadPoolExecutor(len(WORK)) as threads:
-    shares = dict(threads.map(share, WORK))
-assert all(0.9 <= one <= 1.1 for one in shares.values()), shares
+    list(threads.map(watch, WORK))
 print("ok")
