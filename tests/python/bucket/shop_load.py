@@ -1,4 +1,4 @@
-"""A shop's Kafka clients, on their default settings. Prints one JSON event in each line until it is killed.
+"""A shop's Kafka clients, on their default settings but for timeouts. Prints one JSON event in each line until it is killed.
 
     python3 shop_load.py SETTINGS_AS_JSON
 """
@@ -23,6 +23,10 @@ PADDING = "." * 100
 # Between writes, which keeps the load from taking a whole core.
 PAUSE_S = 0.02
 BURST = 10
+# The producer waits for the cluster, or a slow one would be buried in a backlog that only grows.
+UNACKNOWLEDGED_MAX = 200
+# The longest that brokers allow, and as long as a scenario may take. The scenario's own deadlines detect a hang.
+TIMEOUT_MS = 900_000
 
 
 def report(kind: str, **fields: object) -> None:
@@ -36,7 +40,7 @@ def report_record(message: Any) -> None:
 
 
 def produce(settings: dict[str, Any]) -> None:
-    producer = Producer(settings)
+    producer = Producer({**settings, "message.timeout.ms": TIMEOUT_MS})
 
     def delivered(error: Any, message: Any) -> None:
         assert not error, error
@@ -48,10 +52,12 @@ def produce(settings: dict[str, Any]) -> None:
         if index % BURST == 0:
             time.sleep(PAUSE_S)
             producer.poll(0)
+            while len(producer) > UNACKNOWLEDGED_MAX:
+                producer.poll(PAUSE_S)
 
 
 def transact(settings: dict[str, Any]) -> None:
-    producer = Producer({**settings, "transactional.id": TRANSACTIONAL_ID})
+    producer = Producer({**settings, "transactional.id": TRANSACTIONAL_ID, "transaction.timeout.ms": TIMEOUT_MS})
     producer.init_transactions()
     delivered: list[Any] = []
     for index in itertools.count():

@@ -112,7 +112,9 @@ class Cluster:
         variables = self.site.store.credentials | {"TIDEMARK_BROKERS": self.brokers}
         if self.security_dir:
             variables["TIDEMARK_SECURITY_DIR"] = str(self.security_dir)
-        return self.site.run("tidemark", *arguments, code=code, variables=variables)
+        # The default of ten seconds is too short for a busy machine.
+        patience = ["--timeout", "2m"] if code == 0 and "--timeout" not in arguments else []
+        return self.site.run("tidemark", *patience, *arguments, code=code, variables=variables)
 
     def create_topic(self, name: str, *settings: str, partitions: int = 1) -> None:
         shape = ["--partitions", str(partitions), "--replication-factor", str(len(self.ports))]
