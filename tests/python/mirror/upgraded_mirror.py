@@ -10,12 +10,15 @@ from third_party import kafka_go
 
 # Promoted by the previous release, and by this one before the feature level is raised.
 EARLY, MIDDLE = "early", "middle"
+# With these flags, leaders move only when a node is killed. They do not return to their preferred brokers minutes later, which
+# would move a coordinator and so fail a commit of kafka-go. And on a busy machine, a broker that is merely slow keeps them.
+STEADY_LEADERS = {"leader-balance-interval": "7d", "broker-session-timeout": "15s"}
 
 
 def upgrade(rig: Rig) -> None:
     """The mirror continues and can be promoted, and earlier promotions no longer deliver their control record to kafka-go."""
-    source = Tidemark(rig.directory / "source", rig.previous, rig.stack, is_secured=False)
-    target = Tidemark(rig.directory / "target", rig.previous, rig.stack)
+    source = Tidemark(rig.directory / "source", rig.previous, rig.stack, STEADY_LEADERS, is_secured=False)
+    target = Tidemark(rig.directory / "target", rig.previous, rig.stack, STEADY_LEADERS)
     target.add_user("shop", "--admin")
     old, new = {"bootstrap.servers": ",".join(source.brokers), "log_level": 2}, target.librdkafka("shop")
     for topic, config in {**TOPICS, EARLY: {}, MIDDLE: {}}.items():
