@@ -79,6 +79,7 @@ def fill_queue(cluster: Cluster) -> int:
         assert producer.flush(PATIENCE_S) == 0
         if exit_code is not None:
             work(cluster, jobs, exit_code)
+    producer.close()
     wait_until("the dead letters", lambda: len(records(cluster, "jobs.dead", 1)) == len(DEAD))
     return due_ms
 
@@ -94,7 +95,8 @@ def run_until_disaster(site: Site, cluster: Cluster) -> tuple[int, set[int]]:
         assert producer.flush(PATIENCE_S) == 0
         return number + 1
 
-    with java(site, "pipeline-before", "pipeline", "input", "output", "state-before") as pipeline:
+    # The new cluster has the same addresses. A surviving producer could create its topic there before the restore.
+    with contextlib.closing(producer), java(site, "pipeline-before", "pipeline", "input", "output", "state-before") as pipeline:
         wait_until("results, and a trim", lambda: feed() and results(cluster) and trimmed(cluster))
         protected = feed()
         cluster.sync()
