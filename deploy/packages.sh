@@ -103,6 +103,7 @@ package_programs() {
   done
   deploy/check-programs.sh "$contents/bin" "$arch" "$version ($commit)" "${run[@]}"
   glibc=$(glibc_of "$contents"/bin/*)
+  [[ -n $glibc ]] || refuse "the programs for $arch name no version of glibc, so it is unknown where they run"
   if ! printf '%s\n' "$glibc" "$GLIBC" | sort --version-sort --check=quiet; then
     [[ -n $prebuilt ]] || refuse "the programs for $arch need glibc $glibc instead of $GLIBC; find the symbol with readelf --dyn-syms"
     warnings+=("these programs need glibc $glibc, while a release needs only $GLIBC")

@@ -12,8 +12,14 @@ type_check() {
 
 # The tests of a full disk are skipped, because they require `fallocate`.
 disk() {
-  cargo test --locked --package tidemark-storage --features portable --lib --test storage -- --skip full_disk:: \
-    disk:: data_dir:: log::tests:: conformance:: real
+  local run=(cargo test --locked --package tidemark-storage --features portable --lib --test storage -- --skip full_disk::)
+  local filters=(disk:: data_dir:: log::tests:: conformance:: real) listed filter
+  # Cargo accepts a filter that matches nothing.
+  listed=$("${run[@]}" --list "${filters[@]}")
+  for filter in "${filters[@]}"; do
+    grep --quiet "$filter.*: test$" <<< "$listed" || { echo "no test matches '$filter'" >&2 && return 1; }
+  done
+  "${run[@]}" "${filters[@]}"
 }
 
 # Runs a command until it succeeds, for up to a minute.
@@ -67,7 +73,11 @@ cluster() (
   [[ $(tidemark consume orders --exit-at-end) == only ]]
 )
 
-(($# > 0)) || set -- type_check disk cluster
+steps=(type_check disk cluster)
+(($# > 0)) || set -- "${steps[@]}"
+for step; do
+  [[ " ${steps[*]} " == *" $step "* ]] || { echo "unknown step '$step'; the steps are: ${steps[*]}" >&2 && exit 2; }
+done
 for step; do
   "$step"
   echo "portability: $step passed"

@@ -66,6 +66,8 @@ class Source:
 
     def listing(self, path: str) -> str:
         files = subprocess.check_output(["git", "ls-files", "-z", "--", path], cwd=ROOT, text=True).split("\0")[:-1]
+        if not files:
+            sys.exit(f"a page links to the directory {path}, in which Git tracks no file")
         links = {posixpath.relpath(file, path): re.sub(r"\.md$", ".html", self.link(path, file)) for file in files}
         items = "".join(f'<li><a href="{html.escape(link)}">{html.escape(name)}</a>\n' for name, link in links.items())
         title = html.escape(path)

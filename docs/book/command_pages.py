@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 
@@ -10,7 +11,9 @@ def reference(binaries: Path) -> dict[str, str]:
     tool = binaries / "tidemark"
     overview = help_of(tool)
     pages = {"tidemarkd": program_page(binaries / "tidemarkd"), "tidemark": program_page(tool)}
-    for command in subcommands(overview):
+    if not (commands := subcommands(overview)):
+        sys.exit(f"`{tool} --help` lists no commands")
+    for command in commands:
         pages[f"tidemark {command}"] = sections(tool, [command])
     return pages
 

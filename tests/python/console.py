@@ -10,6 +10,9 @@ import sys
 
 from playwright.sync_api import sync_playwright
 
+if not __debug__:
+    raise SystemExit("the checks are assertions, which -O and PYTHONOPTIMIZE turn off")
+
 HTTP = f"http://{os.environ.get('HTTP')}/"
 SHOTS = os.environ.get("SHOTS")
 # A busy machine is slow; a person would still see nothing wrong.

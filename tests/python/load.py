@@ -19,6 +19,9 @@ from pathlib import Path
 
 import tidemark_client as native
 
+if not __debug__:
+    raise SystemExit("the checks are assertions, which -O and PYTHONOPTIMIZE turn off")
+
 HOST = "127.0.0.1"
 KIB, MIB = 1 << 10, 1 << 20
 PRODUCE, FETCH, LIST_OFFSETS, METADATA, API_VERSIONS = 0, 1, 2, 3, 18

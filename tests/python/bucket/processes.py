@@ -13,6 +13,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
+if not __debug__:
+    raise SystemExit("the checks are assertions, which -O and PYTHONOPTIMIZE turn off")
+
 HOST = "127.0.0.1"
 PATIENCE_S = 180
 LOG_LINES_SHOWN = 25

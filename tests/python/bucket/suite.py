@@ -8,6 +8,7 @@ It needs confluent-kafka and moto[s3]; `.ci/long bucket` installs those and the 
 import argparse
 import faulthandler
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -35,7 +36,10 @@ def contract(site: Site) -> None:
     """
     variables = site.endpoint | site.store.credentials | {"TIDEMARK_TEST_BUCKET_URL": site.url}
     command = ["cargo", "test", "--quiet", "-p", "tidemark-bucket", "--test", "bucket", "store::"]
-    subprocess.run(command, env=environment(variables), check=True)
+    done = subprocess.run(command, env=environment(variables), stdout=subprocess.PIPE, text=True)
+    print(done.stdout, end="")
+    done.check_returncode()
+    assert re.search(r"test result: ok\. [1-9]", done.stdout), "no test matches `store::`"
 
 
 SCENARIOS = {"contract": contract, "round-trip": round_trip, "boundary": boundary, "faults": faults, "disaster": disaster}

@@ -33,6 +33,7 @@ def round_trip(site: Site) -> None:
         ledger.transact(new, 3)
         ledger.check(new)
         new.sync()
+        assert new.metric('tidemark_bucket_partitions{state="copied"') > 0
         assert new.metric('tidemark_bucket_partitions{state="failing"') == 0
 
 

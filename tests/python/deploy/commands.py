@@ -9,6 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+if not __debug__:
+    raise SystemExit("the checks are assertions, which -O and PYTHONOPTIMIZE turn off")
+
 REPOSITORY = Path(__file__).resolve().parents[3]
 CHART = REPOSITORY / "deploy/helm/tidemark"
 VERSION = (CHART / "Chart.yaml").read_text().partition("\nappVersion: ")[2].split()[0]

@@ -5,6 +5,9 @@ import os
 import time
 from typing import NamedTuple
 
+if not __debug__:
+    raise SystemExit("the checks are assertions, which -O and PYTHONOPTIMIZE turn off")
+
 # Most seconds that a script may take. Then it ends, and says where each of its threads was.
 faulthandler.dump_traceback_later(120, exit=True)
 

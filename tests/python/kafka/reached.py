@@ -6,6 +6,7 @@ import common  # noqa: F401: its deadline
 from reports import MECHANISMS, PASSWORD, Login, Place, awaits
 
 BOOTSTRAP, CA, *CLIENTS = sys.argv[1:]
+assert CLIENTS, "name at least one client"
 
 for client in CLIENTS:
     for mechanism in MECHANISMS:

@@ -51,7 +51,9 @@ def await_in_sync(settings: Settings) -> None:
     def is_in_sync() -> bool:
         admin = AdminClient(settings)
         topics = admin.list_topics(timeout=PATIENCE_S).topics.values()
-        return all(len(it.isrs) == len(it.replicas) for topic in topics for it in topic.partitions.values())
+        # A topic that the broker cannot describe yet is listed without partitions.
+        is_described = bool(topics) and all(topic.partitions for topic in topics)
+        return is_described and all(len(it.isrs) == len(it.replicas) for topic in topics for it in topic.partitions.values())
 
     wait_until("all replicas", is_in_sync)
 

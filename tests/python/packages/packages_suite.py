@@ -109,9 +109,11 @@ def node(suite: Suite) -> None:
     sandbox = suite.node
     guide = sandbox.copy_guide("js")
     tests = [name for name in guide if ".test." in name]
+    guide_specs = [name for name in guide if ".spec." in name]
+    assert tests and guide_specs, f"the guide lacks a test for one of the runners: {guide}"
     output = sandbox.run("node", "--test", "--test-reporter=tap", "node/clients.test.mjs", "node/lifecycle.test.cjs", *tests)
     print(*(line for line in output.splitlines() if line.startswith(("# pass", "# fail"))))
-    specs = ["node/runners.spec.js", *(name for name in guide if ".spec." in name)]
+    specs = ["node/runners.spec.js", *guide_specs]
     # Jest kills a worker that lingers. With --detectOpenHandles there are none, and the process must exit by itself.
     for option in ("--maxWorkers=2", "--detectOpenHandles"):
         output = sandbox.run(*JEST, "--testTimeout=60000", option, *specs)

@@ -111,7 +111,7 @@ def new_broker(site: Site, arguments: argparse.Namespace) -> None:
         load.verify()
         assert len(nodes.ask("cluster", "balancer")["moves"]) == len(status["moves"]), "it stays still"
         copies = [it for it in status["moves"] if it["kind"] == "replica"]
-        assert all(it["status"] == "moved" and it["reason"] for it in copies), copies
+        assert copies and all(it["status"] == "moved" and it["reason"] for it in copies), copies
         assert nodes.metric("tidemark_balancer_moves_total") >= len(copies)
         wait_until("the audit log", lambda: "partition.balance" in nodes.cli("audit"))
         sizes = [it["log_bytes"] for it in status["brokers"]]

@@ -311,6 +311,9 @@ SUITES: dict[str, tuple[int, bool, list[Scenario]]] = {
 
 def main(programs: str, *names: str) -> None:
     """A name is that of a suite or of one scenario."""
+    known = [*SUITES, *(scenario.__name__ for _, _, scenarios in SUITES.values() for scenario in scenarios)]
+    if not names or not set(names) <= set(known):
+        sys.exit(f"name some of these suites and scenarios: {', '.join(known)}")
     for suite, (count, is_secured, scenarios) in SUITES.items():
         chosen = [scenario for scenario in scenarios if suite in names or scenario.__name__ in names]
         if not chosen:

@@ -98,6 +98,8 @@ def main() -> None:
         parser.error(f"unknown scenarios: {', '.join(unknown)}")
     names, only_kafka = arguments.scenarios or list(SCENARIOS), arguments.programs == "kafka"
     if arguments.protocol == "classic":
+        if unfit := [name for name in arguments.scenarios if name in STREAMS_PROTOCOL_ONLY]:
+            parser.error(f"these scenarios need the streams protocol: {', '.join(unfit)}")
         names = [name for name in names if name not in STREAMS_PROTOCOL_ONLY]
     saved = arguments.saved or OUTPUT / f"kafka-{arguments.protocol}.json"
     kafka = {name: Transcript(**it) for name, it in json.loads(saved.read_text()).items()} if saved.exists() else {}
