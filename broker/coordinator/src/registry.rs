@@ -9,6 +9,8 @@ mod catalog;
 mod delete;
 mod export;
 mod follow;
+#[doc(hidden)]
+pub mod id_blocks;
 mod plan;
 mod read;
 mod record;
@@ -34,15 +36,6 @@ pub const VERSIONS_MAX: usize = 10_000;
 pub const CONTEXTS_MAX: usize = 1_000;
 /// Confluent's clients keep ids and versions in signed 32-bit integers.
 pub const NUMBER_MAX: u32 = i32::MAX.cast_unsigned();
-
-/// A mirror reserves ids in blocks of this size. Every context assigns ids from the block of the default
-/// context on, so a reservation also covers contexts that do not exist yet.
-const ID_BLOCK: u32 = 1_000_000;
-
-/// The last id before the block that follows `max_id`.
-const fn block_of(max_id: u32) -> u32 {
-    max_id / ID_BLOCK * ID_BLOCK
-}
 
 /// The registry has no effects.
 pub type RegistryDecision = Decision<RegistryResponse, std::convert::Infallible>;

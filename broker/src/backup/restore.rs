@@ -143,8 +143,7 @@ impl Restore<'_> {
             RestoreStep::Schemas => {
                 // This is the step before the topics, and only a cluster's restore has it.
                 Box::pin(topic_defaults::restore(self)).await?;
-                let restored = Box::pin(schemas::restore(self)).await;
-                response.restored = self.report.tolerate("the schemas", restored)?.unwrap_or(0);
+                response.restored = Box::pin(schemas::restore(self)).await?;
             }
             RestoreStep::Groups { partition, topic } => {
                 Box::pin(groups::restore(self, *partition, *topic, &mut response)).await?;

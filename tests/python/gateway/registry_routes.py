@@ -122,8 +122,11 @@ def take_over(site: Site, source: Nodes) -> None:
         copy.cli("bucket", "status", "--sync", "--timeout", "60s")
     with site.nodes("restored", bucket_url=f"file://{site.directory}/bucket") as restored:
         restored.cli("cluster", "restore", "--yes", "--timeout", "60s")
-        assert restored.cli("schema", "export") == copied
-        assert restored.http("POST", "/subjects/new/versions", {"schema": '"int"'}).json()["id"] > 101
+        # A restore also reserves the ids that the source and its standby may have used.
+        expected = json.loads(copied)
+        expected["max_ids"][""] = 2_000_000
+        assert json.loads(restored.cli("schema", "export")) == expected
+        assert restored.http("POST", "/subjects/new/versions", {"schema": '"int"'}).json()["id"] == 2_000_001
     assert json.loads(exported) == json.loads(FIXTURE.read_text()), exported
     with site.nodes("taken") as taken:
         expect(taken, [("POST /subjects/mine/versions", {"schema": '"int"'}, {"id": 1})])

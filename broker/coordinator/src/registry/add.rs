@@ -12,7 +12,8 @@ use tidemark_protocol::{
 };
 
 use super::{
-    CONTEXTS_MAX, Decided, NUMBER_MAX, RegistryState, VERSIONS_MAX, block_of,
+    CONTEXTS_MAX, Decided, NUMBER_MAX, RegistryState, VERSIONS_MAX,
+    id_blocks::block_of,
     record::{Change, Content, SchemaValue, VersionValue},
     unsupported,
 };
@@ -155,7 +156,9 @@ impl RegistryState {
         if max_id <= self.max_id(context) {
             return Ok((Vec::new(), RegistryResponse::default()));
         }
-        if self.max_ids.len() >= CONTEXTS_MAX && !self.max_ids.contains_key(context) {
+        // The default context holds the reservations of mirrors and restores, so it always has room.
+        let named = self.max_ids.len() - usize::from(self.max_ids.contains_key(""));
+        if named >= CONTEXTS_MAX && !context.is_empty() && !self.max_ids.contains_key(context) {
             let message =
                 format!("the registry has {CONTEXTS_MAX} contexts already; use one of them");
             return refuse(ErrorCode::SchemaTooLarge, message);

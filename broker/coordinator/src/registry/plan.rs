@@ -9,12 +9,13 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Catalog, ID_BLOCK, NUMBER_MAX, block_of, follow::DISPLACED, record::VersionValue,
+    Catalog,
+    follow::DISPLACED,
+    id_blocks::{HEADROOM, above, block_of},
+    record::VersionValue,
     state::VersionKey,
 };
 
-/// How many further ids the source may use before this registry hears of them.
-const HEADROOM: u32 = ID_BLOCK / 2;
 /// Most versions in one [`SchemaChange::Mark`].
 const MARKS_MAX: usize = 1_000;
 
@@ -65,8 +66,7 @@ impl Catalog {
         if is_above || !(is_first || is_near || used > self.max_id()) {
             return Ok(None);
         }
-        let reserved = needed.checked_next_multiple_of(ID_BLOCK);
-        reserved.filter(|it| *it <= NUMBER_MAX - ID_BLOCK).map(Some).ok_or_else(|| {
+        above(source.max_id()).map(Some).ok_or_else(|| {
             format!("the source's schema ids reach {}, so none are left", source.max_id())
         })
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::{prelude::*, test_runner::RngSeed};
 use tidemark_coordinator::{
     Record, RegistryCoordinator, RegistryLoader,
-    registry::{Catalog, Plan, Reach},
+    registry::{Catalog, Plan, Reach, RegistryState, id_blocks::LostIds},
 };
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -14,6 +14,7 @@ use tidemark_protocol::{
         SchemaImport, SchemaKey, SchemaReference, SchemaType, SchemaVersion, StoreCall,
         StoredSchema, Versions,
     },
+    subject::context_of,
 };
 
 const SUBJECTS: [&str; 3] = ["a", "b", ":.other:a"];
@@ -108,8 +109,7 @@ impl Registry {
     fn follow(&mut self, source: &mut Self, reach: Reach) -> Plan {
         let theirs = source.catalog();
         if let Some(max_id) = self.catalog().reservation(&theirs, false).unwrap() {
-            let call = RegistryCall::ReserveIds { context: String::new(), max_id };
-            self.call(StoreCall::Direct(call)).unwrap();
+            self.reserve(max_id);
         }
         loop {
             let (plan, before) = (self.catalog().plan(&theirs, 7, |_| reach), self.log.len());
@@ -128,6 +128,32 @@ impl Registry {
                 return plan;
             }
         }
+    }
+
+    /// The state in a backup that has the first records of the log.
+    fn backup(&self, records: usize) -> RegistryState {
+        let mut loader = RegistryLoader::default();
+        for (record, at) in self.log[..records].iter().zip(0..) {
+            loader.replay(at, record).unwrap();
+        }
+        loader.state().unwrap()
+    }
+
+    /// Does what a restore does with an intact backup.
+    fn restore(&mut self, backup: &RegistryState, cluster_id: &str) {
+        self.reserve(LostIds::new(backup, false).reservation(cluster_id).unwrap());
+        for version in backup.imports().concat() {
+            self.call(backup.import_of(version)).unwrap();
+        }
+    }
+
+    fn reserve(&mut self, max_id: u32) {
+        let call = RegistryCall::ReserveIds { context: String::new(), max_id };
+        self.call(StoreCall::Direct(call)).unwrap();
+    }
+
+    fn max_ids(&mut self) -> Vec<(String, u32)> {
+        self.call(StoreCall::Direct(RegistryCall::Contexts)).unwrap().contexts
     }
 
     /// Loads the last record of each key that is not a tombstone.
@@ -311,4 +337,73 @@ fn registries_that_mirror_each_other_do_not_use_up_their_ids() {
         east.follow(&mut west, Reach::Additions);
         assert!(east.register("a", text) < 5_000_000);
     }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(75), ..ProptestConfig::default() })]
+
+    /// Each generation has a standby, and is restored from a backup that lacks its newest changes, or all.
+    #[test]
+    fn no_id_has_two_meanings_in_a_line_of_restored_registries_and_their_standbys(
+        first_id in prop_oneof![Just(0), 499_990..500_010_u32, 0..5_000_000_u32],
+        generations in prop::collection::vec((prop::collection::vec(0..3_usize, 1..8), 0..8_usize), 1..5),
+    ) {
+        let (mut registry, mut meanings, mut texts) = (Registry::new(usize::MAX), BTreeMap::new(), 0..=u8::MAX);
+        registry.reserve(first_id);
+        for (generation, (subjects, copied)) in generations.into_iter().enumerate() {
+            let mut ends = vec![0, registry.log.len()];
+            let mut register = |registry: &mut Registry, subject: &str| {
+                let text = texts.next().unwrap();
+                let id = (context_of(subject).to_owned(), registry.register(subject, text));
+                assert_eq!(meanings.insert(id.clone(), text), None, "{id:?} is assigned again");
+            };
+            for subject in subjects {
+                register(&mut registry, SUBJECTS[subject]);
+                ends.push(registry.log.len());
+            }
+            let mut standby = Registry::new(usize::MAX);
+            standby.follow(&mut registry, Reach::Everything);
+            for subject in SUBJECTS {
+                register(&mut standby, subject);
+            }
+
+            let (backup, cluster_id) = (registry.backup(ends[copied % ends.len()]), generation.to_string());
+            registry = Registry::new(usize::MAX);
+            registry.restore(&backup, &cluster_id);
+            let once = registry.log.len();
+            registry.restore(&backup, &cluster_id);
+            prop_assert_eq!(registry.log.len(), once);
+        }
+    }
+}
+
+#[test]
+fn a_restore_skips_the_block_of_a_standby_and_goes_far_if_the_backup_sets_no_bound() {
+    let mut source = Registry::new(usize::MAX);
+    source.register("a", 1);
+    let reserved = |lost: LostIds| lost.reservation("east").unwrap();
+    assert_eq!(reserved(LostIds::WITHOUT_REGISTRY), 2_000_000);
+    assert_eq!(reserved(LostIds::new(source.machine.state(), false)), 2_000_000);
+    assert!(reserved(LostIds::new(source.machine.state(), true)) >= 100_000_000);
+    assert!(reserved(LostIds::new(&RegistryState::default(), false)) >= 100_000_000);
+    source.reserve(2_145_000_000);
+    let refusal = LostIds::new(source.machine.state(), false).reservation("east").unwrap_err();
+    assert!(refusal.contains("none are left"), "{refusal}");
+}
+
+#[test]
+fn an_id_that_was_assigned_before_a_restore_and_is_not_in_the_backup_is_ambiguous() {
+    let (mut source, mut here) = (Registry::new(usize::MAX), Registry::new(usize::MAX));
+    assert_eq!([source.register("a", 1), here.register("a", 1)], [1, 1]);
+    let lost = LostIds::new(source.machine.state(), false);
+    here.register(":.own:a", 2);
+    assert_eq!(lost.ambiguous_id(&here.max_ids()), None);
+    here.register("b", 3);
+    assert_eq!(lost.ambiguous_id(&here.max_ids()), Some(SchemaId::new("", 2)));
+    assert_eq!(LostIds::WITHOUT_REGISTRY.ambiguous_id(&here.max_ids()), None);
+
+    let mut restored = Registry::new(usize::MAX);
+    restored.restore(source.machine.state(), "east");
+    restored.register("b", 3);
+    assert_eq!(lost.ambiguous_id(&restored.max_ids()), None);
 }

@@ -21,6 +21,8 @@ pub(super) struct Reader<'a> {
     entries: std::vec::IntoIter<Entry>,
     /// Whether an object has been left out.
     pub(super) has_skipped: bool,
+    /// Whether the newest objects, or all, may be unknown.
+    pub(super) has_damaged_manifest: bool,
     _lease: Lease,
 }
 
@@ -39,11 +41,13 @@ impl<'a> Reader<'a> {
         (wanted.at_ms, wanted.cut_ms) = (at_ms, at_ms);
         wanted.number_min = topic.expected_manifest(cut, partition);
         let Plan { state, damage, .. } = Box::pin(plan(bucket, &dir, wanted)).await?;
+        let mut has_damaged_manifest = damage.is_some();
         if let Some(damage) = damage {
             report.shortfall(consequence, damage)?;
         }
         let entries = match bucket.entries(&state).await {
             Err(error) if error.is_damage() => {
+                has_damaged_manifest = true;
                 report.shortfall(consequence, error).map(|()| Vec::new())?
             }
             outcome => outcome?,
@@ -55,6 +59,7 @@ impl<'a> Reader<'a> {
             start: state.start,
             entries: entries.into_iter(),
             has_skipped: false,
+            has_damaged_manifest,
             _lease: lease,
         })
     }

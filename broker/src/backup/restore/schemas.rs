@@ -3,9 +3,16 @@
 use std::{ops::Range, time::Duration};
 
 use futures_util::future::try_join_all;
-use tidemark_bucket::Object;
-use tidemark_coordinator::{Record, RegistryLoader, registry::RegistryState};
-use tidemark_protocol::{ErrorCode, Failure, Offset, ids::REGISTRY_TOPIC};
+use tidemark_bucket::{CatalogTopic, Object};
+use tidemark_coordinator::{
+    Record, RegistryLoader,
+    registry::{RegistryState, id_blocks::LostIds},
+};
+use tidemark_protocol::{
+    ErrorCode, Failure, Offset, TimestampMs,
+    ids::REGISTRY_TOPIC,
+    messages::{RegistryCall, RegistryResponse},
+};
 use tokio::time::Instant;
 
 use super::{Restore, internal::Reader};
@@ -13,14 +20,60 @@ use super::{Restore, internal::Reader};
 /// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
 const IMPORTS_IN_FLIGHT: usize = 30;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const WHAT: &str = "the schemas";
+
+/// What can be read of a registry's backup.
+struct Backup {
+    state: RegistryState,
+    is_damaged: bool,
+}
 
 /// Returns the number of versions. A schema of this cluster is never replaced.
 pub(super) async fn restore(restore: &Restore<'_>) -> Result<u64, Failure> {
-    let (state, registry) = (Box::pin(read(restore)).await?, &restore.broker.registry);
-    let (reservations, settings) = state.configuration();
-    for call in reservations {
-        registry.call(call, Instant::now() + CALL_TIMEOUT).await?;
+    let Some(topic) = restore.catalog.topics.iter().find(|it| it.name == REGISTRY_TOPIC) else {
+        return reserve_ids(restore, &LostIds::WITHOUT_REGISTRY).await.map(|()| 0);
+    };
+    // Whatever the time to restore to, the source's applications have seen all of its ids.
+    let mut backup = read(restore, topic, None).await?;
+    reserve_ids(restore, &LostIds::new(&backup.state, backup.is_damaged)).await?;
+    if let Some(at_ms) = restore.request.at_ms {
+        drop(backup);
+        backup = read(restore, topic, Some(at_ms)).await?;
     }
+    Ok(restore.report.tolerate(WHAT, import(restore, &backup.state).await)?.unwrap_or(0))
+}
+
+/// The backup can have records whose schema it lacks, so no id that the source may have used is assigned
+/// again. A failure ends the restore, which has not created a topic yet.
+async fn reserve_ids(restore: &Restore<'_>, lost: &LostIds) -> Result<(), Failure> {
+    if restore.is_own_backup() {
+        return Ok(());
+    }
+    let consequence = "restored records may be decoded with the wrong schema";
+    if let Some(id) = lost.ambiguous_id(&call(restore, RegistryCall::Contexts).await?.contexts) {
+        let why = format!(
+            "this cluster has already assigned schema id {}{}, which the source may have used after \
+             its last backup; restore into a cluster without schemas",
+            id.context, id.id
+        );
+        restore.report.shortfall(consequence, why)?;
+    }
+    match lost.reservation(restore.cluster_id) {
+        Ok(max_id) => {
+            call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
+            tracing::info!("schemas that are registered here now get ids above {max_id}");
+            Ok(())
+        }
+        Err(why) => restore.report.shortfall(consequence, why),
+    }
+}
+
+async fn import(restore: &Restore<'_>, state: &RegistryState) -> Result<u64, Failure> {
+    let (reservations, settings) = state.configuration();
+    for reservation in reservations {
+        call(restore, reservation).await?;
+    }
+    let registry = &restore.broker.registry;
     for mut stage in state.imports() {
         while !stage.is_empty() {
             let some = stage.split_off(stage.len().saturating_sub(IMPORTS_IN_FLIGHT));
@@ -30,28 +83,42 @@ pub(super) async fn restore(restore: &Restore<'_>) -> Result<u64, Failure> {
             try_join_all(importing.collect::<Vec<_>>()).await?;
         }
     }
-    for call in settings {
-        registry.call(call, Instant::now() + CALL_TIMEOUT).await?;
+    for setting in settings {
+        call(restore, setting).await?;
     }
     Ok(state.version_count() as u64)
 }
 
-async fn read(restore: &Restore<'_>) -> Result<RegistryState, Failure> {
-    let Restore { broker, catalog, request, .. } = restore;
-    let Some(topic) = catalog.topics.iter().find(|topic| topic.name == REGISTRY_TOPIC) else {
-        return Ok(RegistryState::default());
-    };
+async fn call(restore: &Restore<'_>, call: RegistryCall) -> Result<RegistryResponse, Failure> {
+    restore.broker.registry.call(call, Instant::now() + CALL_TIMEOUT).await
+}
+
+/// A registry that cannot be read is a shortfall, and counts as empty.
+async fn read(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    at_ms: Option<TimestampMs>,
+) -> Result<Backup, Failure> {
+    let backup = restore.report.tolerate(WHAT, Box::pin(load(restore, topic, at_ms)).await)?;
+    Ok(backup.unwrap_or_else(|| Backup { state: RegistryState::default(), is_damaged: true }))
+}
+
+async fn load(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    at_ms: Option<TimestampMs>,
+) -> Result<Backup, Failure> {
     let corrupt = |why: String| {
         Failure::new(ErrorCode::CorruptData, format!("the backup of the schema registry: {why}"))
     };
-    let consequence = "schemas may be missing, and new ones could get their ids";
-    let mut reader = Reader::open(restore, (topic, 0), request.at_ms, consequence).await?;
+    let mut reader = Reader::open(restore, (topic, 0), at_ms, "schemas may be missing").await?;
     let mut loader = RegistryLoader::default();
     while let Some((object, offsets)) = reader.next().await? {
         let replaying = move || replay(&object, offsets, loader);
-        loader = broker.registry.compute(replaying).await?.map_err(corrupt)?;
+        loader = restore.broker.registry.compute(replaying).await?.map_err(corrupt)?;
     }
-    loader.state().map_err(|error| corrupt(error.to_string()))
+    let state = loader.state().map_err(|error| corrupt(error.to_string()))?;
+    Ok(Backup { state, is_damaged: reader.has_skipped || reader.has_damaged_manifest })
 }
 
 fn replay(

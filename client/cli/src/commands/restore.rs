@@ -39,7 +39,7 @@ const TOPIC_TAKEN_HINT: &str = "choose another name with --as; for a deleted top
 /// waits for that at its end. If it is interrupted, run it again.
 ///
 /// Group offsets, queue progress and log starts are restored as of one time, the cut, so consumers may
-/// repeat work but skip none. Users are restored only if the brokers have the key that the backup was
+/// repeat work. Users are restored only if the brokers have the key that the backup was
 /// written with; otherwise the command lists the users to create again.
 ///
 /// Damage in the backup does not stop the rest. The command lists every shortfall, and then exits

@@ -83,7 +83,7 @@ impl Registrations {
         })
     }
 
-    fn means(&mut self, id: u32, text: &str) -> Verdict {
+    pub fn means(&mut self, id: u32, text: &str) -> Verdict {
         let known = self.meanings.entry(id).or_insert_with(|| text.to_owned());
         require(known == text, "S34", || format!("schema id {id} was {known}, and now is {text}"))
     }

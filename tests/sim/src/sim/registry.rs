@@ -1,11 +1,16 @@
 //! The part of the simulation that covers the schema registry.
 
 use tidemark_controller::Command;
-use tidemark_protocol::ids::REGISTRY_TOPIC;
+use tidemark_protocol::{
+    ids::REGISTRY_TOPIC,
+    messages::{RegistryCall, RegistryRequest, SchemaDefinition, SchemaType},
+};
 
 use super::{
+    calls::TIMEOUT_MS,
     client::{ClientIo, registrar::Registrar},
     core::{Event, FaultStep, SECOND},
+    heal::RunError,
     node::Node,
     shape::GROUPS,
     world::{REGISTRAR, World},
@@ -56,6 +61,21 @@ impl World {
         let registrar = self.registrar.as_mut().expect("it has set the timer, or connected");
         let verdict = step(registrar, &mut ClientIo { core: &mut self.core, net: &mut self.net });
         if self.topic_may_have_lost_data(REGISTRY_TOPIC) { Ok(()) } else { verdict }
+    }
+
+    /// S34 holds across a restore: a new schema gets no id that a client of the lost cluster has seen.
+    pub(super) fn register_after_restore(&mut self) -> Result<(), RunError> {
+        if self.registrar.is_none() {
+            return Ok(());
+        }
+        let definition = SchemaDefinition::new(SchemaType::Avro, r#""long""#.to_owned());
+        let call =
+            RegistryCall::Register { subject: "restored".to_owned(), definition, normalize: false };
+        let request = RegistryRequest::new(call, TIMEOUT_MS);
+        let response = self.retry(None, |world, node| world.call(node, &request))?;
+        let schema = response.schema.expect("a registration returns its schema");
+        self.core.figures.check("schemas registered after a restore");
+        self.registrar.as_mut().expect("checked above").learn(&schema).map_err(RunError::Safety)
     }
 
     /// Whether a node has yet to list the schemas of a registry that is intact.

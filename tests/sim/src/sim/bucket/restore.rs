@@ -62,6 +62,7 @@ impl World {
         let cut_ms = step(self, None, RestoreStep::Survey { topics: topics.clone() })?.cut_ms;
         self.core.note(Who::World, "restore", [0, 0], || format!("at {at_ms:?}, cut {cut_ms:?}"));
         step(self, cut_ms, RestoreStep::Schemas)?;
+        self.register_after_restore()?;
         step(self, cut_ms, RestoreStep::Topics { topics: topics.clone() })?;
         if self.core.chance(500) {
             // Restart a node while compacted topics are still being downloaded.
@@ -130,7 +131,7 @@ impl World {
 
     /// Retries a request until it succeeds, at the partition's leader if one is known, and
     /// otherwise at a random node.
-    pub(super) fn retry<T>(
+    pub(in crate::sim) fn retry<T>(
         &mut self,
         partition: Option<TopicPartition>,
         mut attempt: impl FnMut(&mut Self, NodeId) -> Called<T>,

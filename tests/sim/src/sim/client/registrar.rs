@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{
     NodeId,
-    messages::{RegistryCall, SchemaDefinition, SchemaKey, SchemaType, VersionFilter, Versions},
+    messages::{
+        RegistryCall, SchemaDefinition, SchemaKey, SchemaType, StoredSchema, VersionFilter,
+        Versions,
+    },
 };
 
 use super::{Caller, ClientId, ClientIo, Correlation, Reply, Request, Response};
@@ -64,6 +67,11 @@ impl Registrar {
     /// commit would keep it from responding to any later read.
     pub fn read_only_from(&mut self, node: NodeId, until_us: Micros) {
         self.isolated = Some((node, until_us));
+    }
+
+    /// Checks a schema that the operator has registered.
+    pub fn learn(&mut self, schema: &StoredSchema) -> Verdict {
+        self.known.means(schema.id.id, &schema.definition.text)
     }
 
     pub fn is_audited(&self) -> bool {
