@@ -89,6 +89,8 @@ pub(crate) struct KafkaHandler {
     /// Whether a password that it carries cannot be overheard.
     is_private: bool,
     client: ClientKind,
+    /// Whether it has carried a `Produce` request.
+    has_produced: bool,
     is_encrypted: bool,
     request_bytes_max: usize,
     /// When the connection was opened, on the monotonic clock.
@@ -107,6 +109,7 @@ struct Context {
     broker: Guarded,
     is_private: bool,
     client: ClientKind,
+    has_produced: bool,
     version: i16,
     client_id: Option<StrBytes>,
 }
@@ -123,6 +126,7 @@ impl KafkaHandler {
             client_id: StrBytes::default(),
             is_private,
             client: ClientKind::Other,
+            has_produced: false,
             is_encrypted,
             request_bytes_max,
             reservation: None,
@@ -242,6 +246,7 @@ impl KafkaHandler {
             broker: self.broker.clone(),
             is_private: self.is_private,
             client: self.client,
+            has_produced: self.has_produced,
             version: request.version,
             client_id: request.client_id.clone(),
         }

@@ -155,12 +155,12 @@ impl Peers {
         self.shared.presence.has_just_gone(self, node).await
     }
 
-    /// Whether clients should still find a fenced broker in the list of brokers.
-    pub(crate) fn is_named(&self, node: NodeId) -> bool {
-        self.shared.presence.is_named(node)
+    /// For how long this node has known a fenced broker to be fenced.
+    pub(crate) fn fenced_for(&self, node: NodeId) -> Duration {
+        self.shared.presence.fenced_for(node)
     }
 
-    /// Notes which brokers are fenced, for [`Peers::is_named`], for as long as the metadata changes.
+    /// Notes which brokers are fenced, for [`Peers::fenced_for`], for as long as the metadata changes.
     pub(crate) async fn follow_fenced(self) {
         self.shared.presence.follow(self.shared.addresses.images.clone()).await;
     }

@@ -25,9 +25,6 @@ use super::peers::Peers;
 const FAILOVER_WINDOW: Duration = Duration::from_secs(1);
 /// The timeout of a liveness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// For how long a fenced broker stays in the list of brokers. librdkafka loses track of the
-/// partitions of a broker that is not listed, and most brokers return within this time.
-const FENCED_LISTED_FOR: Duration = Duration::from_mins(1);
 
 /// The result of probing one broker.
 #[derive(Clone, Copy, Debug)]
@@ -73,10 +70,10 @@ impl Presence {
         down_since.is_some_and(|since| since.elapsed() <= FAILOVER_WINDOW)
     }
 
-    /// Whether clients should still find a fenced broker in the list of brokers.
-    pub(crate) fn is_named(&self, broker: BrokerId) -> bool {
+    /// For how long this broker has known a fenced broker to be fenced.
+    pub(crate) fn fenced_for(&self, broker: BrokerId) -> Duration {
         // A broker without an entry was fenced just now.
-        self.fenced().get(&broker).is_none_or(|since| since.elapsed() < FENCED_LISTED_FOR)
+        self.fenced().get(&broker).map_or(Duration::ZERO, Instant::elapsed)
     }
 
     /// Tracks when brokers were fenced, until the metadata channel closes. It discards the probe of
@@ -230,13 +227,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fenced_broker_is_named_for_a_while() {
+    async fn the_time_since_a_broker_was_fenced_is_known() {
         let presence = Presence::default();
-        assert!(presence.is_named(2), "it was fenced just now");
+        assert_eq!(presence.fenced_for(2), Duration::ZERO, "it was fenced just now");
         let (_images, images) = watch::channel(image(2));
         assert!(presence.follow(images).now_or_never().is_none());
-        assert!(presence.is_named(2));
-        tokio::time::advance(FENCED_LISTED_FOR).await;
-        assert!(!presence.is_named(2));
+        tokio::time::advance(Duration::from_secs(7)).await;
+        assert_eq!(presence.fenced_for(2), Duration::from_secs(7));
     }
 }

@@ -1,7 +1,7 @@
 //! Metadata: brokers, topics and leaders. Auto-creates a requested topic if the broker's settings
 //! allow it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use tidemark_controller::names::check_topic_name;
 use tidemark_protocol::{
@@ -32,6 +32,16 @@ const CREATE_TIMEOUT_MS: u32 = 10_000;
 const WITH_NO_TOPICS: i16 = 1;
 /// There is no leader, or no active controller.
 const NO_BROKER: i32 = -1;
+/// For how long a fenced broker stays in the list of brokers.
+///
+/// librdkafka pauses for a second if a leader leaves the list before its partitions have moved. But
+/// a consumer can be stuck at a dead broker until that leaves the list: if a `Metadata` response
+/// arrives while a redirect moves a partition, librdkafka takes the follower for the leader. Kafka
+/// lists a dead broker for up to 9 s, and no consumer should wait longer than that.
+const FENCED_LISTED_FOR: Duration = Duration::from_secs(5);
+/// The same for producers. librdkafka's transactions can hang if a group's coordinator leaves the
+/// list (its issue 5511), and most brokers return within this time.
+const FENCED_LISTED_FOR_PRODUCERS: Duration = Duration::from_mins(1);
 
 pub(super) async fn metadata(context: Context, request: MetadataRequest) -> MetadataResponse {
     let wants_all = context.version < WITH_NO_TOPICS;
@@ -73,11 +83,9 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
     }
     let controller = controller(&found);
     let peers = context.broker.control.peers();
-    // Tools ask for no topic or for all. Then they turn to each broker of the list, and would wait for one that is down.
-    let follows_topics = asked.as_ref().is_some_and(|topics| !topics.is_empty());
-    // Java's share consumer reads a partition from its new leader only after the old one has left the list.
-    let is_named = |id| follows_topics && context.client != ClientKind::Java && peers.is_named(id);
-    let named = found.brokers.iter().filter(|broker| !broker.fenced || is_named(broker.id));
+    let listed_for = fenced_listed_for(&context, asked.as_deref());
+    let named =
+        found.brokers.iter().filter(|it| !it.fenced || peers.fenced_for(it.id) < listed_for);
     let response = if request.include_cluster_authorized_operations {
         MetadataResponse::default()
             .with_cluster_authorized_operations(authorized_operations(&context.broker, CLUSTER))
@@ -89,6 +97,21 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
         .with_cluster_id(Some(StrBytes::from_string(found.cluster_id)))
         .with_controller_id(controller.into())
         .with_topics(topics)
+}
+
+/// For how long this client finds a fenced broker in the list of brokers.
+fn fenced_listed_for(context: &Context, asked: Option<&[MetadataRequestTopic]>) -> Duration {
+    // Tools ask for no topic or for all. Then they turn to each broker of the list, and would wait for one that is down.
+    let follows_topics = asked.is_some_and(|topics| !topics.is_empty());
+    // Java's share consumer reads a partition from its new leader only after the old one has left the list.
+    if !follows_topics || context.client == ClientKind::Java {
+        Duration::ZERO
+    } else if context.has_produced {
+        FENCED_LISTED_FOR_PRODUCERS
+    } else {
+        // A consumer may ask on a connection that has never fetched.
+        FENCED_LISTED_FOR
+    }
 }
 
 /// The broker that clients send administrative requests to. Any broker forwards them, so this names

@@ -43,6 +43,7 @@ const WITH_EPOCH_PER_TRANSACTION: i16 = 12;
 const WITH_ORDERED_RETRIES: i16 = 8;
 
 pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Started {
+    handler.has_produced = true;
     let replier = Replier::new(&handler.broker, &request);
     let (header, held_bytes) = ((request.version, request.correlation), request.wire_bytes);
     let (context, image) = (handler.context(&request), handler.broker.image());

@@ -52,6 +52,7 @@ pub(in crate::kafka) fn begin(handler: &KafkaHandler, request: &Request) -> Star
         broker: handler.broker.clone(),
         is_private: handler.is_private,
         client: handler.client,
+        has_produced: handler.has_produced,
         version: request.version,
         client_id: request.client_id.clone().map(StrBytes::from_string),
     };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidemark_protocol::{
+    TopicPartition,
     kafka::messages::{
         ApiKey, MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse,
         metadata_request::MetadataRequestTopic,
@@ -21,6 +22,8 @@ use crate::disk::{Fault, FaultyDisk};
 
 const TOPIC: &str = "orders";
 const NOT_LEADER: i16 = 6;
+/// Kafka's default `broker.session.timeout.ms`, after which it no longer lists a dead broker.
+const KAFKA_SESSION_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Waits until the broker's metadata satisfies `holds`.
 async fn await_that(client: &mut Client, holds: impl Fn(&messages::MetadataResponse) -> bool) {
@@ -44,6 +47,14 @@ async fn brokers(client: &mut Kafka, topics: Option<&[&'static str]>) -> usize {
     let request = MetadataRequest::default().with_topics(topics);
     let found: MetadataResponse = client.call(ApiKey::Metadata, 12, &request).await;
     found.brokers.len()
+}
+
+/// A request with one record for the first partition of this topic.
+fn produce_to(partition: TopicPartition) -> ProduceRequest {
+    let data = PartitionProduceData::default().with_records(Some(recent(&["a"])));
+    let id = uuid::Uuid::from_bytes(partition.topic_id.0);
+    let data = TopicProduceData::default().with_topic_id(id).with_partition_data(vec![data]);
+    ProduceRequest::default().with_acks(-1).with_timeout_ms(20_000).with_topic_data(vec![data])
 }
 
 /// A client that reads sees the end of the stream, and one that only writes gets an error at once.
@@ -81,15 +92,10 @@ async fn a_produce_interrupted_by_a_leader_change_names_the_new_leader() {
         disk.set(Fault::SyncsWait(TOPIC));
     }
 
-    let data = PartitionProduceData::default().with_records(Some(recent(&["a"])));
-    let id = uuid::Uuid::from_bytes(partition.topic_id.0);
-    let data = TopicProduceData::default().with_topic_id(id).with_partition_data(vec![data]);
-    let produce =
-        ProduceRequest::default().with_acks(-1).with_timeout_ms(20_000).with_topic_data(vec![data]);
     let mut client = Kafka::connect(nodes[leader as usize - 1].address).await;
     let mut at_leader = nodes[leader as usize - 1].connect().await;
     await_that(&mut at_leader, |known| !known.topics.is_empty()).await;
-    client.ask(ApiKey::Produce, 13, &produce).await;
+    client.ask(ApiKey::Produce, 13, &produce_to(partition)).await;
     followers[0].holds_up(1).await;
     let transfer = ElectLeadersRequest {
         election: Election::Transfer,
@@ -125,6 +131,27 @@ async fn metadata_lists_a_fenced_broker_only_for_named_topics() {
     assert_eq!(brokers(&mut client, Some(&[TOPIC])).await, 3);
     assert_eq!(brokers(&mut client, Some(&[])).await, 2);
     assert_eq!(brokers(&mut client, None).await, 2);
+    drop(client);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// A librdkafka consumer that takes a dead follower for the leader reads nothing until that broker leaves the list.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_producers_find_a_fenced_broker_for_longer_than_in_kafka() {
+    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
+    let mut nodes = TestBroker::start_cluster(&disks, 9_460, &[]).await;
+    let mut native = nodes[0].connect().await;
+    let partition = native.create_topic(TOPIC, 1).await;
+    nodes.remove(2).stop().await;
+    await_that(&mut native, |known| known.brokers.iter().any(|it| it.id == 3 && it.fenced)).await;
+    sleep(KAFKA_SESSION_TIMEOUT).await;
+    let mut client = Kafka::connect(nodes[0].address).await;
+    assert_eq!(brokers(&mut client, Some(&[TOPIC])).await, 2);
+    // It does not matter whether this broker leads the partition.
+    let _: ProduceResponse = client.call(ApiKey::Produce, 13, &produce_to(partition)).await;
+    assert_eq!(brokers(&mut client, Some(&[TOPIC])).await, 3);
     drop(client);
     for node in nodes {
         node.stop().await;
