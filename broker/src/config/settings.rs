@@ -211,7 +211,7 @@ settings! {
     /// backpressure: it stops reading from connections that send more to that shard.
     shard_queue_requests: Count = "4096", "16" ..= "1048576";
     /// Interval between background fsyncs for topics with `durability=memory`. Other topics
-    /// fsync before they acknowledge a write.
+    /// fsync before they acknowledge a write with `acks=all`.
     flush_interval: Time = "1s", "10ms" ..= "1h";
     /// Interval between checkpoints, which record how much of each log is durable. Crash
     /// recovery scans only data after the last checkpoint.
