@@ -27,10 +27,8 @@ jobs:
           # The lints and the compatibility checks read earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - name: Install the tools
+      - name: Install the toolchain
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -qq
-          apt-get install -qq --no-install-recommends default-jdk-headless iproute2 maven npm python3-pip python3-venv
           rustup toolchain install
       - run: .ci/run

@@ -14,11 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from host import cpu_count, idle_time, kill_session, tail
-from plan import RELEASE, REPORT, SYSTEM_TEST, Command, Section
+from plan import RELEASE, REPORT, RUST_TEST, Command, Section
 from saved import FiguresError, Run, Runs
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PRODUCT = ("tidemarkd", "tidemark")
+TEST_EXECUTABLE = re.compile(rf"{RUST_TEST} (\w+) --")
 PYTHON_PACKAGES = ("confluent-kafka==2.16.2", "grpcio-tools==1.86.1")
 IDLE_SHARE = 0.9
 IDLE_WAIT_SECONDS = 120
@@ -91,9 +92,9 @@ class Launcher:
             built = {name: benchmarks / name for name in names} if benchmarks else cargo_build(*build)
             for name in names:
                 self.add(name, built[name])
-        if any(SYSTEM_TEST in command.shown for command in commands):
-            build = ["test", "--no-run", "-p", "tidemark-tests", "--test", "system"]
-            self.add("system", system_tests or cargo_build(*build)["system"])
+        for name in sorted({name for command in commands for name in TEST_EXECUTABLE.findall(command.shown)}):
+            given = system_tests if name == "system" else None
+            self.add(name, given or cargo_build("test", "--no-run", "-p", "tidemark-tests", "--test", name)[name])
         installed = self.packages / "+".join(PYTHON_PACKAGES)
         if any(".py" in command.shown for command in commands) and not installed.exists():
             pip = [sys.executable, "-m", "pip", "install", "--quiet", "--upgrade", "--only-binary=:all:"]
@@ -105,14 +106,14 @@ class Launcher:
         """The arguments and environment with which a command uses the copied programs and its scratch directory."""
         variables = {name: value for name, value in os.environ.items() if not name.startswith("TIDEMARK_")}
         variables |= {"TMPDIR": str(scratch), "PYTHONPATH": ""}
-        line = f"{command.shown} {command.hidden}".replace(SYSTEM_TEST, f"{RELEASE}/system --nocapture")
+        line = TEST_EXECUTABLE.sub(rf"{RELEASE}/\1 --nocapture", f"{command.shown} {command.hidden}")
         line = line.replace(RELEASE, "{programs}")
         words = [word.format(programs=self.programs, scratch=scratch) for word in shlex.split(line)]
         while "=" in words[0]:
             name, _, value = words.pop(0).partition("=")
             variables[name] = value
         variables["PYTHONPATH"] = ":".join(filter(None, [variables["PYTHONPATH"], str(self.packages)]))
-        if SYSTEM_TEST in command.shown:
+        if RUST_TEST in command.shown:
             # The tests would build programs that are older than the source. They must fail instead.
             variables["CARGO"] = "false"
         if words[0] == "python3":

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 REPORT = "results.json"
 JSON = f"--json {{scratch}}/{REPORT}"
 PLACES = "--programs {programs} --dir {scratch}"
-SYSTEM_TEST = "cargo test -p tidemark-tests --test system --"
+RUST_TEST = "cargo test -p tidemark-tests --test"
+SYSTEM_TEST = f"{RUST_TEST} system --"
 RELEASE = "target/release"
 
 
@@ -108,7 +109,7 @@ def plan(quick: bool) -> dict[str, Section]:
         ),
         "faults": Section(
             {
-                "namespaces": Command(f"TIDEMARK_TEST_FAULTS={faults} {SYSTEM_TEST} random_faults_between_nodes"),
+                "namespaces": Command(f"TIDEMARK_TEST_FAULTS={faults} {RUST_TEST} interop -- random_faults_between_nodes"),
                 "proxies": Command(f"TIDEMARK_TEST_FAULTS={faults} {SYSTEM_TEST} random_faults_of_connections"),
                 "transactions": Command(f"TIDEMARK_TEST_KILLS={size(50, 2)} {SYSTEM_TEST} exactly_once_whoever_is_killed"),
                 "power": Command(

@@ -67,7 +67,7 @@ pub enum Disk {
 
 impl ClusterConfig {
     pub fn nodes(nodes: u32) -> Self {
-        let (network, flags, disk) = (Kind::Best, Vec::new(), Disk::Folder);
+        let (network, flags, disk) = (Kind::Proxies, Vec::new(), Disk::Folder);
         Self { nodes, controllers: 0, network, flags, disk, security: None, program: None }
     }
 

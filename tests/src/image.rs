@@ -119,17 +119,3 @@ fn run(command: &mut Command) -> Result<()> {
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_was_not_flushed_is_lost() {
-        if rustix::process::geteuid().is_root() {
-            prove().unwrap();
-        } else {
-            crate::skip_without_root("mount a disk image");
-        }
-    }
-}

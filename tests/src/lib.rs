@@ -1,8 +1,8 @@
 //! The system test harness: starts, kills and queries real `tidemarkd` processes.
 //!
-//! Suites are modules of `tests/tests/main.rs`. The harness waits for conditions instead of fixed
-//! delays: a broker prints a line when it is ready, and all other state is polled through its
-//! ports.
+//! Suites are modules of `tests/tests/main.rs`, `tests/interop/main.rs` or `tests/long/main.rs`. The
+//! harness waits for conditions instead of fixed delays: a broker prints a line when it is ready,
+//! and all other state is polled through its ports.
 
 pub mod cli;
 pub mod cluster;
@@ -17,9 +17,12 @@ pub mod port;
 pub mod process;
 pub mod proxy;
 pub mod raw;
+pub mod rigs;
+pub mod signals;
 pub mod tools;
 pub mod up;
+pub mod wait;
 pub mod workload;
 
 pub use tidemark_checker::{checker, history, random};
-pub use tidemark_tidy::{privileges::skip_without_root, repository};
+pub use tidemark_tidy::repository;

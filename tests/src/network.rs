@@ -1,15 +1,15 @@
 //! The network between the nodes of a test cluster, with support for partitions.
 //!
-//! With root, every node has its own network namespace, and links are cut silently, per pair and
-//! direction. Otherwise, each node sits behind a proxy. A proxy can inject more kinds of faults
-//! into a connection, but it cannot identify the caller, so it cannot target a single peer. This
-//! module does not decide which links to cut.
+//! By default, each node sits behind a proxy. A proxy can inject many kinds of faults into a
+//! connection, but it cannot identify the caller, so it cannot target a single peer. For that, a test
+//! gives every node its own network namespace, in which links are cut silently, per pair and
+//! direction. This module does not decide which links to cut.
 
 pub mod namespaces;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use tidemark_protocol::NodeId;
 
 use self::namespaces::Topology;
@@ -33,8 +33,8 @@ pub enum End {
 /// How the nodes of a cluster reach each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Network namespaces if they are available, and proxies otherwise.
-    Best,
+    /// It needs root, `ip`, `nsenter` and `unshare`.
+    Namespaces,
     Proxies,
 }
 
@@ -63,10 +63,12 @@ pub enum Network {
 
 impl Network {
     pub fn new(kind: Kind) -> Result<Self> {
-        if kind == Kind::Best && namespaces::available() {
-            return Ok(Self::Namespaces(Topology::enter()?));
-        }
-        Ok(Self::Proxies(BTreeMap::new()))
+        Ok(match kind {
+            Kind::Namespaces => Self::Namespaces(
+                Topology::enter().context("network namespaces need root and iproute2")?,
+            ),
+            Kind::Proxies => Self::Proxies(BTreeMap::new()),
+        })
     }
 
     /// Whether links can be cut for one pair of nodes, and in one direction.

@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use crate::{image, isolation::isolated, port::Port};
+use crate::{image, isolation::isolated, port::Port, signals};
 
 /// How long a broker may take to become ready, or to exit after a signal, before a test fails.
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -49,12 +49,16 @@ pub fn failure_dir() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// The path of `tidemarkd` or `tidemark`, built from the current source.
+/// The path of `tidemarkd` or `tidemark`: in the directory `TIDEMARK_TEST_BINARIES`, or else built from
+/// the current source.
 ///
 /// `cargo test --workspace` has already built both. This function runs Cargo only if one is missing
 /// or older than a source file, which can happen when this package is tested alone.
 pub fn program(name: &str) -> PathBuf {
     static BUILT: Once = Once::new();
+    if let Some(dir) = env::var_os("TIDEMARK_TEST_BINARIES") {
+        return Path::new(&dir).join(name);
+    }
     let dir = programs_dir();
     BUILT.call_once(|| {
         if ["tidemarkd", "tidemark"].iter().all(|name| is_current(&dir.join(name))) {
@@ -132,7 +136,7 @@ pub struct BrokerConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mount {
     /// An empty tmpfs with these options (`size=64m`, `ro`), which disappears when the process
-    /// exits. It does not need root.
+    /// exits. It needs root or unprivileged user namespaces.
     Memory(String),
     /// A disk image; see [`crate::image`].
     Image(PathBuf),
@@ -388,10 +392,7 @@ impl Broker {
 
     /// Sends a signal by name.
     pub fn signal(&self, name: &str) -> Result<()> {
-        let status =
-            Command::new("kill").args([&format!("-{name}"), &self.pid().to_string()]).status()?;
-        ensure!(status.success(), "kill -{name}");
-        Ok(())
+        signals::send(name, self.pid())
     }
 
     /// Scrapes the value of a series, which is given as it is printed.
@@ -416,13 +417,13 @@ impl Drop for Broker {
 /// kills the process if it takes too long.
 fn wait(child: &mut Child) -> Result<ExitStatus> {
     let (done, ended) = mpsc::channel::<()>();
-    let pid = child.id().to_string();
+    let pid = child.id();
     let guard = thread::spawn(move || {
         let timed_out = ended
             .recv_timeout(TIMEOUT)
             .is_err_and(|error| error == mpsc::RecvTimeoutError::Timeout);
         if timed_out {
-            let _killed = Command::new("kill").args(["-9", &pid]).status();
+            let _killed = signals::send("KILL", pid);
         }
         timed_out
     });

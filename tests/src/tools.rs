@@ -8,7 +8,6 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     process::{Command, Output},
-    thread,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -61,8 +60,7 @@ fn on_path(program: &str) -> Option<PathBuf> {
 
 /// The message of a test that lacks a tool.
 fn needs(tool: &str) -> String {
-    let test = thread::current().name().unwrap_or("NAME").to_owned();
-    format!("this test needs {tool}; to skip it, run `cargo test --workspace -- --skip {test}`")
+    format!("this test needs {tool}, which `.ci/interop` installs")
 }
 
 /// Builds the command for a script in `tests/python`. First installs these `PyPI` packages, each
@@ -70,6 +68,8 @@ fn needs(tool: &str) -> String {
 pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
     on_path("python3").with_context(|| needs("Python 3.11 or later"))?;
     let mut command = Command::new("python3");
+    // It would turn the script's assertions off.
+    command.env_remove("PYTHONOPTIMIZE");
     // `-B` keeps Python from writing bytecode files next to the source.
     command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
     if !packages.is_empty() {

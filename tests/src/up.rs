@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use crate::{
     cli::Cli,
     isolation::isolated,
     process::{Mount, program},
+    signals,
 };
 
 /// A generous timeout for steps that normally complete immediately.
@@ -91,7 +92,7 @@ impl Up {
 
     /// Sends SIGINT, as Ctrl-C does, and returns the exit status.
     pub fn interrupt(mut self) -> Result<ExitStatus> {
-        signal("INT", &self.pid())?;
+        signals::send("INT", self.child.id())?;
         Ok(self.child.wait()?)
     }
 }
@@ -99,7 +100,7 @@ impl Up {
 impl Drop for Up {
     fn drop(&mut self) {
         // On SIGTERM it shuts its nodes down gracefully.
-        let _told = signal("TERM", &self.pid());
+        let _told = signals::send("TERM", self.child.id());
         let _reaped = self.child.wait();
     }
 }
@@ -115,10 +116,4 @@ fn lines(stream: impl Read + Send + 'static) -> Receiver<String> {
         }
     });
     receiver
-}
-
-/// Sends a signal by name.
-pub fn signal(name: &str, pid: &str) -> Result<()> {
-    ensure!(Command::new("kill").args([&format!("-{name}"), pid]).status()?.success());
-    Ok(())
 }

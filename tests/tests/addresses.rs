@@ -10,7 +10,6 @@ use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     conformance::{connection::Connection, schema},
-    network::Kind,
     port::Port,
     process::{Broker, BrokerConfig, Log},
     proxy::Proxy,
@@ -69,7 +68,7 @@ fn advertised_ports(address: SocketAddr) -> Result<[Vec<u64>; 2]> {
 
 #[test]
 fn metadata_has_the_addresses_of_the_clients_listener() -> Result<()> {
-    cluster::with(ClusterConfig::nodes(3).network(Kind::Proxies), |cluster| {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
         let (bound, advertised) = add_listener(cluster, "outside")?;
         // A node that has applied this topic's creation has also applied the last broker's
         // listeners.
@@ -112,7 +111,7 @@ fn one_forwarded_port_serves_a_secured_cluster_with_the_callers_acls() -> Result
     let dir = tempfile::tempdir()?;
     let secure = dir.path().join("secure").display().to_string();
     Cli::at("127.0.0.1:1").done(&["cluster", "secure", &secure]);
-    let config = ClusterConfig::nodes(3).network(Kind::Proxies).secured(secure.as_ref())?;
+    let config = ClusterConfig::nodes(3).secured(secure.as_ref())?;
     cluster::with(config, |cluster| {
         let (bound, unreachable) = add_listener(cluster, "tunnel")?;
         let tunnel = || Cli::at(bound[0].address.to_string());
@@ -167,7 +166,7 @@ fn nodes_that_swap_addresses_find_each_other() -> Result<()> {
 
 #[test]
 fn a_broker_leads_nothing_until_its_advertised_address_works() -> Result<()> {
-    cluster::with(ClusterConfig::nodes(3).network(Kind::Proxies), |cluster| {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
         let fourth = cluster.add_node()?;
         cluster.create_topic(NewTopic::new("orders").partitions(4).replication_factor(3))?;
         cluster.terminate(fourth)?;

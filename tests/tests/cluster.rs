@@ -1,8 +1,7 @@
 //! Clusters of real processes under load: nodes are killed, paused, partitioned, added and removed,
 //! and no record is lost, duplicated or reordered.
-#![expect(clippy::print_stdout, reason = "figures for --nocapture")]
 
-use std::{cell::RefCell, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -10,24 +9,22 @@ use tidemark_client::NewTopic;
 use tidemark_protocol::NodeId;
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster, ClusterConfig, Disk, TIMEOUT, view},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT, view},
     conformance::{
         connection::{CLOSED, Connection},
         schema,
     },
     effort,
-    faults::Faults,
-    network::{End, Kind},
+    network::Kind,
+    rigs::{
+        ledger::{PARTITIONS, begin, replicated, work},
+        random_faults::survive_faults,
+    },
     workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
-/// The default number of faults, which `TIDEMARK_TEST_FAULTS` overrides.
-const FAULTS: u64 = 6;
 /// The default number of kills, which `TIDEMARK_TEST_KILLS` overrides.
 const KILLS: u64 = 3;
-/// The number of faults between two checks, which bounds the size of a history.
-const ROUND_FAULTS: u64 = 25;
-const PARTITIONS: u32 = 3;
 /// How many topics are created in sequence, to catch a race that hits only some of them.
 const TOPICS: u32 = 15;
 /// The deadline for a new topic's first acknowledgement in all partitions. It is well below the
@@ -224,37 +221,6 @@ fn dedicated_controllers_fail_over_and_report_the_quorums_health() -> Result<()>
 }
 
 #[test]
-fn a_follower_with_a_full_disk_does_not_stop_the_others() -> Result<()> {
-    fill_a_disk(|cluster, leader| {
-        cluster.ids().into_iter().find(|id| *id != leader).context("three nodes")
-    })
-}
-
-#[test]
-fn a_leader_with_a_full_disk_gives_up_leadership() -> Result<()> {
-    fill_a_disk(|_, leader| Ok(leader))
-}
-
-/// Fills the disk of the node that `whose` chooses, given the leader.
-fn fill_a_disk(whose: impl FnOnce(&Cluster, NodeId) -> Result<NodeId>) -> Result<()> {
-    let disk = Disk::Memory("size=200m".to_owned());
-    let config = ClusterConfig::nodes(3).disk(disk).flag("disk-reserve-bytes", "8MiB");
-    cluster::with(config, |cluster| {
-        // With a single partition, every node but one is only a follower.
-        cluster.create_topic(replicated("ledger", 3).partitions(1))?;
-        let workload = work(cluster, "ledger", 1)?;
-        cluster.await_in_sync("ledger")?;
-        let leader = cluster.await_leader("ledger", 0, None)?;
-        let full = whose(cluster, leader)?;
-        cluster.fill_disk(full)?;
-        cluster.await_leader("ledger", 0, Some(full))?;
-        workload.await_progress(TIMEOUT).context("with a full disk")?;
-        cluster.empty_disk(full)?;
-        verify(cluster, workload, "ledger").map(drop)
-    })
-}
-
-#[test]
 fn the_active_controller_is_removed_and_added_again() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let workload = begin(cluster, "ledger")?;
@@ -294,39 +260,6 @@ fn a_controller_that_was_removed_while_it_was_down_comes_back_as_a_broker() -> R
         ensure!(!cluster.voters()?.contains(&removed), "still among {:?}", cluster.voters()?);
         verify(cluster, workload, "ledger").map(drop)
     })
-}
-
-#[test]
-fn a_replica_that_was_cut_off_for_a_while_is_in_sync_again() -> Result<()> {
-    // These timeouts are longer than the one that closes silent connections, because the test is
-    // about the connections that replace them.
-    let config = ClusterConfig::nodes(3).flag("replica-lag-timeout", "3s");
-    cluster::with(config.flag("broker-session-timeout", "4s"), |cluster| {
-        let workload = begin(cluster, "ledger")?;
-        let leader = cluster.await_leader("ledger", 0, None)?;
-        let other = cluster.ids().into_iter().find(|id| *id != leader).context("three nodes")?;
-        let (here, there) = (End::Node(leader), End::Node(other));
-        for (from, to) in [(here, there), (there, here)] {
-            cluster.network().cut(from, to)?;
-            cluster.await_metadata("a replica out of sync", |metadata| {
-                let partition = view::partition(metadata, "ledger", 0);
-                partition.is_some_and(|partition| partition.isr.len() < 3)
-            })?;
-            // No other event prompts the two nodes to reconnect.
-            cluster.heal()?;
-            cluster.await_in_sync("ledger").with_context(|| format!("{from:?} to {to:?}"))?;
-        }
-        verify(cluster, workload, "ledger").map(drop)
-    })
-}
-
-#[test]
-fn random_faults_between_nodes_lose_nothing() -> Result<()> {
-    if !tidemark_tests::network::namespaces::available() {
-        tidemark_tests::skip_without_root("cut the links between network namespaces");
-        return Ok(());
-    }
-    survive_faults(Kind::Best, 1)
 }
 
 #[test]
@@ -373,84 +306,6 @@ fn a_broker_that_lost_its_disk_catches_up() -> Result<()> {
         workload.await_progress(TIMEOUT)?;
         verify(cluster, workload, "ledger").map(drop)
     })
-}
-
-/// Injects the requested number of faults, in rounds that each have a new topic and a check of the
-/// history.
-fn survive_faults(network: Kind, seed: u64) -> Result<()> {
-    let wanted = effort::faults(FAULTS)?;
-    let seed = effort::seed(seed)?;
-    let config = ClusterConfig::nodes(3).network(network);
-    let survived = cluster::with(config, |cluster| {
-        let (mut done, mut round) = (0, 0);
-        while done < wanted {
-            let topic = format!("round-{round}");
-            let faults = (wanted - done).min(ROUND_FAULTS);
-            done += survive_round(cluster, &topic, (seed + round, faults))?;
-            // The check has killed the processes to read their files.
-            cluster.heal()?;
-            cluster.cli().done(&["topic", "delete", &topic, "--yes"]);
-            round += 1;
-        }
-        Ok(())
-    });
-    survived.with_context(|| format!("TIDEMARK_TEST_SEED={seed}"))
-}
-
-fn survive_round(cluster: &mut Cluster, topic: &str, (seed, wanted): (u64, u64)) -> Result<u64> {
-    let workload = begin(cluster, topic)?;
-    let mut faults = Faults::new(seed, topic);
-    let struck = RefCell::default();
-    let survived = survive(cluster, workload, (&mut faults, wanted), &struck);
-    survived.with_context(|| format!("{topic}, seed {seed}, after {:?}", struck.take()))?;
-    Ok(faults.total())
-}
-
-fn survive(
-    cluster: &mut Cluster,
-    workload: Workload,
-    (faults, wanted): (&mut Faults, u64),
-    struck: &RefCell<Vec<String>>,
-) -> Result<()> {
-    let topic = faults.topic().to_owned();
-    while faults.total() < wanted {
-        faults.inject_round(cluster, |fault| {
-            workload.note(&fault);
-            struck.borrow_mut().push(fault);
-        })?;
-        cluster.check_processes()?;
-        workload.note("faults cleared");
-        cluster.clear_faults()?;
-        if faults.grants_recovery() {
-            cluster.heal()?;
-            cluster.await_in_sync(&topic)?;
-            workload.await_progress(TIMEOUT)?;
-        }
-    }
-    let report = verify(cluster, workload, &topic)?;
-    println!("{topic}: {:?}\n{report}", faults.injected);
-    Ok(())
-}
-
-/// Creates a topic with three replicas, and starts a workload on it.
-fn begin(cluster: &Cluster, topic: &str) -> Result<Workload> {
-    cluster.create_topic(replicated(topic, 3))?;
-    let workload = work(cluster, topic, PARTITIONS)?;
-    cluster.await_in_sync(topic)?;
-    Ok(workload)
-}
-
-fn replicated(topic: &str, replicas: u16) -> NewTopic {
-    let topic = NewTopic::new(topic).partitions(PARTITIONS).replication_factor(replicas);
-    // Segments are small so that some faults coincide with a segment roll.
-    topic.setting("min_insync_replicas", "2").setting("segment_bytes", "1MiB")
-}
-
-fn work(cluster: &Cluster, topic: &str, partitions: u32) -> Result<Workload> {
-    let config = WorkloadConfig::new(topic, partitions);
-    let workload = Workload::start(cluster.client_config(), config)?;
-    workload.await_progress(TIMEOUT)?;
-    Ok(workload)
 }
 
 fn move_partition(cluster: &Cluster, topic: &str, index: u32, to: &[NodeId]) -> Result<()> {

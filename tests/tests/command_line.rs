@@ -37,10 +37,9 @@ fn bench_with(change: impl FnOnce(BrokerConfig) -> BrokerConfig) -> Result<Bench
     Ok(Bench { cli: Cli::new(&broker), broker, _dir: dir })
 }
 
-/// Starts the broker on a private file system with free space, so that the machine's disk usage
-/// does not affect its health.
+/// Starts a broker that needs little free space to be healthy.
 fn bench_in_health() -> Result<Bench> {
-    bench_with(|config| config.mount("size=256m").flag("disk-reserve-bytes", "8MiB"))
+    bench_with(|config| config.flag("disk-reserve-bytes", "8MiB"))
 }
 
 /// Formats each item on its own line.

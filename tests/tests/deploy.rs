@@ -3,19 +3,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::Path,
 };
 
-use anyhow::{Result, ensure};
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tidemark_protocol::release::VERSION;
 use tidemark_tests::{
-    cluster::Cluster,
-    http,
-    repository::{read, root, tracked},
-    tools::debian_program,
+    repository::{read, tracked},
+    rigs::monitoring::{dashboard, expressions, metrics, rules, table, words},
 };
 
 /// Labels that Prometheus adds, or that belong to the buckets of a histogram.
@@ -49,34 +45,6 @@ fn every_metric_of_alerts_and_dashboards_exists_and_has_the_labels_it_is_asked_f
     }
     assert!(named > 80, "only {named} uses of metrics found");
     assert!(missing.is_empty(), "no such metrics or labels: {missing:#?}");
-}
-
-#[test]
-fn prometheus_understands_its_configuration_the_alerts_and_every_query() -> Result<()> {
-    let promtool = debian_program(&["prometheus"], "promtool")?;
-    let check = |what: &str, file: &Path| -> Result<()> {
-        let output = promtool.command().args(["check", what]).arg(file).output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{}: {said}", file.display());
-        Ok(())
-    };
-    check("config", &root().join("deploy/prometheus/prometheus.yml"))?;
-    check("rules", &root().join("deploy/prometheus/alerts.yml"))?;
-    // The queries are checked as rules, because promtool checks only those without a server. The
-    // variables and `label_values` belong to Grafana.
-    let queries = expressions().into_iter().map(|(_, expression)| expression);
-    let queries = queries.filter(|expression| !expression.starts_with("label_values("));
-    let rules: Vec<Value> = queries
-        .map(|query| query.replace("$__rate_interval", "1m"))
-        .zip(0..)
-        .map(|(query, number)| json!({ "record": format!("query_{number}"), "expr": query }))
-        .collect();
-    let dir = tempfile::tempdir()?;
-    let file = dir.path().join("queries.yml");
-    // JSON is YAML, too.
-    let all = json!({ "groups": [{ "name": "queries", "rules": rules }] });
-    fs::write(&file, all.to_string())?;
-    check("rules", &file)
 }
 
 #[test]
@@ -274,65 +242,6 @@ fn uses(expression: &str) -> Vec<Use> {
     found
 }
 
-/// Every query of the alerts and the dashboard, with its location.
-pub(crate) fn expressions() -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    for rule in rules() {
-        let name = rule["alert"].as_str().or(rule["record"].as_str()).expect("a name");
-        found.push((format!("rule {name}"), rule["expr"].as_str().expect("text").to_owned()));
-    }
-    let dashboard = dashboard();
-    let mut take = |place: &str, query: &Value| {
-        found.push((format!("dashboard, {place}"), query.as_str().expect("text").to_owned()));
-    };
-    for panel in dashboard["panels"].as_array().expect("panels") {
-        for target in panel["targets"].as_array().into_iter().flatten() {
-            take(panel["title"].as_str().expect("a title"), &target["expr"]);
-        }
-    }
-    for annotation in dashboard["annotations"]["list"].as_array().expect("annotations") {
-        take("annotations", &annotation["expr"]);
-    }
-    for variable in dashboard["templating"]["list"].as_array().expect("variables") {
-        if variable["type"] == "query" {
-            take("variables", &variable["query"]["query"]);
-        }
-    }
-    found
-}
-
-pub(crate) fn rules() -> Vec<Value> {
-    let text = read("deploy/prometheus/alerts.yml");
-    let alerts: Value = serde_yaml_ng::from_str(&text).expect("alerts.yml is YAML");
-    let groups = alerts["groups"].as_array().expect("groups");
-    groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")).cloned().collect()
-}
-
-fn dashboard() -> Value {
-    let text = read("deploy/grafana/dashboards/tidemark.json");
-    serde_json::from_str(&text).expect("the dashboard is JSON")
-}
-
-/// Every metric in `docs/operations/metrics.md`, with its labels. A test of the broker keeps that
-/// table equal to the code.
-fn metrics() -> BTreeMap<String, Vec<String>> {
-    let page = read("docs/operations/metrics.md");
-    let labels = |cell: &str| words(cell).map(str::to_owned).collect();
-    table(&page, "metrics").map(|row| (row[0].clone(), labels(&row[2]))).collect()
-}
-
-/// Checks that the nodes together expose every documented metric with this prefix.
-pub(crate) fn assert_exposed(cluster: &Cluster, prefix: &str) -> Result<()> {
-    let mut exposed = String::new();
-    for id in cluster.ids() {
-        exposed += &http::get(cluster.addresses(id)?.http_listen, "/metrics")?.body;
-    }
-    for name in metrics().keys().filter(|name| name.starts_with(prefix)) {
-        ensure!(exposed.contains(&format!("# TYPE {name} ")), "{name} is not exposed");
-    }
-    Ok(())
-}
-
 /// A metric's name in the table, which omits the suffixes of a histogram's series.
 fn base_name<'a>(name: &'a str, known: &BTreeMap<String, Vec<String>>) -> &'a str {
     let endings = ["_bucket", "_sum", "_count"];
@@ -340,26 +249,18 @@ fn base_name<'a>(name: &'a str, known: &BTreeMap<String, Vec<String>>) -> &'a st
     bases.into_iter().find(|base| known.contains_key(*base)).unwrap_or(name)
 }
 
-/// The rows of a Markdown table between its marker comments, as cells without backticks.
-fn table<'a>(document: &'a str, name: &str) -> impl Iterator<Item = Vec<String>> + use<'a> {
-    let (start, end) = (format!("<!-- {name} -->"), format!("<!-- end {name} -->"));
-    let rest = document.split_once(&start).expect("the table's start is marked").1;
-    let rows = rest.split_once(&end).expect("the table's end is marked").0;
-    rows.lines().filter(|line| line.starts_with("| `")).map(|line| {
-        line.trim_matches('|')
-            .split('|')
-            .map(|cell| cell.trim().trim_matches('`').to_owned())
-            .collect()
-    })
-}
-
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty())
-}
-
 /// All files that are used to deploy Tidemark.
 fn shipped() -> Vec<String> {
     let all = tracked("");
     let shipped = all.into_iter().filter(|path| path.starts_with("deploy/"));
     shipped.chain(["docker-compose.yml".to_owned()]).collect()
+}
+
+/// `@system-service` has neither call in systemd 252.
+#[test]
+fn the_systemd_unit_allows_the_residency_calls() {
+    let unit = read("deploy/tidemarkd.service");
+    let filters = unit.lines().filter_map(|line| line.strip_prefix("SystemCallFilter="));
+    let allowed: Vec<_> = filters.flat_map(str::split_whitespace).collect();
+    assert!(allowed.contains(&"cachestat") && allowed.contains(&"mincore"), "{allowed:?}");
 }

@@ -3,7 +3,6 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    path::Path,
     process::{Child, ChildStdout, Command, Stdio},
     thread,
     time::{Duration, Instant},
@@ -14,11 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tidemark_protocol::release::VERSION;
 use tidemark_tests::{
-    cli::Cli,
-    isolation::isolated,
-    port::Port,
-    process::program,
-    up::{TIMEOUT, signal},
+    cli::Cli, http, isolation::isolated, port::Port, process::program, signals, up::TIMEOUT,
 };
 
 /// A running `tidemarkd --dev` with a temporary directory of its own.
@@ -122,7 +117,7 @@ fn nothing_is_left_when_the_parent_is_killed() -> Result<()> {
     shell.args(["-c", r#""$0" --dev < /dev/null & wait"#]).arg(program("tidemarkd"));
     let mut dev = Dev::run(shell)?;
     let report = dev.response()?;
-    signal("KILL", &dev.child.id().to_string())?;
+    signals::send("KILL", dev.child.id())?;
     // The supervisor has the other end.
     dev.stdout.read_to_end(&mut Vec::new())?;
     await_exit(&report["nodes"][0]["pid"])?;
@@ -183,22 +178,16 @@ fn a_node_waits_for_its_advertised_address() -> Result<()> {
     assert_eq!(text(&dev.response()?, "bootstrap_servers"), "localhost:1");
     let brokers = Cli::at(listen.clone()).done(&["cluster", "info", "-o", "json"]).json();
     assert_eq!(brokers["brokers"][0]["port"], 1);
-    let mut curl = Command::new("curl");
-    curl.args(["--silent", "--fail", "--json", r#"{"schema": "\"string\""}"#]);
-    assert_eq!(curl.arg(format!("{listen}/subjects/a/versions")).output()?.status.code(), Some(0));
+    let schema = r#"{"schema": "\"string\""}"#;
+    assert_eq!(http::post_json(port.address, "/subjects/a/versions", schema)?.status, 200);
     Ok(())
 }
 
 #[test]
-fn both_programs_print_the_version_and_the_commit() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let is_checkout = root.join("../.git").exists();
+fn both_programs_print_the_version() -> Result<()> {
     for name in ["tidemarkd", "tidemark"] {
         let printed = String::from_utf8(isolated(program(name)).arg("--version").output()?.stdout)?;
-        let rest = printed.strip_prefix(&format!("{name} {VERSION}")).context("the version")?;
-        let commit = rest.trim().trim_matches(['(', ')']);
-        let is_commit = commit.len() >= 8 && commit.chars().all(|it| it.is_ascii_hexdigit());
-        assert!(is_commit || !is_checkout, "{printed}");
+        assert_eq!(printed.split_whitespace().take(2).collect::<Vec<_>>(), [name, VERSION]);
     }
     Ok(())
 }

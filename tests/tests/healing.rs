@@ -7,12 +7,12 @@ use tidemark_tests::{
     cli::Cli,
     cluster::{self, ClusterConfig, TIMEOUT},
     http,
+    wait::eventually,
     workload::verdict::verify,
 };
 
 use crate::{
     addresses::{start_together, three_nodes},
-    bucket::eventually,
     runbooks::{TOPIC, begin},
 };
 

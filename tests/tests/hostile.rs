@@ -12,18 +12,19 @@ use anyhow::{Context, Result};
 use bytes::{BufMut as _, BytesMut};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicPartition,
+    api::Request as _,
     batch::{BatchBuilder, BatchHeader, Compression, crc32c},
     frame::{FrameKind, Preface, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::{Api, Request},
+    message::Api,
     messages::{FetchRequest, Isolation, ListOffsetsRequest, MetadataRequest, ProduceRequest},
 };
 use tidemark_tests::{
     process::{Broker, BrokerConfig},
     raw::{Raw, TIMESTAMP_MS, batch, produce_request},
+    rigs::memory::{peak_bytes, resident_bytes},
+    wait::await_log,
 };
-
-use crate::security::nodes::await_log;
 
 /// A broker with one topic, which each test checks at its end.
 struct Fixture {
@@ -314,20 +315,6 @@ fn decompression_bombs_are_refused_within_bounded_memory() -> Result<()> {
     let grown = peak_bytes(&fixture.broker)?.saturating_sub(before);
     assert!(grown < 300 << 20, "the bomb cost {} MiB", grown >> 20);
     fixture.check()
-}
-
-pub(crate) fn resident_bytes(broker: &Broker) -> Result<u64> {
-    status_kib(broker, "VmRSS:").map(|kib| kib << 10)
-}
-
-pub(crate) fn peak_bytes(broker: &Broker) -> Result<u64> {
-    status_kib(broker, "VmHWM:").map(|kib| kib << 10)
-}
-
-fn status_kib(broker: &Broker, field: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid()))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).context("no such field")?;
-    Ok(line.trim().trim_end_matches(" kB").trim().parse()?)
 }
 
 #[test]

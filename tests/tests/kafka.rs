@@ -1,5 +1,4 @@
-//! Compatibility with Kafka: its clients, and conformance to Apache Kafka's responses.
+//! Conformance to Apache Kafka's responses. The tests with Kafka's clients are in `tests/interop/`.
 
-pub(crate) mod clients;
 mod conformance;
-mod follower_reads;
+mod failover;

@@ -1,8 +1,7 @@
-//! All suites that use real brokers, in one binary: it is linked once, and one suite can run while
-//! another waits.
+//! The suites that use real brokers and need nothing else, in one binary: it is linked once, and one suite can
+//! run while another waits.
 
 mod addresses;
-mod audit;
 mod bucket;
 mod cluster;
 mod command_line;
@@ -11,7 +10,6 @@ mod deploy;
 mod dev;
 mod elections;
 mod embedded;
-mod foreign_client;
 mod gateway;
 mod groups;
 mod harness;
@@ -19,21 +17,13 @@ mod healing;
 mod hostile;
 mod kafka;
 mod lost_quorum;
-mod many_topics;
 mod mirror;
 mod nodes;
-mod object_stores;
-mod overload;
-mod placement;
-mod prometheus;
 mod queues;
+mod real_text;
 mod refusals;
 mod runbooks;
-mod scale;
 mod security;
-mod standby;
 mod storage;
-mod topic_defaults;
-mod tour;
 mod transactions;
 mod up;

@@ -9,21 +9,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig},
-    network::Kind,
-    process::program,
-    repository::root,
-    tools::{check_script, python},
-};
-
-use crate::{
-    bucket::{assert_holds, eventually, produce, records},
-    deploy::assert_exposed,
+    rigs::{
+        bucket::{assert_holds, produce, records},
+        monitoring::assert_exposed,
+    },
+    wait::eventually,
 };
 
 /// Runs the clusters `east` and `west`, each of which has the other as a source.
@@ -34,7 +30,7 @@ fn with_pair(
     let sources = tempfile::tempdir()?;
     let config = |nodes| {
         let dir = sources.path().display().to_string();
-        ClusterConfig::nodes(nodes).network(Kind::Proxies).flag("sources-dir", &dir)
+        ClusterConfig::nodes(nodes).flag("sources-dir", &dir)
     };
     cluster::with(config(nodes), |east| {
         cluster::with(config(nodes), |west| {
@@ -192,46 +188,4 @@ fn a_throttle_limits_the_copy() -> Result<()> {
         new.run(&["topic", "describe", "orders"]).exits(3);
         Ok(())
     })
-}
-
-/// Runs a scenario of `tests/python/mirror/protocol.py`, which has a relay in front of the source.
-fn through_relay(scenario: &str) -> Result<()> {
-    let (broker, mut script) = (program("tidemarkd"), python("mirror/protocol.py", &[])?);
-    script.env("PYTHONPATH", root().join("tests/python/bucket"));
-    check_script(&script.arg(broker.parent().context("in a folder")?).arg(scenario).output()?)
-}
-
-#[test]
-fn the_oldest_versions_suffice_and_commands_outlive_the_bootstrap_broker() -> Result<()> {
-    through_relay("oldest")
-}
-
-#[test]
-fn a_topic_without_an_id_that_is_created_again_is_not_appended_to_its_copy() -> Result<()> {
-    through_relay("recreated")
-}
-
-#[test]
-fn a_topic_without_an_id_that_is_replaced_by_one_of_its_length_is_not_promoted() -> Result<()> {
-    through_relay("recreated_alike")
-}
-
-#[test]
-fn a_promotion_waits_for_the_trims_of_the_source() -> Result<()> {
-    through_relay("trimmed")
-}
-
-#[test]
-fn verify_skips_records_that_the_source_deletes_meanwhile() -> Result<()> {
-    through_relay("trimmed_during_verify")
-}
-
-#[test]
-fn verify_waits_for_the_quota_of_the_source() -> Result<()> {
-    through_relay("quota")
-}
-
-#[test]
-fn a_first_copy_may_take_longer_than_the_source_keeps_tombstones() -> Result<()> {
-    through_relay("compacted")
 }

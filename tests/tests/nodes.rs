@@ -9,12 +9,10 @@ use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig},
     process::{BrokerConfig, Log},
+    wait::eventually,
 };
 
-use crate::{
-    addresses::{start_together, three_nodes},
-    bucket::eventually,
-};
+use crate::addresses::{start_together, three_nodes};
 
 const READ: [&str; 5] = ["consume", "orders", "--offset", "start", "--exit-at-end"];
 const HEALTHY: [&str; 4] = ["cluster", "health", "--wait", "50s"];

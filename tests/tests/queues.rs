@@ -1,7 +1,7 @@
 //! Share groups through the command line, the console and the Rust client. `.ci/long queues` runs Kafka's
 //! clients through failures, and the large cases.
 
-use std::{collections::BTreeSet, env, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
@@ -12,12 +12,9 @@ use tidemark_tests::{
     cli::Cli,
     cluster::{self, ClusterConfig},
     http,
-    process::program,
-    repository,
-    tools::{check_script, python},
+    rigs::monitoring::assert_exposed,
+    wait::eventually,
 };
-
-use crate::{bucket::eventually, deploy::assert_exposed};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -205,37 +202,4 @@ fn another_client_acknowledges_a_receipt_and_the_outcome_survives_the_leader() -
         ensure!(runtime.block_on(worker.receive(10, Duration::ZERO))?.is_empty());
         Ok(())
     })
-}
-
-/// Runs a suite of `tests/python/queues/queue_commands.py`.
-fn run_suite(name: &str) -> Result<()> {
-    let (scripts, broker) = (repository::root().join("tests/python"), program("tidemarkd"));
-    let mut suite = python("queues/queue_commands.py", &[])?;
-    suite.env("PYTHONPATH", env::join_paths([scripts.join("bucket"), scripts.join("gateway")])?);
-    check_script(&suite.arg(broker.parent().context("in a folder")?).arg(name).output()?)
-}
-
-#[test]
-fn a_letter_is_redriven_once_and_stays_pending_until_then() -> Result<()> {
-    run_suite("redrives")
-}
-
-#[test]
-fn a_redrive_requires_read_on_the_topics_of_the_group() -> Result<()> {
-    run_suite("rights")
-}
-
-#[test]
-fn a_worker_handles_signals_and_reports_each_jobs_outcome() -> Result<()> {
-    run_suite("workers")
-}
-
-#[test]
-fn settings_and_commands_that_would_lose_or_repeat_jobs_are_refused_or_warned_of() -> Result<()> {
-    run_suite("settings")
-}
-
-#[test]
-fn runs_of_a_job_never_overlap_in_a_rolling_restart() -> Result<()> {
-    run_suite("restart")
 }

@@ -49,14 +49,6 @@ fn a_data_directory_has_one_broker_at_a_time() -> Result<()> {
 }
 
 #[test]
-fn a_read_only_data_directory_is_refused() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let config = BrokerConfig::new(dir.path())?.mount("ro");
-    assert_refused(&config.start_refused()?, 1, &["Read-only file system"]);
-    Ok(())
-}
-
-#[test]
 fn a_directory_of_another_node_or_of_something_else_is_refused_and_left_alone() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = BrokerConfig::new(dir.path())?;

@@ -5,13 +5,15 @@ use std::{
     io::{ErrorKind, Read as _, Write as _},
     net::TcpStream,
     path::Path,
-    process::Command,
 };
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use tidemark_protocol::frame::Preface;
-use tidemark_tests::up::{TIMEOUT, Up, signal};
+use tidemark_tests::{
+    http, signals,
+    up::{TIMEOUT, Up},
+};
 
 #[test]
 fn one_node_starts_and_its_data_is_removed_on_exit() -> Result<()> {
@@ -50,7 +52,7 @@ fn killing_up_stops_its_node() -> Result<()> {
     let mut connection = TcpStream::connect(up.node(0, "address"))?;
     connection.write_all(&Preface::OURS.encode())?;
     connection.set_read_timeout(Some(TIMEOUT))?;
-    signal("KILL", &up.pid())?;
+    signals::send("KILL", up.pid().parse()?)?;
     // The node closes an idle connection only when it stops. That is a reset if it had not yet read
     // all of the data.
     match connection.read_to_end(&mut Vec::new()) {
@@ -68,12 +70,11 @@ fn three_nodes_keep_working_when_one_dies() -> Result<()> {
     cli.done(&["topic", "create", "orders", "--partitions", "3", "--replication-factor", "3"]);
     cli.pipe(&["produce", "orders", "--quiet"], b"a\nb\n").exits(0);
     for at in 0..3 {
-        let address = format!("http://{}/console/api/cluster", up.node(at, "http_address"));
-        let output = Command::new("curl").args(["--silent", &address]).output()?;
-        let page: Value = serde_json::from_slice(&output.stdout)?;
+        let page = http::get(up.node(at, "http_address").parse()?, "/console/api/cluster")?;
+        let page: Value = serde_json::from_str(&page.body)?;
         assert_eq!(page["broker_id"], at + 1, "each console knows whose it is");
     }
-    signal("KILL", &up.node(0, "pid"))?;
+    signals::send("KILL", up.node(0, "pid").parse()?)?;
     up.says("node 1")?;
     cli.pipe(&["produce", "orders", "--quiet"], b"c\n").exits(0);
     let read = cli.done(&["consume", "orders", "-e"]);

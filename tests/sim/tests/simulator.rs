@@ -8,8 +8,9 @@ use tidemark_sim::sim::{
     run::{Options, explain, keep_panics, run},
 };
 
-/// Without optimisation a seed takes twenty times as long as in `cargo sim`.
-const SEEDS: u64 = 21;
+/// Without optimisation a seed takes twenty times as long as in `cargo sim`, so `.ci/long simulator` runs
+/// the others.
+const SEEDS: u64 = 3;
 /// The timeout only turns a hang into a failure.
 const TIMEOUT: Duration = Duration::from_mins(20);
 const OPTIONS: Options = Options {
@@ -26,7 +27,7 @@ fn short_runs_are_clean() {
 
 #[test]
 fn short_runs_with_a_mirror_are_clean() {
-    assert_clean(2, Options { mirror: true, seconds: 5, ..OPTIONS });
+    assert_clean(1, Options { mirror: true, seconds: 5, ..OPTIONS });
 }
 
 #[test]
@@ -51,7 +52,7 @@ fn assert_clean(seeds: u64, options: Options) {
 fn a_seed_is_deterministic() {
     let options = Options { seconds: 6, ..OPTIONS };
     // Seed 8 has a bucket.
-    let hashes = [3, 8, 1_000_003].map(|seed| {
+    let hashes = [8, 1_000_003].map(|seed| {
         let (first, second) = (run(seed, &options), run(seed, &options));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed} ran differently");
         assert_eq!(first.figures, second.figures);

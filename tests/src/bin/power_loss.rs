@@ -18,6 +18,7 @@ use tidemark_protocol::NodeId;
 use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig, Disk, TIMEOUT},
     image,
+    network::Kind,
     random::Random,
     workload::{Workload, WorkloadConfig, replicas, verdict},
 };
@@ -54,7 +55,9 @@ struct Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     image::prove().context("power loss cannot be emulated on this machine")?;
-    let config = ClusterConfig::nodes(arguments.nodes).disk(Disk::Image(arguments.image_mib));
+    let config = ClusterConfig::nodes(arguments.nodes)
+        .network(Kind::Namespaces)
+        .disk(Disk::Image(arguments.image_mib));
     let config = config.flag("disk-reserve-bytes", "32MiB");
     let mut random = Random::new(arguments.seed);
     let mut recoveries = Vec::new();

@@ -20,6 +20,7 @@ use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, 
 use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     faults::Faults,
+    network::Kind,
     tools::{check_script, python},
     workload::{Workload, WorkloadConfig, verdict::verify},
 };
@@ -53,7 +54,10 @@ fn main() -> Result<()> {
     // The packages are installed first, because the cluster's network namespace has no route to the
     // package index.
     let mut script = python("kafka/upgrade.py", &["confluent-kafka==2.16.2"])?;
-    let config = ClusterConfig { program: Some(earlier.clone()), ..ClusterConfig::nodes(3) };
+    let config = ClusterConfig {
+        program: Some(earlier.clone()),
+        ..ClusterConfig::nodes(3).network(Kind::Namespaces)
+    };
     cluster::with(config, |cluster| {
         for topic in TOPICS {
             let topic = NewTopic::new(topic).partitions(PARTITIONS).replication_factor(3);

@@ -6,9 +6,9 @@ use anyhow::Result;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, ClusterConfig},
+    rigs::bucket::{Store, assert_holds, cluster_id, produce, records, sync},
+    wait::eventually,
 };
-
-use super::{Store, assert_holds, cluster_id, eventually, produce, records, sync};
 
 #[test]
 fn a_backup_is_listed_verified_and_read_without_a_broker() -> Result<()> {

@@ -8,11 +8,10 @@ use tidemark_tests::{
     cli::Cli,
     cluster::{self, ClusterConfig},
     process::BrokerConfig,
-};
-
-use super::{
-    DEGRADED, Store, TIERED, await_problem, done, produce, records, run, sync,
-    tiering::has_first_segment,
+    rigs::bucket::{
+        DEGRADED, Store, TIERED, await_problem, done, has_first_segment, produce, records, run,
+        sync,
+    },
 };
 
 #[test]

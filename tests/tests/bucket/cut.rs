@@ -3,9 +3,12 @@
 use std::fs;
 
 use anyhow::Result;
-use tidemark_tests::{cli::Cli, process::BrokerConfig};
-
-use super::{Store, assert_holds, cluster_id, done, eventually, produce, records, run, sync};
+use tidemark_tests::{
+    cli::Cli,
+    process::BrokerConfig,
+    rigs::bucket::{PARTIAL, Store, assert_holds, cluster_id, done, produce, records, run, sync},
+    wait::eventually,
+};
 
 /// Reads 100 inputs and 30 jobs, writes the results, and trims the input.
 fn work(cli: &Cli, first: u64) {
@@ -109,7 +112,7 @@ fn an_acknowledged_trim_survives_and_users_return_only_with_the_key() -> Result<
     lost.kill()?;
 
     let (admin, broker) = start("new", "wrong-key")?;
-    let report = run(&admin, "cluster restore --yes -o json").exits(super::PARTIAL).json();
+    let report = run(&admin, "cluster restore --yes -o json").exits(PARTIAL).json();
     assert_eq!(report["missing_users"][0], "shop");
     assert_holds(&admin, "orders", 60..100);
     broker.stop()?;

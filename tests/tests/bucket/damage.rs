@@ -5,12 +5,16 @@ use std::{fs, path::Path};
 
 use anyhow::Result;
 use tidemark_protocol::ids::REGISTRY_TOPIC;
-use tidemark_tests::cluster::{self, Cluster, ClusterConfig};
-
-use super::{
-    DEGRADED, PARTIAL, Store, TIERED, assert_holds, await_problem, cluster_id, done, eventually,
-    files, moment, produce, run, sync, tiering::await_offloaded,
+use tidemark_tests::{
+    cluster::{self, Cluster, ClusterConfig},
+    rigs::bucket::{
+        DEGRADED, PARTIAL, Store, TIERED, assert_holds, await_problem, cluster_id, done, files,
+        moment, produce, run, sync,
+    },
+    wait::eventually,
 };
+
+use super::tiering::await_offloaded;
 
 /// Flips one bit of a file. A second call flips it back.
 fn flip(path: &Path) -> Result<()> {

@@ -7,9 +7,8 @@ use tidemark_tests::{
     cli::Cli,
     process::{Broker, BrokerConfig},
     repository,
+    rigs::bucket::{Store, done},
 };
-
-use super::{Store, done};
 
 /// Unpacks an archive of `tests/data`, and starts an empty broker on its bucket.
 fn start_on(archive: &str, store: &Store, flags: &[(&str, &str)]) -> Result<(Cli, Broker)> {

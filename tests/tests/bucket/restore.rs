@@ -11,12 +11,10 @@ use tidemark_protocol::{
     messages::{RestoreRequest, RestoreResponse, RestoreStep},
 };
 use tidemark_tests::{
-    cluster::{self, ClusterConfig, TIMEOUT},
+    cluster::{self, TIMEOUT},
     raw::Raw,
-};
-
-use super::{
-    Store, assert_holds, cluster_id, done, eventually, files, produce, records, run, sync,
+    rigs::bucket::{Store, assert_holds, cluster_id, done, files, produce, records, run, sync},
+    wait::eventually,
 };
 
 const USERS: &str = "ann=1\nbob=2\nann=3\ncat=4\nbob=\n";
@@ -123,15 +121,10 @@ fn a_deleted_topic_returns_with_the_offsets_of_its_groups() -> Result<()> {
     })
 }
 
-/// One node whose lag is so long that it copies only when it is asked to.
-fn copying_on_demand(store: &Store) -> ClusterConfig {
-    ClusterConfig::nodes(1).flag("bucket-url", &store.url).flag("bucket-lag", "1h")
-}
-
 #[test]
 fn a_deleted_topic_returns_with_offsets_that_were_not_copied_yet() -> Result<()> {
     let store = Store::new()?;
-    cluster::with(copying_on_demand(&store), |cluster| {
+    cluster::with(store.copying_on_demand(), |cluster| {
         let cli = cluster.cli();
         done(&cli, "topic create orders");
         produce(&cli, "orders", 0..10);
@@ -161,7 +154,7 @@ fn forget_deletions(backup: &Path) -> Result<()> {
 fn a_topic_whose_deletion_the_catalog_lacks_returns_with_offsets_and_queue_progress() -> Result<()>
 {
     let store = Store::new()?;
-    cluster::with(copying_on_demand(&store), |cluster| {
+    cluster::with(store.copying_on_demand(), |cluster| {
         let cli = cluster.cli();
         done(&cli, "topic create orders");
         produce(&cli, "orders", 0..10);

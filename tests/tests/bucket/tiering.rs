@@ -6,13 +6,18 @@ use anyhow::Result;
 use tidemark_protocol::batch::with_producer;
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster, ClusterConfig, Disk},
+    cluster::{self, Cluster, ClusterConfig},
     raw::{self, Raw},
+    rigs::{
+        bucket::{
+            FIRST_SEGMENT, Store, TIERED, assert_holds, done, has_first_segment, produce, records,
+            run, sync,
+        },
+        monitoring::assert_exposed,
+    },
+    wait::eventually,
 };
 
-use super::{Store, TIERED, assert_holds, done, eventually, produce, records, run, sync};
-
-const FIRST_SEGMENT: &str = "topics/orders/0/00000000000000000000.log";
 /// These records take about 20 MB, which is more than two objects.
 const COUNT: u64 = 20_000;
 
@@ -23,10 +28,6 @@ fn create_with_local_retention(cli: &Cli, replicas: &str) {
 
 fn enable(cli: &Cli) {
     cli.done(&["topic", "alter", "orders", "--set", "remote.storage.enable=true"]);
-}
-
-pub(super) fn has_first_segment(cluster: &Cluster, node: u32) -> Result<bool> {
-    Ok(fs::exists(cluster.files(node)?.join(FIRST_SEGMENT))?)
 }
 
 pub(super) fn await_offloaded(cluster: &Cluster) -> Result<()> {
@@ -234,7 +235,7 @@ fn local_retention_from_before_the_bucket_drops_nothing_without_consent() -> Res
         enable(&cli);
         await_offloaded(cluster)?;
         assert_holds(&cli, "orders", 0..COUNT);
-        crate::deploy::assert_exposed(cluster, "tidemark_bucket_")
+        assert_exposed(cluster, "tidemark_bucket_")
     })
 }
 
@@ -270,49 +271,6 @@ fn the_wrong_bucket_is_reported_and_offloaded_records_return_with_the_right_one(
 
         restart(&store.url)?;
         assert_holds(&cli, "orders", 0..COUNT + 10);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_nearly_full_disk_drops_copied_records_and_keeps_accepting_writes() -> Result<()> {
-    /// The test writes 160 MB, in parts that each fit into the free space.
-    const PARTS: u64 = 16;
-    const PART: u64 = 10_000;
-    let store = Store::new()?;
-    let config = store.nodes(1).disk(Disk::Memory("size=128m".to_owned()));
-    let config = config.flag("bucket-offload-when-full", "true");
-    cluster::with(config.flag("disk-reserve-bytes", "24MiB"), |cluster| {
-        let cli = cluster.cli();
-        cli.done(&["topic", "create", "orders"]);
-        for part in 0..PARTS {
-            produce(&cli, "orders", part * PART..(part + 1) * PART);
-        }
-        assert!(cluster.broker(1)?.metric("tidemark_bucket_offloaded_bytes_total")? > Some(0.0));
-        assert_holds(&cli, "orders", 0..PARTS * PART);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_full_disk_of_a_new_cluster_keeps_the_records_of_a_topic_without_tiering() -> Result<()> {
-    let store = Store::new()?;
-    let config = store.nodes(1).disk(Disk::Memory("size=64m".to_owned()));
-    cluster::with(config.flag("disk-reserve-bytes", "8MiB"), |cluster| {
-        let cli = cluster.cli();
-        cli.done(&["topic", "create", "orders", "other", "-s", "segment_bytes=1MiB"]);
-        cli.done(&["topic", "alter", "other", "-s", "remote.storage.enable=true"]);
-        produce(&cli, "orders", 0..3_000);
-        produce(&cli, "other", 0..3_000);
-        sync(&cli);
-        let other = cluster.files(1)?.join(FIRST_SEGMENT.replace("orders", "other"));
-        // The filler leaves less free space than the reserve, but enough for the metadata.
-        let stats = rustix::fs::statvfs(&other)?;
-        let filling = usize::try_from(stats.f_bavail * stats.f_frsize)? - (4 << 20);
-        fs::write(cluster.files(1)?.join("filling"), vec![1; filling])?;
-        eventually("the tiered topic offloaded", || Ok(!fs::exists(&other)?))?;
-        sync(&cli);
-        assert!(has_first_segment(cluster, 1)?);
         Ok(())
     })
 }

@@ -8,9 +8,9 @@ use tidemark_client::OffsetSpec;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster},
+    rigs::bucket::{Store, assert_holds, done, moment, produce, run, sync},
+    wait::eventually,
 };
-
-use super::{Store, assert_holds, done, eventually, moment, produce, run, sync};
 
 #[test]
 fn a_topic_is_restored_with_the_records_and_the_settings_of_its_time() -> Result<()> {

@@ -1,7 +1,6 @@
 //! Tests of `tidemark group` and `tidemark consume --group`, run as a user would.
 
 use std::{
-    env,
     io::{BufRead, BufReader},
     process::{Child, Stdio},
     sync::mpsc,
@@ -14,8 +13,6 @@ use tidemark_tests::{
     cluster::{self, Cluster, TIMEOUT},
     isolation::isolated,
     process::program,
-    repository::root,
-    tools::{check_script, python},
 };
 
 use super::rig::{block_on, client, config, create, produce};
@@ -325,14 +322,6 @@ fn rate_throttles_a_member_and_group_lag_can_wait() -> Result<()> {
         cli.run(&["consume", "orders", "--rate", "0"]).exits(2);
         Ok(())
     })
-}
-
-#[test]
-fn the_lag_is_known_while_unread_records_are_being_deleted() -> Result<()> {
-    let (broker, mut script) = (program("tidemarkd"), python("lag_during_trims.py", &[])?);
-    let modules = ["bucket", "gateway"].map(|name| root().join("tests/python").join(name));
-    script.env("PYTHONPATH", env::join_paths(modules)?);
-    check_script(&script.arg(broker.parent().context("in a folder")?).output()?)
 }
 
 #[test]

@@ -1,10 +1,13 @@
 //! What surrounds a promotion: options, ACLs, groups, deleted topics and dry runs.
 
 use anyhow::Result;
-use tidemark_tests::cli::Cli;
+use tidemark_tests::{
+    cli::Cli,
+    rigs::bucket::{produce, records},
+    wait::eventually,
+};
 
 use super::{await_last, status, with_pair};
-use crate::bucket::{eventually, produce, records};
 
 fn await_warning(cli: &Cli, words: &str) -> Result<()> {
     eventually(words, || Ok(status(cli)["warnings"].to_string().contains(words)))

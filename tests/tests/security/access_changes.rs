@@ -8,22 +8,13 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use tempfile::TempDir;
 use tidemark_client::{
-    AccessChanges, Client, ClientConfig, ConnectError, ConsumerConfig, ErrorCode, GroupConfig,
-    GroupConsumer, GroupError, NewTopic, Position, ProducerConfig, ProducerRecord, Security,
-    protocol::{
-        messages::{Mechanism, Operation, ResourceKind, Rule, Verifier},
-        scram::ITERATIONS_MIN,
-    },
+    AccessChanges, Client, ConnectError, ConsumerConfig, ErrorCode, GroupConfig, GroupConsumer,
+    GroupError, NewTopic, Position, ProducerConfig, ProducerRecord,
 };
-use tidemark_tests::process::{Broker, BrokerConfig};
+use tidemark_tests::rigs::users::{PASSWORD, TOPIC, change, log_in, password, rules, with_users};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
-use crate::security::sasl::allow;
-
-pub(crate) const TOPIC: &str = "orders";
-pub(crate) const PASSWORD: &str = "the first password";
 /// How soon a denied client must get its error: one second, and another for a busy machine.
 const SOON: Duration = Duration::from_secs(2);
 /// The same limit after a password change. It is longer, because each failed login from an address
@@ -149,53 +140,6 @@ fn read(client: &Client, group: &'static str, until: watch::Receiver<Option<u64>
         Ended::stopped(seen.len() as u64)
     });
     Worker { done, ended }
-}
-
-pub(crate) async fn log_in(
-    broker: &Broker,
-    user: &str,
-    password: &str,
-) -> Result<Client, ConnectError> {
-    let config = ClientConfig::new(broker.address());
-    Client::connect_as(config, Security::default(), user, password).await
-}
-
-fn password(user: &str, password: &str, salt: &str) -> Vec<(String, Verifier)> {
-    let verifier = |mechanism| {
-        let salt = format!("{salt} of {user}").into_bytes();
-        (user.to_owned(), Verifier::of_password(mechanism, password, salt, ITERATIONS_MIN))
-    };
-    Mechanism::ALL.map(verifier).into()
-}
-
-fn rules(user: &str) -> [Rule; 3] {
-    [
-        allow(user, Operation::Write, (ResourceKind::Topic, TOPIC)),
-        allow(user, Operation::Read, (ResourceKind::Topic, TOPIC)),
-        allow(user, Operation::Read, (ResourceKind::Group, user)),
-    ]
-}
-
-/// Starts a broker with the topic, which these users may write and read. Also returns a client with
-/// all permissions.
-pub(crate) async fn with_users(dir: &TempDir, users: &[&str]) -> Result<(Broker, Client)> {
-    let secure = dir.path().join("secure");
-    let config = BrokerConfig::new(&dir.path().join("data"))?;
-    let broker = config.flag("security-dir", &secure.display().to_string()).start()?;
-    let config = ClientConfig::new(broker.address());
-    let root = Client::connect_with(config, Security::administrator(&secure)?).await?;
-    root.admin().create_topic(NewTopic::new(TOPIC).partitions(3)).await?;
-    let set_verifiers = users.iter().flat_map(|user| password(user, PASSWORD, "salt")).collect();
-    let add_rules = users.iter().flat_map(|user| rules(user)).collect();
-    change(&root, AccessChanges { set_verifiers, add_rules, ..AccessChanges::default() }).await?;
-    Ok((broker, root))
-}
-
-async fn change(root: &Client, changes: AccessChanges) -> Result<()> {
-    for outcome in root.admin().change_access(changes).await? {
-        outcome?;
-    }
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -30,9 +30,8 @@ use tidemark_tests::{
     http::Response,
     process::{Broker, BrokerConfig},
     raw::Raw,
+    rigs::secured::allow,
 };
-
-use crate::security::sasl::allow;
 
 const PASSWORD: &str = "a password for a test";
 /// The address from which Istio's sidecar forwards inbound connections.

@@ -1,9 +1,7 @@
 //! Dead letters do not expose the records of a topic to a user who may not read it, and lose none.
 
 use anyhow::{Result, ensure};
-use tidemark_tests::{cli::Cli, process::BrokerConfig};
-
-use crate::bucket::eventually;
+use tidemark_tests::{cli::Cli, process::BrokerConfig, wait::eventually};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()

@@ -4,96 +4,22 @@
 use std::{
     io::{self, Read, Write},
     net::TcpStream,
-    sync::Arc,
 };
 
 use anyhow::{Result, ensure};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use rustls::{ClientConnection, StreamOwned};
-use tempfile::TempDir;
-use tidemark_client::{Client, ProducerRecord};
-use tidemark_protocol::{
-    frame::{FrameKind, PREFACE_BYTES, Preface, encode_head},
-    messages::MetadataRequest,
+use tidemark_protocol::frame::{PREFACE_BYTES, Preface};
+use tidemark_tests::{
+    rigs::{unauthenticated::Fixture, users::PASSWORD},
+    wait::await_log,
 };
-use tidemark_tests::{process::Broker, raw::Raw};
-use tokio::task::block_in_place;
 
-use crate::{
-    hostile::{kafka_request, kafka_response, peak_bytes, resident_bytes},
-    security::{
-        access_changes::{PASSWORD, TOPIC, log_in, with_users},
-        nodes::await_log,
-    },
-};
+use crate::hostile::{kafka_request, kafka_response};
 
 const SASL_HANDSHAKE: i16 = 17;
 const SASL_AUTHENTICATE: i16 = 36;
 const ILLEGAL_SASL_STATE: i16 = 34;
-const CONNECTIONS_MAX: u64 = 1_000;
 /// Memory that a few unauthenticated clients may cost, including the code that they page in.
 const FEW_BYTES_MAX: u64 = 16 << 20;
-
-/// A secured broker, and a client that authenticated before the others connect.
-struct Fixture {
-    broker: Broker,
-    earlier: Client,
-    resident_bytes: u64,
-    dir: TempDir,
-}
-
-impl Fixture {
-    async fn start() -> Result<Self> {
-        let dir = tempfile::tempdir()?;
-        let (broker, _root) = with_users(&dir, &["shop"]).await?;
-        let broker =
-            broker.kill()?.flag("max-connections", &CONNECTIONS_MAX.to_string()).start()?;
-        let earlier = log_in(&broker, "shop", PASSWORD).await?;
-        earlier.send(ProducerRecord::to(TOPIC).value("before")).await?;
-        Ok(Self { resident_bytes: resident_bytes(&broker)?, broker, earlier, dir })
-    }
-
-    async fn check(&self, grown_bytes_max: u64) -> Result<()> {
-        for client in [&self.earlier, &log_in(&self.broker, "shop", PASSWORD).await?] {
-            client.send(ProducerRecord::to(TOPIC).value("after")).await?;
-        }
-        let grown = peak_bytes(&self.broker)?.saturating_sub(self.resident_bytes);
-        ensure!(grown < grown_bytes_max, "unauthenticated clients cost {} MiB", grown >> 20);
-        Ok(())
-    }
-
-    fn connect(&self) -> Result<TcpStream> {
-        let stream = TcpStream::connect(self.broker.address())?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
-    }
-
-    fn encrypted<S: Read + Write>(&self, stream: S) -> Result<StreamOwned<ClientConnection, S>> {
-        let authority = std::fs::read(self.dir.path().join("secure/cluster.pem"))?;
-        let config = Arc::new(tidemark_tls::client_config(&authority)?);
-        Ok(StreamOwned::new(ClientConnection::new(config, "localhost".try_into()?)?, stream))
-    }
-}
-
-/// Opens more connections than the broker accepts, from the same address as the client that logs
-/// in. Some leave requests unfinished.
-#[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_connections_use_bounded_memory_and_block_no_user() -> Result<()> {
-    let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
-    let fixture = Fixture::start().await?;
-    let head = encode_head(FrameKind::Request, 20, 1, &MetadataRequest::default(), 60_000)?;
-    let unfinished = [&head[..], &vec![1; 50_000]].concat();
-    let open = |number| {
-        let mut client = Raw::open(&fixture.broker)?;
-        if number % 4 == 0 {
-            client.send(&unfinished)?;
-        }
-        Ok(client)
-    };
-    let _unauthenticated = block_in_place(|| (0..10_000).map(open).collect::<Result<Vec<_>>>())?;
-    fixture.check(CONNECTIONS_MAX * (96 << 10)).await
-}
 
 /// Sends each byte in a packet of its own.
 struct Trickle(TcpStream);

@@ -6,7 +6,7 @@
 mod levels;
 mod metadata;
 
-use std::{fmt::Display, fs, path::Path, process::Command};
+use std::{fs, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -14,20 +14,8 @@ use tidemark_tests::{
     cli::Cli,
     process::{Broker, BrokerConfig},
     repository::root,
+    rigs::released::{lines, read, unpack},
 };
-
-/// Unpacks the directory of a feature level, or another one by its name, in `dir`.
-pub(super) fn unpack(name: impl Display, dir: &Path) -> Result<BrokerConfig> {
-    let archive = root().join(format!("tests/data/data-directory-{name}.tar.gz"));
-    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir).status()?;
-    ensure!(status.success(), "tar cannot unpack the directory");
-    BrokerConfig::new(&dir.join("data"))
-}
-
-/// Formats `numbers` as lines, each with the prefix `before`.
-pub(super) fn lines(before: &str, numbers: impl Iterator<Item = u32>) -> Vec<String> {
-    numbers.map(|number| format!("{before}{number}")).collect()
-}
 
 #[test]
 fn data_directory_1_opens_with_all_that_it_holds() -> Result<()> {
@@ -142,11 +130,6 @@ fn logged_in(broker: &Broker, dir: &Path, user: &str) -> Result<Cli> {
     );
     fs::write(&file, login)?;
     Ok(Cli::new(broker).variable("TIDEMARK_LOGIN", file.to_str().context("UTF-8")?))
-}
-
-pub(super) fn read(cli: &Cli, arguments: &[&str]) -> Vec<String> {
-    let all = [&["consume"], arguments, &["-e"]].concat();
-    cli.done(&all).text().lines().map(str::to_owned).collect()
 }
 
 /// The topic `orders` of level 2, with keys and headers, in its partitions.

@@ -5,7 +5,6 @@ use std::{
     fs,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    process::Command,
     time::SystemTime,
 };
 
@@ -14,9 +13,10 @@ use tidemark_tests::{
     cli::{Cli, CommandResult},
     process::{Broker, BrokerConfig},
     raw::{Raw, batch},
+    rigs::released::{lines, read, unpack},
 };
 
-use super::data_directory::{check_orders, lines, read, unpack};
+use super::data_directory::check_orders;
 
 /// Every file and directory below `path`, with its modification time and content.
 fn contents(path: &Path) -> Result<BTreeMap<PathBuf, (SystemTime, Vec<u8>)>> {
@@ -115,22 +115,6 @@ fn later_releases_are_exported_with_keys_and_headers() -> Result<()> {
         let written = [lines("committed ", 1..=5), vec!["after the last checkpoint".to_owned()]];
         ensure!(rig.import("ledger", "0") == written.concat());
     }
-    Ok(())
-}
-
-#[test]
-fn records_that_only_the_journal_holds_are_exported_from_a_read_only_mount() -> Result<()> {
-    let rig = Rig::with_fixture("journal")?;
-    let (data, file) = (rig.path("data"), rig.path("orders"));
-    let export = rig.cli.command(&["topic", "export", "orders", &file, "--data-dir", &data]);
-    let status = Command::new("unshare")
-        .args(["--map-root-user", "--mount", "sh", "-c"])
-        .args([r#"mount --bind -o ro "$0" "$0" && exec "$@""#, &data])
-        .arg(export.get_program())
-        .args(export.get_args())
-        .output()?;
-    ensure!(status.status.success(), "{status:?}");
-    ensure!(rig.import("orders", "1") == lines("order ", 1..=5));
     Ok(())
 }
 

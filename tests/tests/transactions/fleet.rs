@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use tidemark_tests::{cluster::TIMEOUT, random::Random};
+use tidemark_tests::{cluster::TIMEOUT, random::Random, signals};
 
 /// What the workers have reported so far.
 #[derive(Debug, Default)]
@@ -60,10 +60,7 @@ impl Drop for Worker {
 
 impl Worker {
     fn signal(&self, name: &str) -> Result<()> {
-        let id = self.0.id().to_string();
-        let status = Command::new("kill").args([&format!("-{name}"), &id]).status()?;
-        ensure!(status.success(), "kill -{name} {id}");
-        Ok(())
+        signals::send(name, self.0.id())
     }
 }
 

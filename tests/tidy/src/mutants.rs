@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, io, path::Path, process::Command};
 
-use crate::repository::{read, root, tracked};
+use crate::repository::{read, root, tracked_in};
 
 /// The directory of the patches.
 const PATCHES: &str = "tests/mutants/";
@@ -21,10 +21,7 @@ pub fn names() -> BTreeSet<String> {
 
 /// The patches, in the order in which they are applied.
 pub fn patches() -> Vec<String> {
-    let is_patch = |path: &String| path.starts_with(PATCHES);
-    let mut patches: Vec<_> = tracked(".patch").into_iter().filter(is_patch).collect();
-    patches.sort_unstable();
-    patches
+    tracked_in(PATCHES, ".patch")
 }
 
 /// Applies all patches to the copy of the source in `copy`.

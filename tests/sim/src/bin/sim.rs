@@ -63,7 +63,7 @@ struct Args {
     /// How many seeds run in parallel. The default is one per processor.
     #[arg(long)]
     threads: Option<NonZero<usize>>,
-    /// Fail a seed that runs for more than this many seconds of real time. Most seeds take two.
+    /// Fail a seed that runs for more than this many seconds of real time.
     #[arg(long, default_value_t = 120)]
     timeout_seconds: u32,
 }

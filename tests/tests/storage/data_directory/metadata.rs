@@ -8,9 +8,11 @@
 use std::{fs, path::Path};
 
 use anyhow::{Result, ensure};
-use tidemark_tests::{cli::Cli, process::BrokerConfig};
-
-use super::{lines, read, unpack};
+use tidemark_tests::{
+    cli::Cli,
+    process::BrokerConfig,
+    rigs::released::{lines, read, unpack},
+};
 
 fn unpack_with_bucket(name: &str, dir: &Path) -> Result<BrokerConfig> {
     let bucket = format!("file://{}", dir.join("bucket").display());

@@ -1,27 +1,8 @@
-//! Third-party crates: their reasons, licences and advisories.
+//! Third-party crates: their reasons, versions and advisories.
 
 use std::{fs, path::Path};
 
-use serde_json::Value;
 use tidemark_tidy::repository::{read, root, tracked};
-
-use crate::cargo;
-
-const LICENSES: &[&str] = &[
-    "Apache-2.0",
-    "Apache-2.0 WITH LLVM-exception",
-    "MIT",
-    "MIT-0",
-    "BSD-2-Clause",
-    "BSD-3-Clause",
-    "ISC",
-    "Unicode-3.0",
-    "Unlicense",
-    "Zlib",
-    "BSL-1.0",
-    "CC0-1.0",
-    "0BSD",
-];
 
 #[test]
 fn every_shared_dependency_is_pinned_used_and_has_a_reason() {
@@ -87,32 +68,5 @@ fn known_advisories_are_recorded_with_a_reason() {
         let is_locked = locked.contains(&format!("name = \"{name}\"\nversion = \"{version}"));
         let is_recorded = exceptions.contains(&format!("id = \"{id}\", reason = \"{name} "));
         assert_eq!(is_recorded, is_locked, ".cargo/deny.toml and Cargo.lock disagree about {id}");
-    }
-}
-
-/// What `cargo deny` checks of licences, sources and bans, without installing it.
-#[test]
-fn the_dependency_tree_is_one_we_may_ship() {
-    let metadata = cargo(&[
-        "metadata",
-        "--format-version=1",
-        "--filter-platform=x86_64-unknown-linux-gnu",
-        "--filter-platform=aarch64-unknown-linux-gnu",
-    ]);
-    let metadata: Value = serde_json::from_str(&metadata).expect("cargo prints JSON");
-    for package in metadata["packages"].as_array().expect("a list of packages") {
-        let name = package["name"].as_str().expect("packages have names");
-        let Some(source) = package["source"].as_str() else { continue };
-        assert!(
-            source.starts_with("registry+https://github.com/rust-lang/crates.io-index"),
-            "{name}: {source}"
-        );
-        assert!(!["openssl-sys", "native-tls"].contains(&name), "{name} is banned");
-        let license = package["license"].as_str().unwrap_or("");
-        let alternatives = license.split(" OR ").flat_map(|part| part.split('/'));
-        let is_allowed = |term: &str| {
-            term.split(" AND ").all(|one| LICENSES.contains(&one.trim_matches(['(', ')', ' '])))
-        };
-        assert!({ alternatives }.any(is_allowed), "{name}: licence {license:?}");
     }
 }

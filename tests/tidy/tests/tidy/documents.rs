@@ -93,7 +93,7 @@ fn sources_name_documents_that_exist() {
         let text = read(&path);
         let parts = text.split(|c: char| c.is_whitespace() || "`\"'(),:;".contains(c));
         let pages = parts.filter(|part| part.starts_with("docs/") && part.contains(".md"));
-        for page in pages.map(|part| part.trim_end_matches('.')) {
+        for page in pages.filter_map(|part| part.trim_end_matches('.').split('#').next()) {
             assert!(root().join(page).exists(), "{path}: no such page {page}");
         }
     }

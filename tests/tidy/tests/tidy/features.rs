@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cargo;
+use tidemark_tidy::repository::cargo;
 
 /// Benchmarks measure with the features of a release, and tidy must compile quickly in a fresh
 /// clone. `tidemark-contents` and `tidemark-test-features` have no tests.
@@ -29,6 +29,7 @@ fn testing_one_crate_uses_the_features_of_the_workspace() {
     let workspace = features("--workspace");
     let members: BTreeSet<_> = workspace.keys().map(|it| it.name.as_str()).collect();
     let members = members.iter().filter(|it| it.starts_with("tidemark-") && !EXEMPT.contains(it));
+    assert!(members.clone().any(|it| *it == "tidemark-broker"), "the tree is not understood");
     let mut missing = BTreeSet::new();
     for member in members {
         let resolved = features(&format!("--package={member}"));

@@ -1,6 +1,6 @@
 //! Which crate may depend on which, and which module of the broker may import which.
 
-use tidemark_tidy::repository::{read, root, tracked};
+use tidemark_tidy::repository::{read, root, tracked_in};
 
 /// A crate, its folder, and the crates of this workspace that it may depend on. Anything else
 /// fails.
@@ -104,9 +104,7 @@ const BROKER_LAYERS: &[&str] = &[
 
 #[test]
 fn crates_depend_only_along_the_arrows() {
-    for (name, folder, allowed) in
-        ARROWS.iter().filter(|(_, folder, _)| root().join(folder).exists())
-    {
+    for (name, folder, allowed) in ARROWS {
         let manifest = read(&format!("{folder}/Cargo.toml"));
         for section in ["\n[dependencies]", "\n[build-dependencies]"] {
             let rest = manifest.split_once(section).map_or("", |(_, rest)| rest);
@@ -121,7 +119,7 @@ fn crates_depend_only_along_the_arrows() {
 
 #[test]
 fn pure_crates_have_no_runtime() {
-    for folder in PURE.iter().filter(|folder| root().join(folder).exists()) {
+    for folder in PURE {
         let manifest = read(&format!("{folder}/Cargo.toml"));
         let (manifest, _) = manifest.split_once("[dev-dependencies]").unwrap_or((&manifest, ""));
         for banned in ["tokio", "rand", "mio", "memmap2", "rustix"] {
@@ -136,7 +134,7 @@ fn pure_crates_have_no_runtime() {
 #[test]
 fn modules_of_the_broker_import_only_those_below() {
     let layer = |name: &str| BROKER_LAYERS.iter().position(|layer| *layer == name);
-    for path in tracked(".rs").iter().filter(|path| path.starts_with("broker/src/")) {
+    for path in tracked_in("broker/src/", ".rs") {
         let inside = path.trim_start_matches("broker/src/").trim_end_matches(".rs");
         let own = inside.split('/').next().unwrap_or("");
         // Tests may look at anything.
@@ -144,7 +142,7 @@ fn modules_of_the_broker_import_only_those_below() {
             continue;
         }
         let own_layer = layer(own).unwrap_or_else(|| panic!("{path}: give {own} its layer"));
-        let text = read(path);
+        let text = read(&path);
         let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
         // Any module may re-export an item of `compat`. Another test checks that none uses one.
         for name in imported_modules(text).into_iter().filter(|name| name != "compat") {

@@ -1,6 +1,6 @@
 //! Concepts with one implementation. Each row is text that a second one would probably contain.
 
-use tidemark_tidy::repository::{read, tracked};
+use tidemark_tidy::repository::{read, root, tracked};
 
 /// The text, and the files or folders that may contain it. The first has the implementation.
 const SINGLE: &[(&str, &[&str])] = &[
@@ -25,6 +25,9 @@ const BACKOFF: &[&str] = &["protocol/src/backoff.rs"];
 fn product_code_uses_the_existing_implementation() {
     let is_product =
         |path: &String| !["test", "fuzz", "benches/"].iter().any(|it| path.contains(it));
+    for allowed in SINGLE.iter().flat_map(|(_, allowed)| *allowed) {
+        assert!(root().join(allowed).exists(), "{allowed} is gone; update its row");
+    }
     for path in tracked(".rs").into_iter().filter(is_product) {
         let text = read(&path);
         let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));

@@ -1,6 +1,6 @@
 //! Rules for single source files, and for the top-level directory.
 
-use tidemark_tidy::repository::{read, tracked};
+use tidemark_tidy::repository::{read, tracked, tracked_in};
 
 const FILE_LINES_MAX: usize = 600;
 
@@ -67,10 +67,7 @@ fn code_that_the_simulator_runs_selects_in_a_fixed_order() {
         "service",
         "simulation",
     ];
-    for path in tracked(".rs") {
-        if !simulated.iter().any(|part| path.starts_with(&format!("broker/src/{part}"))) {
-            continue;
-        }
+    for path in simulated.iter().flat_map(|part| tracked_in(&format!("broker/src/{part}"), ".rs")) {
         let text = read(&path);
         let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
         for branches in text.split("select! {").skip(1) {

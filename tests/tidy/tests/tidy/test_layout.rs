@@ -3,24 +3,41 @@
 use std::path::Path;
 
 use serde_json::Value;
-use tidemark_tidy::repository::{read, root, tracked};
-
-use crate::cargo;
+use tidemark_tidy::repository::{cargo, read, root, tracked};
 
 /// Each executable is compiled and linked on its own, and Cargo runs them one after another.
 #[test]
-fn a_crate_has_one_integration_test_executable_with_all_its_test_files() {
+fn cargo_test_runs_one_integration_test_executable_of_a_crate() {
+    for (folder, targets) in packages() {
+        let count = integration_tests(&targets).filter(|it| it["test"] == true).count();
+        assert!(count <= 1, "{folder}: make its tests modules of one executable");
+    }
+}
+
+#[test]
+fn an_executable_that_cargo_test_leaves_out_is_run_by_a_script() {
+    let scripts = read(".ci/interop") + &read(".ci/long");
+    for (_, targets) in packages() {
+        for target in integration_tests(&targets).filter(|it| it["test"] == false) {
+            let name = target["name"].as_str().expect("targets have names");
+            assert!(scripts.contains(&format!("--test {name}")), "no script runs the tests {name}");
+        }
+    }
+}
+
+#[test]
+fn every_test_file_is_in_an_executable() {
     let files = tracked(".rs");
     for (folder, targets) in packages() {
-        let tests = targets.iter().filter(|target| target["kind"][0] == "test");
-        let mains: Vec<_> = tests.map(|target| relative(&target["src_path"])).collect();
-        assert!(mains.len() <= 1, "make these modules of one executable: {mains:?}");
-        let prefix = format!("{folder}/tests/");
-        for path in files.iter().filter(|path| path.starts_with(&prefix) && !mains.contains(path)) {
-            let main = mains.first().unwrap_or_else(|| panic!("{path} is in no executable"));
+        let mains = integration_tests(&targets).map(|target| relative(&target["src_path"]));
+        let mains: Vec<_> = mains.collect();
+        let mut prefixes: Vec<_> = mains.iter().map(|it| it.replace("main.rs", "")).collect();
+        prefixes.push(format!("{folder}/tests/"));
+        let is_test = |path: &&String| prefixes.iter().any(|prefix| path.starts_with(prefix));
+        for path in files.iter().filter(is_test).filter(|path| !mains.contains(path)) {
             let (directory, name) = path.trim_end_matches(".rs").rsplit_once('/').expect("nested");
-            let is_beside_main = *main == format!("{directory}/main.rs");
-            let parent = if is_beside_main { main.clone() } else { format!("{directory}.rs") };
+            let main = format!("{directory}/main.rs");
+            let parent = if mains.contains(&main) { main } else { format!("{directory}.rs") };
             let is_declared =
                 files.contains(&parent) && read(&parent).contains(&format!("mod {name};\n"));
             assert!(is_declared, "{path} is in no executable: {parent} lacks `mod {name};`");
@@ -45,6 +62,10 @@ fn libraries_whose_tests_are_turned_off_have_none() {
             );
         }
     }
+}
+
+fn integration_tests(targets: &[Value]) -> impl Iterator<Item = &Value> {
+    targets.iter().filter(|target| target["kind"][0] == "test")
 }
 
 /// The folder and the targets of each package of the workspace.

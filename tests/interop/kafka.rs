@@ -1,0 +1,5 @@
+//! Compatibility with Kafka's clients.
+
+pub(crate) mod clients;
+mod follower_reads;
+mod tools;

@@ -1,0 +1,88 @@
+//! A restored cluster gives no schema an id that its source may have used.
+
+use std::fs;
+
+use anyhow::{Context as _, Result};
+use tidemark_protocol::ids::REGISTRY_TOPIC;
+use tidemark_tests::{
+    cli::Cli,
+    cluster,
+    rigs::bucket::{PARTIAL, Store, cluster_id, done, moment, run, sync},
+};
+
+/// Registers a schema that no other subject has, and returns its id.
+fn register(cli: &Cli, subject: &str) -> Result<u64> {
+    let schema = format!(r#"{{"type":"fixed","name":"{subject}","size":1}}"#);
+    let words = ["schema", "register", subject, "-", "--type", "avro"];
+    cli.pipe(&words, schema.as_bytes()).exits(0);
+    id_of(cli, subject)
+}
+
+fn id_of(cli: &Cli, subject: &str) -> Result<u64> {
+    let exported = done(cli, "schema export").json();
+    let mut versions = exported["versions"].as_array().into_iter().flatten();
+    let found = versions.find(|version| version["subject"] == subject);
+    found.and_then(|it| it["id"].as_u64()).with_context(|| format!("no {subject} in {exported}"))
+}
+
+#[test]
+fn schemas_that_the_backup_lacks_keep_their_ids_and_can_be_imported() -> Result<()> {
+    let (store, dir) = (Store::new()?, tempfile::tempdir()?);
+    let export = dir.path().join("schemas.json");
+    let source = cluster::with(store.copying_on_demand(), |cluster| {
+        let cli = cluster.cli();
+        assert_eq!(register(&cli, "copied")?, 1);
+        sync(&cli);
+        assert_eq!(register(&cli, "lost")?, 2);
+        fs::write(&export, done(&cli, "schema export").bytes())?;
+        let source = cluster_id(&cli)?;
+        cluster.kill(1)?;
+        Ok(source)
+    })?;
+    let restore = format!("cluster restore {source} --yes");
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, &restore);
+        id_of(&cli, "lost").expect_err("the backup must lack this schema");
+        // A standby of the source would assign 1,000,001.
+        assert_eq!(register(&cli, "new")?, 2_000_001);
+        done(&cli, &restore);
+        assert_eq!(register(&cli, "newer")?, 2_000_002);
+        done(&cli, &format!("schema import {}", export.display()));
+        assert_eq!([id_of(&cli, "copied")?, id_of(&cli, "lost")?], [1, 2]);
+        Ok(())
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        assert_eq!([register(&cli, "copied")?, register(&cli, "early")?], [1, 2]);
+        let report = run(&cli, &restore).exits(PARTIAL).text().to_owned();
+        assert!(report.contains("already assigned schema id 2"), "{report}");
+        Ok(())
+    })
+}
+
+#[test]
+fn no_id_is_assigned_again_after_a_restore_to_a_time_or_from_a_damaged_registry() -> Result<()> {
+    let store = Store::new()?;
+    let mut ids = Vec::new();
+    let mut next_generation = |source: &str, options: &str, exit_code: i32| {
+        store.with(1, |cluster| {
+            let cli = cluster.cli();
+            let began_ms = moment(&cli)?;
+            if !source.is_empty() {
+                run(&cli, &format!("cluster restore {source} --yes{options}")).exits(exit_code);
+            }
+            let id = register(&cli, &format!("generation{}", ids.len()))?;
+            assert!(ids.iter().all(|it: &u64| it.abs_diff(id) >= 2_000_000), "{id} after {ids:?}");
+            ids.push(id);
+            sync(&cli);
+            Ok((cluster_id(&cli)?, began_ms, store.objects(&cli, REGISTRY_TOPIC)?))
+        })
+    };
+    let (first, ..) = next_generation("", "", 0)?;
+    let (second, before_its_restore_ms, _) = next_generation(&first, "", 0)?;
+    let (third, _, objects) =
+        next_generation(&second, &format!(" --at {before_its_restore_ms}"), 0)?;
+    objects.iter().try_for_each(fs::remove_file)?;
+    next_generation(&third, "", PARTIAL).map(drop)
+}
