@@ -26,6 +26,7 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
         .unwrap_or_else(|error| panic!("{}: {error}", dir.display()))
         .map(|entry| entry.unwrap().path())
         .collect();
+    assert!(!paths.is_empty(), "the corpus of {target} is empty");
     paths.sort();
     paths.into_iter().map(|path| fs::read(path).unwrap()).collect()
 }

@@ -179,6 +179,8 @@ fn small_payloads_cannot_become_large() {
         &format!("message M {{ repeated M m = 1; optional int32 {name} = 2; }}"),
     );
     assert_too_large(16, || protobuf.decode(&[vec![0], [10, 2, 16, 0].repeat(16_000)].concat()));
+    // The first validator of a process also compiles the meta-schemas, which is no cost of a payload.
+    parse(Format::Json, "{}").can_validate().unwrap();
     let (json, objects) = (parse(Format::Json, "{}"), format!("[{}1]", "{\"\":1},".repeat(60_000)));
     assert_too_large(1, || json.validate(objects.as_bytes()));
     let strings = parse(Format::Json, "{'items':{'type':'string'}}");

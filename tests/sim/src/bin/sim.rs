@@ -159,6 +159,10 @@ fn hours(us: u64) -> f64 {
 #[expect(clippy::print_stdout, reason = "the report is this program's output")]
 fn conclude(args: &Args, options: &Options, total: &Total, took: Duration) -> ExitCode {
     say_over("");
+    if total.seeds == 0 {
+        println!("no seed has run, so nothing was checked; give more seeds or more time");
+        return ExitCode::FAILURE;
+    }
     if args.hunt {
         let Some((seed, failed)) = total.failed.first() else {
             println!("not found in {} seeds", total.seeds);
