@@ -37,11 +37,13 @@ def introduction(page: Page) -> str:
 
 
 def score(winners: list[str]) -> str:
-    """`winners` has an entry for each valid comparison."""
+    """`winners` has an entry for each valid comparison, which is empty if the ranges overlap."""
     if not winners:
         return "No result of this test could be compared."
     lost, won = winners.count(KAFKA), winners.count(TIDEMARK)
     counts = f"Kafka wins {lost} of the {len(winners)} comparisons, and Tidemark {won}."
+    if undecided := len(winners) - lost - won:
+        counts += f" In the other {undecided}, marked ≈, the ranges of the rounds overlap."
     return f"**Tidemark loses most of this test.** {counts}" if 2 * lost > len(winners) else counts
 
 
@@ -52,7 +54,7 @@ def one_broker(section: str) -> str:
     cases: dict[str, list[str]] = {}
     winners = []
     for case, _, ours, theirs, ratio, ahead in rows:
-        winner, cell = ahead.removesuffix(OVERLAP), NOT_COMPARABLE
+        winner, cell = "" if ahead.endswith(OVERLAP) else ahead, NOT_COMPARABLE
         if ratio != NOT_COMPARABLE:
             sides = {TIDEMARK: without_range(ours), KAFKA: without_range(theirs)}
             texts = (f"**{text}**" if system == winner else text for system, text in sides.items())
@@ -64,7 +66,7 @@ def one_broker(section: str) -> str:
         paragraph(
             f"[One broker](docs/figures.md#one-broker) of each system runs under Kafka's own producer test, with default "
             f"settings. {score(winners)} Only Tidemark waits for the disk before it acknowledges. Cells show Tidemark / {kafka} "
-            "with the winner in bold, and ≈ means that the ranges of the rounds overlap."
+            "with the winner in bold."
         ),
         table(["Records", *dict.fromkeys(row[1] for row in rows)], ([case, *cells] for case, cells in cases.items())),
     )

@@ -181,8 +181,8 @@ class Rendering(unittest.TestCase):
     def test_the_one_broker_results_name_each_winner(self) -> None:
         page, readme = published({})
         self.assertIn("| 1 KiB, 1 partition | Records/s | 60,000 (54,000 to 66,000) | 80,000 (72,000 to 88,000) | 0.75 |", page)
-        self.assertIn("| 100 B, 12 partitions | 60,000 / **80,000** | **5.0** ≈ 5.5 | 2,000 / **1,000** |", readme)
-        self.assertIn("loses most of this test.** Kafka wins 6 of the 9 comparisons, and Tidemark 3.", readme)
+        self.assertIn("| 100 B, 12 partitions | 60,000 / **80,000** | 5.0 ≈ 5.5 | 2,000 / **1,000** |", readme)
+        self.assertIn("loses most of this test.** Kafka wins 6 of the 9 comparisons, and Tidemark 0. In the other 3,", readme)
 
     def test_the_readme_quotes_memory_and_failover(self) -> None:
         self.assertRegex(published({})[1], r"2\.0 MiB when empty, and 9\.0 MiB .* 900 MiB.* 140 ms with Java \(Kafka: 140 ms\)")
