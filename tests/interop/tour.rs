@@ -36,7 +36,7 @@ fn the_readme_and_the_tour_print_what_they_show() -> Result<()> {
     for step in &steps {
         // These commands refer to the reader's own processes and times, so the test performs them
         // itself.
-        if step.command == "cargo run --release" {
+        if step.command.ends_with("cargo run --release") {
             ensure!(broker.is_none(), "the tour starts a second broker");
             broker = Some(config.start()?);
         } else if let Some(job) = step.command.strip_prefix("kill -9 %") {
