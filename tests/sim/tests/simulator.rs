@@ -40,7 +40,8 @@ fn assert_clean(seeds: u64, options: Options) {
     let outcomes = Batch::new(0..seeds, None, TIMEOUT, move |seed| run(seed, &options));
     let outcomes: Vec<_> = outcomes.collect();
     assert_eq!(outcomes.len() as u64, seeds);
-    let failed: Vec<_> = outcomes.into_iter().filter_map(|it| Some((it.seed, it.failed?))).collect();
+    let failed: Vec<_> =
+        outcomes.into_iter().filter_map(|it| Some((it.seed, it.failed?))).collect();
     if let Some((seed, first)) = failed.first() {
         let explained = explain(*seed, first, &options);
         let failed: Vec<_> = failed.iter().map(|(seed, _)| seed).collect();
