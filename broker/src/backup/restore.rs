@@ -130,6 +130,9 @@ impl Restore<'_> {
         match &self.request.step {
             RestoreStep::Plan { after } => {
                 topic_defaults::announce(self);
+                if after.is_empty() {
+                    Box::pin(schemas::survey(self)).await?;
+                }
                 response.topics = topics::page(self, after);
             }
             RestoreStep::PlanTopic { name } => response.topics.push(topics::find(self, name)?),

@@ -55,8 +55,9 @@ fn schemas_that_the_backup_lacks_keep_their_ids_and_can_be_imported() -> Result<
     store.with(1, |cluster| {
         let cli = cluster.cli();
         assert_eq!([register(&cli, "copied")?, register(&cli, "early")?], [1, 2]);
-        let report = run(&cli, &restore).exits(PARTIAL).text().to_owned();
-        assert!(report.contains("already assigned schema id 2"), "{report}");
+        for line in [&format!("cluster restore {source} --dry-run"), &restore, &restore] {
+            run(&cli, line).exits_among(&[1, 4]).says(&["already assigned schema id 2"]);
+        }
         Ok(())
     })
 }
@@ -70,7 +71,10 @@ fn no_id_is_assigned_again_after_a_restore_to_a_time_or_from_a_damaged_registry(
             let cli = cluster.cli();
             let began_ms = moment(&cli)?;
             if !source.is_empty() {
-                run(&cli, &format!("cluster restore {source} --yes{options}")).exits(exit_code);
+                for mode in ["--dry-run", "--yes"] {
+                    run(&cli, &format!("cluster restore {source} {mode}{options}"))
+                        .exits(exit_code);
+                }
             }
             let id = register(&cli, &format!("generation{}", ids.len()))?;
             assert!(ids.iter().all(|it: &u64| it.abs_diff(id) >= 2_000_000), "{id} after {ids:?}");
@@ -85,4 +89,25 @@ fn no_id_is_assigned_again_after_a_restore_to_a_time_or_from_a_damaged_registry(
         next_generation(&second, &format!(" --at {before_its_restore_ms}"), 0)?;
     objects.iter().try_for_each(fs::remove_file)?;
     next_generation(&third, "", PARTIAL).map(drop)
+}
+
+#[test]
+fn a_cluster_that_is_lost_just_after_its_restore_has_backed_up_its_reservation() -> Result<()> {
+    let (store, mut source, mut ids) = (Store::new()?, None, Vec::new());
+    for generation in ["first", "second", "third"] {
+        source = cluster::with(store.copying_on_demand(), |cluster| {
+            let cli = cluster.cli();
+            register(&cli, "common")?;
+            sync(&cli);
+            if let Some(source) = &source {
+                done(&cli, &format!("cluster restore {source} --yes"));
+            }
+            ids.push(register(&cli, generation)?);
+            let id = cluster_id(&cli)?;
+            cluster.kill(1)?;
+            Ok(Some(id))
+        })?;
+    }
+    assert_eq!(ids, [2, 2_000_001, 4_000_001]);
+    Ok(())
 }

@@ -84,10 +84,7 @@ impl LostIds {
         if reserved > Some(self.max_id()) {
             return None;
         }
-        here.iter().find_map(|(context, max_id)| {
-            let is_shared = context.is_empty() || self.is_unbounded;
-            let theirs = known.get(context).copied().or(is_shared.then_some(0))?;
-            (*max_id > theirs).then(|| SchemaId::new(context, *max_id))
-        })
+        let beyond = here.iter().find(|(context, max_id)| Some(max_id) > known.get(context));
+        beyond.map(|(context, max_id)| SchemaId::new(context, *max_id))
     }
 }

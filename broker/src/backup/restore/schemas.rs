@@ -28,43 +28,50 @@ struct Backup {
     is_damaged: bool,
 }
 
+/// Reports what [`restore`] would find, and changes nothing.
+pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
+    reservation(restore, read(restore, None).await?.as_ref()).await.map(drop)
+}
+
 /// Returns the number of versions. A schema of this cluster is never replaced.
 pub(super) async fn restore(restore: &Restore<'_>) -> Result<u64, Failure> {
-    let Some(topic) = restore.catalog.topics.iter().find(|it| it.name == REGISTRY_TOPIC) else {
-        return reserve_ids(restore, &LostIds::WITHOUT_REGISTRY).await.map(|()| 0);
-    };
     // Whatever the time to restore to, the source's applications have seen all of its ids.
-    let mut backup = read(restore, topic, None).await?;
-    reserve_ids(restore, &LostIds::new(&backup.state, backup.is_damaged)).await?;
+    let mut backup = read(restore, None).await?;
+    if let Some(max_id) = reservation(restore, backup.as_ref()).await? {
+        call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
+        tracing::info!("schemas that are registered here now get ids above {max_id}");
+    }
     if let Some(at_ms) = restore.request.at_ms {
         drop(backup);
-        backup = read(restore, topic, Some(at_ms)).await?;
+        backup = read(restore, Some(at_ms)).await?;
     }
-    Ok(restore.report.tolerate(WHAT, import(restore, &backup.state).await)?.unwrap_or(0))
+    let Some(Backup { state, .. }) = backup else { return Ok(0) };
+    Ok(restore.report.tolerate(WHAT, import(restore, &state).await)?.unwrap_or(0))
 }
 
 /// The backup can have records whose schema it lacks, so no id that the source may have used is assigned
-/// again. A failure ends the restore, which has not created a topic yet.
-async fn reserve_ids(restore: &Restore<'_>, lost: &LostIds) -> Result<(), Failure> {
+/// again. Fails if one has been already.
+async fn reservation(
+    restore: &Restore<'_>,
+    newest: Option<&Backup>,
+) -> Result<Option<u32>, Failure> {
     if restore.is_own_backup() {
-        return Ok(());
+        return Ok(None);
     }
+    let lost =
+        newest.map_or(LostIds::WITHOUT_REGISTRY, |it| LostIds::new(&it.state, it.is_damaged));
     let consequence = "restored records may be decoded with the wrong schema";
     if let Some(id) = lost.ambiguous_id(&call(restore, RegistryCall::Contexts).await?.contexts) {
-        let why = format!(
-            "this cluster has already assigned schema id {}{}, which the source may have used after \
-             its last backup; restore into a cluster without schemas",
+        let message = format!(
+            "{consequence}: this cluster has already assigned schema id {}{}, which the source may have \
+             used after its last backup; restore into a cluster without schemas, and import others afterwards",
             id.context, id.id
         );
-        restore.report.shortfall(consequence, why)?;
+        return Err(Failure::new(ErrorCode::RegistryForbids, message));
     }
     match lost.reservation(restore.cluster_id) {
-        Ok(max_id) => {
-            call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
-            tracing::info!("schemas that are registered here now get ids above {max_id}");
-            Ok(())
-        }
-        Err(why) => restore.report.shortfall(consequence, why),
+        Ok(max_id) => Ok(Some(max_id)),
+        Err(why) => restore.report.shortfall(consequence, why).map(|()| None),
     }
 }
 
@@ -93,14 +100,16 @@ async fn call(restore: &Restore<'_>, call: RegistryCall) -> Result<RegistryRespo
     restore.broker.registry.call(call, Instant::now() + CALL_TIMEOUT).await
 }
 
-/// A registry that cannot be read is a shortfall, and counts as empty.
+/// `None`: the source had no registry. One that cannot be read is a shortfall, and counts as empty.
 async fn read(
     restore: &Restore<'_>,
-    topic: &CatalogTopic,
     at_ms: Option<TimestampMs>,
-) -> Result<Backup, Failure> {
+) -> Result<Option<Backup>, Failure> {
+    let Some(topic) = restore.catalog.topics.iter().find(|it| it.name == REGISTRY_TOPIC) else {
+        return Ok(None);
+    };
     let backup = restore.report.tolerate(WHAT, Box::pin(load(restore, topic, at_ms)).await)?;
-    Ok(backup.unwrap_or_else(|| Backup { state: RegistryState::default(), is_damaged: true }))
+    Ok(backup.or_else(|| Some(Backup { state: RegistryState::default(), is_damaged: true })))
 }
 
 async fn load(

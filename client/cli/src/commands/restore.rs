@@ -288,6 +288,7 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
     args.consent.obtain("Restore?")?;
     // First, or a producer could register a schema under an id that restored records use.
     restore.report.schema_versions = restore.step(RestoreStep::Schemas).await?.restored;
+    catch_up::await_schema_ids(&restore.admin, &mut restore.report).await;
     restore.topics(&planned).await?;
     restore.groups(None).await?;
     let access = restore.step(RestoreStep::Access).await?;
