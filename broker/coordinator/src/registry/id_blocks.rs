@@ -39,6 +39,12 @@ pub(super) fn above(max_id: u32) -> Option<u32> {
     reserved.filter(|it| *it <= NUMBER_MAX - ID_BLOCK)
 }
 
+/// The source may itself have been given a distant block, which is why the choice varies.
+fn distant(source_cluster_id: &str) -> u32 {
+    let count = DISTANT_BLOCKS.end - DISTANT_BLOCKS.start;
+    (DISTANT_BLOCKS.start + crc32c(source_cluster_id.as_bytes()) % count) * ID_BLOCK
+}
+
 /// What a backup tells of the ids that its cluster had assigned when it was lost.
 #[derive(Clone, Debug)]
 pub struct LostIds {
@@ -70,18 +76,21 @@ impl LostIds {
             .and_then(above)
             .ok_or_else(|| format!("the source's schema ids reach {max_id}, so none are left"))?;
         assert!(next > max_id + UNCOPIED_MAX + ID_BLOCK, "{next} skips no block after {max_id}");
-        // The source may itself have been given a distant block, which is why the choice varies.
-        let count = DISTANT_BLOCKS.end - DISTANT_BLOCKS.start;
-        let distant = DISTANT_BLOCKS.start + crc32c(source_cluster_id.as_bytes()) % count;
-        Ok(if self.is_unbounded { next.max(distant * ID_BLOCK) } else { next })
+        Ok(if self.is_unbounded { next.max(distant(source_cluster_id)) } else { next })
     }
 
     /// An id that this cluster has assigned before the restore, and that the source may have given to another
     /// schema. `here` has the highest id of each context.
-    pub fn ambiguous_id(&self, here: &[(String, u32)]) -> Option<SchemaId> {
+    pub fn ambiguous_id(
+        &self,
+        source_cluster_id: &str,
+        here: &[(String, u32)],
+    ) -> Option<SchemaId> {
         let known = self.max_ids.as_ref()?;
         let reserved = here.iter().find(|(context, _)| context.is_empty()).map(|it| block_of(it.1));
-        if reserved > Some(self.max_id()) {
+        // An earlier run has passed this check. Damage that made it go far may have been repaired since.
+        let own = [self.reservation(source_cluster_id).ok(), Some(distant(source_cluster_id))];
+        if reserved.is_some() && own.contains(&reserved) {
             return None;
         }
         let beyond = here.iter().find(|(context, max_id)| Some(max_id) > known.get(context));

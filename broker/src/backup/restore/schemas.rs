@@ -61,7 +61,8 @@ async fn reservation(
     let lost =
         newest.map_or(LostIds::WITHOUT_REGISTRY, |it| LostIds::new(&it.state, it.is_damaged));
     let consequence = "restored records may be decoded with the wrong schema";
-    if let Some(id) = lost.ambiguous_id(&call(restore, RegistryCall::Contexts).await?.contexts) {
+    let here = call(restore, RegistryCall::Contexts).await?.contexts;
+    if let Some(id) = lost.ambiguous_id(restore.cluster_id, &here) {
         let message = format!(
             "{consequence}: this cluster has already assigned schema id {}{}, which the source may have \
              used after its last backup; restore into a cluster without schemas, and import others afterwards",
