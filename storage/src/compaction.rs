@@ -31,6 +31,7 @@ use bytes::Bytes;
 use tidemark_protocol::{
     Offset, TimestampMs,
     batch::{Batch, BatchHeader},
+    ids::NO_TIMESTAMP,
 };
 
 pub use self::rewrite::AbortedRange;
@@ -51,6 +52,8 @@ use crate::{
 
 /// Bytes that are buffered before they are written.
 const WRITE_BYTES: usize = 1 << 20;
+/// Most offsets of one empty batch.
+pub(crate) const OFFSETS_MAX: u64 = i32::MAX as u64;
 
 /// The new content of one or more segments, durable in a file of its own.
 #[derive(Debug)]
@@ -74,13 +77,12 @@ pub(crate) const CLEANED_EXTENSION: &str = "cleaned";
 /// Adds the keys of a segment's records from offset `from` on to `latest`, without those of aborted
 /// transactions. If there is no room for all of them, returns the first offset that was not read.
 pub(crate) fn note_keys<D: Disk>(
-    segment: &Arc<Segment<D>>,
+    mut batches: Batches<D>,
     from: Offset,
     aborted: &[AbortedRange],
     latest: &mut LatestOffsets,
     gate: Gate<'_>,
 ) -> Result<Option<Offset>, StorageError> {
-    let mut batches = Batches::new(segment)?;
     while let Some(batch) = batches.next()? {
         let header = &batch.header;
         if header.next_offset() <= from {
@@ -106,10 +108,9 @@ pub(crate) fn note_keys<D: Disk>(
 
 /// Adds the batches of a segment to `last`. Reads only their headers.
 pub(crate) fn note_last_batches<D: Disk>(
-    segment: &Arc<Segment<D>>,
+    mut batches: Batches<D>,
     last: &mut LastBatches,
 ) -> Result<(), StorageError> {
-    let mut batches = Batches::new(segment)?;
     while let Some(header) = batches.next_header()? {
         last.note(&header);
     }
@@ -136,7 +137,7 @@ pub(crate) fn preview<D: Disk>(
     rewriter: &mut Rewriter,
     rules: &Rules<'_>,
 ) -> Result<Preview, StorageError> {
-    let (mut batches, mut joined) = (Batches::new(segment)?, Joined::default());
+    let (mut batches, mut joined) = (Batches::new(segment, rules.live_from)?, Joined::default());
     let mut preview = Preview { rewriter: rewriter.clone(), ..Preview::default() };
     while let Some(batch) = batches.next()? {
         let _memory = rules.gate.enter(&batch);
@@ -176,7 +177,7 @@ pub(crate) fn clean<D: Disk>(
     let file = disk.create(&path, 0, bytes + BatchHeader::BYTES as u64)?;
     let mut output = Output::new(file, first_entry(first.base, first.salt), index_interval_bytes);
     for segment in segments {
-        let mut batches = Batches::new(segment)?;
+        let mut batches = Batches::new(segment, rules.live_from)?;
         while let Some(batch) = batches.next()? {
             let _memory = rules.gate.enter(&batch);
             let rewritten =
@@ -205,8 +206,10 @@ fn walk_failed(error: WalkError, offset: Offset) -> StorageError {
 }
 
 /// Iterates over the batches of a sealed segment. Verifies them, and that there are no gaps.
-struct Batches<D: Disk> {
+pub(crate) struct Batches<D: Disk> {
     walk: Walk<D>,
+    /// Stands for the deleted batches at the start, which are not read.
+    deleted: Option<Batch>,
     expected: Offset,
     base: Offset,
     /// The running checksum over the headers, which covers the fields that a batch's CRC does not.
@@ -215,7 +218,11 @@ struct Batches<D: Disk> {
 }
 
 impl<D: Disk> Batches<D> {
-    fn new(segment: &Arc<Segment<D>>) -> Result<Self, StorageError> {
+    /// See [`Rules::live_from`].
+    pub(crate) fn new(
+        segment: &Arc<Segment<D>>,
+        live_from: Option<IndexEntry>,
+    ) -> Result<Self, StorageError> {
         let (base, end) = (segment.base, segment.last());
         let file = match segment.file() {
             Err(error) if error.is_not_found() || error.is_unreadable() => {
@@ -223,8 +230,19 @@ impl<D: Disk> Batches<D> {
             }
             file => file?,
         };
-        let walk = Walk::new(file, 0, end.position, true);
-        Ok(Self { walk, expected: base, base, chain: segment.salt, end })
+        let start = first_entry(base, segment.salt);
+        let from =
+            live_from.filter(|from| (1..=OFFSETS_MAX).contains(&from.offset.saturating_sub(base)));
+        let from = from.unwrap_or(start);
+        let mut walk = Walk::new(file, from.position, end.position, true);
+        let mut deleted = None;
+        if from != start {
+            let first = walk.peek().map_err(|error| walk_failed(error, from.offset))?;
+            let delta = u32::try_from(from.offset - base - 1).expect("at most `OFFSETS_MAX`");
+            let epoch = first.map_or(0, |first| first.leader_epoch);
+            deleted = Batch::parse(&mut empty(base, epoch, delta, NO_TIMESTAMP)).ok();
+        }
+        Ok(Self { walk, deleted, expected: from.offset, base, chain: from.chain, end })
     }
 
     /// Moves past the next batch without verifying it.
@@ -238,6 +256,9 @@ impl<D: Disk> Batches<D> {
     }
 
     fn next(&mut self) -> Result<Option<Batch>, StorageError> {
+        if let Some(deleted) = self.deleted.take() {
+            return Ok(Some(deleted));
+        }
         let expected = self.expected;
         let failed = |error| walk_failed(error, expected);
         let Some(header) = self.walk.peek().map_err(failed)? else {

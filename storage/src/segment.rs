@@ -60,6 +60,14 @@ pub(crate) fn chain(previous: u32, header: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// Given how two running checksums differ after `headers` equal headers, how they differed before.
+/// A CRC is linear, so that does not depend on the headers.
+pub(crate) fn chain_difference_before(difference: u32, headers: u64) -> u32 {
+    const POLYNOMIAL: u32 = 0xEDB8_8320;
+    let undo_bit = |it: u32| if it >> 31 == 0 { it << 1 } else { (it ^ POLYNOMIAL) << 1 | 1 };
+    (0..headers * 8 * BatchHeader::BYTES as u64).fold(difference, |it, _| undo_bit(it))
+}
+
 pub(crate) struct Segment<D: Disk> {
     pub base: Offset,
     path: PathBuf,
@@ -73,6 +81,10 @@ pub(crate) struct Segment<D: Disk> {
     pub recent_from: IndexEntry,
     pub recent: SparseIndex,
     older: LoadedIndex,
+    /// Further boundaries in order, around damage; see `log/read/survey.rs`.
+    surveyed: ArcSwapOption<Vec<IndexEntry>>,
+    /// A rebuild of `older` has met damage, and no survey has looked for it yet.
+    needs_survey: AtomicBool,
     /// The boundary at `end`. Its checksum covers the headers after the last index entry.
     last: Mutex<IndexEntry>,
     /// Where the segment ends, once it takes no more batches.
@@ -126,6 +138,13 @@ pub(crate) fn first_entry(base: Offset, salt: u32) -> IndexEntry {
     IndexEntry { offset: base, position: 0, chain: salt, max_timestamp: NO_MAX_TIMESTAMP }
 }
 
+/// Boundaries in order. Of those with the same position, the first one stays.
+pub(crate) fn merged(mut entries: Vec<IndexEntry>) -> Vec<IndexEntry> {
+    entries.sort_by_key(|entry| entry.position);
+    entries.dedup_by_key(|entry| entry.position);
+    entries
+}
+
 impl<D: Disk> Segment<D> {
     /// Describes an existing file, without opening it.
     pub(crate) fn new(files: &SegmentFiles<D>, dir: &Path, base: Offset, at: SegmentStart) -> Self {
@@ -140,6 +159,8 @@ impl<D: Disk> Segment<D> {
             recent_from: at.recent_from,
             recent: SparseIndex::new(base, Arc::clone(&files.indexes)),
             older: LoadedIndex::new(Arc::clone(&files.indexes)),
+            surveyed: ArcSwapOption::empty(),
+            needs_survey: AtomicBool::new(false),
             last: Mutex::new(at.recent_from),
             sealed: OnceLock::new(),
             salt: at.salt,
@@ -270,11 +291,8 @@ impl<D: Disk> Segment<D> {
     /// The last known boundary for which `before` is true, or the start of the segment. `before`
     /// must be true for a prefix of the boundaries. `None`: call [`Self::load_older`] first.
     pub(crate) fn floor(&self, before: impl Fn(&IndexEntry) -> bool) -> Option<IndexEntry> {
-        if before(&self.recent_from) {
-            return Some(self.recent.last_where(before).unwrap_or(self.recent_from));
-        }
-        if self.recent_from.position == 0 {
-            return Some(self.recent_from);
+        if before(&self.recent_from) || self.recent_from.position == 0 {
+            return Some(self.floor_in(&[], before));
         }
         self.older.load().as_ref().map(|older| self.floor_in(older, before))
     }
@@ -285,21 +303,32 @@ impl<D: Disk> Segment<D> {
         older: &[IndexEntry],
         before: impl Fn(&IndexEntry) -> bool,
     ) -> IndexEntry {
-        if before(&self.recent_from) {
-            return self.recent.last_where(before).unwrap_or(self.recent_from);
-        }
-        let above = older.partition_point(before);
-        above.checked_sub(1).map_or_else(|| first_entry(self.base, self.salt), |last| older[last])
+        let last_in = |entries: &[IndexEntry]| {
+            entries.partition_point(&before).checked_sub(1).map(|last| entries[last])
+        };
+        let indexed = if before(&self.recent_from) {
+            self.recent.last_where(&before).unwrap_or(self.recent_from)
+        } else {
+            last_in(older).unwrap_or_else(|| first_entry(self.base, self.salt))
+        };
+        let surveyed = self.surveyed.load().as_ref().and_then(|entries| last_in(entries));
+        surveyed.filter(|entry| entry.position > indexed.position).unwrap_or(indexed)
     }
 
-    /// The first known boundary after `position`.
-    pub(crate) fn entry_after(&self, older: &[IndexEntry], position: u64) -> Option<IndexEntry> {
-        let above = older.partition_point(|entry| entry.position <= position);
-        older
-            .get(above)
-            .copied()
-            .or_else(|| (self.recent_from.position > position).then_some(self.recent_from))
-            .or_else(|| self.recent.first_after(position))
+    /// The first known boundary after `position`, which is the end of the segment at the latest.
+    pub(crate) fn entry_after(&self, older: &[IndexEntry], position: u64) -> IndexEntry {
+        let first_in = |entries: &[IndexEntry]| {
+            entries.get(entries.partition_point(|entry| entry.position <= position)).copied()
+        };
+        let last = self.last();
+        let candidates = [
+            first_in(older),
+            Some(self.recent_from).filter(|entry| entry.position > position),
+            self.recent.first_after(position),
+            self.surveyed.load().as_ref().and_then(|entries| first_in(entries)),
+        ];
+        let first = candidates.into_iter().flatten().min_by_key(|entry| entry.position);
+        first.filter(|entry| entry.position < last.position).unwrap_or(last)
     }
 
     /// What is known of the boundary at `position`: an index entry, or `last`, which
@@ -308,14 +337,26 @@ impl<D: Disk> Segment<D> {
         if position == last.position {
             return Some(last);
         }
-        if position >= self.recent_from.position {
-            let entry = self.recent.last_where(|entry| entry.position <= position);
-            return Some(entry.unwrap_or(self.recent_from)).filter(|it| it.position == position);
-        }
-        let older = self.older.load();
-        let older = older.as_ref()?;
-        let found = older.binary_search_by_key(&position, |entry| entry.position);
-        found.ok().map(|index| older[index])
+        self.floor(|entry| entry.position <= position).filter(|entry| entry.position == position)
+    }
+
+    /// The boundaries that surveys have added.
+    pub(crate) fn surveyed(&self) -> Arc<Vec<IndexEntry>> {
+        self.surveyed.load_full().unwrap_or_default()
+    }
+
+    /// Adds the boundaries that a survey has found.
+    pub(crate) fn add_surveyed(&self, found: &[IndexEntry]) {
+        self.surveyed.rcu(|known| {
+            let known = known.iter().flat_map(|entries| entries.iter());
+            Some(Arc::new(merged(known.chain(found).copied().collect())))
+        });
+    }
+
+    /// Whether the older part of the index has lacked entries because of damage, since the last call.
+    pub(crate) fn take_needs_survey(&self) -> bool {
+        self.needs_survey.load(Ordering::Relaxed)
+            && self.needs_survey.swap(false, Ordering::Relaxed)
     }
 
     /// The index of the bytes before those that this process wrote. It comes from the index file,
@@ -377,7 +418,6 @@ impl<D: Disk> Segment<D> {
             match walk.step(&mut at) {
                 Ok(true) => {}
                 Err(WalkError::Disk(error)) => return Err(error),
-                // `LogReader::older_index` quarantines unreadable bytes, and reads find the rest.
                 Ok(false) | Err(WalkError::NoBatch) => break,
             }
             if at.position >= indexed + REBUILT_INTERVAL_BYTES && at.position < until.position {
@@ -385,11 +425,10 @@ impl<D: Disk> Segment<D> {
                 indexed = at.position;
             }
         }
-        if at.position == until.position && (at.offset, at.chain) != (until.offset, until.chain) {
-            // A header was damaged in a field that the CRC of its batch does not cover, most likely
-            // the leader epoch. Entries that are computed from it would confirm the damaged header.
-            // Without them, a read there walks up to `until` and finds the damage.
+        if (at.position, at.offset, at.chain) != (until.position, until.offset, until.chain) {
+            // Entries that were computed from a damaged header would confirm it.
             entries.truncate(trusted);
+            self.needs_survey.store(true, Ordering::Relaxed);
         }
         entries.shrink_to_fit();
         Ok(entries)
@@ -465,6 +504,12 @@ impl<D: Disk> Evictable for Segment<D> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_difference_of_two_checksums_can_be_traced_back() {
+        let after = |start| (1..=3).fold(start, |it, byte| chain(it, &[byte; BatchHeader::BYTES]));
+        assert_eq!(chain_difference_before(after(7) ^ after(0xDEAD_BEEF), 3), 7 ^ 0xDEAD_BEEF);
+    }
 
     #[test]
     fn file_names_carry_the_base_offset_in_twenty_digits() {

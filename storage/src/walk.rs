@@ -1,13 +1,15 @@
 //! Iterates over the batches of a segment file.
 //!
-//! It checks only that batches lie within the file. A caller that reads possibly corrupt bytes must
-//! verify them itself.
+//! Only [`Walk::intact`] verifies a batch. Everything else checks only that it lies within the file.
+
+mod resume;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tidemark_protocol::batch::{Batch, BatchError, BatchHeader};
 
+pub(crate) use self::resume::absent_if_damaged;
 use crate::{
     disk::{Disk, DiskError, DiskFile},
     index::IndexEntry,
@@ -104,6 +106,22 @@ impl<D: Disk> Walk<D> {
             return Err(WalkError::NoBatch);
         }
         Ok(Some(header))
+    }
+
+    /// The batch at `at` and the boundary after it, if it has the expected offset and a valid CRC.
+    /// That leaves only its leader epoch unverified.
+    pub(crate) fn intact(
+        &mut self,
+        at: &IndexEntry,
+    ) -> Result<Option<(BatchHeader, IndexEntry)>, DiskError> {
+        self.seek(at.position);
+        let mut verified = || {
+            let header = self.peek()?.filter(|header| header.base_offset == at.offset);
+            let header = header.ok_or(WalkError::NoBatch)?;
+            self.batch(&header)?.verify_crc().map_err(|_: BatchError| WalkError::NoBatch)?;
+            Ok((header, self.boundary_after(at, &header)?))
+        };
+        absent_if_damaged(verified())
     }
 
     /// Moves past the batch of this header, which [`Self::peek`] returned.

@@ -45,6 +45,9 @@ pub(crate) fn is_aborted(aborted: &[AbortedRange], header: &BatchHeader) -> bool
 /// The rules that decide which records are kept.
 #[derive(Debug)]
 pub(crate) struct Rules<'a> {
+    /// A boundary in the first segment, before which all batches are deleted. They are not read, so
+    /// that their damage cannot stop compaction.
+    pub live_from: Option<crate::index::IndexEntry>,
     pub latest: &'a LatestOffsets,
     /// Records of aborted transactions are removed, whatever their keys are.
     pub aborted: &'a [AbortedRange],
@@ -334,6 +337,7 @@ mod tests {
         let (latest_end, delete_retention_ms) = (1000, 500);
         let removals_max = Offset::MAX;
         Rules {
+            live_from: None,
             latest,
             aborted: &[],
             last_batches: &NO_PRODUCERS,

@@ -116,7 +116,10 @@ impl Checkpoints {
             (known.incarnation, known.truncations) == (log.incarnation, truncations)
         };
         if let Some(known) = self.by_log.get_mut(&log.partition).filter(is_current) {
-            known.flushed_offset = known.flushed_offset.max(end_offset);
+            if end_offset > known.flushed_offset {
+                // Its epoch history may lack the epochs of the later records.
+                (known.flushed_offset, known.epochs) = (end_offset, Vec::new());
+            }
             return;
         }
         let older = self.by_log.get(&log.partition).filter(|it| it.incarnation == log.incarnation);

@@ -31,8 +31,8 @@ use tidemark_protocol::Offset;
 use super::{Log, LogReader, SegmentList, Shared, quarantine};
 use crate::{
     compaction::{
-        self, AbortedRange, CleanedSegment, Gate, LastBatches, LatestOffsets, Rewriter, Rules,
-        Tombstones, cleaned_path,
+        self, AbortedRange, Batches, CleanedSegment, Gate, LastBatches, LatestOffsets, Rewriter,
+        Rules, Tombstones, cleaned_path,
     },
     disk::{Disk, DiskError},
     error::{ReadError, StorageError},
@@ -76,6 +76,8 @@ pub struct CompactionJob<D: Disk> {
     shared: Arc<Shared<D>>,
     under_way: Arc<()>,
     segments: Vec<Arc<Segment<D>>>,
+    /// The durable log start.
+    log_start: Offset,
     /// Where the segments end.
     end: Offset,
     cleaned_end: Offset,
@@ -209,19 +211,31 @@ impl<D: Disk> CompactionJob<D> {
         if let Err(StorageError::Read(ReadError::Corrupt { range })) = &outcome {
             // A read finds the exact range. It finds nothing if the bytes are intact and compaction
             // cannot process them, which no other replica could cure.
-            LogReader::new(shared).verify(range.clone(), drop)?;
+            let reader = LogReader::new(shared);
+            let end = range.end.max(reader.log_start_offset() + 1);
+            reader.verify(range.start..end, drop)?;
         }
         outcome
     }
 
+    /// See [`Rules::live_from`].
+    fn live_from(&self) -> Result<Option<IndexEntry>, DiskError> {
+        let first = self.segments.first().filter(|first| first.base < self.log_start);
+        let Some(first) = first else { return Ok(None) };
+        let older = LogReader::new(Arc::clone(&self.shared)).older_index(first)?;
+        Ok(Some(first.floor_in(&older, |entry| entry.offset <= self.log_start)))
+    }
+
     fn rewrite(self, gate: Gate<'_>) -> Result<CompactionOutcome<D>, StorageError> {
+        // Reading the segment reports the error, and quarantines it.
+        let live_from = self.live_from().unwrap_or_default();
         let mut latest = LatestOffsets::new(self.keys_max);
         let mut latest_end = self.end;
         for segment in &self.segments {
             let dirty = segment.sealed().is_some_and(|end| end.offset > self.cleaned_end);
             if dirty
                 && let Some(stop) = compaction::note_keys(
-                    segment,
+                    Batches::new(segment, live_from)?,
                     self.cleaned_end,
                     &self.aborted,
                     &mut latest,
@@ -235,10 +249,14 @@ impl<D: Disk> CompactionJob<D> {
         let mut last_batches = LastBatches::of(&self.producer_ids);
         if last_batches.has_producers() {
             for segment in &self.segments {
-                compaction::note_last_batches(segment, &mut last_batches)?;
+                compaction::note_last_batches(
+                    Batches::new(segment, live_from)?,
+                    &mut last_batches,
+                )?;
             }
         }
         let rules = Rules {
+            live_from,
             gate,
             latest: &latest,
             aborted: &self.aborted,
@@ -383,6 +401,7 @@ impl<D: Disk> Log<D> {
             shared: Arc::clone(&self.shared),
             under_way,
             segments,
+            log_start: self.durable_log_start_offset(),
             end,
             cleaned_end,
             truncations: self.truncations.count(),

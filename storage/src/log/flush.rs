@@ -28,7 +28,7 @@ use crate::{
     file_names::{EPOCHS_FILE, META_FILE},
     index::{IndexEntry, IndexFile},
     meta::{META_BYTES_MAX, PartitionMeta},
-    segment::{OpenFile, Segment, SegmentStart},
+    segment::{OpenFile, Segment, SegmentStart, merged},
     state_file::{self, Kind},
 };
 
@@ -164,8 +164,9 @@ impl<D: Disk> FlushJob<D> {
     ) -> Result<Arc<Vec<IndexEntry>>, DiskError> {
         let mut entries = LogReader::new(Arc::clone(&self.shared)).older_index(segment)?.to_vec();
         entries.extend(segment.recent.to_vec());
+        entries.extend(segment.surveyed().iter());
         entries.retain(|entry| entry.position < seal.position);
-        let file = IndexFile { salt: segment.salt, seal, entries };
+        let file = IndexFile { salt: segment.salt, seal, entries: merged(entries) };
         let state_files = self.shared.state_files();
         if !state_files.deleted && state_files.truncations == self.truncations {
             state_file::write(self.shared.disk(), &segment.index_path(), Kind::Index, &file)?;

@@ -15,6 +15,8 @@ mod cold;
 mod damage;
 mod hot;
 mod scrub;
+mod search;
+mod survey;
 
 use std::{
     ops::Range,
@@ -22,12 +24,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemark_protocol::{
-    Offset, TimestampMs,
-    batch::{Batch, BatchError, Record, batches},
-    ids::NO_TIMESTAMP,
-    limits::BATCH_DECOMPRESSED_BYTES_MAX,
-};
+use tidemark_protocol::{Offset, TimestampMs, batch::batches, ids::NO_TIMESTAMP};
 
 pub(super) use self::damage::cause;
 pub use self::scrub::Scrubbed;
@@ -37,7 +34,6 @@ use crate::{
     error::ReadError,
     index::IndexEntry,
     segment::{OpenFile, Segment},
-    walk::{Walk, WalkError},
 };
 
 /// A read is retried after a concurrent truncation or deletion, and fails after this many attempts.
@@ -270,38 +266,6 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// The offset and timestamp of the first record below `upper_bound` whose timestamp is at least
-    /// `timestamp`. May read from disk.
-    pub fn offset_for_timestamp(
-        &self,
-        timestamp: TimestampMs,
-        upper_bound: Offset,
-    ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
-        let found = self.offset_for_timestamp_within(timestamp, upper_bound, usize::MAX)?;
-        Ok(found.expect("a batch beyond the protocol's limit counts as corrupt"))
-    }
-
-    /// Like [`Self::offset_for_timestamp`]. Returns the inner error if the search would have to
-    /// decompress a batch to more than `limit_bytes`.
-    pub fn offset_for_timestamp_within(
-        &self,
-        timestamp: TimestampMs,
-        upper_bound: Offset,
-        limit_bytes: usize,
-    ) -> Result<TimestampSearch, ReadError> {
-        let found =
-            self.attempt(|| self.try_offset_for_timestamp(timestamp, upper_bound, limit_bytes))?;
-        // If quarantined offsets come right before the result, the record may be among them.
-        let end = upper_bound.min(self.log_end_offset());
-        if let Ok(hit) = &found
-            && let Some(before) = hit.map_or(end, |(offset, _)| offset).checked_sub(1)
-            && before >= self.log_start_offset()
-        {
-            self.sound_until(before)?;
-        }
-        Ok(found)
-    }
-
     fn attempt<T>(
         &self,
         mut read: impl FnMut() -> Result<T, AttemptError>,
@@ -413,103 +377,6 @@ impl<D: Disk> LogReader<D> {
             None => Ok(Offset::MAX),
         }
     }
-
-    fn try_offset_for_timestamp(
-        &self,
-        timestamp: TimestampMs,
-        upper_bound: Offset,
-        limit_bytes: usize,
-    ) -> Result<TimestampSearch, AttemptError> {
-        let upper_bound = upper_bound.min(self.log_end_offset());
-        let log_start = self.log_start_offset();
-        // The cache comes first: its batches may move to the last segment meanwhile.
-        let cached = self.shared.cache.batches();
-        let search = |batch: &Batch| first_record(batch, timestamp, log_start, limit_bytes);
-        let segments = self.shared.segments.load_full();
-        for segment in segments.iter().take_while(|segment| segment.base < upper_bound) {
-            if segment.max_timestamp() < timestamp {
-                continue;
-            }
-            let before = |entry: &IndexEntry| entry.max_timestamp < timestamp;
-            let floor = self.load_and_floor(segment, before)?;
-            let file = self.open(segment)?;
-            let mut walk = Walk::new(Arc::clone(&file), floor.position, segment.end(), true);
-            let mut expected = floor.offset;
-            loop {
-                let batch = match next_batch(&mut walk, timestamp) {
-                    Ok(Some(found)) => found,
-                    Ok(None) => break,
-                    Err(WalkError::Disk(error)) => return Err(error.into()),
-                    Err(WalkError::NoBatch) => {
-                        return self.damage(segment, &file, walk.position(), expected);
-                    }
-                };
-                if batch.header.base_offset >= upper_bound {
-                    return Ok(Ok(None));
-                }
-                let position = walk.position() - batch.header.batch_bytes as u64;
-                if batch.verify_crc().is_err() {
-                    return self.damage(segment, &file, position, batch.header.base_offset);
-                }
-                match search(&batch) {
-                    Ok(None) => {}
-                    Ok(hit) => return Ok(Ok(hit.filter(|(offset, _)| *offset < upper_bound))),
-                    Err(error) if exceeds(&error, limit_bytes) => return Ok(Err(error)),
-                    Err(_) => {
-                        return self.damage(segment, &file, position, batch.header.base_offset);
-                    }
-                }
-                expected = batch.header.next_offset();
-            }
-        }
-        for batch in cached.iter().filter(|batch| batch.header.max_timestamp >= timestamp) {
-            let range = batch.header.base_offset..batch.header.next_offset();
-            match search(batch) {
-                Ok(None) => {}
-                _ if range.start >= upper_bound => break,
-                Ok(hit) => return Ok(Ok(hit.filter(|(offset, _)| *offset < upper_bound))),
-                Err(error) if exceeds(&error, limit_bytes) => return Ok(Err(error)),
-                Err(_) => return Err(ReadError::Corrupt { range }.into()),
-            }
-        }
-        Ok(Ok(None))
-    }
-}
-
-/// The offset and timestamp of the batch's first record at or after both `timestamp` and `log_start`.
-fn first_record(
-    batch: &Batch,
-    timestamp: TimestampMs,
-    log_start: Offset,
-    limit_bytes: usize,
-) -> TimestampSearch {
-    let is_before = |record: &Record| record.timestamp_ms < timestamp || record.offset < log_start;
-    let mut records = batch.iter_records_within(limit_bytes)?;
-    let hit = records.find(|record| !record.as_ref().is_ok_and(is_before)).transpose()?;
-    Ok(hit.map(|record| (record.offset, record.timestamp_ms)))
-}
-
-/// Whether a batch failed only the caller's limit on decompression, and not the protocol's.
-fn exceeds(error: &BatchError, limit_bytes: usize) -> bool {
-    error.exceeds_decompression_limit() && limit_bytes < BATCH_DECOMPRESSED_BYTES_MAX
-}
-
-type TimestampSearch = Result<Option<(Offset, TimestampMs)>, BatchError>;
-
-/// The next batch with a record at or after `timestamp`. Moves the walk past it.
-fn next_batch<D: Disk>(
-    walk: &mut Walk<D>,
-    timestamp: TimestampMs,
-) -> Result<Option<Batch>, WalkError> {
-    while let Some(header) = walk.peek()? {
-        if header.max_timestamp >= timestamp {
-            let batch = walk.batch(&header)?;
-            walk.skip(&header);
-            return Ok(Some(batch));
-        }
-        walk.skip(&header);
-    }
-    Ok(None)
 }
 
 /// The result if there is nothing to serve at the requested offset.

@@ -1,4 +1,7 @@
-//! Replaces the corrupt or missing state files of a log before it is opened.
+//! Replaces the state files of a log that cannot be trusted, before it is opened.
+//!
+//! A state file is trusted if its checksum is valid and the checkpoint does not contradict it. Each
+//! other one is derived again where that is certain. Otherwise the log opens as damaged, or not at all.
 //!
 //! | File | After a clean shutdown | After a crash |
 //! |---|---|---|
@@ -132,10 +135,8 @@ impl<D: Disk> Log<D> {
             has_lost_quarantine: false,
         };
         rebuild.run(identity, config.cleanup.compact)?;
-        let (checkpoint, is_strict) =
-            (checkpoint.cloned(), policy.has_peers && policy.is_flushed_first);
         let (log, recovery) =
-            Self::open_checking(files, dir, identity, config, checkpoint, is_strict)?;
+            Self::open_checking(files, dir, identity, config, checkpoint.cloned(), policy)?;
         if rebuild.has_lost_quarantine {
             log.reader().verify(0..Offset::MAX, drop)?;
             unless_full(quarantine::save(&log.shared))?;

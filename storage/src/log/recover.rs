@@ -1,8 +1,8 @@
 //! Log recovery: the part that the checkpoint covers is trusted without being read, and the rest is
 //! scanned.
 //!
-//! A scan checks each batch (valid header, CRC, expected offset, non-decreasing epoch) and stops at
-//! the first failure. The bytes after that point are handled according to whether they are known to
+//! A scan checks each batch (valid header, CRC, expected offset, an epoch that the [`history`] accepts)
+//! and stops at the first failure. The bytes after that point are handled according to whether they are known to
 //! have been durable:
 //! - If not, they are a torn tail from an interrupted write. They are overwritten with zeros, so
 //!   that no later recovery finds them.
@@ -11,6 +11,7 @@
 //!
 //! Recovery may be interrupted at any point and run again.
 
+mod history;
 mod plan;
 mod rewrite;
 mod scan;
@@ -22,16 +23,19 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use history::{Copies, History};
 use plan::Plan;
 use scan::{Scan, Stop};
 use tidemark_protocol::Offset;
 
-use super::{DirtyRange, Log, Tail, quarantine, restore::restore_deferred};
+use super::{
+    DirtyRange, Log, RebuildPolicy, Tail, incomplete, quarantine, restore::restore_deferred,
+};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
     disk::{Disk, DiskError, DiskFile},
-    epochs::{EpochHistory, EpochStart},
+    epochs::EpochHistory,
     error::OpenError,
     file_names::{DEFERRED_FILE, EPOCHS_FILE, INCOMPLETE_FILE},
     meta::PartitionMeta,
@@ -87,8 +91,8 @@ struct Opening<D: Disk> {
     report: Recovery,
     /// The expected offset of the next batch.
     expected: Offset,
-    /// Below this offset the last batch must have the leader epoch that the `epochs` file gives it.
-    epochs_bind_below: Offset,
+    policy: RebuildPolicy,
+    history: History,
 }
 
 impl<D: Disk> Log<D> {
@@ -101,18 +105,17 @@ impl<D: Disk> Log<D> {
         config: LogConfig,
         checkpoint: Option<Checkpoint>,
     ) -> Result<(Self, Recovery), OpenError> {
-        Self::open_checking(files, dir, identity, config, checkpoint, false)
+        Self::open_checking(files, dir, identity, config, checkpoint, RebuildPolicy::default())
     }
 
-    /// `drops_unconfirmed`: a last batch whose leader epoch the `epochs` file does not confirm is
-    /// removed as torn. Either it was never flushed, or that field, which has no CRC, is corrupt.
+    /// With peers, a log gives up what it cannot confirm, or says that it may be wrong.
     pub(super) fn open_checking(
         files: &SegmentFiles<D>,
         dir: &Path,
         identity: LogIdentity,
         config: LogConfig,
         checkpoint: Option<Checkpoint>,
-        drops_unconfirmed: bool,
+        policy: RebuildPolicy,
     ) -> Result<(Self, Recovery), OpenError> {
         let disk = files.disk();
         let names = match disk.list(dir) {
@@ -134,7 +137,7 @@ impl<D: Disk> Log<D> {
             Some((checkpoint.incarnation, (checkpoint.truncations, summary)))
         });
         let mut meta = meta.unwrap_or(PartitionMeta { partition: identity.partition, incarnation });
-        let plan = Plan::make(disk, dir, &meta, &names, checkpoint)?;
+        let mut plan = Plan::make(disk, dir, &meta, &names, checkpoint)?;
         if let Some(restart) = plan.truncations.restart {
             meta.incarnation = restart.incarnation;
         }
@@ -146,15 +149,37 @@ impl<D: Disk> Log<D> {
         log.meta_durable = has_meta && plan.recovery_point.is_some_and(|it| it.at.position > 0);
         log.opened_summary =
             summary.filter(|(incarnation, _)| *incarnation == meta.incarnation).map(|it| it.1);
-        let epochs_bind_below = if drops_unconfirmed { Offset::MAX } else { plan.durable_end };
+        let history = log.load_history(&mut plan, policy);
         let (expected, report) = (plan.log_start, Recovery::default());
-        let mut opening = Opening { log, plan, report, expected, epochs_bind_below };
+        let mut opening = Opening { log, plan, report, expected, policy, history };
         opening.run()?;
-        if names.iter().any(|entry| entry.name == INCOMPLETE_FILE) {
+        if opening.is_doubtful() || names.iter().any(|entry| entry.name == INCOMPLETE_FILE) {
             let end = opening.log.log_end_offset();
             opening.log.shared.incomplete_from.store(end, Ordering::Release);
         }
         Ok((opening.log, opening.report))
+    }
+
+    /// Reads the copies of the epoch history. The log's own is then the one that the file has.
+    fn load_history(&mut self, plan: &mut Plan, policy: RebuildPolicy) -> History {
+        let checkpoint = EpochHistory::from_entries(std::mem::take(&mut plan.epochs));
+        if let Some(epochs) = checkpoint.clone().filter(|_| plan.clean && plan.has_epochs) {
+            self.epochs = epochs.clone();
+            return History::complete_below(epochs, Offset::MAX);
+        }
+        let (disk, path) = (self.shared.disk(), self.shared.path(EPOCHS_FILE));
+        let read = || state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
+        let file = plan.has_epochs.then(read).flatten().and_then(EpochHistory::from_entries);
+        self.epochs = file.clone().unwrap_or_default();
+        // Such batches were not acknowledged, and a wrong epoch in one of them could win an election.
+        let drops_unflushed = policy.has_peers && policy.is_flushed_first;
+        History::of(Copies {
+            file,
+            checkpoint: checkpoint.unwrap_or_default(),
+            checkpointed: plan.log_start..plan.epochs_end,
+            was_written: plan.has_epochs || plan.durable_end > 0,
+            keeps_unflushed_from: if drops_unflushed { Offset::MAX } else { plan.durable_end },
+        })
     }
 }
 
@@ -179,7 +204,6 @@ impl<D: Disk> Opening<D> {
         self.log.replaced = std::mem::take(&mut self.plan.replaced);
         shared.removals_end.store(self.plan.removals_end, Ordering::Release);
         shared.state_files().truncations = self.log.truncations.count();
-        self.load_epochs();
         self.log.start_marker = self.plan.start_marker.take();
         self.adopt_sealed()?;
         self.report.from_checkpoint = self.plan.recovery_point.is_some();
@@ -191,29 +215,46 @@ impl<D: Disk> Opening<D> {
             }
             _ => self.scan_all()?,
         }
+        self.adopt_history()?;
         self.complete()?;
         self.log.publish_epochs();
         Ok(())
     }
 
-    fn load_epochs(&mut self) {
-        let mut entries = self.plan.epochs.take();
-        let mut is_stored = self.plan.has_epochs;
-        if is_stored && !(self.plan.clean && entries.is_some()) {
-            let path = self.log.shared.path(EPOCHS_FILE);
-            let disk = self.log.shared.disk();
-            let stored: Option<Vec<EpochStart>> =
-                state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
-            is_stored = stored.is_some();
-            entries = stored.or(entries);
+    /// Whether the log must not be compared with others, because its last epoch may be wrong.
+    fn is_doubtful(&self) -> bool {
+        self.policy.has_peers && self.history.is_doubtful()
+    }
+
+    /// Gives the log the history that the scan has left. The next flush stores it, if it differs.
+    fn adopt_history(&mut self) -> Result<(), OpenError> {
+        let (shared, epochs) = (&self.log.shared, &self.history.epochs);
+        if let Some(lost_from) = self.history.lost_from {
+            let fault = format!("{} is damaged or outdated", shared.path(EPOCHS_FILE).display());
+            let mut gap_ends = self.report.corrupt.iter().map(|range| range.end);
+            let has_gap = gap_ends.any(|end| end > lost_from)
+                || self.plan.durable_end > self.expected.max(lost_from);
+            if has_gap && self.policy.has_peers && self.log.segment_count() > 0 {
+                // A history without their epochs would make intact replicas truncate.
+                let reason = format!("{fault}, and so are batches whose epochs only it had");
+                return Err(OpenError::Damaged { path: shared.dir.clone(), reason });
+            }
+            if self.is_doubtful() {
+                incomplete::mark(shared.disk(), &shared.dir)?;
+            }
+            tracing::error!(
+                fault,
+                "a state file of a log is damaged, and is replaced; check the disk"
+            );
+            if shared.damage_cause.load().is_none() {
+                shared.set_damage_cause(fault);
+            }
         }
-        if !is_stored {
-            self.epochs_bind_below = 0;
-            // The next flush writes the file again.
-            self.log.epochs_version += u64::from(entries.as_ref().is_some_and(|it| !it.is_empty()));
+        if self.history.lost_from.is_some() || *epochs != self.log.epochs {
+            self.log.epochs = epochs.clone();
+            self.log.epochs_version += 1;
         }
-        let history = EpochHistory::from_entries(entries.unwrap_or_default());
-        self.log.epochs = history.unwrap_or_default();
+        Ok(())
     }
 
     /// Takes over the sealed segments of the checkpoint, and quarantines what is missing of them. It
@@ -334,16 +375,8 @@ impl<D: Disk> Opening<D> {
         } else {
             None
         };
-        let mut scan = Scan::new(
-            &file,
-            from,
-            &self.log.epochs,
-            (self.plan.log_start, self.plan.pending_truncation),
-        );
+        let mut scan = Scan::new(&file, from, &self.history, &self.plan);
         scan.expect(index.as_ref());
-        if next_base.is_none() {
-            scan.bind_last_epoch(self.epochs_bind_below);
-        }
         self.expected = from.at.offset;
         self.push_tail(Arc::clone(&segment), &from);
         let stop = loop {
@@ -354,31 +387,32 @@ impl<D: Disk> Opening<D> {
             if stop == Stop::Truncation || complete {
                 break stop;
             }
-            if at.offset >= self.plan.durable_end {
+            let point = checkpointed
+                .map(|point| point.at)
+                .filter(|point| point.position > at.position && point.offset > at.offset);
+            let known = scan.known_after().or(point);
+            let (is_durable, log_start) = (at.offset < self.plan.durable_end, self.plan.log_start);
+            let may_continue = stop == Stop::NoBatch && (is_durable || at.offset < log_start);
+            let near = if may_continue { scan.after_damage(known)? } else { None };
+            if !is_durable && near.is_none_or(|near| near.offset > log_start) {
                 // Unreadable bytes may be acknowledged records, and must not be cleared as torn.
                 read_error.map_or(Ok(()), Err)?;
                 break stop;
             }
-            // These bytes were durable and are damaged now. The log continues at the next boundary
-            // that is known to be good.
-            let point = checkpointed
-                .map(|point| point.at)
-                .filter(|point| point.position > at.position && point.offset > at.offset);
-            let near = scan.behind_one_batch();
-            // The file may be shorter now than a known boundary says.
-            let next = near.or_else(|| scan.known_after()).or(point);
-            if let Some(entry) = next.filter(|entry| entry.position <= file.file.len()) {
+            // These bytes were durable or deleted, and are damaged now. The file may be shorter now
+            // than a known boundary says.
+            if let Some(entry) = near.or(known).filter(|entry| entry.position <= file.file.len()) {
                 self.report_corrupt(at.offset..entry.offset, Some(&segment));
                 scan.resume(&segment, entry);
             } else {
                 let until = next_base.unwrap_or(self.plan.durable_end);
-                self.finish_scan(&segment, &file, &mut scan, from.at.position)?;
+                self.finish_scan(&segment, &file, &scan, from.at.position)?;
                 self.report_corrupt(at.offset..until, Some(&segment));
                 self.continue_at(until);
                 return Ok(true);
             }
         };
-        self.finish_scan(&segment, &file, &mut scan, from.at.position)?;
+        self.finish_scan(&segment, &file, &scan, from.at.position)?;
         if next_base.is_some_and(|next| self.may_follow(next)) {
             return Ok(true);
         }
@@ -396,18 +430,14 @@ impl<D: Disk> Opening<D> {
         &mut self,
         segment: &Arc<Segment<D>>,
         file: &Arc<OpenFile<D>>,
-        scan: &mut Scan<D>,
+        scan: &Scan<D>,
         from: u64,
     ) -> Result<(), OpenError> {
         let at = scan.at();
         rewrite::write_again(file, from..at.position)?;
         self.report.scanned_bytes += at.position - from;
         segment.publish(at);
-        let epochs = scan.take_epochs();
-        if epochs != self.log.epochs {
-            self.log.epochs = epochs;
-            self.log.epochs_version += 1;
-        }
+        self.history = scan.history().clone();
         if at.position > from {
             segment.set_pinned(true);
             self.log.dirty.push(DirtyRange {

@@ -18,7 +18,7 @@ use tidemark_protocol::Offset;
 
 use super::{DirtyRange, Log, Tail, quarantine};
 use crate::{
-    ReadOutcome, Residency,
+    Residency,
     config::APPEND_BYTES_MAX,
     disk::{Disk, DiskError, DiskFile},
     error::{FlushError, ReadError, StorageError},
@@ -38,6 +38,16 @@ const COPY_BYTES: u64 = 1 << 20;
 enum Removal {
     Overwrite,
     ReplaceFile,
+}
+
+/// Where a truncation cuts the log.
+#[derive(Clone, Copy)]
+struct Cut {
+    offset: Offset,
+    /// The last boundary at or below `offset`.
+    at: IndexEntry,
+    /// Where the batch before that boundary starts.
+    last_batch: u64,
 }
 
 impl<D: Disk> Log<D> {
@@ -91,7 +101,13 @@ impl<D: Disk> Log<D> {
             }
             return self.restart_at(offset);
         };
-        let (at, last_batch) = self.verified_boundary(last, offset)?;
+        let (at, last_batch) = match self.verified_boundary(last, offset) {
+            // Only deleted batches would be kept.
+            Err(StorageError::Read(ReadError::Corrupt { .. })) if offset == range.start => {
+                return self.restart_at(offset);
+            }
+            found => found?,
+        };
         // Compaction may have merged other segments into this one since the last checkpoint, which
         // then knows ends of segments here that are none any more.
         let compacted = self.replaced.iter().any(|entry| entry.base == last.base);
@@ -105,8 +121,7 @@ impl<D: Disk> Log<D> {
             self.discard_copy(last);
         }
         let copy = marked.map_err(|error| self.quarantine_unreadable(error, last.base..offset))?;
-        self.forget_epochs(offset);
-        self.carry_out_truncation(last, gone, (at, last_batch), copy)
+        self.carry_out_truncation(last, gone, Cut { offset, at, last_batch }, copy)
             .map_err(|error| self.fence_interrupted(error))
     }
 
@@ -122,27 +137,21 @@ impl<D: Disk> Log<D> {
         error
     }
 
-    /// Like [`boundary`], which trusts batch headers. A corrupt one must not move the cut to before
-    /// `offset`: the log would look intact, but lack records that others rely on.
+    /// Like [`boundary`], which trusts batch headers. A corrupt one must neither enter the checksum of
+    /// the new end, which would confirm it, nor move the cut to before `offset`: the log would look
+    /// intact, but lack records that others rely on.
     fn verified_boundary(
         &self,
         segment: &Arc<Segment<D>>,
         offset: Offset,
     ) -> Result<(IndexEntry, u64), StorageError> {
+        let (reader, kept) = (self.reader(), offset.saturating_sub(1).max(self.log_start_offset()));
+        // This verifies all headers from the index entry on, and quarantines what is corrupt.
+        reader.verify_again(kept);
+        let read = reader.read(kept, Offset::MAX, 1, Residency::Any);
         let found = boundary(segment, offset);
-        if found.as_ref().is_ok_and(|(at, _)| at.offset == offset) {
-            return found;
-        }
-        let walked_from = segment.floor_in(&segment.load_older()?, |entry| entry.offset < offset);
-        let (reader, mut next) = (self.reader(), walked_from.offset.max(self.log_start_offset()));
-        // A read quarantines what is corrupt, so that the replica gets repaired.
-        while next < offset {
-            match reader.read(next, Offset::MAX, 1, Residency::Any)? {
-                ReadOutcome::Batches { next_offset, .. } if next_offset > next => {
-                    next = next_offset;
-                }
-                _ => break,
-            }
+        if !found.as_ref().is_ok_and(|(at, _)| at.offset == offset) {
+            read?;
         }
         found
     }
@@ -248,7 +257,7 @@ impl<D: Disk> Log<D> {
         &mut self,
         last: &Arc<Segment<D>>,
         gone: &[Arc<Segment<D>>],
-        (at, last_batch): (IndexEntry, u64),
+        Cut { offset, at, last_batch }: Cut,
         copy: Option<D::File>,
     ) -> Result<(), StorageError> {
         // Lower the offsets first, so that no reader finds the batches that are about to be zeroed.
@@ -262,6 +271,8 @@ impl<D: Disk> Log<D> {
             list.retain(|segment| segment.base < last.base);
             list.push(Arc::clone(&rest));
         });
+        // Only now, or a reader could take the removed batches for corrupt.
+        self.forget_epochs(offset);
         let unflushed = self.dirty.iter().find(|dirty| dirty.segment.base == last.base);
         let unflushed = unflushed.map(|dirty| dirty.from).filter(|from| *from < at.position);
         self.dirty.retain(|dirty| dirty.segment.base < last.base);

@@ -1,6 +1,7 @@
 //! Comparison of the log with a simple model: random operations, crashes at every disk operation,
 //! failed syncs, flipped bits, compaction.
 
+mod claims;
 mod committed;
 mod compaction;
 mod compaction_times;

@@ -7,10 +7,14 @@ use std::{
 
 use tidemark_protocol::Offset;
 
-use super::{AttemptError, LogReader, ReadOutcome, Residency, quarantine};
+use super::{
+    AttemptError, LogReader, ReadOutcome, Residency, quarantine,
+    survey::{Known, Survey},
+};
 use crate::{
     disk::{Disk, DiskError},
     error::ReadError,
+    index::IndexEntry,
     segment::{OpenFile, Segment},
     walk::Walk,
 };
@@ -64,17 +68,54 @@ impl<D: Disk> LogReader<D> {
         Ok(())
     }
 
-    /// Quarantines the batch at `offset`, whose bytes at `position` are corrupt, and everything
-    /// after it up to the next known good boundary.
+    /// Handles damage between the index entry `from` and the next one. The read fails if `wanted` is
+    /// damaged, and is otherwise tried again, with an index that leads around the damage.
     pub(super) fn damage<T>(
         &self,
         segment: &Arc<Segment<D>>,
         file: &Arc<OpenFile<D>>,
-        position: u64,
-        offset: Offset,
+        from: IndexEntry,
+        wanted: Offset,
     ) -> Result<T, AttemptError> {
-        let end = self.good_after(segment, file, position, offset);
-        self.quarantine(segment, offset..end)
+        self.sound_until(wanted)?;
+        let found = self.survey(segment, file, from)?;
+        self.sound_until(wanted)?;
+        self.note_unreported(&found);
+        Err(AttemptError::Changed)
+    }
+
+    /// For damage that a read has found without failing.
+    pub(super) fn note_unreported(&self, found: &[Range<Offset>]) {
+        if !found.is_empty() {
+            self.shared.has_unreported_damage.store(true, Ordering::Release);
+        }
+    }
+
+    /// Verifies each batch between the index entry `from` and the next one, and indexes those around
+    /// the damaged ones. Returns the offsets that it has newly quarantined.
+    pub(super) fn survey(
+        &self,
+        segment: &Arc<Segment<D>>,
+        file: &Arc<OpenFile<D>>,
+        from: IndexEntry,
+    ) -> Result<Vec<Range<Offset>>, DiskError> {
+        let until = segment.entry_after(&segment.load_older()?, from.position);
+        // In this order, so that the history covers these offsets.
+        let offsets = self.log_start_offset()..self.log_end_offset();
+        let known = Known { from, until, offsets, epochs: &self.shared.epochs.load_full() };
+        let mut walk = Walk::new(Arc::clone(file), from.position, segment.end(), true);
+        let Survey { entries, damaged } = Survey::run(&mut walk, &known)?;
+        let quarantined = self.quarantined();
+        let is_new = |range: &Range<Offset>| {
+            !range.is_empty()
+                && !quarantined.iter().any(|it| it.start <= range.start && range.end <= it.end)
+        };
+        let live = damaged.into_iter().map(|it| it.start.max(known.offsets.start)..it.end);
+        let added = live.filter(is_new).filter_map(|it| self.refuse(segment, it, cause(segment)));
+        let added = added.collect();
+        // After the quarantine, so that no reader passes damage that is not reported.
+        segment.add_surveyed(&entries);
+        Ok(added)
     }
 
     /// Quarantines a range of offsets, unless the segment was removed or replaced during the read.
@@ -108,7 +149,18 @@ impl<D: Disk> LogReader<D> {
         range: Range<Offset>,
         cause: String,
     ) -> Result<T, AttemptError> {
-        let merged = quarantine::add_if(&self.shared, range.clone(), || {
+        let merged = self.refuse(segment, range, cause);
+        Err(merged.map_or(AttemptError::Changed, |range| ReadError::Corrupt { range }.into()))
+    }
+
+    /// Returns the quarantined range that contains this one. `None`: the segment is no longer in the log.
+    fn refuse(
+        &self,
+        segment: &Arc<Segment<D>>,
+        range: Range<Offset>,
+        cause: String,
+    ) -> Option<Range<Offset>> {
+        quarantine::add_if(&self.shared, range.clone(), || {
             let is_listed = self.is_listed(segment);
             // The cause is stored before the range is published, for concurrent readers.
             if is_listed {
@@ -117,40 +169,6 @@ impl<D: Disk> LogReader<D> {
                 segment.recent.keep_all();
             }
             is_listed
-        });
-        Err(merged.map_or(AttemptError::Changed, |range| ReadError::Corrupt { range }.into()))
-    }
-
-    fn good_after(
-        &self,
-        segment: &Arc<Segment<D>>,
-        file: &Arc<OpenFile<D>>,
-        position: u64,
-        offset: Offset,
-    ) -> Offset {
-        // If the header still leads to the next batch, only this batch is corrupt.
-        let end = segment.end();
-        let mut walk = Walk::new(Arc::clone(file), position, end, true);
-        if let Ok(Some(header)) = walk.peek()
-            && header.base_offset == offset
-        {
-            walk.skip(&header);
-            let continued = match walk.peek() {
-                Ok(Some(next)) => next.base_offset == header.next_offset(),
-                Ok(None) => true,
-                Err(_) => false,
-            };
-            if continued {
-                return header.next_offset();
-            }
-        }
-        // Otherwise everything up to the next index entry is considered corrupt.
-        let older = segment.load_older().unwrap_or_default();
-        if let Some(next) = segment.entry_after(&older, position).filter(|e| e.offset > offset) {
-            return next.offset;
-        }
-        let segments = self.shared.segments.load();
-        let next = segments.iter().find(|other| other.base > segment.base);
-        next.map_or_else(|| self.log_end_offset(), |next| next.base)
+        })
     }
 }

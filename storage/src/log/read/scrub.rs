@@ -9,14 +9,12 @@ use tidemark_protocol::{
     batch::{Batch, BatchError, BatchHeader},
 };
 
-use super::{
-    AttemptError, LogReader, ReadOutcome, Residency, cause, cold::VerifyingWalk, quarantine,
-};
+use super::{AttemptError, LogReader, cause, quarantine};
 use crate::{
     disk::Disk,
     error::ReadError,
     index::IndexEntry,
-    segment::{self, OpenFile, Segment},
+    segment::{self, Segment},
 };
 
 /// The result of one step of a scrub.
@@ -31,15 +29,22 @@ pub struct Scrubbed {
 }
 
 /// What the disk has from a boundary on.
-enum Stored {
-    /// Sound batches up to this boundary.
-    Sound(IndexEntry),
-    /// As [`Stored::Sound`], and the next batch reaches to this position, beyond what was read.
-    Cut(IndexEntry, u64),
-    /// No sound batch with the expected offset begins here.
-    Damaged(IndexEntry),
-    /// A header between these boundaries is damaged.
-    BrokenChain(IndexEntry, IndexEntry),
+struct Stored {
+    /// The batches up to here are sound.
+    at: IndexEntry,
+    /// The last boundary up to there that matches an entry of the index.
+    confirmed: IndexEntry,
+    next: Next,
+}
+
+/// What follows the sound batches.
+enum Next {
+    /// Nothing that was to be verified.
+    End,
+    /// A batch that reaches to this position, beyond what was read.
+    Cut(u64),
+    /// A damaged batch, or the proof of a damaged header since the confirmed boundary.
+    Damage,
 }
 
 impl<D: Disk> LogReader<D> {
@@ -71,7 +76,8 @@ impl<D: Disk> LogReader<D> {
         let Some(segment) = following.checked_sub(1).and_then(|index| segments.get(index)) else {
             return Ok(step(flushed, 0));
         };
-        let floor = self.load_and_floor(segment, |entry| entry.offset <= offset)?;
+        let before = |entry: &IndexEntry| entry.offset <= offset;
+        let floor = self.load_and_floor(segment, before)?;
         let _index = segment.pin_older();
         let (file, last) = (self.open(segment)?, segment.last());
         if offset < last.offset && self.shared.disk().exists(segment.path()).is_ok_and(|it| !it) {
@@ -79,46 +85,42 @@ impl<D: Disk> LogReader<D> {
         }
         let end = last.position;
         let mut until = end.min(floor.position.saturating_add(max_bytes));
-        loop {
+        let (Stored { at, confirmed, .. }, read_bytes) = loop {
             let bytes = file.read_stored(floor.position..until)?;
             let read_bytes = bytes.len() as u64;
+            let stored = verify(segment, floor..last, &bytes, offset..upper_bound);
             let is_short = floor.position + read_bytes < until;
-            let (damaged, refused) = match verify(segment, floor..last, &bytes, offset..upper_bound)
-            {
-                Stored::Cut(at, _) if at.offset <= offset && is_short => (at, None),
-                Stored::Cut(at, more) if at.offset <= offset => {
-                    until = more;
-                    continue;
+            match stored.next {
+                Next::Cut(more) if stored.at.offset <= offset && !is_short => {
+                    until = more.max(end.min(until + read_bytes));
                 }
-                Stored::Sound(at) | Stored::Cut(at, _) => {
-                    quarantine::is_stored(&self.shared, &(offset..at.offset));
+                Next::Cut(_) if stored.at.offset <= offset => break (stored, read_bytes),
+                Next::Damage => break (stored, read_bytes),
+                Next::End | Next::Cut(_) => {
+                    quarantine::is_stored(&self.shared, &(offset..stored.at.offset));
                     // After a loss of power a segment may end below the log start.
                     let behind = || segments.get(following).map_or(flushed, |next| next.base);
-                    let next = if at.position == end { behind() } else { at.offset };
+                    let next = if stored.at.position == end { behind() } else { stored.at.offset };
                     return Ok(step(next, read_bytes));
                 }
-                Stored::Damaged(at) => (at, None),
-                Stored::BrokenChain(from, to) => (from, Some(from.offset..to.offset)),
-            };
-            if let Some(range) = self.whole_in_memory(segment, &file, damaged)? {
-                let next = range.end;
-                self.shared.set_damage_cause(cause(segment));
-                quarantine::add_only_in_memory(&self.shared, range.clone());
-                return Ok(Scrubbed { only_in_memory: Some(range), ..step(next, read_bytes) });
             }
-            if is_short && self.sound_until(damaged.offset).is_err() {
-                // Known unreadable bytes lie between the index entry and `offset`. A read skips them.
-                let next = match self.read(offset, Offset::MAX, 1, Residency::Any)? {
-                    ReadOutcome::Batches { next_offset, .. } => next_offset,
-                    ReadOutcome::Cold => offset,
-                };
-                return Ok(step(next.max(offset + 1), read_bytes));
-            }
-            return match refused {
-                Some(range) => self.quarantine(segment, range),
-                None => self.damage(segment, &file, damaged.position, damaged.offset),
-            };
+        };
+        // A survey reads as consumers do, so it sees what memory has.
+        let found = self.survey(segment, &file, confirmed)?;
+        if let Some(range) = found.iter().find(|range| range.end > offset) {
+            return Err(ReadError::Corrupt { range: range.clone() }.into());
         }
+        self.note_unreported(&found);
+        let older = segment.load_older()?;
+        if !self.is_listed(segment) || segment.floor_in(&older, before) != floor {
+            // The index may now lead past deleted or quarantined batches.
+            return Err(AttemptError::Changed);
+        }
+        let range = confirmed.offset..segment.entry_after(&older, at.position).offset;
+        let next = range.end;
+        self.shared.set_damage_cause(cause(segment));
+        quarantine::add_only_in_memory(&self.shared, range.clone());
+        Ok(Scrubbed { only_in_memory: Some(range), ..step(next, read_bytes) })
     }
 
     /// Handles a segment whose file was deleted while it is open. It can be read until it is closed.
@@ -135,24 +137,6 @@ impl<D: Disk> LogReader<D> {
             only_in_memory: Some(range),
         })
     }
-
-    /// The offsets from a boundary up to the next one in the index, if a usual read finds them sound:
-    /// memory has them, or the disk has them after all.
-    fn whole_in_memory(
-        &self,
-        segment: &Arc<Segment<D>>,
-        file: &Arc<OpenFile<D>>,
-        from: IndexEntry,
-    ) -> Result<Option<Range<Offset>>, AttemptError> {
-        if !self.is_listed(segment) {
-            return Err(AttemptError::Changed);
-        }
-        let older = segment.load_older()?;
-        let until = segment.entry_after(&older, from.position);
-        let until = until.map_or(segment.end(), |entry| entry.position);
-        let mut walk = VerifyingWalk::new(segment, file, from);
-        Ok(walk.all_until(until)?.map(|end| from.offset..end.offset))
-    }
 }
 
 /// Looks at the batches in `bytes`, which begin at `floor`. The records of those in front of `wanted` were
@@ -165,16 +149,18 @@ fn verify<D: Disk>(
 ) -> Stored {
     let (mut at, mut confirmed) = (floor, floor);
     let read_until = floor.position + bytes.len() as u64;
-    while at.position < last.position && at.offset < wanted.end {
+    let next = loop {
+        if at.position >= last.position || at.offset >= wanted.end {
+            break Next::End;
+        }
         let from = usize::try_from(at.position - floor.position).expect("it is in memory");
         let mut rest = bytes.slice(from..);
         let header = match BatchHeader::parse(&rest) {
             Ok(header) if header.base_offset == at.offset => header,
             Err(BatchError::Truncated { .. }) if read_until < last.position => {
-                let header_end = at.position + BatchHeader::BYTES as u64;
-                return Stored::Cut(at, header_end.min(last.position));
+                break Next::Cut((at.position + BatchHeader::BYTES as u64).min(last.position));
             }
-            _ => return Stored::Damaged(at),
+            _ => break Next::Damage,
         };
         let next = IndexEntry {
             offset: header.next_offset(),
@@ -183,22 +169,22 @@ fn verify<D: Disk>(
             max_timestamp: at.max_timestamp.max(header.max_timestamp),
         };
         if next.position > last.position {
-            return Stored::Damaged(at);
+            break Next::Damage;
         }
         if next.position > read_until {
-            return Stored::Cut(at, next.position);
+            break Next::Cut(next.position);
         }
         let is_sound = |batch: Batch| batch.verify_crc().is_ok();
         if next.offset > wanted.start && !Batch::parse(&mut rest).is_ok_and(is_sound) {
-            return Stored::Damaged(at);
+            break Next::Damage;
         }
         if let Some(entry) = segment.entry_at(next.position, last) {
             if (entry.chain, entry.offset) != (next.chain, next.offset) {
-                return Stored::BrokenChain(confirmed, entry);
+                break Next::Damage;
             }
             confirmed = next;
         }
         at = next;
-    }
-    Stored::Sound(at)
+    };
+    Stored { at, confirmed, next }
 }

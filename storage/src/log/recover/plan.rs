@@ -46,7 +46,9 @@ pub(super) struct Plan {
     pub obsolete: Vec<Offset>,
     /// The name of the start marker, if it is newer than `log-start`.
     pub start_marker: Option<String>,
-    pub epochs: Option<Vec<EpochStart>>,
+    /// The checkpoint's epoch history, and the offset up to which that is valid.
+    pub epochs: Vec<EpochStart>,
+    pub epochs_end: Offset,
     pub has_epochs: bool,
     pub has_quarantine: bool,
     /// Temporary files that a crash left.
@@ -156,12 +158,13 @@ impl Plan {
         let bytes_of =
             |base: Offset| files.iter().find(|&&(other, _)| other == base).map(|&(_, bytes)| bytes);
         self.log_start = self.log_start.max(checkpoint.log_start);
-        self.epochs = Some(checkpoint.epochs);
         // The checkpoint is not valid above the lowest offset to which the log was truncated since.
         let lowest = self.truncations.lowest_since(checkpoint.truncations);
         let limit =
             lowest.unwrap_or(Offset::MAX).min(self.pending_truncation.unwrap_or(Offset::MAX));
         self.durable_end = checkpoint.flushed_offset.min(limit);
+        self.epochs_end = if checkpoint.epochs.is_empty() { 0 } else { self.durable_end };
+        self.epochs = checkpoint.epochs;
         let point = checkpoint.recovery_point.filter(|point| point.at.offset <= limit);
         self.clean = checkpoint.clean && lowest.is_none() && self.pending_truncation.is_none();
         // Segments may have been compacted since the checkpoint, even that of the recovery point if

@@ -2,15 +2,18 @@
 
 use std::{ops::Range, sync::Arc};
 
-use tidemark_protocol::{LeaderEpoch, Offset, batch::BatchHeader};
+use tidemark_protocol::{Offset, batch::BatchHeader};
 
+use super::{
+    history::{History, Verdict},
+    plan::Plan,
+};
 use crate::{
     checkpoint::RecoveryPoint,
     disk::{Disk, DiskError, DiskFile},
-    epochs::EpochHistory,
     index::{IndexEntry, IndexFile},
     segment::{OpenFile, Segment},
-    walk::{Walk, WalkError},
+    walk::{Walk, WalkError, absent_if_damaged},
 };
 
 /// Why a scan stopped.
@@ -18,6 +21,9 @@ use crate::{
 pub(super) enum Stop {
     /// No valid batch follows: this is the end, or the bytes are damaged.
     NoBatch,
+    /// The batches up to the next boundary in the index file look valid, but are not those that it
+    /// describes.
+    BrokenChain,
     /// The rest is to be truncated.
     Truncation,
 }
@@ -28,21 +34,16 @@ pub(super) struct Scan<D: Disk> {
     walk: Walk<D>,
     at: IndexEntry,
     last_batch: u64,
-    epoch: LeaderEpoch,
-    /// The epoch history as it was stored, and the same history corrected by every batch.
-    found: EpochHistory,
-    epochs: EpochHistory,
+    history: History,
     truncation: Option<Offset>,
     /// The boundaries in the index file, its seal last. The scan is checked against them.
     known: Vec<IndexEntry>,
     /// The last boundary that matched one of them, and the epoch history up to there.
-    confirmed: (IndexEntry, EpochHistory),
-    /// Whether the running checksum can be compared with the index. After damage it cannot, until
-    /// the next known boundary.
+    confirmed: (IndexEntry, History),
+    /// Whether the running checksum can be compared with the index. After a damaged or deleted batch
+    /// it cannot, until the next known boundary.
     chain_holds: bool,
     indexed: u64,
-    /// See [`Self::bind_last_epoch`].
-    epochs_bind_below: Offset,
     log_start: Offset,
 }
 
@@ -50,24 +51,21 @@ impl<D: Disk> Scan<D> {
     pub(super) fn new(
         file: &Arc<OpenFile<D>>,
         from: RecoveryPoint,
-        epochs: &EpochHistory,
-        (log_start, truncation): (Offset, Option<Offset>),
+        history: &History,
+        plan: &Plan,
     ) -> Self {
         let walk = Walk::new(Arc::clone(file), from.at.position, file.file.len(), true);
         Self {
             walk,
             at: from.at,
             last_batch: from.last_batch,
-            epoch: epoch_before(epochs, from.at.offset),
-            found: epochs.clone(),
-            epochs: epochs.clone(),
-            truncation,
+            history: history.clone(),
+            truncation: plan.pending_truncation,
             known: Vec::new(),
-            confirmed: (from.at, epochs.clone()),
+            confirmed: (from.at, history.clone()),
             chain_holds: true,
             indexed: from.at.position,
-            epochs_bind_below: 0,
-            log_start,
+            log_start: plan.log_start,
         }
     }
 
@@ -76,12 +74,6 @@ impl<D: Disk> Scan<D> {
         let Some(index) = index else { return };
         self.known = index.entries.iter().chain([&index.seal]).copied().collect();
         self.known.retain(|entry| entry.position > self.at.position);
-    }
-
-    /// Refuses the last batch if it is below `offset` and the history has another epoch for it. No
-    /// later batch can reveal that its epoch is corrupt.
-    pub(super) fn bind_last_epoch(&mut self, offset: Offset) {
-        self.epochs_bind_below = offset;
     }
 
     pub(super) fn at(&self) -> IndexEntry {
@@ -98,54 +90,41 @@ impl<D: Disk> Scan<D> {
     }
 
     /// The leader-epoch history that matches the scanned batches.
-    pub(super) fn take_epochs(&mut self) -> EpochHistory {
-        std::mem::take(&mut self.epochs)
-    }
-
-    /// The boundary after the batch that was just refused, if only its records are damaged: its
-    /// header must still lead to the next batch, and to the next boundary in the index file.
-    pub(super) fn behind_one_batch(&mut self) -> Option<IndexEntry> {
-        let at = self.at;
-        self.walk.seek(at.position);
-        let header = self.walk.peek().ok().flatten().filter(|header| self.belongs(header))?;
-        let next = self.walk.boundary_after(&at, &header).ok()?;
-        self.walk.seek(next.position);
-        let follower = self.walk.peek().ok().flatten()?;
-        (follower.base_offset == next.offset && self.leads_to_known(next)).then_some(next)
-    }
-
-    /// Whether the running checksum from here on matches the next boundary in the index file. If
-    /// not, a header is damaged, and the batches after it could not be confirmed either.
-    fn leads_to_known(&mut self, mut at: IndexEntry) -> bool {
-        let Some(known) = self.known.iter().find(|entry| entry.position >= at.position).copied()
-        else {
-            return true;
-        };
-        self.walk.seek(at.position);
-        while at.position < known.position {
-            if !matches!(self.walk.step(&mut at), Ok(true)) {
-                return false;
-            }
-        }
-        (at.position, at.offset, at.chain) == (known.position, known.offset, known.chain)
+    pub(super) fn history(&self) -> &History {
+        &self.history
     }
 
     /// The next boundary in the index file.
     pub(super) fn known_after(&self) -> Option<IndexEntry> {
-        let at = self.at;
-        let behind = |entry: &&IndexEntry| entry.position > at.position && entry.offset > at.offset;
-        self.known.iter().find(behind).copied()
+        let passed = self.known.partition_point(|entry| entry.position <= self.at.position);
+        self.known[passed..].iter().find(|entry| entry.offset > self.at.offset).copied()
     }
 
-    /// Continues the scan at a boundary that is known to be good.
+    /// See [`Walk::after_damage`], for the batch that was just refused.
+    pub(super) fn after_damage(
+        &mut self,
+        until: Option<IndexEntry>,
+    ) -> Result<Option<IndexEntry>, DiskError> {
+        let next = self.walk.after_damage(self.at, until, self.log_start)?;
+        Ok(next.map(|next| until.filter(|until| until.position == next.position).unwrap_or(next)))
+    }
+
+    /// Continues the scan at a boundary after damage.
     pub(super) fn resume(&mut self, segment: &Segment<D>, entry: IndexEntry) {
-        // Readers need this index entry to skip the damage.
-        segment.recent.keep_all();
-        segment.recent.push(entry);
         self.chain_holds = self.known.contains(&entry);
         self.at = entry;
-        self.confirmed = (entry, self.epochs.clone());
-        self.walk.seek(entry.position);
+        self.confirmed = (entry, self.history.clone());
+        // Readers may need this index entry to skip the damage.
+        segment.recent.keep_all();
+        self.index(segment);
+    }
+
+    /// Adds the present boundary to the index, unless a known one will contradict its checksum.
+    fn index(&mut self, segment: &Segment<D>) {
+        if self.chain_holds || self.known_after().is_none() {
+            segment.recent.push(self.at);
+            self.indexed = self.at.position;
+        }
     }
 
     /// Scans until the end, a damaged batch or a truncation, and adds entries to the segment's
@@ -157,102 +136,65 @@ impl<D: Disk> Scan<D> {
     ) -> Result<Stop, DiskError> {
         self.walk.take_read_error();
         loop {
-            let header = match self.walk.peek() {
-                Ok(Some(header)) => header,
-                Ok(None) | Err(WalkError::NoBatch) => return Ok(Stop::NoBatch),
-                Err(WalkError::Disk(error)) => return Err(error),
-            };
-            if !self.belongs(&header) {
-                return Ok(Stop::NoBatch);
-            }
-            if self.truncation.is_some_and(|truncation| header.next_offset() > truncation) {
+            if self.truncation.is_some_and(|truncation| self.at.offset >= truncation) {
                 return Ok(Stop::Truncation);
             }
-            match self.walk.batch(&header) {
-                Ok(batch) if batch.verify_crc().is_ok() => {}
-                Err(WalkError::Disk(error)) => return Err(error),
-                Ok(_) | Err(WalkError::NoBatch) => return Ok(Stop::NoBatch),
-            }
-            let mut next = match self.walk.boundary_after(&self.at, &header) {
-                Ok(next) => next,
-                Err(WalkError::Disk(error)) => return Err(error),
-                Err(WalkError::NoBatch) => return Ok(Stop::NoBatch),
-            };
-            if self.is_contradicted(&header, next)? {
+            let Some((header, mut next)) = self.walk.intact(&self.at)? else {
                 return Ok(Stop::NoBatch);
+            };
+            if self.truncation.is_some_and(|truncation| next.offset > truncation) {
+                return Ok(Stop::Truncation);
             }
-            self.observe_epoch(&header);
-            if !self.confirm(&mut next) {
-                // A header after the last confirmed boundary is damaged, in a field that the CRC
-                // does not cover.
-                (self.at, self.epochs) = self.confirmed.clone();
-                self.epoch = epoch_before(&self.epochs, self.at.offset);
+            if !self.accepts_epoch(&header, next)? {
                 return Ok(Stop::NoBatch);
             }
             if self.at.position >= self.indexed + index_interval_bytes {
-                segment.recent.push(self.at);
-                self.indexed = self.at.position;
+                self.index(segment);
             }
-            self.epoch = header.leader_epoch;
+            self.chain_holds &= next.offset > self.log_start;
+            if !self.confirm(&mut next) {
+                (self.at, self.history) = self.confirmed.clone();
+                return Ok(Stop::BrokenChain);
+            }
             self.last_batch = self.at.position;
             self.at = next;
-            self.walk.skip(&header);
         }
     }
 
-    fn belongs(&self, header: &BatchHeader) -> bool {
-        let (offset, epoch) = (header.base_offset, header.leader_epoch);
-        // A truncation to the log start empties the history, so the next batch may have a lower epoch
-        // than the trimmed ones that are still in the segment.
-        let begins_anew =
-            || offset <= self.log_start && self.found.epoch_at(offset).is_none_or(|it| it == epoch);
-        offset == self.at.offset && (epoch >= self.epoch || begins_anew())
-    }
-
-    /// Corrects the history by a batch. A trim removes the history below the log start, so the absence
-    /// of trimmed batches from it is no reason to discard its later epochs.
-    fn observe_epoch(&mut self, header: &BatchHeader) {
-        let is_trimmed = header.base_offset < self.log_start;
-        let first = self.epochs.entries().first().map_or(0, |first| first.start);
-        let offset = header.base_offset.max(if is_trimmed { first.min(self.log_start) } else { 0 });
-        if offset < header.next_offset() {
-            self.epochs.observe(header.leader_epoch, offset);
+    /// Whether the leader epoch of an intact batch is accepted. If so, the history has it afterwards,
+    /// unless the batch is deleted. `next` is the boundary after it.
+    fn accepts_epoch(&mut self, header: &BatchHeader, next: IndexEntry) -> Result<bool, DiskError> {
+        let offset = header.base_offset.max(self.log_start);
+        let verdict = self.history.judge(header, offset);
+        if verdict == Verdict::Confirmed || next.offset <= self.log_start {
+            return Ok(true);
         }
-    }
-
-    /// Whether the leader epoch of a batch is damaged: the epoch history does not have it there,
-    /// and the next batch has an earlier one. Epochs never go back, and the CRC of a batch does not
-    /// cover its epoch. If the scan accepted it, it would refuse everything after it.
-    fn is_contradicted(
-        &mut self,
-        header: &BatchHeader,
-        next: IndexEntry,
-    ) -> Result<bool, DiskError> {
-        let is_trimmed = next.offset <= self.log_start;
-        if is_trimmed || self.found.epoch_at(header.base_offset) == Some(header.leader_epoch) {
-            return Ok(false);
+        if self.leads_to_known(next)? {
+            self.history.correct(header, offset);
+            return Ok(true);
         }
         self.walk.seek(next.position);
-        let follower = match self.walk.peek() {
-            Ok(follower) => follower,
-            Err(WalkError::NoBatch) => None,
-            Err(WalkError::Disk(error)) => return Err(error),
-        };
-        if follower.is_none() && header.base_offset < self.epochs_bind_below {
-            self.walk.seek(self.at.position);
-            let known = self.epochs.epoch_at(header.base_offset);
-            return Ok(known.is_some_and(|epoch| epoch != header.leader_epoch));
-        }
-        let goes_back = follower.filter(|follower| {
-            follower.base_offset == next.offset && follower.leader_epoch < header.leader_epoch
+        let follower = absent_if_damaged(self.walk.peek())?.flatten();
+        let goes_back = follower.is_some_and(|it| {
+            it.base_offset == next.offset && it.leader_epoch < header.leader_epoch
         });
-        let is_sound = match goes_back.map(|follower| self.walk.batch(&follower)) {
-            None | Some(Err(WalkError::NoBatch)) => false,
-            Some(Ok(follower)) => follower.verify_crc().is_ok(),
-            Some(Err(WalkError::Disk(error))) => return Err(error),
-        };
-        self.walk.seek(self.at.position);
-        Ok(is_sound)
+        if verdict == Verdict::Contradicted || goes_back {
+            return Ok(false);
+        }
+        self.history.extend(header, offset);
+        Ok(true)
+    }
+
+    /// Whether the running checksum from `at` on matches the next boundary in the index file.
+    fn leads_to_known(&mut self, mut at: IndexEntry) -> Result<bool, DiskError> {
+        let Some(known) = self.known_after() else { return Ok(false) };
+        self.walk.seek(at.position);
+        while at.position < known.position {
+            if absent_if_damaged(self.walk.step(&mut at))? != Some(true) {
+                return Ok(false);
+            }
+        }
+        Ok((at.position, at.offset, at.chain) == (known.position, known.offset, known.chain))
     }
 
     /// Compares a boundary with the index file. Returns false if they differ, and true if they
@@ -261,19 +203,14 @@ impl<D: Disk> Scan<D> {
         let found = self.known.binary_search_by_key(&boundary.position, |entry| entry.position);
         let Ok(index) = found else { return true };
         let known = self.known[index];
-        if self.chain_holds && (known.chain != boundary.chain || known.offset != boundary.offset) {
+        if known.offset != boundary.offset || (self.chain_holds && known.chain != boundary.chain) {
             return false;
         }
         self.chain_holds = true;
         boundary.chain = known.chain;
-        self.confirmed = (*boundary, self.epochs.clone());
+        self.confirmed = (*boundary, self.history.clone());
         true
     }
-}
-
-/// The epoch of the batch before `offset`.
-fn epoch_before(epochs: &EpochHistory, offset: Offset) -> LeaderEpoch {
-    offset.checked_sub(1).and_then(|before| epochs.epoch_at(before)).unwrap_or(0)
 }
 
 /// Whether the last batch before the recovery point of a checkpoint is still there and intact.

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     ReadOutcome, Residency,
-    compaction::{CleanedSegment, Output, empty},
+    compaction::{CleanedSegment, OFFSETS_MAX, Output, empty},
     config::{APPEND_BYTES_MAX, SEGMENT_BYTES_MAX},
     disk::{Disk, DiskError},
     epochs::EpochHistory,
@@ -38,8 +38,6 @@ use crate::{
 const STEP_BYTES: usize = 1 << 20;
 /// The largest file that a repair writes.
 const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + APPEND_BYTES_MAX;
-/// Most offsets of one empty batch, and of a segment that fills a gap.
-const OFFSETS_MAX: u64 = i32::MAX as u64;
 
 /// Writes a replacement for one segment, or a segment for a gap. May be run on any thread.
 pub struct RepairJob<D: Disk> {
@@ -185,8 +183,8 @@ impl<D: Disk> RepairJob<D> {
         match read_copy(&reader, start..end) {
             Ok(bytes) => {
                 for batch in batches(bytes).map_while(Result::ok) {
-                    // Next to a corrupt batch a read cannot verify the leader epoch, and the new
-                    // index would confirm it.
+                    // The bytes may have changed since the read verified them, and the new index
+                    // would confirm them.
                     let epoch = self.epochs.epoch_at(self.next_offset);
                     let has_epoch = epoch.is_none_or(|epoch| epoch == batch.header.leader_epoch);
                     if !has_epoch || batch.verify_crc().is_err() {

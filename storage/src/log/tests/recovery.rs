@@ -369,11 +369,10 @@ fn a_damaged_epoch_below_the_checkpoint_is_never_served() {
     damage_an_epoch(&bench, log_bytes);
     let (mut log, _) = bench.open(Some(checkpoint));
     fill(&mut log, 1);
-    for offset in [0, 25, 49] {
-        let refused = log.reader().read(offset, 55, 1000, Residency::Any);
-        assert!(matches!(refused, Err(ReadError::Corrupt { .. })), "{offset}: {refused:?}");
-    }
-    assert!(log.reader().read(50, 55, 1000, Residency::Any).is_ok());
+    assert_eq!(read_all_below(&log, 25), every_fifth(0..25));
+    let refused = log.reader().read(25, 55, 1000, Residency::Any);
+    assert!(matches!(&refused, Err(ReadError::Corrupt { range }) if *range == (25..30)), "{refused:?}");
+    assert_eq!(read_all(&log, 30), every_fifth(30..55));
 }
 
 #[test]

@@ -155,11 +155,21 @@ fn a_search_by_timestamp_brings_back_pages() {
 
 #[test]
 fn a_truncation_brings_back_pages() {
-    let mut written = Written::new(20);
-    written.corrupt_and_evict(17, VALUE_AT);
-    written.log.truncate(18).unwrap();
+    let mut written = Written::new(22);
+    // It is in the page of the new end. The truncation verifies only the records of the last batch.
+    written.corrupt_and_evict(18, VALUE_AT);
+    written.log.truncate(20).unwrap();
     written.read_behind_its_back(u64::MAX);
-    written.assert_refused(17);
+    written.assert_refused(18);
+}
+
+#[test]
+fn a_truncation_does_not_confirm_a_corrupt_epoch_before_it() {
+    let mut written = Written::new(22);
+    written.corrupt_and_evict(18, EPOCH_AT);
+    written.log.truncate(20).unwrap();
+    assert!(matches!(written.read(18, Residency::Any), Err(ReadError::Corrupt { .. })));
+    written.read(19, Residency::Any).unwrap();
 }
 
 /// A sequential reader finds all its pages in memory, because the kernel stays ahead of it.

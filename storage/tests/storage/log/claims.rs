@@ -1,0 +1,272 @@
+//! Random damage to the header fields that no CRC covers, to the epoch history and to the indexes.
+//! Whatever a log serves or claims afterwards is true, and damage costs only what it has hit.
+
+use std::{collections::BTreeSet, ops::Range, path::Path};
+
+use proptest::prelude::*;
+use tidemark_protocol::{LeaderEpoch, Offset, batch::Compression};
+use tidemark_storage::{
+    Checkpoint, Disk, Log, LogConfig, ReadError, ReadOutcome, RebuildPolicy, Residency,
+    SegmentFiles, testing::SimDisk,
+};
+
+use super::{
+    model::{Model, ModelBatch, Place, batch, cases, flush, identity, small_config},
+    scrub::check_sound,
+};
+
+const BATCHES: usize = 24;
+/// Batches of each leader epoch.
+const EPOCH_BATCHES: usize = 7;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Field {
+    BaseOffset,
+    Length,
+    Epoch,
+    Magic,
+    /// The CRC covers this one.
+    Records,
+}
+
+impl Field {
+    fn bytes(self) -> Range<u64> {
+        match self {
+            Self::BaseOffset => 5..8,
+            Self::Length => 9..12,
+            Self::Epoch => 15..16,
+            Self::Magic => 16..17,
+            Self::Records => 70..80,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Flip {
+    batch: usize,
+    field: Field,
+    /// Taken modulo the bits of the field.
+    bit: u8,
+}
+
+/// How the last process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    Clean,
+    /// Its last checkpoint has this many batches.
+    Crash(usize),
+    CrashWithoutCheckpoint,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EpochsFile {
+    Intact,
+    Corrupt,
+    /// A lost write has left the content from before the last epoch.
+    Outdated,
+}
+
+#[derive(Clone, Debug)]
+struct Case {
+    config: LogConfig,
+    log_start: Offset,
+    ending: Ending,
+    epochs_file: EpochsFile,
+    has_indexes: bool,
+    has_peers: bool,
+    flips: Vec<Flip>,
+}
+
+fn flips() -> impl Strategy<Value = Vec<Flip>> {
+    use Field::{BaseOffset, Epoch, Length, Magic, Records};
+    let field = prop::sample::select(vec![BaseOffset, Length, Epoch, Epoch, Magic, Records]);
+    let near = prop::collection::btree_map(0..3_usize, (field, any::<u8>()), 0..=3);
+    (0..BATCHES - 2, near).prop_map(|(first, near)| {
+        let flip = |(distance, (field, bit))| Flip { batch: first + distance, field, bit };
+        near.into_iter().map(flip).collect()
+    })
+}
+
+fn case() -> impl Strategy<Value = Case> {
+    use EpochsFile::{Corrupt, Intact, Outdated};
+    let sizes = (prop_oneof![Just(1500), Just(1 << 20)], prop_oneof![Just(256), Just(1 << 20)]);
+    let config = sizes.prop_map(|(segment_bytes, index_interval_bytes)| LogConfig {
+        segment_bytes,
+        index_interval_bytes,
+        ..small_config()
+    });
+    let ending = prop_oneof![
+        2 => Just(Ending::Clean),
+        3 => (1..=BATCHES).prop_map(Ending::Crash),
+        1 => Just(Ending::CrashWithoutCheckpoint),
+    ];
+    let log_start = prop_oneof![Just(0), 0..2 * BATCHES as Offset];
+    let epochs_file = prop::sample::select(vec![Intact, Intact, Intact, Corrupt, Outdated]);
+    (config, log_start, ending, epochs_file, any::<[bool; 2]>(), flips()).prop_map(
+        |(config, log_start, ending, epochs_file, [has_indexes, has_peers], flips)| Case {
+            config,
+            log_start,
+            ending,
+            epochs_file,
+            has_indexes,
+            has_peers,
+            flips,
+        },
+    )
+}
+
+/// A flushed log after its process has ended.
+struct Stopped {
+    place: Place<SimDisk>,
+    model: Model,
+    checkpoint: Option<Checkpoint>,
+}
+
+impl Stopped {
+    fn new(case: &Case) -> Self {
+        let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+        let (mut log, mut model) = (place.create(&case.config), Model::default());
+        let (epochs, mut checkpoint, mut outdated) = (place.dir.join("epochs"), None, None);
+        for number in 0..BATCHES {
+            let epoch = LeaderEpoch::try_from(1 + number / EPOCH_BATCHES).unwrap();
+            if number > 0 && epoch > model.latest_epoch() {
+                outdated = place.disk.read_file(&epochs, 1000).unwrap();
+            }
+            let batch = batch(Compression::None, 1, &[vec![7; 100 + number], vec![8]]);
+            log.append(std::slice::from_ref(&batch), epoch, 1000).unwrap();
+            model.append(&batch, epoch);
+            flush(&mut log).unwrap();
+            if case.ending == Ending::Crash(number + 1) {
+                checkpoint = Some(log.checkpoint());
+            }
+        }
+        model.log_start = log.trim(case.log_start).unwrap();
+        if case.ending == Ending::Clean {
+            let mut closed = log.close().unwrap();
+            closed.clean = true;
+            checkpoint = Some(closed);
+        }
+        match case.epochs_file {
+            EpochsFile::Intact => {}
+            EpochsFile::Corrupt => place.disk.bit_rot(&epochs, 13, 0),
+            EpochsFile::Outdated => place.disk.write_file(&epochs, &outdated.unwrap()).unwrap(),
+        }
+        let stopped = Self { place, model, checkpoint };
+        stopped.damage(case);
+        stopped
+    }
+
+    fn damage(&self, case: &Case) {
+        let Place { disk, dir } = &self.place;
+        let names: Vec<_> = disk.list(dir).unwrap().into_iter().map(|entry| entry.name).collect();
+        let bases = names.iter().filter_map(|name| name.strip_suffix(".log")?.parse().ok());
+        let bases: Vec<Offset> = bases.collect();
+        for flip in &case.flips {
+            let offset = self.model.batches[flip.batch].base;
+            // The trim may have deleted its segment.
+            let Some(base) = bases.iter().rfind(|base| **base <= offset) else { continue };
+            let before = self.model.batches[..flip.batch].iter().filter(|it| it.base >= *base);
+            let position: u64 = before.map(|it| it.bytes.len() as u64).sum();
+            let bytes = flip.field.bytes();
+            let byte = bytes.start + u64::from(flip.bit / 8) % (bytes.end - bytes.start);
+            disk.bit_rot(&dir.join(format!("{base:020}.log")), position + byte, flip.bit % 8);
+        }
+        for name in names.iter().filter(|name| !case.has_indexes && name.contains(".index")) {
+            disk.delete(&dir.join(name));
+        }
+        disk.evict();
+    }
+
+    /// `None`: the log is refused, and a broker would copy it again.
+    fn open(&self, case: &Case) -> Option<Log<SimDisk>> {
+        let files = SegmentFiles::new(self.place.disk.clone(), 2);
+        let (log, policy) =
+            ((identity(), case.config.clone()), RebuildPolicy::new(case.has_peers, true));
+        match Log::open_rebuilding(&files, &self.place.dir, log, self.checkpoint.as_ref(), policy) {
+            Ok((mut log, _)) => {
+                flush(&mut log).unwrap();
+                Some(log)
+            }
+            Err(error) => {
+                let has_two_faults =
+                    case.epochs_file != EpochsFile::Intact && !case.flips.is_empty();
+                assert!(error.is_damage() && case.has_peers && has_two_faults, "{error}");
+                None
+            }
+        }
+    }
+
+    /// The batches that the checkpoint covers end here.
+    fn checkpointed_end(&self) -> Offset {
+        self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.flushed_offset)
+    }
+}
+
+/// The bytes that a log serves for a batch. `None`: it reports them as corrupt.
+fn served(log: &Log<SimDisk>, batch: &ModelBatch) -> Option<bytes::Bytes> {
+    let offset = batch.base.max(log.log_start_offset());
+    match log.reader().read(offset, Offset::MAX, 1, Residency::Any) {
+        Ok(ReadOutcome::Batches { bytes, .. }) => Some(bytes),
+        Err(ReadError::Corrupt { range }) if range.contains(&offset) => None,
+        other => panic!("at {offset}: {other:?}"),
+    }
+}
+
+fn check(case: &Case) {
+    let stopped = Stopped::new(case);
+    let Some(log) = stopped.open(case) else { return };
+    let (model, checkpointed_end) = (&stopped.model, stopped.checkpointed_end());
+    let live = case.flips.iter().filter(|flip| model.batches[flip.batch].next > model.log_start);
+    let hit: BTreeSet<_> = live.clone().map(|flip| model.batches[flip.batch].base).collect();
+    // After a crash, a log without a current history or a peer has no second source for the epochs
+    // after its checkpoint. It keeps these batches, and with peers it is marked as incomplete.
+    let lacks_source = !case.has_peers || log.reader().is_incomplete();
+    let is_unconfirmed = |flip: &&Flip| {
+        lacks_source
+            && flip.field == Field::Epoch
+            && model.batches[flip.batch].base >= checkpointed_end
+    };
+    let unconfirmed_from = live.clone().find(is_unconfirmed).map(|it| model.batches[it.batch].base);
+    let mut refused = BTreeSet::new();
+    for batch in model.visible().filter(|batch| batch.next <= log.log_end_offset()) {
+        let bytes = served(&log, batch);
+        refused.extend(bytes.is_none().then_some(batch.base));
+        if unconfirmed_from.is_some_and(|from| batch.base >= from) {
+            assert!(bytes.is_none_or(|it| it[16..] == batch.bytes[16..]), "at {}", batch.base);
+        } else if let Some(bytes) = bytes {
+            assert_eq!(bytes, batch.bytes, "at {}", batch.base);
+            let claimed = log.epochs().epoch_at(batch.next - 1);
+            assert_eq!(claimed, Some(batch.epoch), "the epoch at {}", batch.base);
+        }
+    }
+    if unconfirmed_from.is_none() {
+        assert!(log.epochs().latest() <= Some(model.latest_epoch()), "{:?}", log.epochs());
+    }
+    assert!(log.log_end_offset() >= checkpointed_end);
+
+    // The write of the last epoch was lost after the checkpoint, which peers can make up for.
+    let may_be_short = case.has_peers
+        && case.epochs_file == EpochsFile::Outdated
+        && checkpointed_end <= model.epochs.last().unwrap().1;
+    if hit.is_empty() {
+        assert_eq!(refused, hit, "no live batch is damaged");
+        assert!(may_be_short || log.log_end_offset() == model.log_end);
+        check_sound(&log.reader());
+        assert_eq!(log.reader().ranges_to_repair(), []);
+    }
+    let keeps_boundaries = live.clone().all(|flip| flip.field != Field::Length)
+        && live.clone().all(|flip| flip.field != Field::Records);
+    if checkpointed_end == model.log_end && (hit.len() == 1 || keeps_boundaries) {
+        let is_alone = hit.len() == case.flips.len();
+        assert!(refused == hit || !is_alone, "{refused:?} are refused, {hit:?} are damaged");
+    }
+}
+
+proptest! {
+    #![proptest_config(cases(1500))]
+
+    #[test]
+    fn a_damaged_log_claims_only_what_is_true_and_keeps_what_is_intact(case in case()) {
+        check(&case);
+    }
+}
