@@ -54,10 +54,10 @@ pub use write_cache::{WriteCacheMemory, WritePolicy};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{LogConfig, LogIdentity},
-    disk::{Disk, DiskError},
+    disk::{DirEntry, Disk, DiskError},
     epochs::{EpochEnd, EpochHistory},
     error::{OpenError, StorageError},
-    file_names::{EPOCHS_FILE, META_FILE},
+    file_names::{DELETED_FILE, EPOCHS_FILE, META_FILE},
     index::{IndexEntry, NO_MAX_TIMESTAMP},
     meta::PartitionMeta,
     segment::{OpenFile, Segment},
@@ -437,9 +437,10 @@ impl<D: Disk> Log<D> {
         self.shared.segments.store(Arc::default());
         self.shared.cache.clear();
         self.shared.state_files().deleted = true;
-        let deleted = delete_log_dir(self.shared.disk(), &self.shared.dir);
+        // Until then the log could be opened again, and would need its journal entries.
+        mark_deleted(self.shared.disk(), &self.shared.dir)?;
         self.entries.clear();
-        Ok(deleted?)
+        Ok(delete_marked(self.shared.disk(), &self.shared.dir)?)
     }
 
     fn segments_with(&self, change: impl FnOnce(&mut SegmentList<D>)) {
@@ -451,33 +452,63 @@ impl<D: Disk> Log<D> {
 
 /// Deletes a log's directory and all files in it, in any state. Does nothing if there is none.
 ///
-/// It first deletes the epoch history and then `partition.meta`, each durably. So an interrupted
-/// deletion leaves either the whole log or a directory that belongs to no partition
-/// ([`crate::is_unowned_log_dir`]). An epoch history without `partition.meta` would pass for the
-/// log of whichever partition uses the directory next.
+/// An interrupted deletion leaves either the whole log, or a directory that opens as an empty log.
 pub fn delete_log_dir<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
+    mark_deleted(disk, dir)?;
+    delete_marked(disk, dir)
+}
+
+/// Replaces the epoch history by the mark of a deletion, durably. The history has to go first: without
+/// `partition.meta` it would pass for the log of whichever partition uses the directory next.
+fn mark_deleted<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
+    let epochs = dir.join(EPOCHS_FILE);
+    let marked = match disk.rename(&epochs, &dir.join(DELETED_FILE)) {
+        Err(error) if error.is_full() => disk.unlink(&epochs),
+        renamed => renamed,
+    };
+    // Also if the file is gone: a process may have renamed it just before it crashed.
+    let unless_missing = |error: DiskError| if error.is_not_found() { Ok(()) } else { Err(error) };
+    marked.or_else(unless_missing)?;
+    disk.sync_dir(dir).or_else(unless_missing)
+}
+
+/// Deletes `partition.meta` durably, so that the directory belongs to no partition
+/// ([`crate::is_unowned_log_dir`]), and then the rest.
+fn delete_marked<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
     if !disk.exists(dir)? {
         return Ok(());
     }
     let mut rest = disk.list(dir)?;
-    for name in [EPOCHS_FILE, META_FILE] {
-        if let Some(at) = rest.iter().position(|entry| !entry.is_dir && entry.name == name) {
-            disk.unlink(&dir.join(rest.remove(at).name))?;
-        }
-        // Also if the file is gone: a process may have deleted it just before it crashed.
-        if !rest.is_empty() {
-            disk.sync_dir(dir)?;
-        }
+    if let Some(at) = rest.iter().position(|entry| !entry.is_dir && entry.name == META_FILE) {
+        disk.unlink(&dir.join(rest.remove(at).name))?;
     }
+    if !rest.is_empty() {
+        disk.sync_dir(dir)?;
+    }
+    // The mark goes last.
+    rest.sort_by_key(|entry| entry.name == DELETED_FILE);
     for entry in rest {
         let path = dir.join(&entry.name);
-        if entry.is_dir { delete_log_dir(disk, &path)? } else { disk.unlink(&path)? }
+        if entry.is_dir { delete_marked(disk, &path)? } else { disk.unlink(&path)? }
     }
     disk.remove_dir(dir)?;
     match dir.parent().map_or(Ok(()), |parent| disk.sync_dir(parent)) {
         // The parent directory is removed with the last log in it, possibly by another thread.
         Err(error) if error.is_not_found() => Ok(()),
         other => other,
+    }
+}
+
+/// The entries of a log's directory, after completing an interrupted deletion. `None`: there is none.
+fn list_log_dir<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Vec<DirEntry>>, DiskError> {
+    let has = |names: &[DirEntry], name| names.iter().any(|entry| entry.name == name);
+    match disk.list(dir) {
+        // An earlier release ignores the mark, and may have used the log since.
+        Ok(names) if has(&names, DELETED_FILE) && !has(&names, EPOCHS_FILE) => {
+            delete_log_dir(disk, dir).map(|()| None)
+        }
+        Err(error) if error.is_not_found() => Ok(None),
+        listed => listed.map(Some),
     }
 }
 

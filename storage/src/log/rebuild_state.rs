@@ -115,15 +115,11 @@ impl<D: Disk> Log<D> {
         policy: RebuildPolicy,
     ) -> Result<(Self, Recovery), OpenError> {
         let disk = files.disk();
-        let names = match disk.list(dir) {
-            Err(error) if error.is_not_found() => {
-                if checkpoint.is_some_and(|checkpoint| checkpoint.flushed_offset > 0) {
-                    files.directories.create(disk, dir)?;
-                }
-                Vec::new()
-            }
-            listed => listed?,
-        };
+        let names = super::list_log_dir(disk, dir)?;
+        if names.is_none() && checkpoint.is_some_and(|checkpoint| checkpoint.flushed_offset > 0) {
+            files.directories.create(disk, dir)?;
+        }
+        let names = names.unwrap_or_default();
         let mut rebuild = Rebuild {
             disk,
             dir,

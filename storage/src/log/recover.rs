@@ -11,6 +11,7 @@
 //!
 //! Recovery may be interrupted at any point and run again.
 
+mod epochs;
 mod history;
 mod plan;
 mod rewrite;
@@ -23,25 +24,21 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use history::{Copies, History};
+use history::History;
 use plan::Plan;
 use scan::{Scan, Stop};
 use tidemark_protocol::Offset;
 
-use super::{
-    DirtyRange, Log, RebuildPolicy, Tail, incomplete, quarantine, restore::restore_deferred,
-};
+use super::{DirtyRange, Log, RebuildPolicy, Tail, quarantine, restore::restore_deferred};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
     disk::{Disk, DiskError, DiskFile},
-    epochs::EpochHistory,
     error::OpenError,
-    file_names::{DEFERRED_FILE, EPOCHS_FILE, INCOMPLETE_FILE},
+    file_names::{DEFERRED_FILE, INCOMPLETE_FILE},
     meta::PartitionMeta,
     segment::{OpenFile, Segment, SegmentStart},
     segment_files::SegmentFiles,
-    state_file::{self, Kind},
 };
 
 pub(super) const EPOCHS_BYTES_MAX: usize = 16 << 20;
@@ -118,10 +115,7 @@ impl<D: Disk> Log<D> {
         policy: RebuildPolicy,
     ) -> Result<(Self, Recovery), OpenError> {
         let disk = files.disk();
-        let names = match disk.list(dir) {
-            Err(error) if error.is_not_found() => None,
-            other => Some(other?),
-        };
+        let names = super::list_log_dir(disk, dir)?;
         let dir_exists = names.is_some();
         let mut names = names.unwrap_or_default();
         if names.iter().any(|entry| entry.name == DEFERRED_FILE) {
@@ -158,28 +152,6 @@ impl<D: Disk> Log<D> {
             opening.log.shared.incomplete_from.store(end, Ordering::Release);
         }
         Ok((opening.log, opening.report))
-    }
-
-    /// Reads the copies of the epoch history. The log's own is then the one that the file has.
-    fn load_history(&mut self, plan: &mut Plan, policy: RebuildPolicy) -> History {
-        let checkpoint = EpochHistory::from_entries(std::mem::take(&mut plan.epochs));
-        if let Some(epochs) = checkpoint.clone().filter(|_| plan.clean && plan.has_epochs) {
-            self.epochs = epochs.clone();
-            return History::complete_below(epochs, Offset::MAX);
-        }
-        let (disk, path) = (self.shared.disk(), self.shared.path(EPOCHS_FILE));
-        let read = || state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
-        let file = plan.has_epochs.then(read).flatten().and_then(EpochHistory::from_entries);
-        self.epochs = file.clone().unwrap_or_default();
-        // Such batches were not acknowledged, and a wrong epoch in one of them could win an election.
-        let drops_unflushed = policy.has_peers && policy.is_flushed_first;
-        History::of(Copies {
-            file,
-            checkpoint: checkpoint.unwrap_or_default(),
-            checkpointed: plan.log_start..plan.epochs_end,
-            was_written: plan.has_epochs || plan.durable_end > 0,
-            keeps_unflushed_from: if drops_unflushed { Offset::MAX } else { plan.durable_end },
-        })
     }
 }
 
@@ -218,42 +190,6 @@ impl<D: Disk> Opening<D> {
         self.adopt_history()?;
         self.complete()?;
         self.log.publish_epochs();
-        Ok(())
-    }
-
-    /// Whether the log must not be compared with others, because its last epoch may be wrong.
-    fn is_doubtful(&self) -> bool {
-        self.policy.has_peers && self.history.is_doubtful()
-    }
-
-    /// Gives the log the history that the scan has left. The next flush stores it, if it differs.
-    fn adopt_history(&mut self) -> Result<(), OpenError> {
-        let (shared, epochs) = (&self.log.shared, &self.history.epochs);
-        if let Some(lost_from) = self.history.lost_from {
-            let fault = format!("{} is damaged or outdated", shared.path(EPOCHS_FILE).display());
-            let mut gap_ends = self.report.corrupt.iter().map(|range| range.end);
-            let has_gap = gap_ends.any(|end| end > lost_from)
-                || self.plan.durable_end > self.expected.max(lost_from);
-            if has_gap && self.policy.has_peers && self.log.segment_count() > 0 {
-                // A history without their epochs would make intact replicas truncate.
-                let reason = format!("{fault}, and so are batches whose epochs only it had");
-                return Err(OpenError::Damaged { path: shared.dir.clone(), reason });
-            }
-            if self.is_doubtful() {
-                incomplete::mark(shared.disk(), &shared.dir)?;
-            }
-            tracing::error!(
-                fault,
-                "a state file of a log is damaged, and is replaced; check the disk"
-            );
-            if shared.damage_cause.load().is_none() {
-                shared.set_damage_cause(fault);
-            }
-        }
-        if self.history.lost_from.is_some() || *epochs != self.log.epochs {
-            self.log.epochs = epochs.clone();
-            self.log.epochs_version += 1;
-        }
         Ok(())
     }
 

@@ -243,7 +243,7 @@ fn batches_that_the_page_cache_has_lost_are_not_journaled() {
 }
 
 #[test]
-fn a_power_loss_during_a_deletion_leaves_the_whole_log_or_an_unowned_directory() {
+fn a_power_loss_during_a_deletion_leaves_the_whole_log_or_none_of_it() {
     for (seed, operations) in (0..16).flat_map(|seed| (0..8).map(move |count| (seed, count))) {
         let disk = SimDisk::new(seed);
         let mut node = Node::warm(&disk, 1);
@@ -255,7 +255,9 @@ fn a_power_loss_during_a_deletion_leaves_the_whole_log_or_an_unowned_directory()
         if !tidemark_storage::is_unowned_log_dir(&disk, &dir).unwrap() {
             let owner = tidemark_storage::log_dir_owner(&disk, &dir).unwrap();
             assert_eq!(owner, Some(node::id(0)), "seed {seed}, after {operations} operations");
-            assert_eq!(records(&Node::start(&disk, 1).unwrap().logs[0]), written);
+            let kept =
+                if disk.exists(&dir.join("deleted")).unwrap() { Vec::new() } else { written };
+            assert_eq!(records(&Node::start(&disk, 1).unwrap().logs[0]), kept);
         }
     }
 }

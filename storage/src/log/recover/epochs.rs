@@ -1,0 +1,79 @@
+//! Reads the copies of a log's epoch history before the scan, and gives the log the result afterwards.
+
+use tidemark_protocol::Offset;
+
+use super::{
+    EPOCHS_BYTES_MAX, Opening,
+    history::{Copies, History},
+    plan::Plan,
+};
+use crate::{
+    disk::Disk,
+    epochs::EpochHistory,
+    error::OpenError,
+    file_names::EPOCHS_FILE,
+    log::{Log, RebuildPolicy, incomplete},
+    state_file::{self, Kind},
+};
+
+impl<D: Disk> Log<D> {
+    /// Reads the copies of the epoch history. The log's own is then the one that the file has.
+    pub(super) fn load_history(&mut self, plan: &mut Plan, policy: RebuildPolicy) -> History {
+        let checkpoint = EpochHistory::from_entries(std::mem::take(&mut plan.epochs));
+        if let Some(epochs) = checkpoint.clone().filter(|_| plan.clean && plan.has_epochs) {
+            self.epochs = epochs.clone();
+            return History::complete_below(epochs, Offset::MAX);
+        }
+        let (disk, path) = (self.shared.disk(), self.shared.path(EPOCHS_FILE));
+        let read = || state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
+        let file = plan.has_epochs.then(read).flatten().and_then(EpochHistory::from_entries);
+        self.epochs = file.clone().unwrap_or_default();
+        // Such batches were not acknowledged, and a wrong epoch in one of them could win an election.
+        let drops_unflushed = policy.has_peers && policy.is_flushed_first;
+        History::of(Copies {
+            file,
+            checkpoint: checkpoint.unwrap_or_default(),
+            checkpointed: plan.log_start..plan.epochs_end,
+            was_written: plan.has_epochs || plan.durable_end > 0,
+            keeps_unflushed_from: if drops_unflushed { Offset::MAX } else { plan.durable_end },
+        })
+    }
+}
+
+impl<D: Disk> Opening<D> {
+    /// Whether the log must not be compared with others, because its last epoch may be wrong.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.policy.has_peers && self.history.is_doubtful()
+    }
+
+    /// Gives the log the history that the scan has left. The next flush stores it, if it differs.
+    pub(super) fn adopt_history(&mut self) -> Result<(), OpenError> {
+        let (shared, epochs) = (&self.log.shared, &self.history.epochs);
+        if let Some(lost_from) = self.history.lost_from {
+            let fault = format!("{} is damaged or outdated", shared.path(EPOCHS_FILE).display());
+            let mut gap_ends = self.report.corrupt.iter().map(|range| range.end);
+            let has_gap = gap_ends.any(|end| end > lost_from)
+                || self.plan.durable_end > self.expected.max(lost_from);
+            if has_gap && self.policy.has_peers && self.log.segment_count() > 0 {
+                // A history without their epochs would make intact replicas truncate.
+                let reason = format!("{fault}, and so are batches whose epochs only it had");
+                return Err(OpenError::Damaged { path: shared.dir.clone(), reason });
+            }
+            if self.is_doubtful() {
+                incomplete::mark(shared.disk(), &shared.dir)?;
+            }
+            tracing::error!(
+                fault,
+                "a state file of a log is damaged, and is replaced; check the disk"
+            );
+            if shared.damage_cause.load().is_none() {
+                shared.set_damage_cause(fault);
+            }
+        }
+        if self.history.lost_from.is_some() || *epochs != self.log.epochs {
+            self.log.epochs = epochs.clone();
+            self.log.epochs_version += 1;
+        }
+        Ok(())
+    }
+}
