@@ -118,9 +118,16 @@ pub struct Checkpoints {
     clean_epoch: Option<BrokerEpoch>,
     metadata_index: u64,
     replayed: Replayed,
+    is_lost: bool,
 }
 
 impl Checkpoints {
+    /// Whether the checkpoint file was corrupt, or missing although there are logs.
+    #[doc(hidden)]
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
     /// What the replay of the journal did before the checkpoints were loaded.
     pub fn replayed(&self) -> &Replayed {
         &self.replayed
@@ -393,21 +400,28 @@ impl<D: Disk> DataDir<D> {
             self.disk.sync_dir(&self.root)?;
         }
         let path = self.root.join(CHECKPOINT_FILE);
+        let lost = |fault: &dyn std::fmt::Display| {
+            tracing::error!(path = %path.display(), %fault, "the checkpoint is lost; reading all logs instead");
+            Ok(Checkpoints { is_lost: true, ..Checkpoints::default() })
+        };
         let bytes = match self.disk.read_file(&path, CHECKPOINT_BYTES_MAX) {
-            Err(error) if error.is_unreadable() => {
-                tracing::error!(%error, "reading all logs instead");
-                None
-            }
+            Err(error) if error.is_unreadable() => return lost(&error),
             read => read?,
         };
-        let Some(bytes) = bytes else { return Ok(Checkpoints::default()) };
+        let Some(bytes) = bytes else {
+            if self.disk.list(&self.topics_dir()).is_ok_and(|topics| !topics.is_empty()) {
+                return lost(&"it is missing");
+            }
+            // The file is older than every log, so that its absence shows a loss.
+            return match self.write_checkpoints(&[]) {
+                Err(error) if !error.is_full() => Err(error.into()),
+                _ => Ok(Checkpoints::default()),
+            };
+        };
         let entries: Vec<(TopicPartition, Checkpoint)> =
             match state_file::decode(Kind::Checkpoint, &bytes) {
                 Ok(entries) => entries,
-                Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "reading all logs instead");
-                    return Ok(Checkpoints::default());
-                }
+                Err(error) => return lost(&error),
             };
         let crc = crc32fast::hash(&bytes);
         let marker = marker.filter(|marker| marker.checkpoint_crc == crc);
@@ -417,7 +431,7 @@ impl<D: Disk> DataDir<D> {
         let clean_epoch = marker.as_ref().and_then(|marker| marker.broker_epoch);
         let metadata_index = marker.map_or(0, |marker| marker.metadata_index);
         let (by_log, replayed) = (by_log.collect(), Replayed::default());
-        Ok(Checkpoints { by_log, clean, clean_epoch, metadata_index, replayed })
+        Ok(Checkpoints { by_log, clean, clean_epoch, metadata_index, replayed, is_lost: false })
     }
 
     /// Must be called before the first [`crate::Log::checkpoint`] of those that are passed to the

@@ -206,6 +206,9 @@ fn recover(
         metrics.disk().checksum_failed();
         tasks.report(Report::Happened("corrupt journals found"));
     }
+    if checkpoints.is_lost() {
+        metrics.disk().checksum_failed();
+    }
     Ok(checkpoints)
 }
 

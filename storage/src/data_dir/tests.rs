@@ -138,5 +138,17 @@ fn a_damaged_checkpoint_file_counts_as_missing() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[20] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    assert!(dir.load_checkpoints().unwrap().is_empty());
+    let checkpoints = dir.load_checkpoints().unwrap();
+    assert!(checkpoints.is_empty() && checkpoints.is_lost());
+}
+
+#[test]
+fn a_missing_checkpoint_file_is_lost_once_there_are_logs() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = open(temp.path());
+    assert!(!dir.load_checkpoints().unwrap().is_lost());
+    std::fs::create_dir_all(dir.log_dir("orders", 0)).unwrap();
+    assert!(!dir.load_checkpoints().unwrap().is_lost(), "the first start has written one");
+    std::fs::remove_file(temp.path().join(CHECKPOINT_FILE)).unwrap();
+    assert!(dir.load_checkpoints().unwrap().is_lost());
 }

@@ -4,7 +4,8 @@
 //! `kill -9` it may hold the only local copy of acknowledged records, because the write cache is gone.
 //! The mark is therefore written after each commit and before its acknowledgements. It is never
 //! synced: the page cache outlives the process. After a power loss it is outdated or missing, and
-//! proves less.
+//! proves less. A mark that is corrupt cannot be told from one that a power loss has torn, so there are
+//! two copies, in different sectors.
 //!
 //! ```text
 //! "TDMC" | u64 run id | u64 tail | u64 committed frames | u32 CRC-32 of the bytes before it
@@ -23,6 +24,7 @@ use crate::disk::{Disk, DiskError, DiskFile, PAGE_BYTES};
 const MAGIC: [u8; 4] = *b"TDMC";
 const CRC_AT: usize = 28;
 const BYTES: usize = CRC_AT + 4;
+const COPY_AT: usize = 512;
 
 pub(super) fn path(root: &Path) -> PathBuf {
     root.join(DIR).join("committed")
@@ -44,16 +46,25 @@ pub(super) struct CommitMark {
 impl CommitMark {
     /// A failure only leaves an older mark, or none, so it does not fail the commit.
     pub(super) fn write(&self, file: &impl DiskFile) {
-        if let Err(error) = file.write_at(0, &self.encode()) {
+        let (mark, mut both) = (self.encode(), [0; COPY_AT + BYTES]);
+        both[..BYTES].copy_from_slice(&mark);
+        both[COPY_AT..].copy_from_slice(&mark);
+        if let Err(error) = file.write_at(0, &both) {
             tracing::debug!(%error, "cannot write the journal's commit mark");
         }
     }
 
-    /// `None` if there is no intact mark.
+    /// `None` if neither copy is intact.
     pub(super) fn read<D: Disk>(disk: &D, root: &Path) -> Result<Option<Self>, DiskError> {
+        let copies = [Self::read_at(disk, root, 0)?, Self::read_at(disk, root, COPY_AT as u64)?];
+        Ok(copies.into_iter().flatten().max_by_key(|mark| mark.needed.end))
+    }
+
+    fn read_at<D: Disk>(disk: &D, root: &Path, position: u64) -> Result<Option<Self>, DiskError> {
         let mut stored = [0; BYTES];
         let read = disk.open(&path(root), 0).and_then(|file| {
-            if file.len() < BYTES as u64 { Ok(()) } else { file.read_at(0, &mut stored) }
+            let is_short = file.len() < position + BYTES as u64;
+            if is_short { Ok(()) } else { file.read_at(position, &mut stored) }
         });
         match read {
             Err(error) if error.is_not_found() || error.is_unreadable() => return Ok(None),

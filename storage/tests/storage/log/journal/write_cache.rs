@@ -110,6 +110,18 @@ fn a_corrupt_last_frame_after_a_kill_is_reported() {
 }
 
 #[test]
+fn a_corrupt_commit_mark_does_not_hide_a_corrupt_last_frame() {
+    for copy_at in [0, 512] {
+        let disk = SimDisk::new(1);
+        drop(cached(&disk));
+        disk.crash();
+        disk.bit_rot(&path("journal/0000"), 3 * 4096 + 50, 0);
+        disk.bit_rot(&path("journal/committed"), copy_at + 27, 0);
+        assert_eq!(Node::start(&disk, 1).unwrap().logs[0].damaged_from(), Some(5));
+    }
+}
+
+#[test]
 fn a_damaged_commit_mark_costs_nothing() {
     let harms: [fn(&SimDisk); 3] = [
         |disk| disk.unlink(&path("journal/committed")).unwrap(),
@@ -137,6 +149,7 @@ fn the_commit_mark_keeps_its_format() {
     let (mark, frames) = (read("journal/committed"), read("journal/0000"));
     let fields = [b"TDMC", &frames[4..12], &0_u64.to_be_bytes(), &4_u64.to_be_bytes()].concat();
     assert_eq!(mark[..32], [&fields[..], &crc32fast::hash(&fields).to_be_bytes()].concat());
+    assert_eq!(mark[512..544], mark[..32]);
 }
 
 #[test]
