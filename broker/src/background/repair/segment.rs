@@ -75,6 +75,8 @@ pub(super) struct SegmentRepair<'a, 'n> {
     /// The other replicas in the order in which they are asked, and whether each is electable.
     sources: Vec<(BrokerId, bool)>,
     tried_end: Offset,
+    /// See [`RepairJob::damaged_end`].
+    damaged_end: Offset,
 }
 
 impl<'a, 'n> SegmentRepair<'a, 'n> {
@@ -94,7 +96,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         let is_electable = |id| state.isr.contains(&id) || state.elr.contains(&id);
         let sources = ids.into_iter().map(|id| (id, is_electable(id))).collect();
         let leader = leader.map(|leader| (leader, state.leader_epoch));
-        Some(Self { node, view, others, leader, sources, tried_end: 0 })
+        Some(Self { node, view, others, leader, sources, tried_end: 0, damaged_end: 0 })
     }
 
     /// The end of the segment that was tried, or 0.
@@ -106,7 +108,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
     pub(super) async fn run(&mut self, range: Range<Offset>) -> Result<(), Obstacle> {
         let mut outcome = self.rewrite(range.start, None).await.map(drop);
         if let Err(Stop::CompactedFurther) = outcome {
-            outcome = self.replace_below(range.end.max(self.tried_end)).await;
+            outcome = self.replace_below(range.end.max(self.damaged_end)).await;
         }
         let view = Arc::clone(self.view);
         self.node.cold_reads.run(move || view.reader.discard_repair()).await?;
@@ -149,7 +151,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         if let Some((end, cleaned_end)) = replacing {
             job = job.replacing_below(end, cleaned_end);
         } else {
-            self.tried_end = job.remaining().end;
+            (self.tried_end, self.damaged_end) = (job.remaining().end, job.damaged_end());
             self.probe(&job).await?;
         }
         loop {

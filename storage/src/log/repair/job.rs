@@ -28,7 +28,7 @@ use crate::{
     epochs::EpochHistory,
     error::{ReadError, StorageError},
     index::IndexFile,
-    log::{Log, LogReader, Shared, compact::ReplacedSegment},
+    log::{Log, LogReader, Shared, compact::ReplacedSegment, quarantine},
     meta::PartitionMeta,
     segment::{INDEX_FILE_BYTES_MAX, Segment, SegmentStart, first_entry},
     state_file::{self, Kind},
@@ -151,6 +151,15 @@ impl<D: Disk> RepairJob<D> {
     /// The offsets that the job has yet to write. It may complete before the end of a gap.
     pub fn remaining(&self) -> Range<Offset> {
         self.next_offset..self.target.offsets.end
+    }
+
+    /// The end of the last corrupt range that begins before the end of this job. That is as far as
+    /// [`Self::replacing_below`] has to reach, and the other replica may be corrupt after it.
+    #[doc(hidden)]
+    pub fn damaged_end(&self) -> Offset {
+        let ranges = quarantine::all(&self.shared);
+        let last = ranges.iter().rfind(|range| range.start < self.target.offsets.end);
+        last.map_or(0, |range| range.end)
     }
 
     /// Whether the log has no batches for the remaining offsets.

@@ -371,7 +371,10 @@ fn a_damaged_epoch_below_the_checkpoint_is_never_served() {
     fill(&mut log, 1);
     assert_eq!(read_all_below(&log, 25), every_fifth(0..25));
     let refused = log.reader().read(25, 55, 1000, Residency::Any);
-    assert!(matches!(&refused, Err(ReadError::Corrupt { range }) if *range == (25..30)), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(ReadError::Corrupt { range }) if *range == (25..30)),
+        "{refused:?}"
+    );
     assert_eq!(read_all(&log, 30), every_fifth(30..55));
 }
 

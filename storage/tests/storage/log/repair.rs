@@ -274,6 +274,33 @@ fn a_replica_that_has_dropped_a_tombstone_supplies_the_records_before_it_too() {
 }
 
 #[test]
+fn replicas_that_are_compacted_differently_and_corrupt_in_one_segment_repair_each_other() {
+    let ((place, log, history), (peer_place, peer, _)) =
+        (with_a_deleted_key(1, 0), with_a_deleted_key(2, 2));
+    let corrupt = |place: &Place<SimDisk>, log: SimLog, offset| {
+        let batch = batch_at(&log, offset).to_vec();
+        let flip = |paths: &[PathBuf]| {
+            for path in paths {
+                let bytes = place.disk.read_file(path, 1 << 20).unwrap().unwrap();
+                if let Some(at) = bytes.windows(batch.len()).position(|it| it == batch) {
+                    place.disk.bit_rot(path, at as u64 + 65, 0);
+                }
+            }
+        };
+        damaged(place, log, flip).0
+    };
+    // The tombstone here, and a later record of the same segment there.
+    let (mut log, mut peer) = (corrupt(&place, log, 10), corrupt(&peer_place, peer, 12));
+    assert!(matches!(repair(&mut log, &peer), Err(RepairError::CompactedFurther)));
+    let first = job(&mut log, 10).unwrap();
+    assert!(first.remaining().contains(&12));
+    replace_below(&mut log, first.damaged_end(), &peer);
+    repair(&mut peer, &log).unwrap();
+    history.check(&log);
+    history.check(&peer);
+}
+
+#[test]
 fn a_record_whose_tombstone_was_dropped_does_not_come_back() {
     let (place, log, history) = with_a_deleted_key(1, 2);
     let (mut log, _) = damaged(&place, log, |paths| place.disk.bit_rot(&paths[0], 30, 0));
