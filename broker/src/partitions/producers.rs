@@ -4,6 +4,7 @@
 //! `tidemark_coordinator::ProducerStates` decides what to remember and what to refuse. This module
 //! feeds it from the log, and rebuilds it after a truncation.
 
+mod gaps;
 mod limit;
 mod offloaded;
 
@@ -25,8 +26,8 @@ use tidemark_storage::{
     DiskError, OpenError, ReadError, ReadOutcome, Residency, SUMMARY_BYTES_MAX, Summary,
 };
 
-use self::limit::Limit;
 pub(crate) use self::offloaded::summary_from_leader;
+use self::{gaps::Gaps, limit::Limit};
 use crate::{
     disk::{Log, SummaryJob},
     memory::state::ProducerMemory,
@@ -90,8 +91,8 @@ pub(crate) struct Producers {
     is_quiet: bool,
     /// A time in the past, and where the log ended then.
     mark: Option<(u64, Offset)>,
-    /// The end of the last corrupt range that was skipped when the state was built.
-    skipped_end: Option<Offset>,
+    /// Set if the state was built across corrupt batches.
+    gaps: Option<Gaps>,
     /// Every batch from this offset on was seen here, and none is a barrier.
     barriers_end: Offset,
 }
@@ -108,7 +109,7 @@ impl Producers {
             summary_bytes: 0,
             is_quiet: true,
             mark: None,
-            skipped_end: None,
+            gaps: None,
             barriers_end: 0,
         }
     }
@@ -139,20 +140,19 @@ impl Producers {
         self.read(log)
     }
 
-    /// Whether the state lacks batches that were corrupt when it was built. It is then not stored,
-    /// so that [`Self::reload`] reads them after their repair.
-    pub(crate) fn is_incomplete(&self, log: &Log) -> bool {
-        self.skipped_end.is_some_and(|end| end > log.log_start_offset())
+    /// Whether the state lacks corrupt batches that have been repaired or deleted since.
+    pub(crate) fn needs_reload(&self, log: &Log) -> bool {
+        self.gaps.is_some_and(|gaps| gaps.have_changed(log))
     }
 
     /// The log has no barrier from this offset on.
     pub(crate) fn barriers_end(&self) -> Offset {
-        self.barriers_end.max(self.skipped_end.unwrap_or(0))
+        self.barriers_end.max(self.gaps.map_or(0, |gaps| gaps.last_end))
     }
 
     fn read(&mut self, log: &Log) -> Result<(), DiskError> {
         let mut offset = 0;
-        (self.stored_end, self.skipped_end) = (0, None);
+        (self.stored_end, self.gaps) = (0, None);
         // The batches that follow an older summary are gone, and may have ended its transactions.
         let summary = log.summary().filter(|it| it.end_offset >= log.log_start_offset());
         if let Some(Summary { end_offset, content }) = summary {
@@ -196,10 +196,8 @@ impl Producers {
                     offset = next_offset;
                 }
                 Ok(_nothing_left) => break,
-                // Damaged batches belong to no producer. Their producers may continue with any
-                // sequence.
                 Err(ReadError::Corrupt { range }) => {
-                    self.skipped_end = Some(range.end);
+                    self.gaps = Some(Gaps::after(self.gaps, &range, &self.states));
                     offset = range.end;
                 }
                 Err(ReadError::OutOfRange { range, .. }) if range.start > offset => {
@@ -392,7 +390,8 @@ impl Producers {
     pub(crate) fn last_stable_offset(&mut self, high_watermark: Offset) -> Offset {
         let last_stable = self.states.last_stable_offset(high_watermark);
         self.states.high_watermark_reached(high_watermark);
-        last_stable
+        let undecided = self.gaps.and_then(|gaps| gaps.undecided_from);
+        undecided.map_or(last_stable, |undecided| undecided.min(last_stable))
     }
 
     /// Aborted transactions, ordered by their end.
@@ -480,7 +479,7 @@ impl Producers {
         committed: Offset,
         may_be_early: bool,
     ) -> Option<SummaryJob> {
-        if self.is_incomplete(log) {
+        if self.gaps.is_some() {
             return None;
         }
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
@@ -517,7 +516,7 @@ impl Producers {
     /// The summary for a checkpoint. An empty one always fits; a longer one is written only when
     /// the log is closed.
     pub(crate) fn checkpoint_summary(&self, log: &Log, is_last: bool) -> Option<Summary> {
-        if self.is_incomplete(log) {
+        if self.gaps.is_some() {
             return None;
         }
         let (flushed, end) = (log.flushed_offset(), log.log_end_offset());

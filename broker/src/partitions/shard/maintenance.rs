@@ -79,6 +79,8 @@ impl Partition {
 
     fn maintain(&mut self, context: &mut ShardContext) {
         self.log.roll_if_due(context.wall_ms);
+        // A trim that the disk has failed to record is in effect without an event.
+        self.complete_producers(context);
         let (now, committed) = ((context.now_ms, context.wall_ms), self.replica.high_watermark());
         self.forget_aborted(|producers, log| producers.maintain(now, log, committed));
         if self.replica.leader_epoch().is_none() {

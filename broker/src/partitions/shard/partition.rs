@@ -113,9 +113,9 @@ impl Partition {
     /// Passes an event to the replica, and carries out its effects.
     pub(super) fn step(&mut self, event: Event, context: &mut ShardContext) {
         let has_appended = matches!(event, Event::Produced(_));
-        let has_deleted = matches!(event, Event::LogStartMoved { .. });
-        let mut next = Some(event);
+        let (mut next, mut has_deleted) = (Some(event), false);
         while let Some(event) = next {
+            has_deleted |= matches!(event, Event::LogStartMoved { .. });
             let urgency = match event {
                 Event::Appended { .. } => self.urgency_after_append(),
                 _ => Urgency::Now,
@@ -125,6 +125,8 @@ impl Partition {
         }
         if has_deleted && self.replica.awaits_repair() && self.first_to_repair().is_none() {
             self.repair_tried(None, context);
+        } else if has_deleted {
+            self.complete_producers(context);
         }
         // The lag of a follower that was caught up begins now, not at its last report.
         if has_appended && self.replica.followers().next().is_some() {

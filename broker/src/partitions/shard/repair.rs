@@ -133,19 +133,23 @@ impl Partition {
         Ok(true)
     }
 
-    /// Tells the replica what is still damaged. If nothing is, rebuilds a producer state that lacks
-    /// the repaired batches.
+    /// Rebuilds a producer state that lacks batches which have been repaired or deleted since.
+    pub(super) fn complete_producers(&mut self, context: &mut ShardContext) {
+        if !self.replica.has_ended()
+            && self.producers.needs_reload(&self.log)
+            && !self.reload_producers("the end of a corruption", context)
+        {
+            self.step(Event::StorageFailed, context);
+        }
+    }
+
+    /// Tells the replica what is still damaged.
     pub(super) fn repair_tried(
         &mut self,
         fallback: Option<(LeaderEpoch, Fallback)>,
         context: &mut ShardContext,
     ) {
-        if self.first_to_repair().is_none()
-            && self.producers.is_incomplete(&self.log)
-            && !self.reload_producers("a repair", context)
-        {
-            return self.step(Event::StorageFailed, context);
-        }
+        self.complete_producers(context);
         let damaged_from = self.first_to_repair();
         self.replica.repair_tried(context.now_ms, damaged_from, fallback, &mut context.effects);
         if let Some(outcome) = effects::run(self, Urgency::Now, context) {

@@ -114,7 +114,8 @@ impl Shard {
             self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
             return;
         };
-        let last = position.last_fetched_epoch;
+        // No record is newer than the leader. A follower that claims one diverges before it.
+        let last = position.last_fetched_epoch.map(|epoch| epoch.min(position.leader_epoch));
         let epoch_end = last.and_then(|epoch| partition.epoch_end(epoch));
         let fetch = FollowerFetch { follower, position, epoch_end };
         partition.step(Event::FollowerFetched(fetch), &mut self.context);

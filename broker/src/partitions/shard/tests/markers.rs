@@ -300,3 +300,28 @@ fn retention_deletes_no_records_of_an_open_transaction_and_none_behind_them() {
     pair[1].maintain();
     assert_eq!(pair.ends(1).log_start_offset, 2, "it is over, and old");
 }
+
+#[test]
+fn a_transaction_with_a_corrupt_marker_is_undecided_until_that_is_deleted() {
+    for has_later_transaction in [false, true] {
+        let mut pair = Pair::new();
+        pair.lead(1, 1, &[1, 2]);
+        let asked = pair.unverified(part(0, 0));
+        pair.verified(asked).unwrap();
+        pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
+        if has_later_transaction {
+            let asked = pair.unverified(part(1, 0));
+            pair.verified(asked).unwrap();
+            pair.end(1, 2, true, COORDINATOR_EPOCH).unwrap();
+        }
+        let _receipt = pair.produce(1, 1, Acks::All);
+        pair.pump();
+        let end = pair.ends(1).log_end_offset;
+        pair.rot(1, part(0, 0).len() as u64 + 70);
+        pair.lead(1, 2, &[1, 2]);
+        pair.pump();
+        assert_eq!((pair.ends(1).high_watermark, pair.stable(1)), (end, 0));
+        pair[1].trim(Some(2)).unwrap();
+        assert_eq!((pair.stable(1), pair.aborted(1)), (end, vec![]));
+    }
+}
