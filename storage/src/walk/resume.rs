@@ -14,23 +14,28 @@ use tidemark_protocol::{
 use super::{Walk, WalkError};
 use crate::{
     disk::{Disk, DiskError, DiskFile, pages},
+    epochs::EpochHistory,
     index::IndexEntry,
+    segment,
 };
 
 /// Where the length field and the magic byte are in a header.
 const LENGTH: Range<usize> = 8..12;
 const MAGIC_AT: usize = 16;
+/// The bytes of a batch that its length field does not count.
+const LENGTH_EXCLUDES: u32 = 12;
 const HEADER_BYTES: u64 = BatchHeader::BYTES as u64;
 
 impl<D: Disk> Walk<D> {
     /// The boundary after the damaged batch at `at`. If that is lost among deleted batches, it is a
     /// later one, at most that of the batch with `log_start`. `until` is the next boundary that is
-    /// known, and the result is not beyond it. Its checksum is that of `at`.
+    /// known, and the result is not beyond it. Its checksum is right only if the header could be restored.
     pub(crate) fn after_damage(
         &mut self,
         at: IndexEntry,
         until: Option<IndexEntry>,
         log_start: Offset,
+        epochs: &EpochHistory,
     ) -> Result<Option<IndexEntry>, DiskError> {
         let end = until.map_or(self.end, |until| until.position.min(self.end));
         let fits = |next: &IndexEntry| {
@@ -39,7 +44,7 @@ impl<D: Disk> Walk<D> {
                     && next.offset.cmp(&until.offset) == next.position.cmp(&until.position)
             })
         };
-        let mut found = self.end_of_damaged(at, end)?.filter(fits);
+        let mut found = self.end_of_damaged(at, end, epochs)?.filter(fits);
         if found.is_none() && at.offset < log_start {
             let search = at.position + 1..end;
             found =
@@ -57,18 +62,27 @@ impl<D: Disk> Walk<D> {
         &mut self,
         at: IndexEntry,
         end: u64,
+        epochs: &EpochHistory,
     ) -> Result<Option<IndexEntry>, DiskError> {
         self.seek(at.position);
         let Some(mut bytes) = absent_if_damaged(self.header_bytes())? else { return Ok(None) };
         let length = u32::from_be_bytes(bytes[LENGTH].try_into().expect("it has four bytes"));
-        let shortest = u32::try_from(BatchHeader::BYTES - LENGTH.end).expect("it is small");
-        bytes[LENGTH].copy_from_slice(&shortest.to_be_bytes());
         bytes[MAGIC_AT] = 2;
-        stamp(&mut bytes, at.offset, 0);
-        let Ok(header) = BatchHeader::parse(&bytes) else { return Ok(None) };
+        stamp(&mut bytes, at.offset, epochs.epoch_at(at.offset).unwrap_or(0));
+        let ending_at = |position: u64| {
+            let length = u32::try_from(position - at.position).expect("a batch is not that long");
+            let mut restored = bytes;
+            restored[LENGTH].copy_from_slice(&(length - LENGTH_EXCLUDES).to_be_bytes());
+            restored
+        };
+        let shortest = ending_at(at.position + HEADER_BYTES);
+        let Ok(header) = BatchHeader::parse(&shortest) else { return Ok(None) };
         let (offset, max_timestamp) =
             (header.next_offset(), at.max_timestamp.max(header.max_timestamp));
-        let boundary = |position| IndexEntry { offset, position, max_timestamp, ..at };
+        let boundary = |position| {
+            let chain = segment::chain(at.chain, &ending_at(position));
+            IndexEntry { offset, position, chain, max_timestamp }
+        };
         let has_crc = |walk: &mut Self, position: u64| {
             walk.seek(at.position);
             let length = usize::try_from(position - at.position).expect("a batch fits memory");
@@ -76,7 +90,7 @@ impl<D: Disk> Walk<D> {
             Ok(bytes.is_some_and(|it| crc32c(&it[BatchHeader::CRC_FROM..]) == header.crc))
         };
         let ends = at.position + HEADER_BYTES..end.min(at.position + BATCH_BYTES_MAX as u64) + 1;
-        let stated = at.position + LENGTH.end as u64 + u64::from(length);
+        let stated = at.position + u64::from(LENGTH_EXCLUDES) + u64::from(length);
         if ends.contains(&stated) {
             self.seek(stated);
             let next = absent_if_damaged(self.bytes(size_of::<Offset>()))?;

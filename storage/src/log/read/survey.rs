@@ -74,7 +74,8 @@ impl Survey {
             let next = if let Some((_, next)) = intact {
                 next
             } else {
-                let next = walk.after_damage(at.entry, Some(until), log_start)?.unwrap_or(until);
+                let next = walk.after_damage(at.entry, Some(until), log_start, known.epochs)?;
+                let next = next.unwrap_or(until);
                 survey.damaged.push(at.entry.offset..next.offset);
                 // A search by time must not pass records whose timestamps are unknown.
                 let is_live = next.offset > log_start;

@@ -105,7 +105,7 @@ impl<D: Disk> Scan<D> {
         &mut self,
         until: Option<IndexEntry>,
     ) -> Result<Option<IndexEntry>, DiskError> {
-        let next = self.walk.after_damage(self.at, until, self.log_start)?;
+        let next = self.walk.after_damage(self.at, until, self.log_start, &self.history.epochs)?;
         Ok(next.map(|next| until.filter(|until| until.position == next.position).unwrap_or(next)))
     }
 
