@@ -1,6 +1,7 @@
 //! Tests of command evaluation, rejections, and the plans derived from images.
 
 mod access;
+mod all_elections;
 mod brokers;
 mod cluster;
 mod elections;

@@ -71,6 +71,32 @@ fn a_higher_epoch_wins_over_a_longer_log() {
     assert_eq!(cluster.state(), "leader 2 isr [2] elr [1, 3] last -");
 }
 
+#[test]
+fn an_epoch_above_the_partitions_neither_wins_nor_deletes_records() {
+    let mut cluster = all_candidates();
+    cluster.elects = false;
+    cluster.set_log(3, |log| (log.last_epoch, log.log_start_offset) = (Some(64), 16));
+    come_back(&mut cluster, &[3]);
+    assert!(unclean(&cluster).unwrap_err().message.contains("on broker 3 is above"));
+    come_back(&mut cluster, &[1]);
+    let missed = |it: &Comparison<'_>| it.clean().map(|won| (won.leader, it.missed_deletion(&won)));
+    assert_eq!(compared(&cluster, missed), Ok((1, None)));
+}
+
+#[test]
+fn metadata_that_is_older_than_two_logs_leaves_the_choice_to_an_operator() {
+    let mut cluster =
+        failed_in_turn(&[("min_insync_replicas", "3"), ("unclean_leader_election", "true")]);
+    cluster.elects = false;
+    for id in [2, 3] {
+        cluster.set_log(id, |log| (log.last_epoch, log.log_end_offset) = (Some(9), 70));
+    }
+    come_back(&mut cluster, &[1, 2, 3]);
+    let refusal = compared(&cluster, |it| it.automatic().unwrap_err());
+    assert!(refusal.message.contains("on brokers 2, 3 is above"), "{refusal}");
+    assert_eq!(compared(&cluster, |it| it.unclean_to(2)).unwrap().leader, 2);
+}
+
 /// Recovery leaves an empty log without a leader epoch.
 #[test]
 fn a_candidate_whose_records_have_all_been_deleted_wins_over_stale_logs() {
