@@ -147,7 +147,7 @@ settings! {
     broker_session_timeout: Time = "900ms", "100ms" ..= "10m";
     /// Controllers start an election after one to two times this long without a message from
     /// the active controller. An active controller that is blocked on disk I/O keeps its role
-    /// for five times this long.
+    /// for five times this long. The timeout grows up to eightfold while elections keep failing.
     election_timeout: Time = "300ms", "50ms" ..= "1m";
     /// A replica that has not caught up with its leader for this long is removed from the ISR,
     /// and writes no longer wait for it.

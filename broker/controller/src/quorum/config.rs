@@ -9,7 +9,7 @@ pub struct QuorumConfig {
     /// How long a follower waits for its leader before it stands for election. Each election draws
     /// a new timeout between this and twice as much. A leader that does not hear from a majority
     /// for this long steps down. Must be longer than a flush of the disk, or a slow disk causes
-    /// elections.
+    /// elections. It grows up to eightfold while elections produce no stable leader.
     pub election_timeout_ms: u64,
     /// When the connection to the leader closes, followers stand for election one after the other,
     /// at this interval. Must be longer than an election, so that the first one can win.

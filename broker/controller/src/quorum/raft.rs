@@ -9,6 +9,7 @@
 //! the library is created again from the durable state, as after a crash at that moment. After any
 //! other disk error this node takes no part in the quorum until it restarts.
 
+mod backoff;
 mod drive;
 mod elections;
 mod library_log;

@@ -9,7 +9,7 @@ use raft::{INVALID_ID, ProgressState, RawNode, SnapshotStatus, StateRole};
 use tidemark_protocol::{NodeId, random::Random};
 use tidemark_storage::Disk;
 
-use super::RaftQuorum;
+use super::{RaftQuorum, backoff::Backoff};
 use crate::quorum::{
     Action,
     config::{QuorumConfig, Ticks},
@@ -26,6 +26,7 @@ pub(super) struct Elections {
     ticks: Ticks,
     random: Random,
     timeout_ticks: usize,
+    backoff: Backoff,
     /// Term, role and leader for which the timeout was drawn.
     drawn_for: Option<(u64, StateRole, u64)>,
     /// Ticks until this node stands for election, after the connection to its leader closed.
@@ -42,6 +43,7 @@ impl Elections {
             ticks,
             random: Random::new(config.seed),
             timeout_ticks: ticks.election_min,
+            backoff: Backoff::default(),
             drawn_for: None,
             stands_in_ticks: None,
             now_ticks: 0,
@@ -69,6 +71,17 @@ impl Elections {
         node.raft.set_randomized_election_timeout(self.timeout_ticks);
     }
 
+    /// Applies the backoff before a tick of the library, whose timeouts are fixed, by taking back
+    /// ticks from its election timer. A leader then waits longer for a majority too, but sends its
+    /// heartbeats as often as before.
+    fn back_off(&mut self, node: &mut RawNode<Store>) {
+        let raft = &mut node.raft;
+        self.backoff.tick(raft.term, raft.leader_id != INVALID_ID, self.ticks.election_min);
+        if !self.now_ticks.is_multiple_of(self.backoff.factor()) {
+            raft.election_elapsed = raft.election_elapsed.saturating_sub(1);
+        }
+    }
+
     fn draw(&mut self) {
         let spread = self.ticks.election_max - self.ticks.election_min;
         self.timeout_ticks = self.ticks.election_min + self.random.index(spread);
@@ -91,6 +104,7 @@ impl<D: Disk> RaftQuorum<D> {
         if self.elections.now_ticks.is_multiple_of(RESERVE_TICKS) {
             self.disk.reserve.create();
         }
+        self.elections.back_off(&mut self.node);
         let (role, elapsed) = (self.node.raft.state, self.node.raft.election_elapsed);
         self.node.tick();
         if role != StateRole::Leader && self.node.raft.election_elapsed <= elapsed {

@@ -29,6 +29,8 @@ pub(crate) struct Network {
     flights: BTreeMap<(u64, u64), Flight>,
     sent: u64,
     pub weather: Weather,
+    /// Added to the delay of every message.
+    pub latency_ms: u64,
     /// Pairs of sender and receiver whose messages are dropped.
     cut: BTreeSet<(NodeId, NodeId)>,
 }
@@ -41,7 +43,7 @@ impl Network {
         }
         let copies = if doubled_one_in > 0 && chance.one_in(doubled_one_in) { 2 } else { 1 };
         for _ in 0..copies {
-            let delay_ms = 1 + chance.below(delay_max_ms.max(1));
+            let delay_ms = 1 + self.latency_ms + chance.below(delay_max_ms.max(1));
             self.sent += 1;
             self.flights.insert((now_ms + delay_ms, self.sent), flight.clone());
         }

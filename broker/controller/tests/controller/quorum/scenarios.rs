@@ -86,6 +86,42 @@ fn a_silent_leader_is_replaced() {
     }
 }
 
+/// How long the followers take to give up a leader that has become silent.
+fn time_to_notice(cluster: &mut Cluster, leader: NodeId) -> u64 {
+    let (killed_ms, followers) = (cluster.now_ms, others(cluster, leader));
+    cluster.kill(leader);
+    cluster.run_until(5_000, "a follower notices", |cluster| {
+        followers.iter().any(|node| cluster.process(*node).quorum.status().leader != Some(leader))
+    });
+    cluster.now_ms - killed_ms
+}
+
+#[test]
+fn nodes_that_are_slower_than_the_election_timeout_find_a_leader_and_then_fail_over_as_before() {
+    for seed in 0..5 {
+        let mut cluster = Cluster::new(seed, 3);
+        // A round trip takes longer than the longest configured timeout.
+        cluster.network.latency_ms = 300;
+        cluster.run_until(20_000, "a leader", |cluster| leads_all(cluster).is_some());
+        cluster.network.latency_ms = 0;
+        cluster.run(10_000);
+        let leader = elected(&mut cluster);
+        assert!(time_to_notice(&mut cluster, leader) <= 420, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_time_without_a_majority_does_not_lengthen_the_election_timeout() {
+    for seed in 0..5 {
+        let (mut cluster, _) = calm(seed, 3);
+        cluster.run(1_500);
+        cluster.network.split(&[1, 2], &[2, 3]);
+        cluster.run(5_000);
+        cluster.network.heal();
+        cluster.run_until(1_200, "a leader", |cluster| cluster.leader().is_some());
+    }
+}
+
 #[test]
 fn a_disconnected_follower_does_not_cause_an_election() {
     let (mut cluster, leader) = calm(1, 3);
