@@ -10,6 +10,7 @@
 //! other disk error this node takes no part in the quorum until it restarts.
 
 mod backoff;
+mod doubt;
 mod drive;
 mod elections;
 mod library_log;
@@ -32,7 +33,7 @@ use raft::{RawNode, StateRole, eraftpb::Entry};
 use tidemark_protocol::messages::VoterId;
 use tidemark_storage::Disk;
 
-use self::elections::Elections;
+use self::{doubt::Doubt, elections::Elections};
 pub use self::{recover::RecoveryPlan, replace::Diverged};
 use super::{
     Action, Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError,
@@ -71,6 +72,8 @@ pub struct RaftQuorum<D: Disk> {
     /// The library's index of the last delivered entry.
     applied: u64,
     elections: Elections,
+    /// Restricts this node's part in elections after it has discarded an invalid end of its log.
+    doubt: Option<Doubt>,
     outgoing: Outgoing,
     incoming: Incoming,
     /// A leader's snapshot that is checked and being installed.
@@ -277,7 +280,10 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
         }
         if matches!(self.disk_state, DiskState::Working) {
             match event {
-                QuorumEvent::Tick => self.tick(actions),
+                QuorumEvent::Tick => {
+                    self.tick_doubt();
+                    self.tick(actions);
+                }
                 QuorumEvent::Received { from, message } => self.receive(from, &message, actions),
                 QuorumEvent::PeerLost { node } => self.peer_lost(node),
                 QuorumEvent::Flush => {}

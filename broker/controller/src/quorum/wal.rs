@@ -6,6 +6,7 @@
 //! entries that were not durable. The second avoids separate writes of the commit index.
 
 mod damage;
+mod doubt_file;
 mod reserve;
 
 use std::{collections::VecDeque, path::Path};
@@ -27,6 +28,7 @@ pub(super) use self::{
     damage::Damage,
     reserve::{RESERVE_FILE, Reserve, may_use_reserve},
 };
+use self::{damage::End, doubt_file::DoubtFile};
 use super::{
     Boxed,
     corruption::corrupt,
@@ -74,6 +76,7 @@ struct Stamp {
 #[derive(Debug)]
 pub(super) struct Wal<D: Disk> {
     log: Log<D>,
+    doubt: Option<DoubtFile<D>>,
     /// Index and term of entries that are written but not flushed.
     unflushed: VecDeque<(u64, u64)>,
     /// Log written since the last snapshot or the last attempt to take one.
@@ -92,8 +95,25 @@ pub(super) struct Contents {
 impl<D: Disk> Wal<D> {
     /// Opens the log in `dir`, or creates it.
     pub(super) fn open(disk: &D, dir: &Path, segment_bytes: u64) -> Result<Self, Boxed> {
-        let log = open_log(disk, &dir.join(LOG_DIR), segment_bytes)?;
-        Ok(Self { log, unflushed: VecDeque::new(), bytes_since_snapshot: 0 })
+        let log_dir = dir.join(LOG_DIR);
+        let doubt = if disk.exists(&log_dir)? && damage::check(disk, &log_dir)? == End::Invalid {
+            Some(DoubtFile::create(disk, dir)?)
+        } else {
+            DoubtFile::find(disk, dir)?
+        };
+        let log = open_log(disk, &log_dir, segment_bytes)?;
+        Ok(Self { log, doubt, unflushed: VecDeque::new(), bytes_since_snapshot: 0 })
+    }
+
+    /// Whether an invalid end was discarded, by this process or an earlier one.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.doubt.is_some()
+    }
+
+    pub(super) fn clear_doubt(&mut self) {
+        if let Some(file) = self.doubt.take() {
+            file.remove();
+        }
     }
 
     /// The library's index of the last entry, durable or not.
@@ -265,7 +285,6 @@ fn open_log<D: Disk>(disk: &D, dir: &Path, segment_bytes: u64) -> Result<Log<D>,
     if !disk.exists(dir)? {
         return Ok(Log::create(&files, dir, identity, config, 0)?);
     }
-    damage::check(disk, dir)?;
     let (mut log, recovery) = Log::open(&files, dir, identity, config, None)?;
     check_recovery(&recovery)?;
     if let Some(offset) = log.reader().damaged_from() {
@@ -281,13 +300,6 @@ fn open_log<D: Disk>(disk: &D, dir: &Path, segment_bytes: u64) -> Result<Log<D>,
 fn check_recovery(recovery: &Recovery) -> Result<(), Boxed> {
     if let Some(range) = recovery.corrupt.first() {
         return Err(corrupt(format!("entries {} to {} are corrupt", range.start, range.end)));
-    }
-    if recovery.torn_bytes > 0 {
-        tracing::info!(
-            bytes = recovery.torn_bytes,
-            "truncated a write to the metadata log that a \
-                                                     crash interrupted"
-        );
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 mod chance;
 mod chaos;
 mod cluster;
+mod doubt;
 mod network;
 mod oracle;
 mod scenarios;

@@ -1,7 +1,7 @@
 //! Bootstraps a cluster, and opens a node's quorum from disk.
 //!
 //! Startup fails if durable data is missing or corrupt, and the error identifies that data. A torn
-//! write was never durable, so it is discarded.
+//! write was never durable, so it is discarded, and [delays the vote](super::doubt).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -150,6 +150,7 @@ fn begin<D: Disk>(
         return Err("it contains the metadata of another build; use an empty directory".into());
     }
     // Discards what an interrupted attempt has left.
+    wal.clear_doubt();
     drop(wal);
     wal::remove(disk, dir)?;
     wal = Wal::open(disk, dir, SEGMENT_BYTES)?;
@@ -207,6 +208,7 @@ fn open<D: Disk>(
         node: new_node(&config, my_id, store, applied)?,
         disk: Durable { wal, votes, snapshots, reserve, dir: dir.to_owned() },
         elections: super::Elections::new(&config),
+        doubt: None,
         config,
         me,
         my_id,
@@ -227,6 +229,7 @@ fn open<D: Disk>(
     if quorum.is_superseded() {
         return Err(Superseded.into());
     }
+    quorum.begin_doubt();
     quorum.elections.override_timeout(&mut quorum.node);
     if quorum.is_only_voter() {
         quorum.elections.stand_at_once();

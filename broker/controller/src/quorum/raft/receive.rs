@@ -55,6 +55,7 @@ impl<D: Disk> RaftQuorum<D> {
         }
         match inbound {
             Inbound::Raft(mut message) => match self.check_message(&mut message) {
+                Ok(()) if !self.admit_despite_doubt(&message) => {}
                 // Fails only for responses from controllers that have been removed.
                 Ok(()) => drop(self.node.step(message)),
                 Err(LOST_ENTRIES) => self.disk_state = DiskState::Outdated,

@@ -3,8 +3,8 @@
 //!
 //! Every entry stores how far the log was durable when it was written. If an intact entry after the
 //! invalid one shows that the invalid one was durable, the log has lost data. Otherwise both belong
-//! to the same torn write and may be truncated. Corruption of the last entry can be detected only
-//! through the stored commit index, if at all.
+//! to the same torn write and may be truncated. Corruption of the last entries looks the same, unless
+//! the stored commit index covers them, so such an end is reported as [`End::Invalid`].
 
 use std::path::{Path, PathBuf};
 
@@ -35,6 +35,15 @@ pub(in crate::quorum) enum Damage {
     Open(#[from] OpenError),
 }
 
+/// What follows the intact entries of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// Nothing, or entries whose truncation was recorded.
+    Clean,
+    /// A torn write, or corrupt entries that look like one.
+    Invalid,
+}
+
 /// The place where intact entries end.
 struct Break {
     /// Offset of the entry that should be there.
@@ -44,9 +53,10 @@ struct Break {
 }
 
 /// Refuses a log whose damaged part was durable. Reads all of it and changes nothing.
-pub(super) fn check<D: Disk>(disk: &D, log_dir: &Path) -> Result<(), Damage> {
+pub(super) fn check<D: Disk>(disk: &D, log_dir: &Path) -> Result<End, Damage> {
     let extent = Extent::read(disk, log_dir)?;
     let mut end: Option<Break> = None;
+    let mut found = End::Clean;
     for (first, path) in segments(disk, log_dir)? {
         let contents = disk.read_file(&path, SEGMENT_FILE_BYTES_MAX)?.unwrap_or_default();
         let contents = Bytes::from(contents);
@@ -54,13 +64,14 @@ pub(super) fn check<D: Disk>(disk: &D, log_dir: &Path) -> Result<(), Damage> {
         let (last, from) = match end.take() {
             Some(last) if last.expected != first => (last, 0),
             _ => {
+                found = End::Clean;
                 let last = walk(&contents, first, path);
                 let from = last.position;
                 (last, from)
             }
         };
         if extent.cut.is_some_and(|cut| last.expected >= cut) {
-            return Ok(());
+            return Ok(End::Clean);
         }
         if last.expected < extent.log_start {
             continue;
@@ -70,12 +81,24 @@ pub(super) fn check<D: Disk>(disk: &D, log_dir: &Path) -> Result<(), Damage> {
             .find(|(_, stamp)| stamp.durable > last.expected);
         if let Some((batch, _)) = proof {
             let Break { expected, position, path } = last;
-            let found = batch.header.base_offset;
-            return Err(Damage::Entry { expected, position, path, found });
+            return Err(Damage::Entry {
+                expected,
+                position,
+                path,
+                found: batch.header.base_offset,
+            });
+        }
+        if !is_zero(&contents[from..]) {
+            found = End::Invalid;
         }
         end = Some(last);
     }
-    Ok(())
+    Ok(found)
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
 /// Segment files, sorted by their first offset.

@@ -3,7 +3,7 @@
 use tidemark_controller::{Quorum, QuorumEvent, VoterChange};
 use tidemark_protocol::{NodeId, messages::VoterId};
 
-use super::{cluster::Cluster, network::Weather};
+use super::{cluster::Cluster, doubt, network::Weather};
 
 /// How long faults occur, in milliseconds.
 const STORM_MS: u64 = 3_000;
@@ -244,7 +244,9 @@ impl Life {
                 cluster.start(node);
             }
         }
-        let limit_ms = cluster.now_ms + RECOVERY_MS;
+        // A controller with a torn entry may wait for a voter that is gone, or never stands for election.
+        let delay_ms = if doubt::is_any_doubtful(cluster) { doubt::DELAY_MS } else { 0 };
+        let limit_ms = cluster.now_ms + delay_ms + RECOVERY_MS;
         loop {
             self.cluster.run(20);
             self.maintain();

@@ -17,7 +17,7 @@ fn calm(seed: u64, voters: u32) -> (Cluster, NodeId) {
 }
 
 /// The same, for large decisions.
-fn calm_and_large(seed: u64, voters: u32) -> (Cluster, NodeId) {
+pub(super) fn calm_and_large(seed: u64, voters: u32) -> (Cluster, NodeId) {
     calmed(Cluster::with_snapshots_every(1 << 20, seed, voters))
 }
 
@@ -28,7 +28,7 @@ fn calmed(mut cluster: Cluster) -> (Cluster, NodeId) {
 }
 
 /// Waits for an active leader that all running nodes follow.
-fn elected(cluster: &mut Cluster) -> NodeId {
+pub(super) fn elected(cluster: &mut Cluster) -> NodeId {
     cluster.run_until(2_000, "a leader", |cluster| leads_all(cluster).is_some());
     leads_all(cluster).unwrap()
 }
@@ -44,12 +44,12 @@ fn leads_all(cluster: &Cluster) -> Option<NodeId> {
     is_followed.then_some(leader)
 }
 
-fn others(cluster: &Cluster, than: NodeId) -> Vec<NodeId> {
+pub(super) fn others(cluster: &Cluster, than: NodeId) -> Vec<NodeId> {
     cluster.nodes().into_iter().filter(|node| *node != than).collect()
 }
 
 /// Commits a decision and waits until all running nodes have applied it.
-fn decide(cluster: &mut Cluster, leader: NodeId) {
+pub(super) fn decide(cluster: &mut Cluster, leader: NodeId) {
     let id = cluster.propose(leader).unwrap();
     cluster.step(leader, QuorumEvent::Flush);
     cluster.run_until(1_000, "all nodes apply the decision", |cluster| {
