@@ -9,6 +9,7 @@ pub(crate) mod alter_topic;
 pub(crate) mod broker_state;
 mod change;
 mod change_access;
+pub(crate) mod complete_moves;
 mod create_topic;
 mod delete_topic;
 pub(crate) mod elect_compared;

@@ -105,7 +105,7 @@ pub struct Partition {
     pub partition_epoch: PartitionEpoch,
     /// Replicas that the current reassignment adds.
     pub adding: Vec<BrokerId>,
-    /// Replicas that are removed once all others are in sync.
+    /// Replicas that are removed once all others are in sync and, if none is added, verified.
     pub removing: Vec<BrokerId>,
 }
 
@@ -138,6 +138,9 @@ pub struct Image {
     /// For a mirror's copy, the settings that its source inherits and that have a default here.
     pub(crate) inherited_at_source: SharedMap<TopicId, BTreeSet<String>>,
     pub(crate) balancing: Arc<Balancing>,
+    /// Whether decisions leave [reductions](crate::moves) to be verified. It is no metadata: only the
+    /// image on which the active controller decides has it.
+    pub(crate) verifies_moves: bool,
 }
 
 impl Image {

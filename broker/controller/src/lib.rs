@@ -30,6 +30,8 @@ mod listeners;
 mod losses;
 pub mod machine;
 mod mirror;
+#[doc(hidden)]
+pub mod moves;
 pub mod names;
 pub mod plan;
 pub mod quorum;

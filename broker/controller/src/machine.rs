@@ -8,7 +8,7 @@
 //! arguments. The only I/O is the quorum's disk access.
 //!
 //! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `failures`, `levels`,
-//! `founding`, `maintenance`, `healing`, [`refusal`].
+//! `founding`, `maintenance`, `healing`, `moves`, [`refusal`].
 
 mod audit;
 pub mod event;
@@ -18,6 +18,7 @@ mod healing;
 mod heartbeat;
 mod levels;
 mod maintenance;
+mod moves;
 mod pending;
 pub mod refusal;
 mod sessions;
@@ -59,6 +60,7 @@ pub struct ControllerMachine<Q> {
     initial_level: FeatureLevel,
     /// `None`: replicas stay on dead brokers.
     dead_broker_timeout_ms: Option<u64>,
+    verifies_moves: bool,
     committed: Arc<Image>,
     term: u64,
     leader: Option<NodeId>,
@@ -106,6 +108,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             supported_level: FeatureLevel::LATEST,
             initial_level: FeatureLevel::V1,
             dead_broker_timeout_ms: None,
+            verifies_moves: false,
             committed: Arc::new(image),
             term: 0,
             leader: None,
@@ -515,7 +518,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             sessions.shorten(*node, now_ms);
         }
         self.active = Some(Active {
-            image: Image::clone(&self.committed),
+            image: Image { verifies_moves: self.verifies_moves, ..Image::clone(&self.committed) },
             pending: Pending::default(),
             sessions,
             reports: ControllerReports::new(now_ms),

@@ -119,6 +119,7 @@ pub enum VoterChange {
 
 /// Output of a quorum.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the released variants cannot change")]
 pub enum QuorumAction {
     Send {
         to: VoterId,

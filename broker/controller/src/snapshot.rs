@@ -149,6 +149,7 @@ impl Image {
             topic_defaults,
             inherited_at_source,
             balancing,
+            verifies_moves: _,
         } = self;
         let groups = self.configured_groups().map(|(name, it)| (name.into(), Cow::Borrowed(it)));
         let mut sections = vec![

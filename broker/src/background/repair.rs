@@ -187,7 +187,7 @@ async fn fall_back(
 }
 
 /// Waits as long as `bytes` take at the highest rate.
-async fn pace(bytes: usize) {
+pub(super) async fn pace(bytes: usize) {
     let pause = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND);
     // A timer would round a shorter pause up.
     if pause >= Duration::from_millis(1) {

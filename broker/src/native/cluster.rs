@@ -17,10 +17,8 @@ use super::{
     reply::{Replier, decode, waiting},
 };
 use crate::{
-    broker::Broker,
-    cluster::snapshot_chunks,
-    connection::Started,
-    service::cluster::{internode, read_replica},
+    background::read_replica, broker::Broker, cluster::snapshot_chunks, connection::Started,
+    service::cluster::internode,
 };
 
 /// A quorum message gets no reply. One that cannot be decoded is dropped, because its sender

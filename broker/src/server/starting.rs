@@ -15,7 +15,7 @@ use crate::{
         balancer, compactor, damage_watch, deleted_files, directory_version, journal,
         leader_handoff, listeners, log_clock,
         maintenance::{self, Maintenance},
-        quorum_repair, readiness,
+        move_verifier, quorum_repair, readiness,
         registration::RegistrationTask,
         repair, scrubber, topic_defaults,
     },
@@ -180,6 +180,7 @@ impl Server {
         tasks.spawn("quorum-repair", quorum_repair::run(node(), shutdown()));
         if broker.control.local().is_some() {
             tasks.spawn("elections", elections::task::run(node(), shutdown()));
+            tasks.spawn("move-verifier", move_verifier::run(node(), shutdown()));
             let outlets = (Arc::clone(&broker.balancer), Arc::clone(&broker.audit_log));
             tasks.spawn("balancer", balancer::run(node(), outlets, shutdown()));
         }

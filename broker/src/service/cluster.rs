@@ -14,6 +14,5 @@ pub(crate) mod internode;
 pub(crate) mod plan_moves;
 pub(crate) mod quorum;
 pub(crate) mod raise_level;
-pub(crate) mod read_replica;
 pub(crate) mod reassign_partitions;
 pub(crate) mod topic_defaults;

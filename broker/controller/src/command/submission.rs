@@ -17,6 +17,7 @@ use crate::{
     group_settings::{ChangeGroupSettings, SHARE_GROUPS},
     listeners::{LISTENERS, SetListeners},
     mirror::{ChangeMirror, MIRRORS},
+    moves::CompleteMoves,
     tiering::{ChangeTiering, TIERING},
     topic_defaults::{ChangeTopicDefaults, TOPIC_DEFAULTS},
 };
@@ -47,6 +48,10 @@ pub enum Submission {
     /// See [`ControllerMachine::change_balancing`](crate::ControllerMachine::change_balancing).
     #[doc(hidden)]
     ChangeBalancing(ChangeBalancing),
+    /// See [`ControllerMachine::complete_moves`](crate::ControllerMachine::complete_moves). It needs no
+    /// feature level, but controllers of earlier releases cannot decode it.
+    #[doc(hidden)]
+    CompleteMoves(CompleteMoves),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -70,7 +75,7 @@ impl Submission {
             Self::ChangeGroupSettings(_) => Some(SHARE_GROUPS),
             Self::ChangeTopicDefaults(_) => Some(TOPIC_DEFAULTS),
             Self::ChangeBalancing(_) => Some(BALANCING),
-            Self::ElectCompared(_) => None,
+            Self::ElectCompared(_) | Self::CompleteMoves(_) => None,
         }
     }
 
@@ -114,6 +119,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             Submission::ChangeTopicDefaults(change) => self.change_topic_defaults(now_ms, change),
             Submission::ChangeBalancing(change) => self.change_balancing(now_ms, change),
             Submission::ElectCompared(command) => self.elect_compared(now_ms, command),
+            Submission::CompleteMoves(command) => self.complete_moves(now_ms, command),
             Submission::Command(_) => {
                 let message = format!("the controller does not handle {submission:?}");
                 Err(Failure::new(ErrorCode::InvalidRequest, message))

@@ -27,6 +27,8 @@ pub(super) struct Change<'a> {
     restart: Option<Restart>,
     election: ElectionMode,
     is_forced: bool,
+    /// A reassignment that only removes replicas may complete.
+    may_reduce: bool,
 }
 
 /// A broker that restarts, and the condition of its data.
@@ -87,6 +89,7 @@ impl<'a> Change<'a> {
                 ElectionMode::Any
             },
             is_forced: false,
+            may_reduce: !image.verifies_moves,
         }
     }
 
@@ -129,6 +132,12 @@ impl<'a> Change<'a> {
         self.removing = origin().filter(|id| !target.contains(id)).collect();
         self.adding = target.iter().copied().filter(|id| !origin().any(|old| old == *id)).collect();
         self.replicas = target.iter().copied().chain(self.removing.iter().copied()).collect();
+        self
+    }
+
+    /// The replicas that the present reassignment keeps have been read back and are intact.
+    pub(super) fn verified(mut self) -> Self {
+        self.may_reduce = true;
         self
     }
 
@@ -194,9 +203,9 @@ impl<'a> Change<'a> {
     }
 
     /// Completes a reassignment when all remaining replicas are in sync. It is not enough that the
-    /// added ones are (KAFKA-15665).
+    /// added ones are (KAFKA-15665). One that adds none also waits for their [verification](crate::moves).
     fn complete_reassignment(&mut self) {
-        if self.adding.is_empty() && self.removing.is_empty() {
+        if self.adding.is_empty() && (self.removing.is_empty() || !self.may_reduce) {
             return;
         }
         let stays = |id: &BrokerId| !self.removing.contains(id);

@@ -200,7 +200,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
     }
 
     /// Proposes the records of `decide`, if there are any and all nodes support their feature.
-    fn propose_decided(
+    pub(super) fn propose_decided(
         &mut self,
         now_ms: u64,
         feature: Option<&Feature>,

@@ -9,6 +9,7 @@ use crate::{image::Image, record::LogEntry};
 /// A [`QuorumAction`], which documents the variants, with typed records.
 #[derive(Debug)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "it mirrors `QuorumAction`")]
 pub enum Action {
     Send { to: VoterId, message: Bytes, is_sign_of_life: bool },
     Committed(EntryId, LogEntry),

@@ -7,6 +7,7 @@ mod commands;
 mod leader_racks;
 mod levels;
 mod maintenance;
+mod moves;
 mod rig;
 mod three_nodes;
 mod tiering;

@@ -32,7 +32,7 @@ impl<'a> OtherReplicas<'a> {
         Self { node, unreachable: BTreeMap::new() }
     }
 
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &mut self,
         broker: BrokerId,
         request: ReadReplicaRequest,

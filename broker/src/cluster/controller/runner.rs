@@ -107,6 +107,7 @@ impl RunnerConfig {
         ControllerMachine::new(quorum, image, config)
             .with_supported_level(supported_level(self.sandbox.as_deref()))
             .with_initial_level(self.initial_level)
+            .with_verified_moves()
             .with_dead_broker_timeout_ms(
                 Some(millis(self.dead_broker_timeout)).filter(|ms| *ms > 0),
             )

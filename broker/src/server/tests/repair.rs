@@ -11,7 +11,7 @@ use tidemark_storage::{ReadOutcome, Residency};
 
 use super::{
     harness::{TestBroker, values},
-    page_cache::{corrupt, led, on_disk, produce, until, value},
+    page_cache::{corrupt, led, on_disk, produce, reassign, until, value},
 };
 use crate::disk::{FaultyDisk, Reader};
 
@@ -104,6 +104,31 @@ async fn no_move_leaves_only_a_corrupt_replica() {
         client.send(&request, Bytes::new()).await;
         let refusal = client.receive::<ReassignPartitionsRequest>().await.0.unwrap_err();
         assert!(refusal.message.contains("is corrupt from offset 1"), "{refusal}");
+    }
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_repairs_undetected_corruption_before_it_deletes_the_other_replicas() {
+    let disks = [(); 3].map(|()| (on_disk(), FaultyDisk::default()));
+    let nodes = TestBroker::start_cluster(&disks, 9_860, &[]).await;
+    let (partition, leader) = led(&nodes, &[]).await;
+    let mut client = nodes[leader].connect().await;
+    produce(&mut client, partition, BATCHES).await;
+    let readers: Vec<_> = nodes.iter().map(|node| reader(node, partition)).collect();
+    until("all have the records", || readers.iter().all(|it| it.flushed_offset() == BATCHES)).await;
+    drop(corrupt(disks[leader].0.path(), 1));
+
+    reassign(&mut client, partition, &[leader]).await;
+    let replicas = || nodes.iter().filter(|it| it.inner().partitions.get(partition).is_some());
+    until("one replica is left", || replicas().count() == 1).await;
+    for offset in 0..BATCHES {
+        readers[leader].verify_again(offset);
+        let read = readers[leader].read(offset, BATCHES, 1, Residency::Any).unwrap();
+        let ReadOutcome::Batches { bytes, .. } = read else { panic!("this read may block") };
+        assert!(values(bytes) == [value(offset)], "offset {offset} differs");
     }
     for node in nodes {
         node.stop().await;

@@ -75,8 +75,8 @@ pub(crate) async fn begin_moves(
     Ok(ReassignPartitionsResponse { moves })
 }
 
-/// Refuses a move that only removes replicas while one that stays is corrupt, because its repair needs
-/// the others. A new replica verifies every record as it copies it.
+/// Refuses a move that only removes replicas while one that stays is known to be corrupt, because
+/// it would wait for a repair that may be impossible.
 async fn require_intact(
     broker: &Broker,
     id: TopicPartition,

@@ -1,4 +1,5 @@
-//! Reads or verifies a range of a local replica for another node that is repairing its own.
+//! Reads or verifies a range of a local replica for a node that is repairing its own, or that is
+//! about to remove the others.
 
 use std::{ops::Range, sync::Arc};
 
@@ -16,7 +17,7 @@ use crate::{
 };
 
 /// Bytes that one request reads or verifies, unless a batch is larger.
-const STEP_BYTES: usize = 1 << 20;
+pub(super) const STEP_BYTES: usize = 1 << 20;
 
 pub(crate) async fn read_replica(
     node: &Node,

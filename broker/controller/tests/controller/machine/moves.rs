@@ -1,0 +1,69 @@
+//! Moves that only remove replicas wait for the verification of those that stay.
+
+use tidemark_controller::{
+    Command, Image, Reassign, ReassignPartition, Submission,
+    moves::{CompleteMoves, Reduction},
+};
+use tidemark_protocol::{BrokerId, TopicPartition};
+
+use super::rig::Rig;
+
+/// Four brokers, and a partition on the first three.
+fn rig() -> (Rig, TopicPartition) {
+    let mut rig = Rig::passive();
+    rig.machine = rig.machine.with_verified_moves();
+    rig.tick();
+    (1..=3).for_each(|id| rig.start(id));
+    rig.create("orders", 1, 3);
+    rig.start(4);
+    let id = rig.ids("orders")[0];
+    (rig, id)
+}
+
+fn reassign(rig: &mut Rig, partition: TopicPartition, replicas: &[BrokerId]) {
+    let changes = vec![ReassignPartition { partition, replicas: Some(replicas.to_vec()) }];
+    let command = Reassign { changes, throttle_bytes_per_second: None, keeps_replica_count: false };
+    rig.run(Command::Reassign(command)).unwrap();
+}
+
+fn complete(rig: &mut Rig, reduction: Reduction) {
+    let encoded = Submission::CompleteMoves(CompleteMoves::new(vec![reduction])).encode();
+    rig.machine.submit(rig.now_ms, &Submission::decode(&encoded).unwrap()).unwrap();
+    rig.flush();
+}
+
+#[test]
+fn no_replica_is_removed_before_those_that_stay_are_verified() {
+    let (mut rig, id) = rig();
+    reassign(&mut rig, id, &[2]);
+    rig.catch_up(id);
+    assert_eq!(rig.partition(id).replicas.len(), 3);
+    assert_eq!(rig.machine.image().new_reductions(&Image::default()), [id]);
+    let reduction = rig.machine.image().reduction(id).unwrap();
+    complete(&mut rig, reduction);
+    assert_eq!((&rig.partition(id).replicas[..], rig.partition(id).leader), (&[2][..], Some(2)));
+}
+
+#[test]
+fn a_verification_counts_only_for_the_same_replicas_and_runs() {
+    let (mut rig, id) = rig();
+    reassign(&mut rig, id, &[2]);
+    let of_other_replica = rig.machine.image().reduction(id).unwrap();
+    reassign(&mut rig, id, &[3]);
+    let of_earlier_run = rig.machine.image().reduction(id).unwrap();
+    rig.start(3);
+    assert_eq!(rig.machine.image().reduction(id), None, "it is out of sync");
+    rig.catch_up(id);
+    for outdated in [of_other_replica, of_earlier_run] {
+        complete(&mut rig, outdated);
+        assert_eq!(rig.partition(id).replicas.len(), 3);
+    }
+}
+
+#[test]
+fn a_new_replica_needs_no_further_verification() {
+    let (mut rig, id) = rig();
+    reassign(&mut rig, id, &[4]);
+    rig.catch_up(id);
+    assert_eq!(rig.partition(id).replicas, [4]);
+}
