@@ -303,7 +303,7 @@ impl Cluster {
         let ends = (entries.next(), entries.next_back());
         if ends != host.log_ends {
             host.log_ends = ends;
-            host.log = LogView::new(process.quorum.log());
+            host.log = LogView::new(process.quorum.log(), process.quorum.status().log_end_index);
             self.oracle.log(node, &host.log);
         }
     }

@@ -26,8 +26,9 @@ pub(crate) struct LogView {
 }
 
 impl LogView {
-    pub(crate) fn new(entries: impl Iterator<Item = EntryId>) -> Self {
-        let mut view = Self::default();
+    /// `end` places a log that a snapshot has left empty.
+    pub(crate) fn new(entries: impl Iterator<Item = EntryId>, end: u64) -> Self {
+        let mut view = Self { first: end, terms: Vec::new() };
         for entry in entries {
             if view.terms.is_empty() {
                 view.first = entry.index;
