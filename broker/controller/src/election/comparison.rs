@@ -40,12 +40,7 @@ impl<'a> Comparison<'a> {
         let live = brokers.filter(|broker| broker.is_readable());
         let mut replicas: Vec<_> = live.map(|it| Replica::new(partition, it, reports)).collect();
         for index in 0..replicas.len() {
-            let replica = replicas[index];
-            if replica.condition == Condition::Corrupt
-                && replicas.iter().any(|other| other.covers(&replica))
-            {
-                replicas[index].condition = Condition::Repairable;
-            }
+            replicas[index].condition = replicas[index].condition_among(&replicas);
         }
         let mut absent = partition.candidates();
         for replica in &replicas {

@@ -42,6 +42,9 @@ pub(super) enum Condition {
     CorruptEnd,
     /// Its records are intact, but newer ones may be missing.
     Shortened,
+    /// The same, and an intact candidate's log is longer. The damage may have given it a wrong last
+    /// epoch, so that is no reason to discard the other's records.
+    Shorter,
     /// Its last epoch is above the partition's, so it is unknown which records it has.
     FutureEpoch,
     /// Its broker runs an earlier release, which cannot describe a log.
@@ -78,8 +81,8 @@ pub(super) struct Rank {
 
 impl Replica {
     /// Ignores a report from another run of the broker, or from another leader epoch: in an older epoch
-    /// the log may still have grown. It never returns [`Condition::Repairable`], which depends on the
-    /// other replicas.
+    /// the log may still have grown. Its condition is only what its own report
+    /// shows; see [`Self::condition_among`].
     pub(super) fn new(partition: &Partition, broker: &Broker, reports: &[LogReport]) -> Self {
         let id = broker.id;
         let (condition, log) = match reports.iter().find(|(from, _)| *from == id) {
@@ -150,8 +153,24 @@ impl Replica {
         (self.is_described() && self.condition != Condition::FutureEpoch).then_some(position)
     }
 
+    /// Its condition, given the logs of all replicas.
+    pub(super) fn condition_among(&self, all: &[Self]) -> Condition {
+        let is_longer = |other: &Self| {
+            other.is_compared()
+                && other.is_intact()
+                && other.log.log_end_offset > self.log.log_end_offset
+        };
+        match self.condition {
+            Condition::Corrupt if all.iter().any(|other| other.covers(self)) => {
+                Condition::Repairable
+            }
+            Condition::Shortened if all.iter().any(is_longer) => Condition::Shorter,
+            other => other,
+        }
+    }
+
     /// Whether this candidate's log reaches past the corrupt records of another replica.
-    pub(super) fn covers(&self, other: &Self) -> bool {
+    fn covers(&self, other: &Self) -> bool {
         let (Some(own), Some((_, end))) = (self.position(), other.log.corrupt) else {
             return false;
         };

@@ -39,6 +39,8 @@ enum Event {
     /// It has lost its end without knowing it.
     Lost,
     LostKnowingly,
+    /// It has also lost its epoch history, and has taken a wrong but possible epoch from a header.
+    LostWithHistory,
     CorruptFirst,
     CorruptLastButOne,
     CorruptLast,
@@ -47,11 +49,12 @@ enum Event {
     Flipped,
 }
 
-const EVENTS: [Event; 9] = [
+const EVENTS: [Event; 10] = [
     Event::Nothing,
     Event::Deleted,
     Event::Lost,
     Event::LostKnowingly,
+    Event::LostWithHistory,
     Event::CorruptFirst,
     Event::CorruptLastButOne,
     Event::CorruptLast,
@@ -84,7 +87,10 @@ impl Fate {
 
 impl Replica {
     fn has_lost_end(&self) -> bool {
-        matches!(self.event, Event::Lost | Event::LostKnowingly | Event::LostAndFlipped)
+        matches!(
+            self.event,
+            Event::Lost | Event::LostKnowingly | Event::LostWithHistory | Event::LostAndFlipped
+        )
     }
 
     fn is_flipped(&self) -> bool {
@@ -123,7 +129,7 @@ impl Replica {
                 log.log_start_offset = COMMITTED.len() as Offset;
                 log.last_epoch = log.last_epoch.filter(|_| log.log_start_offset < end);
             }
-            Event::LostKnowingly => log.corrupt = Some((end, end)),
+            Event::LostKnowingly | Event::LostWithHistory => log.corrupt = Some((end, end)),
             Event::CorruptFirst => log.corrupt = Some((0, 1)),
             Event::CorruptLastButOne => log.corrupt = Some((end.max(2) - 2, end.max(2) - 1)),
             Event::CorruptLast => log.corrupt = Some((end - 1, end)),
@@ -168,6 +174,9 @@ impl Case {
         let current = empty[replica.id as usize - 1].1.as_ref().unwrap();
         let mut log = replica.describe(self.knows_committed);
         (log.broker_epoch, log.leader_epoch) = (current.broker_epoch, current.leader_epoch);
+        if replica.event == Event::LostWithHistory {
+            log.last_epoch = Some(log.leader_epoch);
+        }
         replica.fate.reports().then_some((replica.id, Ok(log)))
     }
 
