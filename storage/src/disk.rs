@@ -32,6 +32,9 @@ use rustix::io::Errno;
 pub(crate) use overlay::OverlayDisk;
 pub use real::{Capabilities, MappedFile, RealDisk, RealLock};
 #[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub use sim::Refusals;
+#[cfg(feature = "simulation")]
 pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
 pub(crate) use slice::{BatchStart, Verifier};
 pub use slice::{FileSlice, Tally};

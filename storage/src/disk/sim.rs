@@ -14,6 +14,7 @@
 
 mod file;
 mod image;
+mod refusals;
 
 use std::{
     collections::VecDeque,
@@ -25,11 +26,11 @@ use std::{
 
 use tidemark_protocol::random::Random;
 
-pub use self::file::SimFile;
 use self::{
     file::Handle,
     image::{Image, InodeId, NameChange},
 };
+pub use self::{file::SimFile, refusals::Refusals};
 use super::{DirEntry, Disk, DiskError, DiskFile, Operation, PAGE_BYTES, Result, Space};
 
 /// A simulated disk. Clones are handles to the same disk. A new one has only the directory `/`.
@@ -68,6 +69,9 @@ struct State {
     image: Image,
     fault_counts: FaultCounts,
     faults: Faults,
+    refusals: Refusals,
+    /// The number of operations that were refused.
+    refused: u64,
     rng: Random,
     /// The number of crashes so far. Handles from before the last one do not work any more.
     generation: u64,
@@ -90,6 +94,8 @@ impl SimDisk {
             image: Image::new(),
             fault_counts: FaultCounts::default(),
             faults: Faults::default(),
+            refusals: Refusals::default(),
+            refused: 0,
             rng: Random::new(seed),
             generation: 0,
             operations: 0,
@@ -110,6 +116,8 @@ impl SimDisk {
             image: state.image.clone(),
             fault_counts: FaultCounts::default(),
             faults: state.faults.clone(),
+            refusals: Refusals::default(),
+            refused: 0,
             rng: Random::new(seed),
             generation: state.generation + 1,
             operations: state.operations,
@@ -213,11 +221,32 @@ impl SimDisk {
         state.image.file_at(path).map_or(Vec::new(), |it| state.image.unreadable(it).to_vec())
     }
 
-    /// Whether a file has unreadable bytes, and a read of the open file has failed on them.
+    /// The bytes of a file that are unreadable, and on which a read of the open file has failed.
     #[doc(hidden)]
-    pub fn has_failed_read(&self, path: &Path) -> bool {
+    pub fn failed_reads(&self, path: &Path) -> Vec<Range<u64>> {
         let state = self.lock_state();
-        state.image.file_at(path).is_some_and(|inode| state.image.has_failed_read(inode))
+        state.image.file_at(path).map_or(Vec::new(), |inode| state.image.failed_reads(inode))
+    }
+
+    /// The content of a file, including its unreadable bytes. It is empty if there is no such file.
+    #[doc(hidden)]
+    pub fn content(&self, path: &Path) -> Vec<u8> {
+        let State { image, .. } = &*self.lock_state();
+        image.file_at(path).map_or(Vec::new(), |inode| image.read(inode, 0..image.len(inode)))
+    }
+
+    /// Replaces the content of a closed file durably, whatever faults the disk has. Panics if there
+    /// is no such file.
+    #[doc(hidden)]
+    pub fn overwrite(&self, path: &Path, content: &[u8]) {
+        let State { image, .. } = &mut *self.lock_state();
+        let inode = image.file_at(path).expect("the file to overwrite exists");
+        assert!(!image.is_open(inode), "the file to overwrite is closed");
+        let len = content.len() as u64;
+        image.shrink(inode, 0);
+        image.grow(inode, len);
+        image.write(inode, 0, content);
+        image.sync(inode, 0..len);
     }
 
     /// Shortens a file durably, also while it is open. Its handles then keep their length, and
@@ -278,6 +307,7 @@ impl SimDisk {
     ) -> Result<T> {
         let mut state = self.lock_state();
         state.count(operation, path)?;
+        state.check_refusal(operation, path)?;
         perform(&mut state)
     }
 

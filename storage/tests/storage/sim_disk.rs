@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use tidemark_storage::{
-    disk::{Disk, DiskError, DiskFile, PAGE_BYTES},
+    disk::{Disk, DiskError, DiskFile, Operation, PAGE_BYTES, Refusals},
     testing::{Faults, SimDisk},
 };
 
@@ -199,14 +199,34 @@ fn unreadable_bytes_fail_until_they_are_rewritten_or_replaced() {
     disk.power_loss();
     let file = disk.open(path, 0).expect("open");
     assert!(file.populate_read(0..512).is_ok() && file.read_stored(1024..2048).is_ok());
-    assert!(!file.is_resident(512..513) && !disk.has_failed_read(path));
+    assert!(!file.is_resident(512..513) && disk.failed_reads(path).is_empty());
     assert!(file.read_at(1023, &mut [0; 2]).is_err() && file.read_stored(0..513).is_err());
-    assert!(disk.has_failed_read(path) && disk.read_file(path, BYTES).is_err());
+    assert_eq!(disk.failed_reads(path), [1023..1024, 512..513]);
+    assert!(disk.read_file(path, BYTES).is_err() && disk.content(path).len() == BYTES);
     file.write_at(600, &[3; 100]).expect("write");
     assert_eq!(disk.unreadable(path), [512..600, 700..1024]);
     assert_eq!(file.slice(600..700), [3; 100][..]);
     disk.write_file(path, b"new").expect("replace");
     assert_eq!(content(&disk, "/a"), b"new");
+}
+
+#[test]
+fn a_refused_operation_has_no_effect() {
+    let (disk, from, to) = (overwritten(1), Path::new("/a"), Path::new("/b"));
+    let operations = vec![Operation::Rename];
+    disk.refuse(Refusals { operations, per_mille: 1_000, is_full: true });
+    assert!(disk.rename(from, to).is_err_and(|error| error.is_full()));
+    assert!(disk.exists(from).expect("look up") && disk.sync_dir(Path::new("/")).is_ok());
+    disk.refuse(Refusals::default());
+    assert!(disk.rename(from, to).is_ok() && disk.refused() == 1);
+}
+
+#[test]
+fn an_overwritten_file_survives_a_power_loss() {
+    let disk = overwritten(1);
+    disk.overwrite(Path::new("/a"), b"earlier");
+    disk.power_loss();
+    assert_eq!(content(&disk, "/a"), b"earlier");
 }
 
 #[test]

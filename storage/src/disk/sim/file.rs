@@ -71,7 +71,7 @@ impl SimFile {
         let Handle { path, inode, .. } = &*self.handle;
         state
             .check_readable(path, *inode, range)
-            .inspect_err(|_| state.image.note_failed_read(*inode))
+            .inspect_err(|_| state.image.note_failed_read(*inode, range))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Damage that a failing disk or a stray command does to the files of the image.
 
 use std::{
-    cell::Cell,
+    cell::RefCell,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -17,8 +17,8 @@ pub(super) struct Damage {
     /// The length to which the file was truncated while it was open. Its handles still report the
     /// old length, as mappings do.
     truncated_to: Option<u64>,
-    /// Whether a read through a handle has failed.
-    was_hit: Cell<bool>,
+    /// The unreadable bytes on which a read through a handle has failed.
+    hit: RefCell<Vec<Range<u64>>>,
 }
 
 impl Damage {
@@ -40,8 +40,9 @@ impl Damage {
         let rest = |bad: &Range<u64>| {
             [bad.start..bad.end.min(range.start), bad.start.max(range.end)..bad.end]
         };
-        self.unreadable =
-            self.unreadable.iter().flat_map(rest).filter(|it| !it.is_empty()).collect();
+        for ranges in [&mut self.unreadable, self.hit.get_mut()] {
+            *ranges = ranges.iter().flat_map(rest).filter(|it| !it.is_empty()).collect();
+        }
     }
 }
 
@@ -112,13 +113,19 @@ impl Image {
             || range.end <= file.stored_len() && !file.damage.unreadable.iter().any(overlaps)
     }
 
-    pub(in crate::disk::sim) fn note_failed_read(&self, inode: InodeId) {
-        self.file(inode).damage.was_hit.set(true);
+    pub(in crate::disk::sim) fn note_failed_read(&self, inode: InodeId, range: &Range<u64>) {
+        let Damage { unreadable, hit, .. } = &self.file(inode).damage;
+        let mut hit = hit.borrow_mut();
+        for bad in unreadable {
+            let common = bad.start.max(range.start)..bad.end.min(range.end);
+            if !common.is_empty() && !hit.contains(&common) {
+                hit.push(common);
+            }
+        }
     }
 
-    pub(in crate::disk::sim) fn has_failed_read(&self, inode: InodeId) -> bool {
-        let damage = &self.file(inode).damage;
-        damage.was_hit.get() && !damage.unreadable.is_empty()
+    pub(in crate::disk::sim) fn failed_reads(&self, inode: InodeId) -> Vec<Range<u64>> {
+        self.file(inode).damage.hit.borrow().clone()
     }
 
     pub(in crate::disk::sim) fn truncate(&mut self, inode: InodeId, len: u64) {
