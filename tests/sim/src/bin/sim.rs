@@ -18,6 +18,10 @@ use tidemark_sim::sim::{
     trace::Verbosity,
 };
 
+/// With glibc's allocator, a run spends more than a tenth of its time on allocation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Simulates whole clusters with injected faults. Each seed runs in one thread.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo sim")]

@@ -92,6 +92,10 @@ impl World {
 
     /// Whether any partition of a topic suffered more faults than its durability tolerates.
     pub(super) fn topic_may_have_lost_data(&self, name: &str) -> bool {
+        // Every step asks this several times, and most runs have no such partition.
+        if self.model.lossy.is_empty() && self.model.lost.is_empty() {
+            return false;
+        }
         let Some(topic) = self.model.metadata.image.topic(name) else { return false };
         let mut partitions = (0..topic.partition_count())
             .map(|at| TopicPartition { topic_id: topic.id, partition: at });
