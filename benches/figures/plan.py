@@ -141,5 +141,5 @@ def plan(quick: bool) -> dict[str, Section]:
                 )
             }
         ),
-        "mutants": Section({"mutants": Command(f"cargo sim --bugs{size('', ' no-elr --minutes 0.2')}")}),
+        "mutants": Section({"mutants": Command(f"cargo sim --bugs{size('', ' no-elr')}")}),
     }

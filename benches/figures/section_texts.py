@@ -221,9 +221,9 @@ def mutants(runs: Runs) -> str:
     text = f"The [simulator](simulator.md) detected {len(seeds)} of {len(results)} injected bugs"
     text += f", half of those within {counted(median_high(seeds), 'seed')}." if seeds else "."
     if missed := [f"`{name}`" for name, count in results.items() if count is None]:
-        text += f" Within its time limit, it did not detect {listed(missed)}."
-        if tried := [int(count) for count in re.findall(r"not found in (\d+) seeds", runs["mutants"].output)]:
-            text += f" That limit allowed at most {counted(max(tried), 'seed')} for each."
+        text += f" Within their budgets of seeds, it did not detect {listed(missed)}."
+    if failed := re.findall(r"^seed \d+.* fails without a mutant: ", runs["mutants"].output, re.MULTILINE):
+        text += f" {counted(len(failed), 'seed')} failed without any injected bug."
     return paragraph(text)
 
 

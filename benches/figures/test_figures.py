@@ -28,7 +28,8 @@ ORIGIN = Origin("0123abcd", "0.4.0", {"tidemarkd": "aa", "tidemark": "bb"}, "2 C
 PLAN = plan(quick=False)
 MUTANTS = """no-elr: found after 3 seeds, at seed 2: SAFETY VIOLATION S1: a record is lost (4 s)
 wiped-disk-is-trusted: not found in 70 seeds (60 s)
-journal-commit: the simulator printed nothing (1 s)
+journal-commit: not found in 20 seeds; unexpected hang in 2 seeds, first at 4 (250 s)
+seed 7 with --mirror fails without a mutant: SAFETY VIOLATION M1: a record is foreign
 1 of 3 found
 """
 RANDOM_FAULTS = """round-0: {"kill": 20, "pause": 5}
@@ -215,6 +216,9 @@ class Rendering(unittest.TestCase):
 
     def test_mutants_that_were_not_found_are_named(self) -> None:
         self.assertRegex(text("mutants"), "detected 1 of 3 .* not detect `wiped-disk-is-trusted` and `journal-commit`")
+
+    def test_seeds_that_fail_without_a_mutant_are_counted(self) -> None:
+        self.assertIn("1 seed failed without any injected bug", text("mutants"))
 
 
 class Flags(unittest.TestCase):

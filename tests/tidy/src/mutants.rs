@@ -1,5 +1,5 @@
 //! The patches in `tests/mutants/`, which inject bugs into a copy of the source for mutation
-//! testing.
+//! testing, and the table of what the simulator must report for each.
 
 use std::{collections::BTreeSet, io, path::Path, process::Command};
 
@@ -7,6 +7,63 @@ use crate::repository::{read, root, tracked_in};
 
 /// The directory of the patches.
 const PATCHES: &str = "tests/mutants/";
+
+/// The table with one row for each mutant.
+pub const TABLE: &str = "tests/mutants/expected.txt";
+
+/// A row of the table: where the simulator looks for a mutant, and what it must find.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mutant {
+    pub name: String,
+    pub scenario: Scenario,
+    /// How many seeds of the scenario the simulator may need.
+    pub budget: usize,
+    /// The kinds of failure that count as a detection.
+    pub expected: Vec<String>,
+}
+
+/// A selection of runs. All but the first are named after a flag of `cargo sim`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scenario {
+    Any,
+    Bucket,
+    Damage,
+    Mirror,
+    Queues,
+}
+
+impl Mutant {
+    fn parse(row: &str) -> Option<Self> {
+        let mut columns = row.split_whitespace();
+        let name = columns.next()?.to_owned();
+        let scenario = match columns.next()? {
+            "any" => Scenario::Any,
+            "bucket" => Scenario::Bucket,
+            "damage" => Scenario::Damage,
+            "mirror" => Scenario::Mirror,
+            "queues" => Scenario::Queues,
+            _ => return None,
+        };
+        let budget = columns.next()?.parse().ok().filter(|seeds| *seeds > 0)?;
+        let expected: Vec<_> = columns.map(str::to_owned).collect();
+        (!expected.is_empty()).then_some(Self { name, scenario, budget, expected })
+    }
+}
+
+/// The rows of [`TABLE`].
+///
+/// # Panics
+/// If a row is malformed.
+pub fn table() -> Vec<Mutant> {
+    let text = read(TABLE);
+    let rows = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let parse = |row| {
+        Mutant::parse(row).unwrap_or_else(|| {
+            panic!("{TABLE}: `{row}` is not a name, a scenario, a budget and the expected failures")
+        })
+    };
+    rows.map(parse).collect()
+}
 
 /// The names of all mutants, which the patches pass to `is_put_back`.
 pub fn names() -> BTreeSet<String> {

@@ -9,10 +9,13 @@ use std::{
 
 use clap::Parser;
 use tidemark_sim::sim::{
-    batch::Batch,
+    batch::{Batch, threads_or_default},
     bucket::has_bucket,
     figures::Figures,
-    mutants::{self, MutantBuild},
+    mutants::{
+        self, MutantBuild,
+        search::{Search, Trial},
+    },
     run::{Failed, Options, Outcome, explain, keep_panics, replay, run},
     shape::has_damage,
     trace::Verbosity,
@@ -43,7 +46,7 @@ struct Args {
     #[arg(long, conflicts_with_all = ["seed", "mirror", "queues"])]
     damage: bool,
     /// Run two clusters, of which one mirrors the other and takes over.
-    #[arg(long, conflicts_with_all = ["bucket", "bugs"])]
+    #[arg(long, conflicts_with = "bucket")]
     mirror: bool,
     /// Run share groups.
     #[arg(long, conflicts_with = "mirror")]
@@ -54,12 +57,13 @@ struct Args {
     /// Print every event. Requires --seed.
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Run seeds until one fails, and print how many that took. Succeeds only if a seed fails.
-    #[arg(long)]
-    hunt: bool,
+    /// Print only how the seed has ended, in one line that `--bugs` reads.
+    #[arg(long, requires = "seed", hide = true)]
+    verdict: bool,
     /// Mutation testing: build a copy of the source with the mutants in `tests/mutants/`, and run
-    /// seeds until each is detected. Tests the named mutants, or all of them.
-    #[arg(long, value_name = "NAME", num_args = 0.., conflicts_with_all = ["seed", "hunt"])]
+    /// the seeds of each one's budget, or --seeds. Tests the named mutants, or all of them.
+    #[arg(long, value_name = "NAME", num_args = 0..)]
+    #[arg(conflicts_with_all = ["seed", "minutes", "bucket", "damage", "mirror", "queues"])]
     bugs: Option<Vec<String>>,
     /// Continue after a failure, and list all seeds that fail.
     #[arg(long)]
@@ -124,7 +128,7 @@ fn main() -> ExitCode {
         (None, Some((from, _))) => (from, u64::MAX),
         (None, None) => (first_seed(), u64::MAX),
     };
-    let is_endless = end == u64::MAX && args.minutes.is_none() && !args.hunt;
+    let is_endless = end == u64::MAX && args.minutes.is_none();
     let minutes = if is_endless { Some(1.0) } else { args.minutes };
     let began = Instant::now();
     let is_in_time = |_: &u64| minutes.is_none_or(|it| began.elapsed().as_secs_f64() < it * 60.0);
@@ -142,7 +146,7 @@ fn main() -> ExitCode {
         say_over(&format!(
             "{count} seeds, {hours:.2} simulated hours in {elapsed} s, {failed} failed"
         ));
-        if outcome.failed.is_some() && (args.hunt || !args.keep_going) {
+        if outcome.failed.is_some() && !args.keep_going {
             break;
         }
     }
@@ -167,14 +171,9 @@ fn conclude(args: &Args, options: &Options, total: &Total, took: Duration) -> Ex
         println!("no seed has run, so nothing was checked; give more seeds or more time");
         return ExitCode::FAILURE;
     }
-    if args.hunt {
-        let Some((seed, failed)) = total.failed.first() else {
-            println!("not found in {} seeds", total.seeds);
-            return ExitCode::FAILURE;
-        };
-        println!("found after {} seeds, at seed {seed}: {failed}", total.seeds);
-        println!("{}", replay(*seed, options));
-        return ExitCode::SUCCESS;
+    if args.verdict {
+        println!("{}", mutants::verdict(total.failed.first().map(|(_, failed)| failed)));
+        return exit_code(total.failed.is_empty());
     }
     if let Some((seed, failed)) = total.failed.first()
         && !args.trace
@@ -185,7 +184,11 @@ fn conclude(args: &Args, options: &Options, total: &Total, took: Duration) -> Ex
     for (seed, failed) in &total.failed {
         println!("seed {seed}: {failed}\n  {}", replay(*seed, options));
     }
-    if total.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    exit_code(total.failed.is_empty())
+}
+
+fn exit_code(has_passed: bool) -> ExitCode {
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn summary(total: &Total, took: Duration) -> String {
@@ -221,14 +224,15 @@ fn summary(total: &Total, took: Duration) -> String {
     format!("{text}{messages} messages; {unknown} of 1000 produce requests with an unknown outcome")
 }
 
-/// Tests each mutant in a separate process, starting from the same seed.
+/// Succeeds if every mutant is detected, and every seed that has run is clean without a mutant.
 #[expect(clippy::print_stdout, reason = "the results are this program's output")]
 fn test_mutants(args: &Args, named: &[String]) -> ExitCode {
-    let known = mutants::names();
-    if let Some(unknown) = named.iter().find(|name| !known.contains(*name)) {
-        println!("there is no mutant {unknown:?}; see tests/mutants/ for the names");
+    let mut tested = mutants::table();
+    if let Some(unknown) = named.iter().find(|name| tested.iter().all(|it| it.name != **name)) {
+        println!("there is no mutant {unknown:?}; see tests/mutants/expected.txt for the names");
         return ExitCode::FAILURE;
     }
+    tested.retain(|mutant| named.is_empty() || named.contains(&mutant.name));
     let build = match MutantBuild::make() {
         Ok(build) => build,
         Err(error) => {
@@ -236,34 +240,26 @@ fn test_mutants(args: &Args, named: &[String]) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let (from, end) = args.seeds.unwrap_or((0, u64::MAX));
-    let minutes = args.minutes.unwrap_or(1.0);
-    let mut arguments = vec![
-        format!("--seeds={from}..{end}"),
+    let arguments = [
         format!("--sim-seconds={}", args.sim_seconds),
-        format!("--minutes={minutes}"),
         format!("--timeout-seconds={}", args.timeout_seconds),
     ];
-    arguments.extend(args.threads.map(|threads| format!("--threads={threads}")));
-    arguments.extend(args.bucket.then(|| "--bucket".to_owned()));
-    arguments.extend(args.damage.then(|| "--damage".to_owned()));
-    let tested: Vec<_> =
-        known.iter().filter(|name| named.is_empty() || named.contains(name)).collect();
+    let threads = threads_or_default(args.threads);
+    let search = Search::new(threads, |trial: Trial<'_>| build.run(trial, &arguments));
     let mut found = 0;
-    for name in &tested {
-        let scenarios = [("mirror-", "--mirror"), ("queue-", "--queues"), ("bucket-", "--bucket")];
-        let scenario = scenarios.iter().find(|it| name.starts_with(it.0)).map(|it| it.1.to_owned());
-        let scenario = scenario.filter(|flag| !arguments.contains(flag));
-        match build.test(name, &arguments.iter().cloned().chain(scenario).collect::<Vec<_>>()) {
-            Ok(tested) => {
-                found += usize::from(tested.outcome.starts_with("found"));
-                println!("{name}: {} ({:.0} s)", tested.outcome, tested.took.as_secs_f64());
-            }
-            Err(error) => println!("{name}: {error}"),
-        }
+    for mutant in &tested {
+        let began = Instant::now();
+        let finding = search.find(mutant, args.seeds.map(|(from, end)| from..end));
+        found += usize::from(finding.is_detected());
+        println!("{}: {finding} ({:.0} s)", mutant.name, began.elapsed().as_secs_f64());
+    }
+    let failed_controls = search.failed_controls();
+    for (Trial { flag, seed, .. }, failure) in &failed_controls {
+        let flag = flag.map_or(String::new(), |flag| format!(" with {flag}"));
+        println!("seed {seed}{flag} fails without a mutant: {}", failure.text);
     }
     println!("{found} of {} found", tested.len());
-    if found == tested.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    exit_code(found == tested.len() && failed_controls.is_empty())
 }
 
 /// A random first seed, so that successive runs explore different seeds.

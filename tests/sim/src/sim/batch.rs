@@ -10,6 +10,11 @@ use std::{
 
 use super::run::{Failed, Outcome};
 
+/// The given number of threads, or else one per processor.
+pub fn threads_or_default(threads: Option<NonZero<usize>>) -> usize {
+    threads.or_else(|| thread::available_parallelism().ok()).map_or(1, NonZero::get)
+}
+
 /// Runs seeds, each on its own thread, and yields their outcomes as they finish.
 pub struct Batch<S> {
     seeds: S,
@@ -32,8 +37,7 @@ impl<S: Iterator<Item = u64>> Batch<S> {
         timeout: Duration,
         run: impl Fn(u64) -> Outcome + Send + Sync + 'static,
     ) -> Self {
-        let threads = threads.or_else(|| thread::available_parallelism().ok());
-        let threads = threads.map_or(1, NonZero::get);
+        let threads = threads_or_default(threads);
         let (run, running, ended) = (Arc::new(run), BTreeMap::new(), mpsc::channel());
         Self { seeds, threads, timeout, run, running, ended }
     }

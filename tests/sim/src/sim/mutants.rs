@@ -2,31 +2,29 @@
 //!
 //! Each mutant is a patch in `tests/mutants/`, so the production source contains only the correct
 //! logic. The run applies all patches to a copy of the source and builds it once; `TIDEMARK_BUG`
-//! then selects which mutant a process enables.
+//! then selects which mutant a process enables. `search` decides what counts as a detection.
+
+pub mod search;
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::{Duration, Instant},
 };
 
-pub use tidemark_tidy::mutants::names;
+pub use tidemark_tidy::mutants::{Mutant, table};
 use tidemark_tidy::{
     mutants::apply_patches,
     repository::{root, tracked},
 };
 
+use self::search::{Failure, Trial};
+use super::run::Failed;
+
 /// The environment variable that selects a process's mutant.
 const MUTANT_VARIABLE: &str = "TIDEMARK_BUG";
-
-/// The result of testing one mutant.
-#[derive(Clone, Debug)]
-pub struct MutantResult {
-    /// The simulator's report: the seed that detected the mutant, or that none did.
-    pub outcome: String,
-    pub took: Duration,
-}
+/// What `--verdict` prints for a seed that did not fail.
+const CLEAN: &str = "clean";
 
 /// A build of the simulator that contains all mutants.
 #[derive(Debug)]
@@ -64,21 +62,33 @@ impl MutantBuild {
         Ok(Self { program: folder.join("build/sim/sim") })
     }
 
-    /// Runs the simulator with one mutant and these arguments, until it detects the mutant or runs
-    /// out of time or seeds.
-    pub fn test(&self, bug: &str, arguments: &[String]) -> io::Result<MutantResult> {
-        let began = Instant::now();
-        let output = Command::new(&self.program)
-            .args(arguments)
-            .arg("--hunt")
-            .env(MUTANT_VARIABLE, bug)
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .output()?;
-        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        let outcome = printed.lines().next().unwrap_or("the simulator printed nothing").to_owned();
-        Ok(MutantResult { outcome, took: began.elapsed() })
+    /// Runs one seed in a process of its own, with these further arguments.
+    pub fn run(&self, trial: Trial<'_>, arguments: &[String]) -> Option<Failure> {
+        let mut command = Command::new(&self.program);
+        command.args(["--verdict", &format!("--seed={}", trial.seed)]).args(arguments);
+        command.args(trial.flag).stdin(Stdio::null()).stderr(Stdio::null());
+        match trial.mutant {
+            Some(name) => command.env(MUTANT_VARIABLE, name),
+            None => command.env_remove(MUTANT_VARIABLE),
+        };
+        let crash = |text| Some(Failure { kind: "crash".to_owned(), text });
+        let output = match command.output() {
+            Ok(output) => output,
+            Err(error) => return crash(format!("the simulator did not start: {error}")),
+        };
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let line = printed.lines().next().unwrap_or_default();
+        match line.split_once(' ') {
+            Some((kind, text)) => Some(Failure { kind: kind.to_owned(), text: text.to_owned() }),
+            None if line == CLEAN && output.status.success() => None,
+            None => crash(format!("the simulator ended without a verdict ({})", output.status)),
+        }
     }
+}
+
+/// The line by which a process tells [`MutantBuild::run`] how its seed has ended.
+pub fn verdict(failed: Option<&Failed>) -> String {
+    failed.map_or(CLEAN.to_owned(), |failed| format!("{} {failed}", failed.kind()))
 }
 
 /// The prefix of a replay command that selects this process's mutant. It is empty if there is none.

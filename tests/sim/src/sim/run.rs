@@ -55,6 +55,22 @@ pub enum Failed {
     Hung(Duration),
 }
 
+impl Failed {
+    /// The violated property, `panic:` and the file that panicked, or `hang`.
+    pub fn kind(&self) -> String {
+        match self {
+            Self::RunError(RunError::Safety(violation) | RunError::Liveness(violation)) => {
+                violation.property.to_owned()
+            }
+            Self::Panic { text, .. } => {
+                let place = text.trim_start_matches("panicked at ");
+                format!("panic:{}", place.split([':', ' ']).next().unwrap_or_default())
+            }
+            Self::Hung(_) => "hang".to_owned(),
+        }
+    }
+}
+
 impl fmt::Display for Failed {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

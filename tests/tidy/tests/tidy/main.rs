@@ -5,6 +5,7 @@ mod dependencies;
 mod documents;
 mod features;
 mod layers;
+mod mutants;
 mod single;
 mod source;
 mod test_layout;
