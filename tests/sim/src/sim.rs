@@ -20,6 +20,7 @@ pub mod client;
 mod coordinated;
 pub mod core;
 mod corruption;
+pub mod coverage;
 mod crash_images;
 mod faults;
 pub mod figures;

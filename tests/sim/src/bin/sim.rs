@@ -11,6 +11,7 @@ use clap::Parser;
 use tidemark_sim::sim::{
     batch::{Batch, threads_or_default},
     bucket::has_bucket,
+    coverage,
     figures::Figures,
     mutants::{
         self, MutantBuild,
@@ -65,6 +66,9 @@ struct Args {
     #[arg(long, value_name = "NAME", num_args = 0..)]
     #[arg(conflicts_with_all = ["seed", "minutes", "bucket", "damage", "mirror", "queues"])]
     bugs: Option<Vec<String>>,
+    /// Fail unless every rare situation with a coverage mark has occurred. This needs hundreds of seeds.
+    #[arg(long, conflicts_with_all = ["seed", "bucket", "damage", "bugs"])]
+    coverage: bool,
     /// Continue after a failure, and list all seeds that fail.
     #[arg(long)]
     keep_going: bool,
@@ -184,7 +188,12 @@ fn conclude(args: &Args, options: &Options, total: &Total, took: Duration) -> Ex
     for (seed, failed) in &total.failed {
         println!("seed {seed}: {failed}\n  {}", replay(*seed, options));
     }
-    exit_code(total.failed.is_empty())
+    let missing =
+        if args.coverage { coverage::missing(options, &total.figures) } else { Vec::new() };
+    if !missing.is_empty() {
+        println!("coverage marks that never occurred: {}", missing.join(", "));
+    }
+    exit_code(total.failed.is_empty() && missing.is_empty())
 }
 
 fn exit_code(has_passed: bool) -> ExitCode {

@@ -20,6 +20,7 @@ use super::{
         streams::StreamsMember, transactor::Transactor,
     },
     core::{Core, Event, FaultStep, JoinFault, MS, Micros},
+    coverage,
     faults::QuorumStep,
     network::{Address, Delivery, Network},
     node::{Input, Node, NodeTimer, root},
@@ -402,6 +403,9 @@ impl World {
             let observed = Observed::of(id, &replica, &followers);
             let partition = observed.partition;
             let before = self.model.replicas.get(&(id, partition));
+            if let Some(before) = before {
+                coverage::note_replica(before, &observed, &mut self.core.figures);
+            }
             has_truncated |= before.is_some_and(|it| observed.log_end_offset < it.end());
             // The journal may still have entries of a deleted log with this name.
             is_first_flush |=

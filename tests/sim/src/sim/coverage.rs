@@ -1,0 +1,159 @@
+//! Coverage marks: the rare situations that a long run must reach. Without them, a change of the
+//! product or of the faults could leave an oracle with nothing to check, and every seed would pass.
+//!
+//! A mark is the name of a count in [`Figures`]: of a fault, a check, or something that happened.
+
+use super::{figures::Figures, run::Options};
+use crate::oracle::{Observed, ReplicaState};
+
+/// The marks of runs with one cluster.
+const CLUSTER: &[&str] = &[
+    // Replication and elections.
+    "commits while a replica joins",
+    "elections of eligible replicas",
+    "elections of last leaders",
+    "ISR changes overtaken",
+    "leader killed after a trim",
+    "leaders below their minimum ISR",
+    "leaders that missed an epoch",
+    "leaders with inherited uncommitted records",
+    "messages corrupted",
+    "messages overtaken by a new connection",
+    "partitions created while replicas are down",
+    "started over",
+    "started over behind removals",
+    "truncations of flushed records",
+    "unclean election",
+    "wiped on joining",
+    // Disks and recovery.
+    "crash images",
+    "crash midway",
+    "journals replayed",
+    "kill images",
+    "operations refused by a full disk",
+    "pages torn",
+    "records lost in a restart",
+    "syncs failed",
+    // Damage and repair.
+    "a segment was repaired",
+    "blackouts with a node that stays away",
+    "corrupt journals found",
+    "corruption found by compaction",
+    "corruption found by the scrubber",
+    "health of damaged brokers",
+    "leaders corrupted under their page cache",
+    "old snapshot",
+    "reads past corruption",
+    "several replicas corrupted",
+    "truncations of damaged replicas",
+    "volume missing",
+    // The controllers.
+    "balancer moves",
+    "controllers fenced after a recovery",
+    "failovers with preferred racks",
+    "feature level raised",
+    "lost quorum",
+    "voters replaced",
+    // Groups, transactions and schemas.
+    "commits in a former generation",
+    "copies compared",
+    "first batches pipelined",
+    "heartbeats of Streams members overtaken",
+    "joins of members overtaken",
+    "leader killed before a marker",
+    "logs with removed markers",
+    "registry's coordinator cut off",
+    // The bucket.
+    "backups after a forced recovery",
+    "buckets without garbage",
+    "nodes with another store",
+    "offloaded producers",
+    "reads from the bucket",
+    "recoveries without the store",
+    "restored group offsets",
+    "schemas registered after a restore",
+    "syncs after the loss of an object",
+    "topics that outlive their source",
+];
+
+const MIRROR: &[&str] = &[
+    "copies stopped",
+    "fail-backs",
+    "forced promotions",
+    "mirrored ACLs",
+    "mirrored schemas",
+    "planned promotions",
+    "producers that survived a promotion",
+    "source re-created",
+    "source trimmed",
+    "source truncated",
+];
+
+const QUEUES: &[&str] = &[
+    "dead letters",
+    "dead-letter topic deleted",
+    "queue leader deposed",
+    "queue reset",
+    "queue trimmed",
+    "redriven letters",
+    "responses to queue writes lost",
+    "skips",
+];
+
+/// The marks of this kind of run that have not occurred.
+pub fn missing(options: &Options, figures: &Figures) -> Vec<&'static str> {
+    let marks = match options {
+        Options { mirror: true, .. } => MIRROR,
+        Options { queues: true, .. } => QUEUES,
+        _ => CLUSTER,
+    };
+    let counts = [&figures.faults, &figures.happened, &figures.checks];
+    marks.iter().copied().filter(|mark| counts.iter().all(|it| !it.contains_key(mark))).collect()
+}
+
+/// Counts the rare situations that a step has put a replica in.
+pub(super) fn note_replica(before: &ReplicaState, seen: &Observed, figures: &mut Figures) {
+    let mut note = |what, has_happened: bool| figures.happened_times(what, has_happened.into());
+    if !before.is_running {
+        return note("records lost in a restart", seen.log_end_offset < before.end());
+    }
+    note("truncations of flushed records", seen.log_end_offset < before.flushed);
+    let Some(led) = &seen.led else { return };
+    let Some(led_before) = &before.led else {
+        let has_uncommitted = seen.high_watermark < before.end();
+        return note("leaders with inherited uncommitted records", has_uncommitted);
+    };
+    note("leaders that missed an epoch", led.epoch > led_before.epoch + 1);
+    let has_shrunk = led.isr.len() < led_before.isr.len();
+    note("leaders below their minimum ISR", has_shrunk && led.isr.len() < led.min_insync_replicas);
+    let has_committed = seen.high_watermark > before.high_watermark;
+    note("commits while a replica joins", has_committed && seen.joiner().is_some());
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_tidy::repository::{read, tracked_in};
+
+    use super::*;
+
+    #[test]
+    fn a_mark_is_missing_until_it_is_counted() {
+        let (options, mut figures) =
+            (Options { queues: true, ..Options::default() }, Figures::default());
+        figures.happened_times("skips", 0);
+        assert_eq!(missing(&options, &figures), QUEUES);
+        figures.happened("skips");
+        assert_eq!(missing(&options, &figures).len(), QUEUES.len() - 1);
+    }
+
+    /// Otherwise only the next long run would notice that a count was renamed.
+    #[test]
+    fn every_mark_is_counted_somewhere() {
+        let files = ["tests/sim/src/", "broker/src/"].map(|folder| tracked_in(folder, ".rs"));
+        let source: String = files.iter().flatten().map(|path| read(path)).collect();
+        for mark in [CLUSTER, MIRROR, QUEUES].concat() {
+            let uses = source.matches(&format!("\"{mark}\"")).count();
+            assert!(uses > 1, "nothing counts the mark `{mark}`");
+        }
+    }
+}
