@@ -7,6 +7,7 @@
 
 #![expect(clippy::ref_option, unreachable_pub, reason = "oracles borrow fields of the model")]
 
+mod appends;
 mod atomicity;
 mod bounds;
 pub mod bucket;
@@ -59,6 +60,7 @@ mod watermark;
 use std::fmt;
 
 pub use self::{
+    appends::CommittedBatch,
     committed_offsets::CommittedOffsets,
     compaction::keeps_removals_us,
     crash_image::Recovered,

@@ -39,6 +39,7 @@ mod queues;
 mod registry;
 pub mod run;
 mod scripts;
+pub mod segments;
 pub mod shape;
 mod streams;
 pub mod timers;

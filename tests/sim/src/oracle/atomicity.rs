@@ -3,7 +3,7 @@
 //! when all markers are committed.
 
 use tidemark_coordinator::producer_state::Marker;
-use tidemark_protocol::{Offset, TopicPartition, batch::BatchHeader};
+use tidemark_protocol::{TopicPartition, batch::BatchHeader};
 
 use super::{
     Verdict, require,
@@ -24,7 +24,7 @@ pub(super) fn check_decision(
 
 pub(super) fn check_marker(
     coordinated: &Coordinated,
-    (committed, forgets): (&Committed, bool),
+    committed: &Committed,
     partition: TopicPartition,
     header: &BatchHeader,
     marker: Marker,
@@ -40,9 +40,11 @@ pub(super) fn check_marker(
             "{partition}: {marker:?} of {epoch:?} at {at} contradicts the decision {decision:?}"
         )
     })?;
-    // If retention or offloading has removed the first marker and all state of its producer, a
-    // coordinator that missed the response writes the marker again. That is harmless, because the
-    // producer has no open transaction in the partition.
+    // If retention, offloading or compaction has removed the first marker and all state of its
+    // producer, a coordinator that missed the response writes the marker again. That is harmless,
+    // because the producer has no open transaction in the partition.
+    let known = committed.known(header.producer_id);
+    let forgets = known.is_none_or(|producer| producer.last_offset < committed.compacted_end);
     let before =
         committed.markers.get(&epoch).filter(|before| !forgets || **before != marker.commit);
     require(before.is_none(), "S18", || {
@@ -54,18 +56,15 @@ pub(super) fn check_complete(
     scan: &Scan,
     id: &str,
     epoch: Epoch,
-    committed_end: &impl Fn(TopicPartition) -> Option<Offset>,
+    is_intact: &impl Fn(TopicPartition) -> bool,
 ) -> Verdict {
     let Some(decision) = scan.coordinated.decisions.get(&epoch) else { return Ok(()) };
     let has_marker = |partition: &TopicPartition| {
         let committed = scan.partitions.get(partition);
         committed.is_some_and(|committed| committed.markers.contains_key(&epoch))
     };
-    // A partition that has not been scanned completely may still have the marker.
-    let has_gap = |id| scan.partitions.get(&id).is_some_and(|it| !it.gaps.is_empty());
-    let is_read = |id| !has_gap(id) && committed_end(id).is_some_and(|end| scan.end(id) >= end);
     let mut partitions = decision.partitions.iter();
-    let missing = partitions.find(|partition| !has_marker(partition) && is_read(**partition));
+    let missing = partitions.find(|partition| !has_marker(partition) && is_intact(**partition));
     require(missing.is_none(), "S18", || {
         format!("{id} in {epoch:?} is complete, but {missing:?} has no marker")
     })

@@ -1,23 +1,30 @@
 //! S1, committed records never change: once a leader's high watermark has passed a record, it stays
 //! the same under every later leader.
 
-use super::{Model, Observed, ReplicaKey, Verdict, violation};
+use super::{Model, Observed, ReplicaKey, Verdict, require};
 
 /// Records everything that a leader's high watermark has newly passed as committed.
 pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Verdict {
     let (node, partition) = key;
-    let replica = &model.replicas[&key];
-    let committed_log = model.committed_logs.entry(partition).or_default();
-    while committed_log.end() < seen.high_watermark {
-        let at = committed_log.end();
-        if at >= replica.end() {
-            let text = format!(
-                "node {node} commits {partition} to {} but has no record at {at}",
-                seen.high_watermark
-            );
-            return Err(violation("S1", text));
+    let is_guaranteed =
+        !model.may_have_lost_data(partition) && model.metadata.partition(partition).is_some();
+    let Model { replicas, committed_logs, appends, .. } = model;
+    let (replica, committed_log) = (&replicas[&key], committed_logs.entry(partition).or_default());
+    for at in committed_log.end()..seen.high_watermark {
+        require(at < replica.end(), "S1", || {
+            let watermark = seen.high_watermark;
+            format!("node {node} commits {partition} to {watermark} but has no record at {at}")
+        })?;
+        // The leader's copy may be damaged.
+        let mut in_sync = seen.led.iter().flat_map(|led| &led.maximal_isr);
+        let mark = in_sync.find_map(|id| replicas.get(&(*id, partition))?.mark(at));
+        require(mark.is_some() || !is_guaranteed, "S6", || {
+            format!("node {node} commits {at} of {partition}, which no replica in sync can read")
+        })?;
+        committed_log.push(mark);
+        if let Some(mark) = mark.filter(|_| is_guaranteed) {
+            appends.commit(partition, at, mark);
         }
-        committed_log.push(replica.mark(at));
     }
     Ok(())
 }

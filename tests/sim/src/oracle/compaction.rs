@@ -36,8 +36,6 @@ pub(super) struct FullHistory {
     last: BTreeMap<Vec<u8>, Last>,
     groups: GroupLoader,
     transactions: TransactionLoader,
-    /// Whether some records could not be read.
-    pub(super) has_gap: bool,
 }
 
 /// The kind of records in a log, which determines how they are replayed.

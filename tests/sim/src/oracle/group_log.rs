@@ -68,15 +68,13 @@ pub(super) struct GroupLog {
     pending: BTreeMap<(i64, OfGroup), Pending>,
     fences: BTreeMap<i64, ProducerFence>,
     leaving: Leaving,
-    /// Whether some records could not be read, which makes the checks unreliable.
-    pub(super) has_gap: bool,
 }
 
 impl GroupLog {
     /// Whether a transaction is open or has pending offsets.
     pub(super) fn is_open(&self) -> bool {
         let is_open = self.fences.values().any(|fence| fence.is_open);
-        !self.has_gap && (is_open || !self.pending.is_empty())
+        is_open || !self.pending.is_empty()
     }
 
     /// Processes the next record of the log.

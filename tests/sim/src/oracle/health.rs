@@ -5,11 +5,12 @@
 use std::{collections::BTreeMap, path::Path};
 
 use tidemark_protocol::Offset;
-use tidemark_storage::disk::Disk as _;
+use tidemark_storage::disk::SimDisk;
 
 use super::{ReplicaKey, Verdict, require};
 use crate::sim::{
     core::{Micros, SECOND},
+    segments::{Segment, segments},
     world::World,
 };
 
@@ -37,23 +38,31 @@ pub fn check(world: &mut World) -> Verdict {
 }
 
 /// Whether the broker reports its damage. Returns `None` unless the replica is in sync, and its
-/// broker has quarantined offsets, or has had a read error in a log that has never had a quarantine.
+/// broker has quarantined offsets, or has had a read error in the bytes of a live batch.
 fn is_reported(world: &World, (id, partition): ReplicaKey) -> Option<bool> {
     let node = &world.nodes[&id];
     let broker = &node.process().filter(|_| !node.is_paused())?.broker;
     world.model.metadata.partition(partition).filter(|it| it.isr.contains(&id))?;
     let dir = world.log_dir(partition)?;
-    let mut files = node.disk.list(&dir).ok()?.into_iter().map(|entry| dir.join(entry.name));
     let log_start = world.model.replicas.get(&(id, partition))?.start;
-    // Bad sectors outside the log's records are no damage. A read passes over the deleted records of its
-    // segment, and the repair of a quarantine may leave them behind the end of a segment.
-    let has_failed_read = world.shape.survives_damage
-        && !node.disk.exists(&dir.join("quarantine")).ok()?
-        && files.any(|it| segment_base(&it) >= Some(log_start) && node.disk.has_failed_read(&it));
-    (has_failed_read || broker.damaged_from(partition).is_some()).then(|| broker.reports_damage())
+    let has_detected =
+        broker.damaged_from(partition).is_some() || has_failed_read(&node.disk, &dir, log_start);
+    has_detected.then(|| broker.reports_damage())
 }
 
-/// The first offset of a segment. `None` for any other file.
-fn segment_base(path: &Path) -> Option<Offset> {
-    path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok()
+/// Whether a read has failed on the bytes of a batch from `log_start` on. Bad sectors elsewhere are
+/// no damage: a read passes over the deleted batches of its segment, and a repair may leave bad
+/// sectors behind the end of a segment.
+fn has_failed_read(disk: &SimDisk, dir: &Path, log_start: Offset) -> bool {
+    let is_hit = |segment: &Segment| {
+        let failed = disk.failed_reads(&segment.path);
+        !failed.is_empty()
+            && segment.batches(disk).iter().any(|batch| {
+                batch.header.next_offset() > log_start
+                    && failed
+                        .iter()
+                        .any(|it| it.start < batch.bytes.end && batch.bytes.start < it.end)
+            })
+    };
+    segments(disk, dir).iter().any(is_hit)
 }

@@ -18,9 +18,11 @@ pub(super) fn check(
     partition: TopicPartition,
     header: &BatchHeader,
 ) -> Verdict {
-    // A range that could not be scanned may contain later batches of the producer.
-    let read_from = committed.gaps.iter().map(|gap| gap.end).max().unwrap_or(0);
-    let known = committed.known(header.producer_id).filter(|it| it.last_offset >= read_from);
+    let known = if header.is_transactional() {
+        committed.known(header.producer_id)
+    } else {
+        committed.known_idempotent(header.producer_id)
+    };
     let next = known.map_or(header.base_sequence, |producer| {
         let same_epoch = producer.epoch == header.producer_epoch;
         producer.next_sequence.filter(|_| same_epoch).unwrap_or(0)
@@ -36,19 +38,12 @@ pub(super) fn check(
 pub(super) fn check_acknowledged(scan: &Scan, written: &Written) -> Verdict {
     let Written { partition, number, offset } = *written;
     let epoch = (number.producer.producer_id, number.producer.epoch);
-    if scan.end(partition) <= offset {
-        // The leader could not read the partition to its end.
-        return Ok(());
-    }
     let committed = scan.partitions.get(&partition);
-    if committed.is_some_and(|it| it.gaps.iter().any(|gap| gap.contains(&offset))) {
-        return Ok(());
-    }
     let at = committed.and_then(|it| it.numbers.get(&(epoch, number.sequence)));
     require(at == Some(&offset), "S16", || {
         format!("{partition}: {number:?} is acknowledged at {offset}; it is committed at {at:?}")
     })?;
-    let has_first = |it: &Committed| !it.gaps.is_empty() || it.numbers.contains_key(&(epoch, 0));
+    let has_first = |it: &Committed| it.numbers.contains_key(&(epoch, 0));
     require(committed.is_some_and(has_first), "S16", || {
         format!("{partition}: {number:?} has overtaken the first batch of its producer epoch")
     })

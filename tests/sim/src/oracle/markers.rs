@@ -16,13 +16,30 @@ use super::{
     scan::{Committed, marker},
 };
 
+/// The first and the last offset of a transaction's records in one partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Span {
+    pub(super) first: Offset,
+    pub(super) last: Offset,
+}
+
 /// A committed marker.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ended {
-    /// The first offset of the marker's transaction in this partition, or `None` if it has no
-    /// records here.
-    pub(super) first_offset: Option<Offset>,
+    /// `None` if its transaction has no records in this partition.
+    pub(super) span: Option<Span>,
     pub(super) commit: bool,
+}
+
+/// What a replica that serves consumers would tell them.
+#[derive(Debug)]
+pub struct Served {
+    pub key: ReplicaKey,
+    /// From the local log start to the high watermark.
+    pub offsets: Range<Offset>,
+    pub stable: StablePart,
+    /// Whether the broker knows that this log is damaged.
+    pub knows_damage: bool,
 }
 
 /// The committed part of a replica's log.
@@ -81,11 +98,49 @@ pub(super) fn check(committed: &Committed, replica: &Replica) -> Verdict {
             format!("node {node} has consumers skip {skipped:?}; {at} of {partition} is {ended:?}")
         })?;
     }
-    let watermark = replica.high_watermark;
+    check_not_held_back(committed, replica.key, replica.high_watermark, &replica.stable)
+}
+
+/// Checks a replica without reading its log, which is cheap enough to be done all the time.
+pub(super) fn check_served(
+    committed: &Committed,
+    served: &Served,
+    is_readable: impl Fn(Offset) -> bool,
+) -> Verdict {
+    let Served { key: key @ (node, partition), offsets, stable, knows_damage } = served;
+    // A damaged marker leaves its transaction undecided until the repair.
+    if !knows_damage {
+        check_not_held_back(committed, *key, offsets.end, stable)?;
+    }
+    let listed =
+        stable.aborted.iter().map(|it| ((it.producer_id, it.last_offset), it.first_offset));
+    let listed: BTreeMap<_, _> = listed.collect();
+    // `check` covers the compacted part.
+    let shown = offsets.start.max(committed.compacted_end)..stable.last_stable_offset;
+    for (&(id, _), ended) in &committed.ended {
+        let bounds = ended.span.iter().flat_map(|span| [span.first, span.last]);
+        for at in bounds.filter(|at| shown.contains(at)) {
+            let next = listed.range((id, at)..=(id, Offset::MAX)).next();
+            let is_skipped = next.is_some_and(|(_, first)| *first <= at);
+            require(is_skipped != ended.commit || !is_readable(at), "S29", || {
+                format!("node {node} has consumers skip {next:?}; {at} of {partition} is {ended:?}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn check_not_held_back(
+    committed: &Committed,
+    (node, partition): ReplicaKey,
+    watermark: Offset,
+    told: &StablePart,
+) -> Verdict {
     let undecided = committed.ended.iter().filter(|((_, marker), _)| *marker >= watermark);
-    let starts = undecided.filter_map(|(_, ended)| ended.first_offset);
-    let stable = starts.chain(committed.open.values().copied()).fold(watermark, Offset::min);
-    let shown = replica.stable.last_stable_offset;
+    let spans =
+        undecided.filter_map(|(_, ended)| ended.span).chain(committed.open.values().copied());
+    let stable = spans.map(|span| span.first).fold(watermark, Offset::min);
+    let shown = told.last_stable_offset;
     require(shown >= stable, "S29", || {
         format!(
             "node {node} has a transaction open at {shown} of {partition}, none is below {stable}"

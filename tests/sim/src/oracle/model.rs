@@ -14,8 +14,9 @@ use tidemark_protocol::{BrokerId, LeaderEpoch, NodeId, Offset, TopicPartition};
 use tidemark_replication::FollowerStatus;
 
 use super::{
-    Claims, CommittedOffsets, Generations, GroupDeliveries, Verdict, bounds,
-    candidate_completeness, commit_immutable,
+    Claims, CommittedOffsets, Generations, GroupDeliveries, Verdict,
+    appends::Appends,
+    bounds, candidate_completeness, commit_immutable,
     deletions::{self, Trims},
     epochs, leader_completeness, log_matching,
     marks::Held,
@@ -181,8 +182,8 @@ impl ReplicaState {
 /// The committed records of one partition.
 #[derive(Clone, Debug, Default)]
 pub struct CommittedLog {
-    /// The fingerprint of each record, or `None` if the leader could not read it when it was
-    /// committed.
+    /// The fingerprint of each record, or `None` if no replica could read it when it was
+    /// committed. Only a partition that may have lost data has such records.
     marks: Vec<Option<Mark>>,
 }
 
@@ -241,6 +242,7 @@ pub struct Model {
     pub unclean: BTreeSet<TopicPartition>,
     pub trims: Trims,
     pub(super) unreported: super::health::Unreported,
+    pub appends: Appends,
     /// The committed records, decoded.
     pub scan: Scan,
     /// How far any replica of a partition has been compacted, or is about to be. Below that offset
@@ -311,6 +313,7 @@ impl Model {
     ) -> Verdict {
         let (node, partition) = key;
         let start = seen.log_start_offset;
+        self.appends.record(partition, readable.clone(), self.committed_end(partition));
         let mut held = Held::read(readable, (start, seen.log_end_offset));
         self.trust(key, start, &mut held);
         let replica = &self.replicas[&key];
@@ -376,7 +379,9 @@ impl Model {
         let from = replica.end();
         if seen.log_end_offset > from {
             let end = seen.log_end_offset;
-            let mut held = Held::read(read(from, end), (from, end));
+            let appended = read(from, end);
+            self.appends.record(key.1, appended.clone(), self.committed_end(key.1));
+            let mut held = Held::read(appended, (from, end));
             self.trust(key, from, &mut held);
             let replica = &self.replicas[&key];
             epochs::check_appended(key, replica, &held.marks)?;
@@ -393,17 +398,13 @@ impl Model {
     }
 
     /// Replaces records that compaction may have removed or merged with the committed ones. It uses
-    /// the replica's earlier records instead if committed records may have been lost, or if the
-    /// committed record is unknown because the leader's copy counted as corrupt at the commit.
+    /// the replica's earlier records instead if committed records may have been lost.
     pub(super) fn trust(&self, key: ReplicaKey, from: Offset, held: &mut Held) {
         let Some(committed_log) = self.committed_logs.get(&key.1) else { return };
         let Some(&until) = self.compacted.get(&key.1) else { return };
         let earlier = |offset| self.replicas.get(&key)?.mark(offset);
         let committed = 0..until.min(committed_log.end());
-        held.trust(
-            from,
-            committed.map(|offset| committed_log.mark(offset).or_else(|| earlier(offset))),
-        );
+        held.trust(from, committed.map(|offset| committed_log.mark(offset)));
         if self.may_have_lost_data(key.1) {
             held.trust(from, (0..until).map(earlier));
         }

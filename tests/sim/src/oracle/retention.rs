@@ -19,7 +19,7 @@ pub fn check(model: &Model, (node, partition): ReplicaKey, start: Offset) -> Ver
         )
     })?;
     if model.scan.end(partition) < committed {
-        // Records that have not been scanned yet may have ended the transaction.
+        // The scan has stopped, because the log of the transaction coordinators may have lost data.
         return Ok(());
     }
     let decided = model.scan.decided_end(partition);

@@ -2,10 +2,7 @@
 //! transaction properties need: sequence numbers, open transactions and outcomes. The sibling
 //! modules check the properties.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidemark_broker::simulation::ToldEnded;
@@ -16,7 +13,7 @@ use tidemark_coordinator::{
 };
 use tidemark_protocol::{
     Offset, TopicId, TopicPartition,
-    batch::{Batch, BatchHeader, batches},
+    batch::{Batch, BatchHeader},
 };
 
 use super::{
@@ -25,8 +22,8 @@ use super::{
     exactly_once::ExactlyOnce,
     group_log::{Effect, GroupLog, RecordContext},
     idempotence,
-    markers::{self, Ended, Replica},
-    producer_fencing, stable_offset, verified, violation,
+    markers::{self, Ended, Replica, Served, Span},
+    producer_fencing, require, stable_offset, verified, violation,
 };
 use crate::sim::{client::Written, core::Micros};
 
@@ -49,17 +46,22 @@ pub(super) struct Committed {
     /// The highest log start offset of any replica. A replica that was added after that deletion
     /// knows no older producers.
     start: Offset,
+    /// Offloaded records are not deleted, so this may be below `start`.
+    deleted_end: Offset,
+    /// The exemption for bug M10: a replica may have lost the `summary` file that had the producers
+    /// below this offset. It does not apply to records on local disks.
+    lost_summary_end: Offset,
+    /// How far any replica has been compacted.
+    pub(super) compacted_end: Offset,
     pub(super) producers: BTreeMap<i64, Producer>,
     /// The offset of each batch, by producer and sequence number.
     pub(super) numbers: BTreeMap<(Epoch, i32), Offset>,
-    /// First offsets of transactions that have not ended, by producer.
-    pub(super) open: BTreeMap<i64, Offset>,
+    /// The batches of transactions that have not ended, by producer.
+    pub(super) open: BTreeMap<i64, Span>,
     /// The outcome of each ended transaction, by the epoch of its marker. True means committed.
     pub(super) markers: BTreeMap<Epoch, bool>,
     /// The markers, by producer id and offset.
     pub(super) ended: BTreeMap<(i64, Offset), Ended>,
-    /// The offsets that could not be read, or only after their compaction.
-    pub(super) gaps: Vec<Range<Offset>>,
     /// The coordinator epoch that ended each producer's last transaction, and when its commit was
     /// seen.
     pub(super) coordinators: BTreeMap<i64, (i32, Micros)>,
@@ -93,8 +95,6 @@ pub struct Scan {
     groups: BTreeMap<TopicPartition, GroupLog>,
     /// The full history of each partition of a compacted topic.
     whole: BTreeMap<TopicPartition, FullHistory>,
-    /// Whether a decision of a transaction coordinator could not be read.
-    pub is_blind: bool,
     pub exactly_once: ExactlyOnce,
     pub now_us: Micros,
 }
@@ -115,13 +115,32 @@ impl Scan {
         committed.start = committed.start.max(start);
     }
 
+    /// Records that the records below `end` may have been deleted, and not only offloaded.
+    pub fn deleted(&mut self, partition: TopicPartition, end: Offset) {
+        let committed = self.partitions.entry(partition).or_default();
+        committed.deleted_end = committed.deleted_end.max(end);
+    }
+
+    /// Records that a replica is compacting the records below `end`.
+    pub fn compacted(&mut self, partition: TopicPartition, end: Offset) {
+        let committed = self.partitions.entry(partition).or_default();
+        committed.compacted_end = committed.compacted_end.max(end);
+    }
+
+    /// Exempts bug M10: a replica's `summary` file is damaged, so it forgets those of the present
+    /// producers whose records are offloaded.
+    pub fn exempt_m10(&mut self, partition: TopicPartition) {
+        let committed = self.partitions.entry(partition).or_default();
+        committed.lost_summary_end = committed.end;
+    }
+
     /// The offset up to which a partition has been scanned.
     pub fn end(&self, partition: TopicPartition) -> Offset {
         self.partitions.get(&partition).map_or(0, |committed| committed.end)
     }
 
     /// The last stable offset of the scanned part of a partition.
-    pub(super) fn decided_end(&self, partition: TopicPartition) -> Option<Offset> {
+    pub fn decided_end(&self, partition: TopicPartition) -> Option<Offset> {
         self.partitions.get(&partition).map(Committed::last_stable_offset)
     }
 
@@ -129,55 +148,26 @@ impl Scan {
         self.partitions.get(&partition).is_some_and(|committed| !committed.open.is_empty())
     }
 
-    /// Processes newly committed records, up to `end`.
-    pub fn take(&mut self, partition: TopicPartition, bytes: &Bytes, end: Offset) -> Verdict {
-        for batch in batches(bytes.clone()) {
-            let batch = batch.map_err(|error| violation("S25", format!("{partition}: {error}")))?;
-            let committed = self.partitions.entry(partition).or_default();
-            if batch.header.next_offset() > end || batch.header.base_offset < committed.end {
-                continue;
-            }
-            let is_gap = batch.header.base_offset > committed.end;
-            committed.gaps.extend(is_gap.then_some(committed.end..batch.header.base_offset));
-            committed.end = batch.header.next_offset();
-            if is_gap {
-                // The gap may contain their markers.
-                committed.open.clear();
-                self.missed(partition);
-            }
-            if batch.header.producer_id >= 0 {
-                self.produced(partition, &batch)?;
-            } else if Some(partition.topic_id) == self.topics.groups {
-                self.grouped(partition, &batch)?;
-            }
-            if Some(partition.topic_id) == self.topics.keyed {
-                self.keyed(partition, &batch)?;
-            }
+    /// Processes the next committed batch of a partition.
+    pub fn take(&mut self, partition: TopicPartition, batch: &Batch) -> Verdict {
+        self.advance(partition, &batch.header)?;
+        if batch.header.producer_id >= 0 {
+            self.produced(partition, batch)?;
+        } else if Some(partition.topic_id) == self.topics.groups {
+            self.grouped(partition, batch)?;
+        }
+        if Some(partition.topic_id) == self.topics.keyed {
+            self.keyed(partition, batch)?;
         }
         Ok(())
     }
 
-    /// Records that the batches from the scan's position up to `end` may lack records. Other
-    /// partitions wait for the transaction log, and can be compacted while that has no leader.
-    pub fn compacted_until(&mut self, partition: TopicPartition, end: Offset) {
+    fn advance(&mut self, partition: TopicPartition, header: &BatchHeader) -> Verdict {
         let committed = self.partitions.entry(partition).or_default();
-        committed.gaps.push(committed.end..end);
-        self.missed(partition);
-    }
-
-    /// Disables the checks that depend on records that were damaged or deleted before the scan
-    /// could read them.
-    fn missed(&mut self, partition: TopicPartition) {
-        let Roles { groups, ledger, copies, keyed } = self.topics;
-        if [groups, ledger, copies].contains(&Some(partition.topic_id)) {
-            self.exactly_once.is_off = true;
-        }
-        if groups == Some(partition.topic_id) {
-            self.groups.entry(partition).or_default().has_gap = true;
-        }
-        if [groups, keyed].contains(&Some(partition.topic_id)) {
-            self.whole.entry(partition).or_default().has_gap = true;
-        }
+        let end = std::mem::replace(&mut committed.end, header.next_offset());
+        require(header.base_offset == end, "S1", || {
+            format!("{partition}: the committed batch after {end} begins at {}", header.base_offset)
+        })
     }
 
     /// Processes user records in a compacted topic.
@@ -201,9 +191,6 @@ impl Scan {
             violation("S22", format!("{partition}: records do not decode: {error}"))
         })?;
         let log = self.groups.entry(partition).or_default();
-        if log.has_gap {
-            return Ok(());
-        }
         let whole = self.whole.entry(partition).or_default();
         whole.ends_at(batch.header.next_offset());
         for record in records {
@@ -233,10 +220,7 @@ impl Scan {
             let marker = marker(batch).ok_or_else(|| {
                 violation("S18", format!("{partition}: {} is not a marker", header.base_offset))
             })?;
-            let forgets = Some(partition.topic_id) == self.topics.copies
-                || committed.known(header.producer_id).is_none();
-            let committed_by = (&*committed, forgets);
-            atomicity::check_marker(&self.coordinated, committed_by, partition, header, marker)?;
+            atomicity::check_marker(&self.coordinated, committed, partition, header, marker)?;
             committed.ended(header, marker.commit);
             let coordinator = (marker.coordinator_epoch, self.now_us);
             committed.coordinators.insert(header.producer_id, coordinator);
@@ -260,38 +244,26 @@ impl Scan {
         Ok(())
     }
 
-    /// Processes the records of a transaction coordinator. `committed_end` returns the committed
-    /// end offset of a partition that still exists.
+    /// Processes the next committed batch of a transaction coordinator. `is_intact` says whether a
+    /// partition still exists and has lost no data.
     pub fn take_coordinated(
         &mut self,
         partition: TopicPartition,
-        bytes: &Bytes,
-        end: Offset,
-        committed_end: impl Fn(TopicPartition) -> Option<Offset>,
+        batch: &Batch,
+        is_intact: impl Fn(TopicPartition) -> bool,
     ) -> Verdict {
-        for batch in batches(bytes.clone()) {
-            let batch = batch.map_err(|error| violation("S25", format!("{partition}: {error}")))?;
-            let committed = self.partitions.entry(partition).or_default();
-            if batch.header.next_offset() > end || batch.header.base_offset < committed.end {
-                continue;
-            }
-            let is_gap = batch.header.base_offset > committed.end;
-            self.is_blind |= is_gap;
-            committed.end = batch.header.next_offset();
+        self.advance(partition, &batch.header)?;
+        self.whole.entry(partition).or_default().ends_at(batch.header.next_offset());
+        let records = batch.records().map_err(|error| {
+            violation("S22", format!("{partition}: records do not decode: {error}"))
+        })?;
+        for record in records {
+            let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
+            let value = record.value.map(|value| value.to_vec());
+            let (at, record) = (record.offset, Record { key, value });
             let whole = self.whole.entry(partition).or_default();
-            whole.has_gap |= is_gap;
-            whole.ends_at(batch.header.next_offset());
-            let records = batch.records().map_err(|error| {
-                violation("S22", format!("{partition}: records do not decode: {error}"))
-            })?;
-            for record in records {
-                let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
-                let value = record.value.map(|value| value.to_vec());
-                let (at, record) = (record.offset, Record { key, value });
-                let whole = self.whole.entry(partition).or_default();
-                whole.take(at, &record, Kind::Transactions, self.now_us);
-                self.coordinated(&record, &committed_end)?;
-            }
+            whole.take(at, &record, Kind::Transactions, self.now_us);
+            self.coordinated(&record, &is_intact)?;
         }
         Ok(())
     }
@@ -299,7 +271,7 @@ impl Scan {
     fn coordinated(
         &mut self,
         record: &Record,
-        committed_end: &impl Fn(TopicPartition) -> Option<Offset>,
+        is_intact: &impl Fn(TopicPartition) -> bool,
     ) -> Verdict {
         if record.is_opening() {
             return Ok(());
@@ -309,7 +281,7 @@ impl Scan {
         let said = loader.replay(0, record).and_then(|()| loader.state());
         let said = said.map_err(|error| violation("S22", error.to_string()))?;
         for (id, transaction) in said {
-            self.decided(&id, &transaction, committed_end)?;
+            self.decided(&id, &transaction, is_intact)?;
         }
         Ok(())
     }
@@ -318,7 +290,7 @@ impl Scan {
         &mut self,
         id: &str,
         transaction: &Transaction,
-        committed_end: &impl Fn(TopicPartition) -> Option<Offset>,
+        is_intact: &impl Fn(TopicPartition) -> bool,
     ) -> Verdict {
         let epoch = (transaction.producer_id, transaction.producer_epoch);
         let processes = self.coordinated.processes.entry(id.to_owned()).or_default();
@@ -341,7 +313,7 @@ impl Scan {
             && is_complete
             && state.decision().is_some()
         {
-            atomicity::check_complete(self, id, of, committed_end)?;
+            atomicity::check_complete(self, id, of, is_intact)?;
         }
         Ok(())
     }
@@ -356,9 +328,9 @@ impl Scan {
         atomicity::check_told(&self.coordinated, producer, commit)
     }
 
-    /// The end offset of a compacted partition, if all of its records were scanned.
+    /// The end offset of a compacted partition.
     pub fn whole_end(&self, partition: TopicPartition) -> Option<Offset> {
-        self.whole.get(&partition).filter(|whole| !whole.has_gap).map(FullHistory::end)
+        self.whole.get(&partition).map(FullHistory::end)
     }
 
     /// Compares a replica of a compacted partition with all committed records.
@@ -380,12 +352,19 @@ impl Scan {
     /// Compares the transactions of a replica with the committed ones. Returns how many markers it
     /// has removed.
     pub fn compare_markers(&self, replica: &Replica) -> Result<usize, Violation> {
-        let committed = self.partitions.get(&replica.key.1);
-        let Some(committed) = committed.filter(|committed| committed.gaps.is_empty()) else {
-            return Ok(0);
-        };
+        let Some(committed) = self.partitions.get(&replica.key.1) else { return Ok(0) };
         markers::check(committed, replica)?;
         Ok(markers::count_removed(committed, replica))
+    }
+
+    /// The partitions that have had a transaction.
+    pub fn transactional(&self) -> impl Iterator<Item = TopicPartition> {
+        self.partitions.iter().filter(|(_, it)| !it.ended.is_empty()).map(|(id, _)| *id)
+    }
+
+    /// Compares what a replica would tell a `read_committed` consumer with the committed outcomes.
+    pub fn compare_served(&self, served: &Served, is_readable: impl Fn(Offset) -> bool) -> Verdict {
+        markers::check_served(&self.partitions[&served.key.1], served, is_readable)
     }
 
     /// Checks a partition leader's response that it has written a transaction's marker.
@@ -428,15 +407,22 @@ impl Scan {
 }
 
 impl Committed {
-    /// The state of a producer that every replica must know, because its last batch has not been
-    /// deleted.
+    /// The state of a producer that every replica must know, because its last batch is on every
+    /// disk.
     pub(super) fn known(&self, producer_id: i64) -> Option<&Producer> {
         self.producers.get(&producer_id).filter(|producer| producer.last_offset >= self.start)
     }
 
+    /// Like [`Self::known`], for a producer without transactions. It must also be known while its
+    /// last batch is offloaded.
+    pub(super) fn known_idempotent(&self, producer_id: i64) -> Option<&Producer> {
+        let from = self.deleted_end.max(self.lost_summary_end).min(self.start);
+        self.producers.get(&producer_id).filter(|producer| producer.last_offset >= from)
+    }
+
     /// The first offset of the oldest open transaction, or else the end offset.
     pub(super) fn last_stable_offset(&self) -> Offset {
-        self.open.values().copied().fold(self.end, Offset::min)
+        self.open.values().map(|span| span.first).fold(self.end, Offset::min)
     }
 
     fn written(&mut self, header: &BatchHeader) {
@@ -448,14 +434,15 @@ impl Committed {
         self.producers.insert(header.producer_id, producer);
         self.numbers.insert((epoch, header.base_sequence), header.base_offset);
         if header.is_transactional() {
-            self.open.entry(header.producer_id).or_insert(header.base_offset);
+            let span = Span { first: header.base_offset, last: last_offset };
+            self.open.entry(header.producer_id).or_insert(span).last = last_offset;
         }
     }
 
     fn ended(&mut self, header: &BatchHeader, commit: bool) {
         let epoch = (header.producer_id, header.producer_epoch);
-        let first_offset = self.open.remove(&header.producer_id);
-        self.ended.insert((header.producer_id, header.base_offset), Ended { first_offset, commit });
+        let span = self.open.remove(&header.producer_id);
+        self.ended.insert((header.producer_id, header.base_offset), Ended { span, commit });
         self.markers.insert(epoch, commit);
         let last_offset = header.last_offset();
         let producer = Producer { epoch: header.producer_epoch, next_sequence: None, last_offset };

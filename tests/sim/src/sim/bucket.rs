@@ -253,7 +253,7 @@ impl World {
 
     /// Passes the changes of a node's step to the bucket's oracles. Called before the scan.
     pub(super) fn observe_tiers(&mut self, id: NodeId) -> Verdict {
-        let Self { backup: Some(backup), model, core, nodes, unscanned, shape, .. } = self else {
+        let Self { backup: Some(backup), model, core, nodes, unscanned, .. } = self else {
             return Ok(());
         };
         let Some(broker) = nodes[&id].process().map(|process| &process.broker) else {
@@ -264,13 +264,13 @@ impl World {
             let stored = (&backup.chains, |name: &str| store.is_lost_unread(name));
             backup.tiers.follow(&model.metadata.image, stored, &mut core.figures)?;
         }
+        backup.tiers.archive(model)?;
         for partition in unscanned.iter() {
-            backup.tiers.archive(model, broker, (id, *partition));
+            backup.tiers.date(model, broker, (id, *partition));
         }
         let mut begun = model.begun.iter();
         begun.try_for_each(|(key, start)| backup.tiers.begun(model, broker, *key, *start))?;
-        // A damaged `summary` file loses the producers of offloaded records.
-        unscanned.iter().filter(|_| !shape.survives_damage).try_for_each(|partition| {
+        unscanned.iter().try_for_each(|partition| {
             backup.tiers.check_producers(model, (broker, (id, *partition)), &mut core.figures)
         })?;
         let offloading = std::mem::take(&mut backup.tiers.offloading);

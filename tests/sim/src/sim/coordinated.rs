@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tidemark_broker::simulation::Compacted;
 use tidemark_controller::Command;
-use tidemark_protocol::{NodeId, TopicPartition};
+use tidemark_protocol::{NodeId, Offset, TopicPartition, batch::BatchHeader, messages::Isolation};
 
 use super::{
     client::{
@@ -15,13 +15,12 @@ use super::{
         reader::Reader,
         transactor::Transactor,
     },
-    figures::Figures,
     node::Node,
     shape::{COPIES, GROUPS, KEYED, LEDGER, TRANSACTIONS, is_plain},
     world::{FIRST_CLASSIC, FIRST_COPIER, FIRST_MEMBER, FIRST_READER, FIRST_TRANSACTOR, World},
 };
 use crate::oracle::{
-    CommittedLog, Model, Roles, Verdict, deletions, keeps_removals_us, liveness, markers,
+    CommittedBatch, Model, Roles, Verdict, deletions, keeps_removals_us, liveness, markers,
     retention, violation,
 };
 
@@ -102,9 +101,14 @@ impl World {
         partitions.any(|partition| self.model.may_have_lost_data(partition))
     }
 
-    /// Whether the scan of the transaction log is behind its committed end.
-    fn is_behind(&self) -> bool {
-        is_behind(&self.model)
+    /// Whether a partition's batches are checked. Those of the coordinated topics can be checked
+    /// only against a complete log of the transaction coordinators.
+    fn is_scanned(&self, partition: TopicPartition) -> bool {
+        let is_coordinated = |name: &str| self.shape.coordinated.iter().any(|it| it.name == name);
+        self.model.metadata.image.topic_by_id(partition.topic_id).is_some_and(|topic| {
+            !(self.model.may_have_lost_data(partition)
+                || is_coordinated(&topic.name) && self.topic_may_have_lost_data(TRANSACTIONS))
+        })
     }
 
     /// Records and checks the compactions that a node has performed.
@@ -118,6 +122,7 @@ impl World {
                 Compacted::Rewritten(partition, end) => {
                     let known = self.model.compacted.entry(partition).or_insert(0);
                     *known = (*known).max(end);
+                    self.model.scan.compacted(partition, end);
                 }
                 Compacted::Installed(partition) => {
                     self.core.figures.happened("compactions");
@@ -137,6 +142,37 @@ impl World {
                 self.compare_compacted(id, partition)?;
                 self.compare_markers(id, partition)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Checks the transactions of every replica that serves consumers.
+    pub(super) fn compare_served(&mut self) -> Verdict {
+        let partitions = self.model.scan.transactional().filter(|it| self.is_scanned(*it));
+        for partition in partitions.collect::<Vec<_>>() {
+            for id in self.shape.nodes.clone() {
+                self.compare_served_by(id, partition)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn compare_served_by(&mut self, id: NodeId, partition: TopicPartition) -> Verdict {
+        let key = (id, partition);
+        if let Some(broker) = self.nodes[&id].process().map(|process| &process.broker)
+            && let Some(end) =
+                broker.readable_end(partition, None, Isolation::ReadUncommitted, true)
+            && let Some(replica) = self.model.replicas.get(&key)
+            && let Some(stable) = broker.stable_part(partition)
+        {
+            self.core.figures.check("served transactions");
+            let knows_damage = broker.damaged_from(partition).is_some();
+            let served = markers::Served { key, offsets: replica.start..end, stable, knows_damage };
+            let is_readable = |at: Offset| {
+                let first = BatchHeader::parse(&broker.read_log(partition, at, end));
+                first.is_ok_and(|header| header.base_offset <= at)
+            };
+            self.model.scan.compare_served(&served, is_readable)?;
         }
         Ok(())
     }
@@ -202,54 +238,62 @@ impl World {
         model.scan.compare_whole(partition, &bytes, keeps_us)
     }
 
-    /// Scans the records that a node's step has committed. The transaction log goes first, because
-    /// the checks of other partitions need its decisions.
-    pub(super) fn scan(&mut self, id: NodeId) -> Verdict {
-        let unscanned = std::mem::take(&mut self.unscanned);
-        self.compacted(id)?;
-        let is_off = self.topic_may_have_lost_data(TRANSACTIONS) || self.model.scan.is_blind;
-        let is_groups_off = self.topic_may_have_lost_data(GROUPS);
-        let coordinators = self.model.metadata.image.topic(TRANSACTIONS).map(|topic| topic.id);
-        let is_first = |partition: &TopicPartition| Some(partition.topic_id) == coordinators;
-        let (first, rest): (Vec<_>, Vec<_>) = unscanned.into_iter().partition(is_first);
+    /// Scans the newly committed batches.
+    fn scan_committed(&mut self) -> Verdict {
+        let committed = std::mem::take(&mut self.model.appends.unscanned);
+        if committed.is_empty() {
+            return Ok(());
+        }
         let mut needed = [TRANSACTIONS, GROUPS, LEDGER, COPIES].iter();
         let is_lost = needed.any(|name| self.topic_may_have_lost_data(name));
-        let Self { nodes, model, core, .. } = self;
-        let id_of = |name| model.metadata.image.topic(name).map(|topic| topic.id);
-        model.scan.topics = Roles {
+        let id_of = |name| self.model.metadata.image.topic(name).map(|topic| topic.id);
+        let coordinators = id_of(TRANSACTIONS);
+        self.model.scan.topics = Roles {
             groups: id_of(GROUPS),
             ledger: id_of(LEDGER),
             copies: id_of(COPIES),
             keyed: id_of(KEYED),
         };
-        model.scan.exactly_once.is_off |= is_lost;
-        model.scan.now_us = core.now_us();
-        for ((_, partition), start) in &model.begun {
-            model.scan.begins(*partition, *start);
-        }
-        let Some(process) = nodes.get_mut(&id).and_then(Node::process_mut) else { return Ok(()) };
-        for partition in first.into_iter().chain(rest) {
-            let (from, end) = (model.scan.end(partition), model.committed_end(partition));
-            if from >= end || is_off || model.may_have_lost_data(partition) {
+        self.model.scan.exactly_once.is_off |= is_lost;
+        for CommittedBatch { partition, batch } in committed {
+            if !self.is_scanned(partition) {
+                self.core.figures.happened("batches committed after a loss");
                 continue;
             }
-            core.figures.check("commits read");
-            let bytes = || process.broker.read_log(partition, from, end);
-            if is_first(&partition) {
-                let Model { metadata, committed_logs, scan, .. } = &mut *model;
-                let committed_end = |id: TopicPartition| {
-                    let committed_log =
-                        metadata.image.partition(id).map(|_| committed_logs.get(&id));
-                    committed_log.map(|committed_log| committed_log.map_or(0, CommittedLog::end))
+            self.core.figures.check("committed batches");
+            if Some(partition.topic_id) == coordinators {
+                let Model { metadata, lossy, lost, scan, .. } = &mut self.model;
+                let is_intact = |id| {
+                    metadata.partition(id).is_some() && !lossy.contains(&id) && !lost.contains(&id)
                 };
-                scan.take_coordinated(partition, &bytes(), end, committed_end)?;
-            } else if coordinators.is_none() || !is_behind(model) {
-                note_compaction(model, partition, &mut core.figures);
-                model.scan.take(partition, &bytes(), end)?;
+                scan.take_coordinated(partition, &batch, is_intact)?;
             } else {
-                core.figures.check("commits read later");
+                if let Some(backup) = &self.backup {
+                    self.model.scan.deleted(partition, backup.tiers.deleted(partition));
+                }
+                self.model.scan.take(partition, &batch)?;
             }
         }
+        Ok(())
+    }
+
+    /// Checks what a node's step has committed, compacted and deleted, and what it has told clients
+    /// and coordinators about transactions.
+    pub(super) fn scan(&mut self, id: NodeId) -> Verdict {
+        self.unscanned.clear();
+        self.model.scan.now_us = self.core.now_us();
+        for &((_, partition), start) in &self.model.begun {
+            self.model.scan.begins(partition, start);
+            if self.backup.is_none() {
+                self.model.scan.deleted(partition, start);
+            }
+        }
+        self.scan_committed()?;
+        self.compacted(id)?;
+        let is_off = self.topic_may_have_lost_data(TRANSACTIONS);
+        let is_groups_off = self.topic_may_have_lost_data(GROUPS);
+        let Self { nodes, model, core, .. } = self;
+        let Some(process) = nodes.get_mut(&id).and_then(Node::process_mut) else { return Ok(()) };
         for (partition, last_stable_offset) in process.served.shown.drain(..) {
             if !is_off && model.scan.end(partition) >= model.committed_end(partition) {
                 core.figures.check("last stable offsets");
@@ -381,7 +425,7 @@ impl World {
             read.append(&mut reader.read);
         }
         for written in written {
-            if self.model.may_have_lost_data(written.partition) {
+            if !self.is_scanned(written.partition) {
                 continue;
             }
             self.core.figures.check("acknowledged numbers");
@@ -395,7 +439,7 @@ impl World {
                 return Err(violation("S27", found));
             }
         }
-        if self.topic_may_have_lost_data(TRANSACTIONS) || self.is_behind() {
+        if self.topic_may_have_lost_data(TRANSACTIONS) {
             return Ok(());
         }
         for told in told {
@@ -409,21 +453,4 @@ impl World {
         }
         Ok(())
     }
-}
-
-/// Tells the scan if compaction has overtaken it.
-fn note_compaction(model: &mut Model, partition: TopicPartition, figures: &mut Figures) {
-    let scanned = model.scan.end(partition);
-    if let Some(&end) = model.compacted.get(&partition).filter(|end| **end > scanned) {
-        figures.happened("commits compacted before they were read");
-        model.scan.compacted_until(partition, end);
-    }
-}
-
-fn is_behind(model: &Model) -> bool {
-    let Some(topic) = model.metadata.image.topic(TRANSACTIONS) else { return false };
-    let topic_id = topic.id;
-    let mut partitions =
-        (0..topic.partition_count()).map(|partition| TopicPartition { topic_id, partition });
-    partitions.any(|partition| model.scan.end(partition) < model.committed_end(partition))
 }

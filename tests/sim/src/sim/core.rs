@@ -60,6 +60,10 @@ pub enum FaultStep {
     FreeDisk {
         node: NodeId,
     },
+    /// The disk no longer refuses operations.
+    WorkingDisk {
+        node: NodeId,
+    },
     FastDisk {
         node: NodeId,
     },

@@ -3,12 +3,14 @@
 //! replica has all the data.
 
 mod addresses;
+mod cleanup_policy;
 mod guarantees;
 mod levels;
 mod offloading;
 mod page_cache;
 mod placement;
 mod quorum;
+mod refusals;
 mod rules;
 mod targeted;
 mod topic_defaults;
@@ -18,7 +20,7 @@ use tidemark_controller::{
     ReassignPartition, SetDraining,
 };
 use tidemark_protocol::{NodeId, TopicPartition};
-use tidemark_storage::disk::{Disk as _, Faults};
+use tidemark_storage::disk::{Disk as _, Faults, Refusals};
 
 pub(super) use self::quorum::QuorumStep;
 use super::{
@@ -60,7 +62,7 @@ impl World {
             }
             FaultClass::PowerLoss => self.power_loss(id, class),
             FaultClass::PowerLossOfMany => {
-                let count = self.core.draw(2, self.shape.nodes.len() as u64);
+                let count = self.core.draw(2, self.shape.nodes.len().max(2) as u64);
                 for id in self.pick_nodes(count) {
                     self.power_loss(id, class)?;
                 }
@@ -118,6 +120,8 @@ impl World {
             FaultClass::ForgottenId => self.forget_id(),
             FaultClass::AddressChange => self.change_address(id),
             FaultClass::TornFlush => self.tear_flush(id),
+            FaultClass::RefusedOperations => self.refuse_operations(id),
+            FaultClass::CleanupPolicy => self.change_cleanup_policy(),
         }
     }
 
@@ -366,7 +370,7 @@ impl World {
         self.model.damaged.insert((id, partition));
         self.model.loss.lost_replica(id, partition);
         let offset = self.core.draw(0, log.bytes.min(20_000) - 1);
-        let bit = u8::try_from(self.core.draw(0, 7)).expect("a bit index is below 8");
+        let bit = self.draw_bit();
         self.flip_bit(id, &dir.join(&log.name), offset, bit);
         Ok(())
     }
@@ -540,6 +544,10 @@ impl World {
                 self.net.hosts.update_dns(node);
                 Ok(())
             }
+            FaultStep::WorkingDisk { node } => {
+                self.nodes[&node].disk.refuse(Refusals::default());
+                Ok(())
+            }
             FaultStep::FastDisk { node } => {
                 self.nodes.get_mut(&node).expect("the node exists").flush_us = self.shape.flush_us;
                 Ok(())
@@ -577,6 +585,7 @@ impl World {
         self.disk_faults.remove(&id);
         let node = self.nodes.get_mut(&id).expect("the node exists");
         node.disk.set_faults(Faults::default());
+        node.disk.refuse(Refusals::default());
         node.flush_us = self.shape.flush_us;
     }
 }

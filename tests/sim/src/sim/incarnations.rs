@@ -24,7 +24,8 @@ impl World {
         self.note_truncations(id);
         self.note_damage(id);
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let fault_counts = node.disk.fault_counts();
+        let faults = |node: &Node| (node.disk.fault_counts(), node.disk.refused());
+        let faults_before = faults(node);
         self.model.syncs_again(id);
         match node.start(&mut self.core, &mut self.net, &self.shape, voters) {
             Ok(()) => {
@@ -35,7 +36,7 @@ impl World {
                 self.after_node(id)
             }
             Err(error) => {
-                let was_in_order = self.nodes[&id].disk.fault_counts() == fault_counts;
+                let was_in_order = faults(&self.nodes[&id]) == faults_before;
                 self.not_started(id, &error.to_string(), was_in_order)
             }
         }

@@ -68,6 +68,7 @@ pub struct Node {
     pub flush_us: Micros,
     /// The disk faults that have already been added to the statistics.
     fault_counts: FaultCounts,
+    refused: u64,
 }
 
 /// The parts of the simulation that a process uses.
@@ -112,6 +113,7 @@ impl Node {
             backlog: VecDeque::new(),
             flush_us,
             fault_counts: FaultCounts::default(),
+            refused: 0,
         }
     }
 
@@ -213,6 +215,11 @@ impl Node {
     /// Adds the disk's faults since the last call to the statistics. Returns whether a flush has
     /// failed.
     pub fn count_faults(&mut self, core: &mut Core) -> bool {
+        let refused = self.disk.refused();
+        if refused > self.refused {
+            core.figures.fault_times("renames, deletions or syncs refused", refused - self.refused);
+            self.refused = refused;
+        }
         let (before, now) = (self.fault_counts, self.disk.fault_counts());
         if before == now {
             return false;
@@ -239,7 +246,7 @@ impl Node {
     pub fn mount(&mut self, disk: SimDisk, directory: DirectoryId, core: &mut Core) {
         assert!(!self.is_up(), "a disk is replaced while no process uses it");
         self.count_faults(core);
-        self.fault_counts = disk.fault_counts();
+        (self.fault_counts, self.refused) = (disk.fault_counts(), disk.refused());
         (self.disk, self.directory, self.has_stopped) = (disk, directory, false);
     }
 

@@ -7,7 +7,9 @@ mod corruption;
 mod damage;
 mod files;
 mod flips;
+mod lost_write;
 mod model;
+mod trimmed_damage;
 mod trims;
 mod volumes;
 
@@ -20,7 +22,7 @@ use self::model::Damaged;
 use super::{
     core::{MS, Micros, SECOND},
     heal::RunError,
-    shape::FaultClass,
+    shape::{FaultClass, Script},
     trace::Who,
     world::World,
 };
@@ -39,7 +41,6 @@ pub(super) struct Scripts {
     /// Nodes that must stay down until the script starts them.
     pub(super) held_down: BTreeSet<NodeId>,
     damaged: Option<Damaged>,
-    flips: Vec<flips::Flip>,
     /// While the random faults are suspended: the shape's `push_bytes` and `stalls_per_mille`.
     suspended: Option<(usize, u64)>,
 }
@@ -71,7 +72,7 @@ impl World {
                 self.trim_and_fail_over()?;
             }
             self.stray_from_bucket()?;
-            if self.shape.survives_damage {
+            if !self.shape.scripts.is_empty() {
                 self.run_script()?;
                 self.resume_faults()?;
             }
@@ -79,13 +80,16 @@ impl World {
     }
 
     fn run_script(&mut self) -> Scripted {
-        match self.core.draw(0, 99) {
-            0..45 => self.damage_node(),
-            45..72 => self.black_out(),
-            72..84 => self.corrupt_replicas(),
-            84..92 => self.elect_uncleanly(),
-            92..96 => self.restore_old_snapshot(),
-            _ => self.start_without_volume(),
+        match *self.core.random.pick(&self.shape.scripts) {
+            Script::DamagedNode => self.damage_node(),
+            Script::Blackout => self.black_out(),
+            Script::CorruptReplicas => self.corrupt_replicas(),
+            Script::UncleanElection => self.elect_uncleanly(),
+            Script::OldSnapshot => self.restore_old_snapshot(),
+            Script::MissingVolume => self.start_without_volume(),
+            Script::LostWrite => self.lose_write(),
+            Script::DamageBeforeTrim => self.damage_before_trim(),
+            Script::DamageAfterTrim => self.damage_after_trim(),
         }
     }
 

@@ -1,13 +1,18 @@
 //! The parameters drawn from a seed before the run starts: cluster size, limits, client workloads
-//! and enabled faults. As in swarm testing, each basic fault class is enabled in half of all seeds,
-//! so every pair occurs together in a quarter.
+//! and enabled faults.
 
+mod classes;
+mod swarm;
 mod topics;
 
 use tidemark_controller::FeatureLevel;
 use tidemark_protocol::NodeId;
 
 use self::topics::draw_topic;
+pub use self::{
+    classes::FaultClass,
+    swarm::{Damage, Script},
+};
 use super::{
     bucket::BucketShape,
     core::{MS, Micros, SECOND},
@@ -23,6 +28,8 @@ pub const COPIES: &str = "copies";
 pub const KEYED: &str = "keyed";
 /// A user topic with trims, and usually with retention by time or size.
 pub const TRIMMED: &str = "trimmed";
+/// A topic with trims and usually retention, to which transactional producers also write.
+pub const EXPIRING: &str = "expiring";
 pub const TRANSACTIONS: &str = "__transactions";
 pub const GROUPS: &str = "__groups";
 
@@ -37,137 +44,6 @@ pub fn has_damage(seed: u64) -> bool {
     let mut shape = Shape::draw(&mut Random::new(seed));
     shape.draw_damage(seed);
     shape.survives_damage
-}
-
-/// A class of faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FaultClass {
-    /// The process is killed, and the page cache survives.
-    Crash,
-    /// The process is killed in the middle of a disk operation.
-    CrashMidway,
-    PowerLoss,
-    /// Several nodes lose power at once.
-    PowerLossOfMany,
-    CleanRestart,
-    FsyncError,
-    BitRot,
-    FullDisk,
-    SlowDisk,
-    BrokenConnection,
-    /// Links cut between groups of nodes, in both directions.
-    Partition,
-    /// Links cut in one direction.
-    OneWayCut,
-    Pause,
-    MetadataLag,
-    Reassignment,
-    WipedDisk,
-    RecreatedTopic,
-    Settings,
-    Leadership,
-    /// A leader is replaced and leads again, so quickly that nothing is written meanwhile.
-    LeadershipReturns,
-    /// Bits of record batches flip in transit, and TCP does not notice.
-    Corruption,
-    /// A leader's ISR change reaches the controller long after its retry.
-    LateChange,
-    /// A leader's response to a follower arrives only after that follower has led in between, and
-    /// the leader leads again.
-    LateResponse,
-    /// ACLs change, often together with a leader.
-    Rules,
-    /// A node is upgraded or downgraded, and a broker asks for a higher feature level.
-    Release,
-    /// A controller loses power just after it has voted.
-    PowerLossAtVote,
-    /// All controllers lose power just after a commit.
-    PowerLossAtCommit,
-    /// Two replicas alternate as leader, and neither receives the other's records.
-    AlternatingLeaders,
-    /// A follower is fenced and comes back while its leader gets no metadata.
-    UnseenAbsence,
-    /// A coordinator is killed, and its markers arrive after those of its successor.
-    LateMarker,
-    /// A transactional producer is paused until its id has been taken over and has expired.
-    ForgottenId,
-    /// The page cache is evicted under a running broker, often with corruption on a leader's disk.
-    Eviction,
-    /// Nodes restart with other IP addresses, and DNS lags behind.
-    AddressChange,
-    /// A node is killed in the middle of its next journal commit or segment fsync.
-    TornFlush,
-    /// The cluster-wide topic defaults change, and nodes restart with other `topic_defaults`.
-    TopicDefaults,
-    /// Continuous balancing runs, topics prefer racks, and whole racks fail.
-    Placement,
-}
-
-impl FaultClass {
-    /// The basic classes, each of which is enabled in half of all seeds. The others are drawn from
-    /// a separate random source, so that adding one does not change existing seeds.
-    pub const ALL: &[Self] = &[
-        Self::Crash,
-        Self::CrashMidway,
-        Self::PowerLoss,
-        Self::PowerLossOfMany,
-        Self::CleanRestart,
-        Self::FsyncError,
-        Self::BitRot,
-        Self::FullDisk,
-        Self::SlowDisk,
-        Self::BrokenConnection,
-        Self::Partition,
-        Self::OneWayCut,
-        Self::Pause,
-        Self::MetadataLag,
-        Self::Reassignment,
-        Self::WipedDisk,
-        Self::RecreatedTopic,
-        Self::Settings,
-        Self::Leadership,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Crash => "crash",
-            Self::CrashMidway => "crash midway",
-            Self::PowerLoss => "power loss",
-            Self::PowerLossOfMany => "power loss of many",
-            Self::CleanRestart => "clean restart",
-            Self::FsyncError => "fsync error",
-            Self::BitRot => "bit rot",
-            Self::FullDisk => "full disk",
-            Self::SlowDisk => "slow disk",
-            Self::BrokenConnection => "broken connection",
-            Self::Partition => "partition",
-            Self::OneWayCut => "one-way cut",
-            Self::Pause => "pause",
-            Self::MetadataLag => "metadata lag",
-            Self::Reassignment => "reassignment",
-            Self::WipedDisk => "wiped disk",
-            Self::RecreatedTopic => "recreated topic",
-            Self::Settings => "settings changed",
-            Self::Leadership => "leadership moved",
-            Self::LeadershipReturns => "leadership there and back",
-            Self::Corruption => "corruption in transit",
-            Self::LateChange => "late ISR change",
-            Self::LateResponse => "late response of a leader",
-            Self::Release => "release changed",
-            Self::Rules => "ACLs changed",
-            Self::TopicDefaults => "topic defaults",
-            Self::Placement => "placement",
-            Self::PowerLossAtVote => "power loss at a vote",
-            Self::PowerLossAtCommit => "power loss at a commit",
-            Self::AlternatingLeaders => "leaders in turns",
-            Self::UnseenAbsence => "absence that the leader does not see",
-            Self::LateMarker => "late marker",
-            Self::ForgottenId => "forgotten id",
-            Self::AddressChange => "address change",
-            Self::TornFlush => "torn flush",
-            Self::Eviction => "page cache evicted",
-        }
-    }
 }
 
 /// The settings with which a topic is created.
@@ -256,22 +132,21 @@ pub struct Shape {
     pub bucket: Option<BucketShape>,
     /// Every topic and the quorum must survive any damage to one node, and scripts inflict it.
     pub survives_damage: bool,
+    /// The enabled scripts. The more often one is listed, the more often it runs.
+    pub scripts: Vec<Script>,
+    /// The kinds of damage that scripts do to a file. It is never empty.
+    pub damages: Vec<Damage>,
 }
 
 impl Shape {
     /// Draws a configuration. The order of the draws determines what each seed does, so add new
     /// ones at the end.
     pub fn draw(random: &mut Random) -> Self {
-        let controllers = *random.pick(&[1, 3, 3, 3, 3, 3, 5]);
-        let extra = random.between(0, 3);
-        let nodes: Vec<NodeId> = (1..=controllers)
-            .chain(
-                (0..).map(|at| controllers + 1 + at).take(
-                    usize::try_from(if controllers == 1 { extra + 2 } else { extra })
-                        .expect("the number is small"),
-                ),
-            )
-            .collect();
+        let (controllers, brokers) = match *random.pick(&[0, 1, 3, 3, 3, 3, 3, 5]) {
+            0 => (1, 1),
+            voters => (voters, voters.max(3) + *random.pick(&[0, 1, 2])),
+        };
+        let nodes: Vec<NodeId> = (1..=brokers).collect();
         let topics =
             (0..random.between(1, 4)).map(|at| draw_topic(random, at, nodes.len())).collect();
         let faults = FaultClass::ALL.iter().copied().filter(|_| random.one_in(2)).collect();
@@ -318,6 +193,8 @@ impl Shape {
             transactional_ids_max: usize::MAX,
             bucket: None,
             survives_damage: false,
+            scripts: Vec::new(),
+            damages: Damage::ALL.into(),
         };
         let mut apart = random.clone().fork();
         if random.one_in(2) {
@@ -410,6 +287,39 @@ impl Shape {
             self.faults.push(FaultClass::TopicDefaults);
         }
         self.faults.extend(apart.one_in(3).then_some([FaultClass::Placement; 2]).iter().flatten());
+        self.faults.extend(apart.one_in(2).then_some(FaultClass::RefusedOperations));
+        self.faults.extend(apart.one_in(3).then_some(FaultClass::CleanupPolicy));
+        if self.transactors > 0 && !apart.one_in(3) {
+            self.expire_transactions(apart);
+        }
+        if self.nodes.len() == 1 {
+            self.adapt_to_single_node(apart);
+        }
+    }
+
+    /// Adds a topic from which trims and retention delete transactions.
+    fn expire_transactions(&mut self, random: &mut Random) {
+        let ledger = self.coordinated.iter().find(|topic| topic.name == LEDGER);
+        self.coordinated.push(TopicShape {
+            name: EXPIRING.to_owned(),
+            partitions: 2,
+            segment_ms: random.between(1_000, 8_000),
+            retention_ms: random.one_in(2).then(|| random.between(1_000, 6_000)),
+            ..ledger.expect("transactional producers have a ledger").clone()
+        });
+    }
+
+    /// A single node has no replication to test, so it gets more compaction and retention. It loses
+    /// power only if no topic has `durability=memory`.
+    fn adapt_to_single_node(&mut self, random: &mut Random) {
+        if self.kept.is_empty() {
+            self.keep(random);
+        }
+        if !random.one_in(4) {
+            for topic in self.topics.iter_mut().chain(&mut self.kept) {
+                topic.durable = true;
+            }
+        }
     }
 
     /// Draws whether files are damaged. If so, every topic gets `durability=disk`, at least three

@@ -103,6 +103,7 @@ impl World {
         let mut core = Core::new(random.fork(), trace, timers);
         shape.bucket = has_bucket(seed).then(|| BucketShape::draw(&mut shape, &mut random));
         shape.draw_damage(seed);
+        shape.draw_swarm(&mut random.clone().fork());
         let backup =
             shape.bucket.map(|bucket| Backup::new((bucket, &shape.skews_ms), &mut random, seconds));
         let net = Network::new(shape.delays);
@@ -470,6 +471,7 @@ impl World {
     fn check_periodically(&mut self) -> Verdict {
         self.note_repairs();
         health::check(self)?;
+        self.compare_served()?;
         deletions::check_refusals(self)?;
         self.model.check_no_loss()?;
         self.note_restored_voters();

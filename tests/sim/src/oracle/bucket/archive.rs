@@ -3,15 +3,14 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use bytes::Bytes;
 use tidemark_protocol::{
     Offset,
-    batch::{BatchHeader, Record, batches},
+    batch::{Batch, BatchHeader, Record},
     messages::Isolation,
 };
 
 use super::timeline::Timeline;
-use crate::oracle::{CommittedLog, scan::marker};
+use crate::oracle::{Verdict, scan::marker};
 
 #[derive(Debug)]
 pub(super) struct Committed {
@@ -26,6 +25,7 @@ pub(super) struct Archive {
     batches: Vec<Committed>,
     /// For each producer, the indexes in `batches` of its open transaction's batches.
     open: BTreeMap<i64, Vec<usize>>,
+    /// Whether the topic has ever had a policy that compacts.
     pub(super) is_compacted: bool,
     pub(super) timeline: Timeline,
 }
@@ -40,29 +40,20 @@ impl Archive {
         firsts.min().unwrap_or(self.end())
     }
 
-    /// Appends batches for as long as they are contiguous, committed and unmodified.
-    pub(super) fn extend(&mut self, bytes: Bytes, committed_log: &CommittedLog) {
-        for batch in batches(bytes).map_while(Result::ok) {
-            let header = batch.header;
-            let mark = committed_log.mark(header.base_offset);
-            let is_committed = mark.is_some_and(|mark| mark.hash == u64::from(header.crc) << 32);
-            let is_next =
-                header.base_offset == self.end() && header.next_offset() <= committed_log.end();
-            let Ok(mut records) = super::decode(&batch) else { return };
-            if !(is_committed && is_next) {
-                return;
+    /// Appends the next committed batch.
+    pub(super) fn push(&mut self, batch: &Batch) -> Verdict {
+        let (header, mut records) = (batch.header, super::decode(batch)?);
+        if header.is_control() {
+            let is_aborted = marker(batch).is_some_and(|marker| !marker.commit);
+            for place in self.open.remove(&header.producer_id).unwrap_or_default() {
+                self.batches[place].is_aborted = is_aborted;
             }
-            if header.is_control() {
-                let is_aborted = marker(&batch).is_some_and(|marker| !marker.commit);
-                for place in self.open.remove(&header.producer_id).unwrap_or_default() {
-                    self.batches[place].is_aborted = is_aborted;
-                }
-                records.clear();
-            } else if header.is_transactional() {
-                self.open.entry(header.producer_id).or_default().push(self.batches.len());
-            }
-            self.batches.push(Committed { header, records, is_aborted: false });
+            records.clear();
+        } else if header.is_transactional() {
+            self.open.entry(header.producer_id).or_default().push(self.batches.len());
         }
+        self.batches.push(Committed { header, records, is_aborted: false });
+        Ok(())
     }
 
     /// The batches from the one that contains `offset` on.

@@ -23,11 +23,9 @@ impl Tiers {
             return Ok(());
         };
         let offloaded = self.deleted(id)..leader.start;
-        // Records that the scan has missed may be later batches of any producer.
         if offloaded.is_empty()
             || model.may_have_lost_data(id)
-            || committed.end < leader.start
-            || !committed.gaps.is_empty()
+            || committed.end < model.committed_end(id)
         {
             return Ok(());
         }
@@ -35,7 +33,8 @@ impl Tiers {
         for (producer_id, producer) in &committed.producers {
             let is_transactional = committed.open.contains_key(producer_id)
                 || committed.coordinators.contains_key(producer_id);
-            if offloaded.contains(&producer.last_offset) && !is_transactional {
+            let is_owed = !is_transactional && committed.known_idempotent(*producer_id).is_some();
+            if is_owed && offloaded.contains(&producer.last_offset) {
                 figures.check("offloaded producers");
                 require(known.contains(producer_id), "B21", || {
                     format!(

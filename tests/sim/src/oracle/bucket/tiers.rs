@@ -27,8 +27,8 @@ use super::{
 };
 use crate::{
     oracle::{
-        Model, ReplicaKey, Verdict, Violation, markers::skipped_by_kafka_consumer, require,
-        violation,
+        CommittedBatch, Model, ReplicaKey, Verdict, Violation, markers::skipped_by_kafka_consumer,
+        require, violation,
     },
     sim::{bucket::store::Objects, core::Micros, figures::Figures, shape::TRANSACTIONS},
 };
@@ -86,19 +86,28 @@ impl Tiers {
         archive.filter(|it| it.end() >= end && !model.may_have_lost_data(partition))
     }
 
-    /// Adds the records that a leader has newly committed to the archive.
-    pub fn archive(&mut self, model: &Model, broker: &SimBroker, key: ReplicaKey) {
+    pub fn was_compacted(&self, partition: TopicPartition) -> bool {
+        self.archives.get(&partition).is_some_and(|archive| archive.is_compacted)
+    }
+
+    /// Adds the newly committed batches to the archives.
+    pub fn archive(&mut self, model: &Model) -> Verdict {
+        let coordinators = model.metadata.image.topic(TRANSACTIONS).map(|topic| topic.id);
+        for CommittedBatch { partition, batch } in &model.appends.unscanned {
+            if Some(partition.topic_id) != coordinators {
+                self.archives.entry(*partition).or_default().push(batch)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes when a leader has committed and decided its records.
+    pub fn date(&mut self, model: &Model, broker: &SimBroker, key: ReplicaKey) {
         let id = key.1;
         let topic =
             model.metadata.image.topic_by_id(id.topic_id).filter(|it| &*it.name != TRANSACTIONS);
-        let (Some(topic), Some(committed_log)) = (topic, model.committed_logs.get(&id)) else {
-            return;
-        };
+        let Some(committed_log) = topic.and(model.committed_logs.get(&id)) else { return };
         let archive = self.archives.entry(id).or_default();
-        archive.is_compacted = topic.config.cleanup_policy.compact;
-        if archive.end() < committed_log.end() {
-            archive.extend(broker.read_log(id, archive.end(), committed_log.end()), committed_log);
-        }
         archive.timeline.committed(committed_log.end(), self.now_us);
         let led = model.replicas.get(&key).and_then(|it| it.led.as_ref());
         if let Some(led) = led
@@ -123,6 +132,9 @@ impl Tiers {
             }
             for partition in 0..topic.partition_count() {
                 let id = TopicPartition { topic_id: topic.id, partition };
+                if topic.config.cleanup_policy.compact && &*topic.name != TRANSACTIONS {
+                    self.archives.entry(id).or_default().is_compacted = true;
+                }
                 let floor = image.tiering(id).floor;
                 if floor > 0 && self.floors.insert((id, floor)) {
                     figures.happened("offloads");

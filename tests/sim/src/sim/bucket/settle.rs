@@ -161,9 +161,8 @@ impl World {
         let Some(backup) = &self.backup else { return Ok(()) };
         let (image, store) = (&self.model.metadata.image, backup.store.lock());
         for partition in self.copied_partitions() {
-            let topic = image.topic_by_id(partition.topic_id).expect("it was just listed");
             let leader = image.partition(partition).and_then(|it| it.leader);
-            if let Some(leader) = leader.filter(|_| !topic.config.cleanup_policy.compact)
+            if let Some(leader) = leader.filter(|_| !backup.tiers.was_compacted(partition))
                 && let Some(process) = self.nodes[&leader].process()
                 && let Some(replica) = self.model.replicas.get(&(leader, partition))
                 && let Some(newest) = backup.chains.newest(partition)

@@ -21,7 +21,7 @@ use super::{
 use crate::sim::{
     core::{Core, Event, MS, Micros, SECOND},
     network::Delivery,
-    shape::{GROUPS, LEDGER, TRANSACTIONS},
+    shape::{EXPIRING, GROUPS, LEDGER, TRANSACTIONS},
     trace::Who,
 };
 
@@ -274,7 +274,7 @@ impl Transactor {
 
     /// Sends new batches up to the in-flight limit, and resends those that were refused.
     fn write(&mut self, left: u64, io: &mut ClientIo<'_>) {
-        let partitions = self.caller.partitions_of(LEDGER);
+        let partitions = [LEDGER, EXPIRING].map(|name| self.caller.partitions_of(name)).concat();
         let mut left = left;
         // Consecutive batches often go to the same partition, to test their ordering.
         let mut partition = None;

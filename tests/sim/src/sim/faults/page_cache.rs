@@ -3,15 +3,13 @@
 
 use std::{ops::Range, path::PathBuf};
 
-use tidemark_protocol::{Offset, batch::batches};
-use tidemark_storage::Disk as _;
+use tidemark_protocol::Offset;
 
 use super::{FaultClass, NodeId, TopicPartition, Verdict, World};
-use crate::sim::shape::is_plain;
+use crate::sim::{segments::segments, shape::is_plain};
 
 /// Base offset, length and leader epoch, which the CRC of a batch does not cover.
 const UNCOVERED_BYTES: u64 = 16;
-const SEGMENT_BYTES_MAX: usize = 64 << 20;
 
 /// Committed batches on a leader's disk that a consumer has yet to read.
 struct Victim {
@@ -76,7 +74,7 @@ impl World {
         let batch = self.core.random.pick(batches);
         let end = if self.core.chance(300) { batch.start + UNCOVERED_BYTES } else { batch.end };
         let position = self.core.draw(batch.start, end - 1);
-        let bit = u8::try_from(self.core.draw(0, 7)).expect("a bit index is below 8");
+        let bit = self.draw_bit();
         self.core.figures.happened("leaders corrupted under their page cache");
         self.model.damaged.insert((id, partition));
         self.model.loss.lost_replica(id, partition);
@@ -91,15 +89,9 @@ impl World {
         offsets: &Range<Offset>,
     ) -> Option<(PathBuf, Vec<Range<u64>>)> {
         let (disk, dir) = (&self.nodes[&id].disk, self.log_dir(partition)?);
-        let mut paths = disk.list(&dir).ok()?.into_iter().map(|entry| dir.join(entry.name));
-        let path = paths.rfind(|path| path.extension().is_some_and(|it| it == "log"))?;
-        let bytes = disk.read_file(&path, SEGMENT_BYTES_MAX).ok()??;
-        let (mut found, mut position) = (Vec::new(), 0);
-        for batch in batches(bytes.into()).map_while(Result::ok) {
-            let end = position + batch.header.batch_bytes as u64;
-            found.extend(offsets.contains(&batch.header.base_offset).then_some(position..end));
-            position = end;
-        }
-        Some((path, found))
+        let segment = segments(disk, &dir).pop()?;
+        let batches = segment.batches(disk).into_iter();
+        let wanted = batches.filter(|batch| offsets.contains(&batch.header.base_offset));
+        Some((segment.path, wanted.map(|batch| batch.bytes).collect()))
     }
 }

@@ -5,20 +5,19 @@ use std::ops::Range;
 
 use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,
-    batch::{BatchHeader, batches},
+    batch::BatchHeader,
     is_internal_topic,
     messages::{FetchPartition, Isolation},
 };
 
-use super::{
-    Scripted,
-    files::{Damage, Target, content},
-};
+use super::{Scripted, files::Target};
 use crate::{
     oracle::violation,
     sim::{
         core::{MS, Micros, SECOND},
         heal::RunError,
+        segments::{StoredBatch, segments},
+        shape::Damage,
         world::World,
     },
 };
@@ -31,7 +30,7 @@ const READ_US: Micros = 20 * SECOND;
 struct Stored {
     target: Target,
     offsets: Range<Offset>,
-    /// The offsets of its segment, all of which an unreadable header may hide.
+    /// The offsets of its segment, all of which a damaged header may hide.
     segment: Range<Offset>,
 }
 
@@ -48,7 +47,7 @@ impl World {
         victims.truncate(*self.core.random.pick(&[1, 2, usize::MAX]));
         let (mut corrupt_ranges, mut offsets) = (Vec::<Range<Offset>>::new(), Vec::new());
         for id in victims {
-            let damage = *self.core.random.pick(&[Damage::Flip, Damage::ReadError]);
+            let damage = *self.core.random.pick(&[Damage::Flip, Damage::Flips, Damage::ReadError]);
             let scope = |it: &Stored| {
                 if damage == Damage::Flip { it.offsets.clone() } else { it.segment.clone() }
             };
@@ -82,22 +81,15 @@ impl World {
             .fold((0, self.model.committed_end(partition)), |all, (_, it)| {
                 (all.0.max(it.start), all.1.min(it.flushed))
             });
-        let (disk, dir) = (&self.nodes[&id].disk, self.log_dir(partition));
-        let mut all = Vec::new();
-        for (path, _) in disk.files() {
-            if path.parent() != dir.as_deref() || path.extension().is_none_or(|it| it != "log") {
-                continue;
-            }
-            let found = batches(content(disk, &path).into()).map_while(Result::ok);
-            let headers: Vec<_> = found.map(|batch| batch.header).collect();
-            let (Some(first), Some(last)) = (headers.first(), headers.last()) else { continue };
-            let (segment, mut position) = (first.base_offset..last.next_offset(), 0);
-            for header in &headers {
-                let bytes = position..position + header.batch_bytes as u64;
-                position = bytes.end;
+        let (disk, mut all) = (&self.nodes[&id].disk, Vec::new());
+        for file in self.log_dir(partition).iter().flat_map(|dir| segments(disk, dir)) {
+            let batches = file.batches(disk);
+            let (Some(first), Some(last)) = (batches.first(), batches.last()) else { continue };
+            let segment = first.header.base_offset..last.header.next_offset();
+            for StoredBatch { bytes, header } in batches {
                 let offsets = header.base_offset..header.next_offset();
                 if start <= offsets.start && offsets.end <= end && header.record_count > 0 {
-                    let target = Target { path: path.clone(), bytes };
+                    let target = Target { path: file.path.clone(), bytes };
                     all.push(Stored { target, offsets, segment: segment.clone() });
                 }
             }

@@ -13,36 +13,15 @@ use tidemark_storage::{
 };
 
 use super::model::DamageScope;
-use crate::sim::{node::root, trace::Who, world::World};
+use crate::sim::{node::root, segments::segments, shape::Damage, trace::Who, world::World};
 
 const SECTOR_BYTES: u64 = 512;
-pub(super) const FILE_BYTES_MAX: usize = 64 << 20;
+const FILE_BYTES_MAX: usize = 64 << 20;
 const SEGMENT: &str = "topics/.log";
 const JOURNAL: &str = "journal/";
 /// How a journal frame begins: this magic, the run id, the sequence number and the body's length.
 const FRAME_MAGIC: &[u8] = b"TDMJ";
 const FRAME_HEADER_BYTES: u64 = 32;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Damage {
-    Flip,
-    Truncation,
-    Deletion,
-    ReadError,
-}
-
-impl Damage {
-    const ALL: [Self; 4] = [Self::Flip, Self::Truncation, Self::Deletion, Self::ReadError];
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Flip => "bit flipped in a file",
-            Self::Truncation => "file truncated",
-            Self::Deletion => "file deleted",
-            Self::ReadError => "file unreadable",
-        }
-    }
-}
 
 /// A file, and the range of its bytes that are in use.
 #[derive(Clone, Debug)]
@@ -56,10 +35,7 @@ impl World {
     /// only among segments and journal files.
     pub(super) fn damage_file(&mut self, id: NodeId, records_per_mille: u64) {
         let disk = self.nodes[&id].disk.clone();
-        let mut by_kind = BTreeMap::<_, Vec<_>>::new();
-        for (path, _) in disk.files() {
-            by_kind.entry(kind_of(&path)).or_default().push(path);
-        }
+        let mut by_kind = by_kind(disk.files().into_iter().map(|(path, _)| path));
         if self.core.chance(records_per_mille) {
             by_kind.retain(|kind, _| [SEGMENT, JOURNAL].contains(&kind.as_str()));
         }
@@ -69,7 +45,7 @@ impl World {
         }
         let (kind, paths) = self.core.random.pick(&kinds);
         let mut target = self.choose_target(&disk, kind, paths);
-        let mut damage = *self.core.random.pick(&Damage::ALL);
+        let mut damage = *self.core.random.pick(&self.shape.damages);
         if target.bytes.is_empty() {
             damage = Damage::Deletion;
         }
@@ -81,8 +57,18 @@ impl World {
             let dirs: Vec<_> = target.path.ancestors().take_while(|it| *it != root()).collect();
             target.path = self.core.random.pick(&dirs).to_path_buf();
         }
-        self.set_damaged(id, scope_of(&disk, &target.path), needs_start);
+        self.set_file_damaged(id, &target.path, needs_start);
         self.apply_damage(id, &target, damage);
+    }
+
+    /// Tells the oracles that a file or a directory is about to be damaged.
+    pub(super) fn set_file_damaged(&mut self, id: NodeId, path: &Path, needs_start: bool) {
+        for partition in self.model.kept_by(id) {
+            if self.log_dir(partition).is_some_and(|dir| dir.join("summary").starts_with(path)) {
+                self.model.scan.exempt_m10(partition);
+            }
+        }
+        self.set_damaged(id, scope_of(&self.nodes[&id].disk, path), needs_start);
     }
 
     /// Chooses the bytes to damage. It prefers the oldest and the newest records, which recovery
@@ -109,16 +95,21 @@ impl World {
         Target { path: path.clone(), bytes: 0..used as u64 }
     }
 
-    /// Flips a bit on disk. In runs that verify repairs, the bit also flips in the page cache.
-    /// Otherwise a dirty page would hide the damage from the verification, and a power loss would
-    /// bring it back.
-    pub(in crate::sim) fn flip_bit(&mut self, id: NodeId, path: &Path, at: u64, bit: u8) {
+    /// Flips several bits of the target. In a segment, they are aimed at its batches.
+    fn flip_several(&mut self, id: NodeId, Target { path, bytes }: &Target) {
         let disk = &self.nodes[&id].disk;
-        if self.shape.survives_damage {
-            disk.bit_rot(path, at, bit);
-            self.note_flip(id, path, at, bit);
+        let mut siblings = path.parent().into_iter().flat_map(|dir| segments(disk, dir));
+        let segment = siblings.find(|segment| segment.path == *path);
+        let mut batches = segment.map_or(Vec::new(), |segment| segment.batches(disk));
+        batches.retain(|batch| bytes.contains(&batch.bytes.start));
+        if batches.is_empty() {
+            for _ in 0..self.core.draw(2, 4) {
+                let (at, bit) = (self.core.draw(bytes.start, bytes.end - 1), self.draw_bit());
+                self.flip_bit(id, path, at, bit);
+            }
         } else {
-            disk.bit_rot_on_medium(path, at, bit);
+            let first = self.choose_batch(&batches);
+            self.flip_batches(id, path, &batches[first..]);
         }
     }
 
@@ -131,9 +122,10 @@ impl World {
         });
         match damage {
             Damage::Flip => {
-                let bit = u8::try_from(self.core.draw(0, 7)).expect("a bit index is below 8");
+                let bit = self.draw_bit();
                 self.flip_bit(id, path, at, bit);
             }
+            Damage::Flips => self.flip_several(id, target),
             Damage::Truncation => disk.truncate(path, if self.core.chance(200) { 0 } else { at }),
             Damage::Deletion => disk.delete(path),
             Damage::ReadError => {
@@ -148,6 +140,15 @@ impl World {
     }
 }
 
+/// Groups files by their kind, so that a choice among the groups does not favour common files.
+pub(super) fn by_kind(paths: impl Iterator<Item = PathBuf>) -> BTreeMap<String, Vec<PathBuf>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for path in paths {
+        groups.entry(kind_of(&path)).or_default().push(path);
+    }
+    groups
+}
+
 /// The path below the data directory, without topic, partition and numbers.
 fn kind_of(path: &Path) -> String {
     let below = path.strip_prefix(root()).unwrap_or(path).iter();
@@ -158,7 +159,7 @@ fn kind_of(path: &Path) -> String {
     parts.join("/").replace(|it: char| it.is_ascii_digit(), "")
 }
 
-fn scope_of(disk: &SimDisk, path: &Path) -> DamageScope {
+pub(super) fn scope_of(disk: &SimDisk, path: &Path) -> DamageScope {
     let below = path.strip_prefix(root()).unwrap_or(path);
     match below.iter().next().and_then(|top| top.to_str()) {
         Some("topics") => {
@@ -176,7 +177,7 @@ fn scope_of(disk: &SimDisk, path: &Path) -> DamageScope {
 }
 
 /// The content of a file, which is empty if the file cannot be read.
-pub(super) fn content(disk: &SimDisk, path: &Path) -> Vec<u8> {
+fn content(disk: &SimDisk, path: &Path) -> Vec<u8> {
     disk.read_file(path, FILE_BYTES_MAX).ok().flatten().unwrap_or_default()
 }
 

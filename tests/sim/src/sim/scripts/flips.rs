@@ -1,57 +1,74 @@
-//! Flipped bits that no repair reaches, because the log start has passed their batch.
-//!
-//! A broker may find such a bit much later, and then quarantines the intact batches next to it. The
-//! model would have forgotten the damage by then, so the bit is restored when it does.
+//! Flips several bits in neighbouring batches of one segment. Most are aimed at the header fields
+//! that no CRC covers, which a flip at a random position would rarely hit.
 
-use std::{
-    ops::Range,
-    path::{Path, PathBuf},
-};
+use std::{ops::Range, path::Path};
 
 use tidemark_protocol::NodeId;
-use tidemark_storage::disk::{Disk as _, SimDisk};
 
-use super::files::FILE_BYTES_MAX;
-use crate::sim::world::World;
+use crate::sim::{segments::StoredBatch, trace::Who, world::World};
 
-/// So many bytes on each side of a flipped bit tell its file from another one of the same name.
-const CONTEXT_BYTES: usize = 32;
-
-#[derive(Debug)]
-pub(super) struct Flip {
-    node: NodeId,
-    path: PathBuf,
-    at: u64,
-    bit: u8,
-    context: Range<usize>,
-    bytes: Vec<u8>,
-}
-
-fn read(disk: &SimDisk, path: &Path) -> Option<Vec<u8>> {
-    // A read of the disk itself would fill its page cache, and count as an operation.
-    disk.fork(0).read_file(path, FILE_BYTES_MAX).ok()?
-}
+/// The bytes of the fields in a batch's header that its CRC does not cover.
+const BASE_OFFSET: Range<u64> = 0..8;
+const LENGTH: Range<u64> = 8..12;
+const LEADER_EPOCH: Range<u64> = 12..16;
+const MAGIC: Range<u64> = 16..17;
 
 impl World {
-    /// Remembers a bit that was just flipped, if it is in a segment.
-    pub(super) fn note_flip(&mut self, node: NodeId, path: &Path, at: u64, bit: u8) {
-        let is_segment = path.extension().is_some_and(|it| it == "log");
-        let Some(file) = read(&self.nodes[&node].disk, path).filter(|_| is_segment) else { return };
-        let index = usize::try_from(at).expect("the file fits into memory");
-        let context = index.saturating_sub(CONTEXT_BYTES)..file.len().min(index + CONTEXT_BYTES);
-        let (path, bytes) = (path.to_owned(), file[context.clone()].to_vec());
-        self.scripts.flips.push(Flip { node, path, at, bit, context, bytes });
+    /// Chooses the index of a batch. It prefers transaction markers and the last batches, on which
+    /// more depends than their own records.
+    pub(super) fn choose_batch(&mut self, batches: &[StoredBatch]) -> usize {
+        let mut candidates: Vec<_> = (0..batches.len()).collect();
+        if batches.iter().any(|batch| batch.header.is_control()) && self.core.chance(500) {
+            candidates.retain(|at| batches[*at].header.is_control());
+        }
+        let skipped = if self.core.chance(600) { candidates.len().saturating_sub(3) } else { 0 };
+        *self.core.random.pick(&candidates[skipped..])
     }
 
-    /// Restores the bits that are still flipped in a log whose records are all intact.
-    pub(super) fn restore_flips(&mut self, node: NodeId, dir: &Path) {
-        let disk = &self.nodes[&node].disk;
-        for flip in
-            self.scripts.flips.extract_if(.., |it| it.node == node && it.path.starts_with(dir))
-        {
-            if read(disk, &flip.path).is_some_and(|it| it.get(flip.context) == Some(&flip.bytes)) {
-                disk.bit_rot(&flip.path, flip.at, flip.bit);
-            }
+    /// Flips a bit in the first of these batches, and up to three more in it and the next ones.
+    pub(super) fn flip_batches(&mut self, id: NodeId, path: &Path, batches: &[StoredBatch]) {
+        let mut index = 0;
+        for _ in 0..self.core.draw(1, 4) {
+            let StoredBatch { bytes, header } = &batches[index];
+            let at = bytes.start + self.choose_byte(bytes.end - bytes.start);
+            let bit = self.draw_bit();
+            self.core.figures.fault_times("bits flipped in markers", header.is_control().into());
+            self.core.note(Who::Node(id), "flip", [at, bit.into()], || {
+                let (byte, offset) = (at - bytes.start, header.base_offset);
+                format!("bit {bit} of byte {byte} in batch {offset} of {}", path.display())
+            });
+            self.flip_bit(id, path, at, bit);
+            index = (index + usize::from(self.core.chance(700))).min(batches.len() - 1);
+        }
+    }
+
+    /// The last byte of a field is preferred, because a flip there leaves a plausible value.
+    fn choose_byte(&mut self, batch_bytes: u64) -> u64 {
+        let field = match self.core.draw(0, 9) {
+            0 => BASE_OFFSET,
+            1..3 => LENGTH,
+            3..6 => LEADER_EPOCH,
+            6 => MAGIC,
+            _ => return self.core.draw(MAGIC.end, batch_bytes - 1),
+        };
+        self.core.figures.fault("bits flipped outside a CRC");
+        let first = if self.core.chance(700) { field.end - 1 } else { field.start };
+        self.core.draw(first, field.end - 1)
+    }
+
+    pub(in crate::sim) fn draw_bit(&mut self) -> u8 {
+        u8::try_from(self.core.draw(0, 7)).expect("a bit index is below 8")
+    }
+
+    /// Flips a bit on disk. In runs that verify repairs, the bit also flips in the page cache.
+    /// Otherwise a dirty page would hide the damage from the verification, and a power loss would
+    /// bring it back.
+    pub(in crate::sim) fn flip_bit(&self, id: NodeId, path: &Path, at: u64, bit: u8) {
+        let disk = &self.nodes[&id].disk;
+        if self.shape.survives_damage {
+            disk.bit_rot(path, at, bit);
+        } else {
+            disk.bit_rot_on_medium(path, at, bit);
         }
     }
 }

@@ -158,7 +158,6 @@ impl World {
         if let Ok(stored) = recover(&disk, &dir, partition, None)
             && self.model.note_repair((id, partition), stored)
         {
-            self.restore_flips(id, &dir);
             self.core.figures.happened("replicas repaired");
         }
     }

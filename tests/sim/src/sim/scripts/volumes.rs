@@ -1,7 +1,7 @@
 //! Starts a node on another volume than the one it has stopped on.
 
 use tidemark_protocol::{DirectoryId, NodeId};
-use tidemark_storage::disk::{Faults, SimDisk};
+use tidemark_storage::disk::{Faults, Refusals, SimDisk};
 
 use super::{Scripted, Stop, model::DamageScope};
 use crate::sim::{core::SECOND, trace::Who, world::World};
@@ -54,6 +54,7 @@ impl World {
     fn start_on(&mut self, id: NodeId, disk: SimDisk, directory: DirectoryId) -> Scripted {
         self.core.note(Who::Node(id), "old volume", [0, 0], String::new);
         disk.set_faults(Faults::default());
+        disk.refuse(Refusals::default());
         self.nodes.get_mut(&id).expect("the node exists").mount(disk, directory, &mut self.core);
         for partition in self.model.kept_by(id) {
             self.model.removed((id, partition));
