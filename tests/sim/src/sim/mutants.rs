@@ -12,7 +12,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-pub use tidemark_tidy::mutants::{Mutant, table};
+pub use tidemark_tidy::mutants::table;
 use tidemark_tidy::{
     mutants::apply_patches,
     repository::{root, tracked},
