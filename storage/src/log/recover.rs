@@ -447,7 +447,10 @@ impl<D: Disk> Opening<D> {
         let log_start = self.plan.log_start;
         shared.log_start.store(log_start, Ordering::Release);
         shared.log_end.store(end, Ordering::Release);
-        shared.flushed.store(durable_end.clamp(log_start, end), Ordering::Release);
+        // Only a flush raises this offset, and none follows without dirty bytes. What was not scanned
+        // is durable, such as a segment that a repair has written since the checkpoint.
+        let flushed = if log.dirty.is_empty() { end } else { durable_end.clamp(log_start, end) };
+        shared.flushed.store(flushed, Ordering::Release);
         let is_cut = self.plan.pending_truncation.is_some() || log.truncations.restart.is_some();
         if !is_cut && shared.quarantine.load().last().is_some_and(|range| range.end > end) {
             // What looks like a torn write is known to be damage.
@@ -470,19 +473,8 @@ impl<D: Disk> Opening<D> {
             tail.rolled = true;
         }
         self.seal_all_but_the_last();
+        self.clip_epochs(log_start..end)?;
         let log = &mut self.log;
-        if !self.plan.clean && log.epochs.truncate_from_end(end) {
-            log.epochs_version += 1;
-            // Save this before anything is appended: another leader may write at the offsets where
-            // the removed epochs began.
-            match log.save_own_epochs() {
-                Err(error) if error.is_full() => tracing::warn!(%error, "cannot save the epochs"),
-                other => other?,
-            }
-        }
-        if log.epochs.truncate_from_start(log_start) {
-            log.epochs_version += 1;
-        }
         match log.clip_removals(end) {
             Err(error) if error.is_full() => tracing::warn!(%error, "cannot save the removals"),
             other => other?,

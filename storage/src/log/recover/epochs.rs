@@ -1,5 +1,7 @@
 //! Reads the copies of a log's epoch history before the scan, and gives the log the result afterwards.
 
+use std::ops::Range;
+
 use tidemark_protocol::Offset;
 
 use super::{
@@ -73,6 +75,24 @@ impl<D: Disk> Opening<D> {
         if self.history.lost_from.is_some() || *epochs != self.log.epochs {
             self.log.epochs = epochs.clone();
             self.log.epochs_version += 1;
+        }
+        Ok(())
+    }
+
+    /// Removes the epochs outside the offsets of the recovered log.
+    pub(super) fn clip_epochs(&mut self, offsets: Range<Offset>) -> Result<(), OpenError> {
+        let log = &mut self.log;
+        if !self.plan.clean && log.epochs.truncate_from_end(offsets.end) {
+            log.epochs_version += 1;
+            // Save this before anything is appended: another leader may write at the offsets where
+            // the removed epochs began.
+            match log.save_own_epochs() {
+                Err(error) if error.is_full() => tracing::warn!(%error, "cannot save the epochs"),
+                other => other?,
+            }
+        }
+        if log.epochs.truncate_from_start(offsets.start) {
+            log.epochs_version += 1;
         }
         Ok(())
     }

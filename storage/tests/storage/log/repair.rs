@@ -229,6 +229,22 @@ fn other_records_at_the_same_offsets_are_refused() {
 }
 
 #[test]
+fn a_last_segment_that_was_repaired_after_the_checkpoint_counts_as_flushed() {
+    let ((place, log), (_, mut peer)) = (filled(1, 2), filled(2, 2));
+    let flip = |paths: &[PathBuf]| place.disk.bit_rot(paths.last().unwrap(), 100, 0);
+    let (mut log, checkpoint) = damaged(&place, log, flip);
+    for log in [&mut log, &mut peer] {
+        log.append(&[batch(Compression::None, 99, &[vec![9]])], 2, 1000).unwrap();
+    }
+    repair(&mut log, &peer).unwrap();
+    drop(log);
+    place.disk.power_loss();
+    let (mut log, _) = place.open(&small_config(), Some(checkpoint)).unwrap();
+    flush(&mut log).unwrap();
+    assert_eq!(log.flushed_offset(), peer.log_end_offset());
+}
+
+#[test]
 fn a_repair_is_not_installed_after_a_truncation() {
     let ((place, log), (_, peer)) = (filled(1, 2), filled(2, 2));
     let (mut log, _) = damaged(&place, log, |paths| place.disk.unlink(&paths[3]).unwrap());
