@@ -69,18 +69,7 @@ impl World {
                 Ok(())
             }
             FaultClass::CleanRestart => self.clean_restart(id),
-            FaultClass::FsyncError => {
-                if !self.may_lose_in_memory(id) {
-                    return Ok(());
-                }
-                self.injected(class, id);
-                let sound_syncs = u32::try_from(self.core.draw(0, 3)).expect("the number is small");
-                let faults = self.disk_faults.entry(id).or_default();
-                (faults.failing_syncs, faults.sound_syncs) = (1, sound_syncs);
-                self.nodes[&id].disk.set_faults(faults.clone());
-                (faults.failing_syncs, faults.sound_syncs) = (0, 0);
-                Ok(())
-            }
+            FaultClass::FsyncError => self.fail_fsync(id),
             FaultClass::BitRot => self.rot(id),
             FaultClass::Eviction => self.evict(id),
             FaultClass::FullDisk => self.fill(id),
@@ -488,9 +477,7 @@ impl World {
                 Ok(())
             }
             FaultStep::FreeDisk { node } => {
-                let faults = self.disk_faults.entry(node).or_default();
-                faults.capacity_bytes = None;
-                self.nodes[&node].disk.set_faults(faults.clone());
+                self.free_disk(node);
                 Ok(())
             }
             FaultStep::Transfer { .. }
@@ -529,10 +516,7 @@ impl World {
                 Ok(())
             }
             FaultStep::Crash { node } => {
-                if self.nodes[&node].is_up() {
-                    self.crash(node);
-                    self.start_later(node, 4 * SECOND);
-                }
+                self.crash_if_up(node);
                 Ok(())
             }
             FaultStep::PowerLoss { node, class } => self.power_loss(node, class),
@@ -553,6 +537,19 @@ impl World {
                 Ok(())
             }
         }
+    }
+
+    fn crash_if_up(&mut self, id: NodeId) {
+        if self.nodes[&id].is_up() {
+            self.crash(id);
+            self.start_later(id, 4 * SECOND);
+        }
+    }
+
+    fn free_disk(&mut self, id: NodeId) {
+        let faults = self.disk_faults.entry(id).or_default();
+        faults.capacity_bytes = None;
+        self.nodes[&id].disk.set_faults(faults.clone());
     }
 
     fn hold_metadata(&mut self, id: NodeId, held_us: Micros) {

@@ -201,6 +201,7 @@ impl Shape {
             shape.coordinate(random);
         }
         shape.draw_extras(&mut apart);
+        shape.draw_changes(&mut apart);
         shape
     }
 
@@ -277,6 +278,10 @@ impl Shape {
             // This class is listed twice, because few writes are torn where it matters.
             self.faults.extend([FaultClass::TornFlush; 2]);
         }
+    }
+
+    /// Draws what changes while the cluster runs, from the same source as [`Self::draw_extras`].
+    fn draw_changes(&mut self, apart: &mut Random) {
         // A cluster that starts at the latest level can neither be downgraded nor raised.
         let is_upgraded = self.faults.contains(&FaultClass::Release);
         if apart.one_in(3) || (is_upgraded && !apart.one_in(4)) {

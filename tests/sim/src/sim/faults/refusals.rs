@@ -1,4 +1,5 @@
-//! A disk that fails renames, deletions or directory fsyncs for a while, under a running broker.
+//! A disk that fails an fsync once, or renames, deletions or directory fsyncs for a while, under a
+//! running broker.
 
 use tidemark_storage::disk::{Operation, Refusals};
 
@@ -12,6 +13,19 @@ const OPERATIONS: [&[Operation]; 4] = [
 ];
 
 impl World {
+    pub(super) fn fail_fsync(&mut self, id: NodeId) -> Verdict {
+        if !self.may_lose_in_memory(id) {
+            return Ok(());
+        }
+        self.injected(FaultClass::FsyncError, id);
+        let sound_syncs = u32::try_from(self.core.draw(0, 3)).expect("the number is small");
+        let faults = self.disk_faults.entry(id).or_default();
+        (faults.failing_syncs, faults.sound_syncs) = (1, sound_syncs);
+        self.nodes[&id].disk.set_faults(faults.clone());
+        (faults.failing_syncs, faults.sound_syncs) = (0, 0);
+        Ok(())
+    }
+
     pub(super) fn refuse_operations(&mut self, id: NodeId) -> Verdict {
         self.injected(FaultClass::RefusedOperations, id);
         let refusals = Refusals {
