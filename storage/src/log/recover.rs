@@ -330,14 +330,15 @@ impl<D: Disk> Opening<D> {
             let (is_durable, log_start) = (at.offset < self.plan.durable_end, self.plan.log_start);
             let may_continue = stop == Stop::NoBatch && (is_durable || at.offset < log_start);
             let near = if may_continue { scan.after_damage(known)? } else { None };
-            if !is_durable && near.is_none_or(|near| near.offset > log_start) {
+            // The file may be shorter now than a known boundary says.
+            let next = near.or(known).filter(|entry| entry.position <= file.file.len());
+            if !is_durable && next.is_none_or(|next| next.offset > log_start) {
                 // Unreadable bytes may be acknowledged records, and must not be cleared as torn.
                 read_error.map_or(Ok(()), Err)?;
                 break stop;
             }
-            // These bytes were durable or deleted, and are damaged now. The file may be shorter now
-            // than a known boundary says.
-            if let Some(entry) = near.or(known).filter(|entry| entry.position <= file.file.len()) {
+            // These bytes were durable or deleted, and are damaged now.
+            if let Some(entry) = next {
                 self.report_corrupt(at.offset..entry.offset, Some(&segment));
                 scan.resume(&segment, entry);
             } else {

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use tidemark_protocol::{
-    Offset,
+    LeaderEpoch, Offset,
     batch::{BatchHeader, crc32c, stamp},
     limits::BATCH_BYTES_MAX,
 };
@@ -44,7 +44,9 @@ impl<D: Disk> Walk<D> {
                     && next.offset.cmp(&until.offset) == next.position.cmp(&until.position)
             })
         };
-        let mut found = self.end_of_damaged(at, end, epochs)?.filter(fits);
+        // The log may start inside this batch, and so may the history.
+        let epoch = epochs.epoch_at(at.offset.max(log_start)).unwrap_or(0);
+        let mut found = self.end_of_damaged(at, end, epoch)?.filter(fits);
         if found.is_none() && at.offset < log_start {
             let search = at.position + 1..end;
             found =
@@ -62,13 +64,13 @@ impl<D: Disk> Walk<D> {
         &mut self,
         at: IndexEntry,
         end: u64,
-        epochs: &EpochHistory,
+        epoch: LeaderEpoch,
     ) -> Result<Option<IndexEntry>, DiskError> {
         self.seek(at.position);
         let Some(mut bytes) = absent_if_damaged(self.header_bytes())? else { return Ok(None) };
         let length = u32::from_be_bytes(bytes[LENGTH].try_into().expect("it has four bytes"));
         bytes[MAGIC_AT] = 2;
-        stamp(&mut bytes, at.offset, epochs.epoch_at(at.offset).unwrap_or(0));
+        stamp(&mut bytes, at.offset, epoch);
         let ending_at = |position: u64| {
             let length = u32::try_from(position - at.position).expect("a batch is not that long");
             let mut restored = bytes;

@@ -106,10 +106,12 @@ impl History {
     }
 }
 
-/// Whether two histories have the same epochs for those of the offsets that neither has trimmed.
+/// Whether two histories have the same epochs below the end of `offsets`, as far back as both reach. An
+/// empty one reaches back to the start of `offsets`.
 fn agree(one: &EpochHistory, other: &EpochHistory, offsets: Range<Offset>) -> bool {
-    let start = |history: &EpochHistory| history.entries().first().map_or(0, |first| first.start);
-    let from = offsets.start.max(start(one)).max(start(other));
+    let start =
+        |history: &EpochHistory| history.entries().first().map_or(offsets.start, |it| it.start);
+    let from = start(one).max(start(other));
     let within = |history: &EpochHistory| {
         let mut history = history.clone();
         history.truncate_from_start(from);

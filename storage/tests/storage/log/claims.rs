@@ -262,6 +262,41 @@ fn check(case: &Case) {
     }
 }
 
+/// A log without indexes. The tests below are cases that too few random ones reach.
+fn unindexed(log_start: Offset, ending: Ending, flips: Vec<Flip>) -> Case {
+    Case {
+        config: LogConfig { segment_bytes: 1500, ..small_config() },
+        log_start,
+        ending,
+        epochs_file: EpochsFile::Intact,
+        has_indexes: false,
+        has_peers: false,
+        flips,
+    }
+}
+
+fn flip(batch: usize, field: Field, bit: u8) -> Flip {
+    Flip { batch, field, bit }
+}
+
+#[test]
+fn the_recovery_point_leads_past_destroyed_headers_of_deleted_batches() {
+    let flips = vec![flip(9, Field::Length, 0), flip(10, Field::BaseOffset, 0)];
+    check(&unindexed(24, Ending::Crash(11), flips));
+}
+
+#[test]
+fn a_corrupt_epoch_of_the_batch_with_the_log_start_is_not_confirmed() {
+    let flips = vec![flip(22, Field::Epoch, 2), flip(23, Field::BaseOffset, 0)];
+    check(&unindexed(45, Ending::Clean, flips));
+}
+
+#[test]
+fn the_epochs_of_deleted_batches_show_that_a_history_is_outdated() {
+    let trimmed = unindexed(46, Ending::Crash(22), Vec::new());
+    check(&Case { epochs_file: EpochsFile::Outdated, has_peers: true, ..trimmed });
+}
+
 proptest! {
     #![proptest_config(cases(1500))]
 
