@@ -65,8 +65,8 @@ impl EpochHistory {
         true
     }
 
-    /// Corrects the history for a batch of `epoch` that recovery found at `offset`. The history may
-    /// be newer than the log, because it is written first. Everything before `offset` must agree
+    /// Corrects the history for a batch of `epoch` that recovery found at `offset`. No CRC covers
+    /// that field, so the caller must have confirmed it. Everything before `offset` must agree
     /// already. Returns whether anything changed.
     pub fn observe(&mut self, epoch: LeaderEpoch, offset: Offset) -> bool {
         if self.epoch_at(offset) == Some(epoch) {

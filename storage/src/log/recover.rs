@@ -1,9 +1,9 @@
 //! Log recovery: the part that the checkpoint covers is trusted without being read, and the rest is
 //! scanned.
 //!
-//! A scan checks each batch (valid header, CRC, expected offset, an epoch that the [`history`] accepts)
-//! and stops at the first failure. The bytes after that point are handled according to whether they are known to
-//! have been durable:
+//! A scan checks each batch (valid header, CRC, expected offset, an epoch that the [`history`] accepts).
+//! It skips damage to deleted batches, and stops at any other failure. The bytes after that point are
+//! handled according to whether they are known to have been durable:
 //! - If not, they are a torn tail from an interrupted write. They are overwritten with zeros, so
 //!   that no later recovery finds them.
 //! - If the checkpoint or an index's seal proves that they were durable, they are corrupt. They are
