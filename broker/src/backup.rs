@@ -18,12 +18,13 @@ pub(crate) mod restore;
 mod space;
 mod upload;
 mod verify;
+mod wrong_store;
 
 use std::{
     collections::BTreeMap, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration,
 };
 
-use tidemark_bucket::Cut;
+use tidemark_bucket::{BucketError, Cut};
 use tidemark_protocol::TopicPartition;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -57,19 +58,21 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
     node.metrics.bucket().repaired(0);
     let writing = async {
         check_store(context).await;
-        tokio::join!(biased; catalog::run(context), space::run(context));
+        let recording = wrong_store::record_use(context);
+        tokio::join!(biased; catalog::run(context), space::run(context), recording);
     };
     let backing_up = async { tokio::join!(biased; writing, copy_partitions(context)) };
     shutdown.or_stop(Box::pin(backing_up)).await;
 }
 
-/// Returns when the store has shown that it honours conditional writes, and is not ahead of this node.
+/// Returns when the store has shown that it honours conditional writes, is not ahead of this node, and
+/// has not lost the backup.
 async fn check_store(context: Context<'_>) {
     let (Context { node, handle }, mut warnings) = (context, Warnings::default());
     let mut is_store_sound = false;
     loop {
         let checked = if is_store_sound {
-            Box::pin(outdated::check(context)).await
+            Box::pin(check_contents(context)).await
         } else {
             handle.bucket.check(1).await.map(drop)
         };
@@ -94,6 +97,11 @@ async fn check_store(context: Context<'_>) {
     }
     handle.wake.notify_one();
     tracing::info!("the bucket has passed its check");
+}
+
+async fn check_contents(context: Context<'_>) -> Result<(), BucketError> {
+    outdated::check(context).await?;
+    wrong_store::check(context).await
 }
 
 async fn copy_partitions(context: Context<'_>) {

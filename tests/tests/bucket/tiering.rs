@@ -10,8 +10,8 @@ use tidemark_tests::{
     raw::{self, Raw},
     rigs::{
         bucket::{
-            FIRST_SEGMENT, Store, TIERED, assert_holds, done, has_first_segment, produce, records,
-            run, sync,
+            FIRST_SEGMENT, Store, TIERED, assert_holds, await_problem, cluster_id, done,
+            has_first_segment, produce, records, run, sync,
         },
         monitoring::assert_exposed,
     },
@@ -271,6 +271,31 @@ fn the_wrong_bucket_is_reported_and_offloaded_records_return_with_the_right_one(
 
         restart(&store.url)?;
         assert_holds(&cli, "orders", 0..COUNT + 10);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_single_broker_writes_nothing_to_an_empty_store_in_the_place_of_its_bucket() -> Result<()> {
+    let (store, away) = (Store::new()?, tempfile::tempdir()?);
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        let marker = cluster.files(1)?.join("bucket-in-use");
+        eventually("the bucket noted", || Ok(marker.exists()))?;
+        let backup = store.dir.path().join(cluster_id(&cli)?);
+        cluster.terminate(1)?;
+        fs::rename(&backup, away.path().join("backup"))?;
+        cluster.start_all()?;
+
+        create_with_local_retention(&cli, "1");
+        enable(&cli);
+        produce(&cli, "orders", 0..COUNT);
+        await_problem(&cli, "bucket-in-use")?;
+        assert!(!backup.exists() && has_first_segment(cluster, 1)?);
+
+        fs::remove_file(&marker)?;
+        await_offloaded(cluster)?;
+        assert_holds(&cli, "orders", 0..COUNT);
         Ok(())
     })
 }
