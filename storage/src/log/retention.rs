@@ -100,6 +100,10 @@ impl<D: Disk> Log<D> {
             recorded = self.record_higher_start(start);
         }
         if recorded.is_ok() {
+            // A history that starts above the recorded start would show that `log-start` is lost.
+            if self.epochs.truncate_from_start(start) {
+                self.epochs_version += 1;
+            }
             // Save the epoch history first: the batches from which it could be rebuilt are about to
             // be deleted.
             match self.save_own_epochs() {
@@ -194,9 +198,6 @@ impl<D: Disk> Log<D> {
         self.shared.log_start.store(start, Ordering::Release);
         // Deleted records need no flush.
         self.shared.flushed.fetch_max(start, Ordering::Release);
-        if self.epochs.truncate_from_start(start) {
-            self.epochs_version += 1;
-        }
         if let Err(error) = quarantine::clip_below(&self.shared, start) {
             // This is harmless: nothing is ever written below the log start again.
             tracing::debug!(%error, "cannot save the list of damaged offsets");

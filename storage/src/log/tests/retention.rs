@@ -23,6 +23,25 @@ fn trimming_hides_records_at_once_and_deletes_whole_segments() {
 }
 
 #[test]
+fn a_trim_that_cannot_be_recorded_does_not_look_like_a_lost_file_after_a_crash() {
+    let bench = Bench::new();
+    let mut log = bench.create();
+    fill(&mut log, 20);
+    flush(&mut log);
+    std::fs::create_dir(bench.path("log-start.tmp")).unwrap();
+    log.trim(50).unwrap_err();
+    fill(&mut log, 1);
+    flush(&mut log);
+    drop(log);
+    std::fs::remove_dir(bench.path("log-start.tmp")).unwrap();
+    let Bench { files, dir, config, .. } = &bench;
+    let (of_log, policy) = ((IDENTITY, config.clone()), RebuildPolicy::default());
+    let (log, _) = Log::open_rebuilding(files, dir, of_log, None, policy).unwrap();
+    assert_eq!(log.damaged_from(), None);
+    assert_eq!(read_all(&log, 0), every_fifth(0..105));
+}
+
+#[test]
 fn a_log_trimmed_to_its_end_keeps_its_end() {
     let bench = Bench::new();
     let mut log = bench.create();
