@@ -49,9 +49,11 @@ impl Step<'_> {
             // They were deleted before the backup began.
             next.start_over_at(local_start, self.now());
         }
+        let holes_end = self.copier.lead(|it| it.holes_end).unwrap_or(0);
+        let compacted_end = holes_end.max(self.view().reader.removals_end());
         let is_whole = self.topic.config.cleanup_policy.compact
             || self.view().remote.tiering().is_importing
-            || self.view().reader.removals_end() > next.end
+            || compacted_end > next.end
             || self.copier.jobs.wants_rewrite;
         if is_whole && !self.view().is_offloaded(local_start) {
             return Box::pin(self.upload_compacted(next, is_due)).await;
@@ -61,8 +63,8 @@ impl Step<'_> {
         if !is_due || decided <= next.end {
             return Ok(());
         }
-        // If the topic was compacted before, those objects have tombstones that the log lacks.
-        let (end, reopened) = (next.end, self.reopened(next, self.view().reader.removals_end()));
+        // If the topic was compacted before, those objects have records that the log lacks.
+        let (end, reopened) = (next.end, self.reopened(next, compacted_end));
         let upload = Upload {
             offsets: reopened.first().map_or(end, |first| first.base)..decided,
             extract: None,
@@ -201,10 +203,12 @@ impl Step<'_> {
         let (view, metrics, end) =
             (Arc::clone(self.view()), node.metrics.clone(), upload.offsets.end);
         let (part_bytes, times) = (link.part_bytes(), (upload.since_ms, self.writer.now_ms()));
+        let is_from_log = matches!(source, Source::Log);
         let building = move || {
             let extract = match source {
                 Source::Gap(end) => {
-                    return Ok(ObjectBuilder::new(from, 0).gap_until(end).finish(times.0, times.1));
+                    let gap = ObjectBuilder::new(from, 0).gap_until(end);
+                    return Ok((gap.finish(times.0, times.1), 0));
                 }
                 Source::Extract(extract) => extract,
                 Source::Log => {
@@ -212,10 +216,14 @@ impl Step<'_> {
                     Extract::read(&view, (from..end, part_bytes), is_enough, &metrics)?
                 }
             };
-            build(&extract, (from, bytes_max), times)
+            build(&extract, (from, bytes_max), times).map(|object| (object, extract.holes_end))
         };
         let built = node.tasks.blocking().run("copy to the bucket", building).await;
-        let (entry, content) = built.ok_or(Stop::Outdated)??;
+        let ((entry, content), holes_end) = built.ok_or(Stop::Outdated)??;
+        if is_from_log && self.copier.lead(|it| it.note_holes(holes_end)) == Some(true) {
+            // The next step uploads them together with the records that have replaced them.
+            return Err(Stop::Outdated);
+        }
         lease.resize(content.len());
         transfer.send(entry.bytes);
         let end = entry.end;

@@ -26,6 +26,9 @@ pub(crate) struct Leadership {
     cut_trims_end: Option<Offset>,
     /// Trimmed records that are not copied yet. A restore may have to undo their trim.
     pub(crate) trimmed: Extract,
+    /// An upload has found that compaction removed records below this offset, whatever the topic's
+    /// cleanup policy is now.
+    pub(crate) holes_end: Offset,
     /// Trims until this time cannot be undone.
     pub(crate) not_before_ms: TimestampMs,
     /// When it was last trimmed.
@@ -59,6 +62,13 @@ pub(crate) struct Deletion {
 impl Leadership {
     pub(super) fn new(epoch: LeaderEpoch, is_empty: bool) -> Self {
         Self { epoch, progress: Progress::new(is_empty), ..Self::default() }
+    }
+
+    /// Raises [`Self::holes_end`]. Returns whether it was lower.
+    pub(crate) fn note_holes(&mut self, end: Offset) -> bool {
+        let is_new = end > self.holes_end;
+        self.holes_end = self.holes_end.max(end);
+        is_new
     }
 
     /// Whether the partition's recovery point is known.
