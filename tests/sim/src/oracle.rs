@@ -28,6 +28,7 @@ mod group_log;
 pub mod health;
 mod idempotence;
 mod isr_cas;
+mod last_copy;
 mod leader_completeness;
 mod levels;
 pub mod liveness;

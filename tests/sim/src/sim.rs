@@ -31,7 +31,6 @@ mod kill_images;
 mod lost_quorum;
 pub mod message;
 mod mirroring;
-mod missed_marker;
 pub mod mutants;
 pub mod network;
 pub mod node;

@@ -15,38 +15,25 @@ pub const TABLE: &str = "tests/mutants/expected.txt";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mutant {
     pub name: String,
-    pub scenario: Scenario,
+    /// `mirror`, `queues`, or the features by which `cargo sim --with` selects seeds.
+    pub scenario: String,
+    /// How many simulated seconds of faults each run has.
+    pub seconds: u64,
     /// How many seeds of the scenario the simulator may need.
     pub budget: usize,
     /// The kinds of failure that count as a detection.
     pub expected: Vec<String>,
 }
 
-/// A selection of runs. All but the first are named after a flag of `cargo sim`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scenario {
-    Any,
-    Bucket,
-    Damage,
-    Mirror,
-    Queues,
-}
-
 impl Mutant {
     fn parse(row: &str) -> Option<Self> {
         let mut columns = row.split_whitespace();
         let name = columns.next()?.to_owned();
-        let scenario = match columns.next()? {
-            "any" => Scenario::Any,
-            "bucket" => Scenario::Bucket,
-            "damage" => Scenario::Damage,
-            "mirror" => Scenario::Mirror,
-            "queues" => Scenario::Queues,
-            _ => return None,
-        };
+        let seconds = columns.next()?.parse().ok()?;
         let budget = columns.next()?.parse().ok().filter(|seeds| *seeds > 0)?;
-        let expected: Vec<_> = columns.map(str::to_owned).collect();
-        (!expected.is_empty()).then_some(Self { name, scenario, budget, expected })
+        let expected = columns.next()?.split(',').map(str::to_owned).collect();
+        let scenario = columns.next()?.to_owned();
+        columns.next().is_none().then_some(Self { name, scenario, seconds, budget, expected })
     }
 }
 
@@ -59,7 +46,7 @@ pub fn table() -> Vec<Mutant> {
     let rows = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let parse = |row| {
         Mutant::parse(row).unwrap_or_else(|| {
-            panic!("{TABLE}: `{row}` is not a name, a scenario, a budget and the expected failures")
+            panic!("{TABLE}: `{row}` does not have the five columns that its header names")
         })
     };
     rows.map(parse).collect()

@@ -3,6 +3,7 @@
 use std::{
     io::Write,
     num::NonZero,
+    path::PathBuf,
     process::ExitCode,
     time::{Duration, Instant},
 };
@@ -10,15 +11,14 @@ use std::{
 use clap::Parser;
 use tidemark_sim::sim::{
     batch::{Batch, threads_or_default},
-    bucket::has_bucket,
     coverage,
     figures::Figures,
     mutants::{
         self, MutantBuild,
-        search::{Search, Trial},
+        search::{Limits, Scenario, Search, Trial},
     },
     run::{Failed, Options, Outcome, explain, keep_panics, replay, run},
-    shape::has_damage,
+    shape::Selection,
     trace::Verbosity,
 };
 
@@ -46,6 +46,11 @@ struct Args {
     /// Run only the seeds that damage files of every kind (about four in ten seeds).
     #[arg(long, conflicts_with_all = ["seed", "mirror", "queues"])]
     damage: bool,
+    /// Run only the seeds that have these features, and lack those with `no-`. For example,
+    /// `transactions,power-loss,no-bucket`. An unknown name lists all features.
+    #[arg(long, value_name = "FEATURES")]
+    #[arg(conflicts_with_all = ["seed", "bucket", "damage", "mirror", "queues"])]
+    with: Option<Selection>,
     /// Run two clusters, of which one mirrors the other and takes over.
     #[arg(long, conflicts_with = "bucket")]
     mirror: bool,
@@ -65,9 +70,13 @@ struct Args {
     /// the seeds of each one's budget, or --seeds. Tests the named mutants, or all of them.
     #[arg(long, value_name = "NAME", num_args = 0..)]
     #[arg(conflicts_with_all = ["seed", "minutes", "bucket", "damage", "mirror", "queues"])]
+    #[arg(conflicts_with_all = ["with", "sim_seconds"])]
     bugs: Option<Vec<String>>,
+    /// Use this build of the simulator with the mutants, instead of making one.
+    #[arg(long, requires = "bugs", value_name = "PROGRAM")]
+    mutant_build: Option<PathBuf>,
     /// Fail unless every rare situation with a coverage mark has occurred. This needs hundreds of seeds.
-    #[arg(long, conflicts_with_all = ["seed", "bucket", "damage", "bugs"])]
+    #[arg(long, conflicts_with_all = ["seed", "bucket", "damage", "with", "bugs"])]
     coverage: bool,
     /// Continue after a failure, and list all seeds that fail.
     #[arg(long)]
@@ -78,6 +87,18 @@ struct Args {
     /// Fail a seed that runs for more than this many seconds of real time.
     #[arg(long, default_value_t = 120)]
     timeout_seconds: u32,
+}
+
+impl Args {
+    fn selection(&self) -> Selection {
+        let features = match (self.bucket, self.damage) {
+            (false, false) => return self.with.clone().unwrap_or_default(),
+            (true, false) => "bucket",
+            (false, true) => "damage",
+            (true, true) => "bucket,damage",
+        };
+        features.parse().expect("these features exist")
+    }
 }
 
 fn parse_range(text: &str) -> Result<(u64, u64), String> {
@@ -115,7 +136,10 @@ impl Total {
 fn main() -> ExitCode {
     let args = Args::parse();
     if let Some(named) = &args.bugs {
-        return test_mutants(&args, named);
+        return test_mutants(&args, named).unwrap_or_else(|error| {
+            say_over(&format!("{error}\n"));
+            ExitCode::FAILURE
+        });
     }
     let verbosity = if args.trace { Verbosity::Print } else { Verbosity::Hash };
     let options =
@@ -136,8 +160,8 @@ fn main() -> ExitCode {
     let minutes = if is_endless { Some(1.0) } else { args.minutes };
     let began = Instant::now();
     let is_in_time = |_: &u64| minutes.is_none_or(|it| began.elapsed().as_secs_f64() < it * 60.0);
-    let seeds = (from..end).take_while(is_in_time).filter(|seed| !args.bucket || has_bucket(*seed));
-    let seeds = seeds.filter(|seed| !args.damage || has_damage(*seed));
+    let selection = args.selection();
+    let seeds = (from..end).take_while(is_in_time).filter(|seed| selection.matches(*seed));
     let timeout = Duration::from_secs(args.timeout_seconds.into());
     let mut total = Total::default();
     for outcome in Batch::new(seeds, args.threads, timeout, move |seed| run(seed, &options)) {
@@ -235,40 +259,43 @@ fn summary(total: &Total, took: Duration) -> String {
 
 /// Succeeds if every mutant is detected, and every seed that has run is clean without a mutant.
 #[expect(clippy::print_stdout, reason = "the results are this program's output")]
-fn test_mutants(args: &Args, named: &[String]) -> ExitCode {
+fn test_mutants(args: &Args, named: &[String]) -> anyhow::Result<ExitCode> {
     let mut tested = mutants::table();
     if let Some(unknown) = named.iter().find(|name| tested.iter().all(|it| it.name != **name)) {
-        println!("there is no mutant {unknown:?}; see tests/mutants/expected.txt for the names");
-        return ExitCode::FAILURE;
+        anyhow::bail!(
+            "there is no mutant {unknown:?}; see tests/mutants/expected.txt for the names"
+        );
     }
     tested.retain(|mutant| named.is_empty() || named.contains(&mutant.name));
-    let build = match MutantBuild::make() {
-        Ok(build) => build,
-        Err(error) => {
-            println!("{error}");
-            return ExitCode::FAILURE;
-        }
+    let scenarios: Result<Vec<_>, _> = tested.iter().map(Scenario::of).collect();
+    let scenarios = scenarios.map_err(anyhow::Error::msg)?;
+    let build = match &args.mutant_build {
+        Some(program) => MutantBuild::at(program.clone()),
+        None => MutantBuild::make()?,
     };
-    let arguments = [
-        format!("--sim-seconds={}", args.sim_seconds),
-        format!("--timeout-seconds={}", args.timeout_seconds),
-    ];
     let threads = threads_or_default(args.threads);
-    let search = Search::new(threads, |trial: Trial<'_>| build.run(trial, &arguments));
-    let mut found = 0;
-    for mutant in &tested {
+    let search = Search::new(threads, |trial: Trial<'_>| build.run(trial, args.timeout_seconds));
+    let (mut found, mut detections) = (0, build.detections());
+    for (mutant, scenario) in tested.iter().zip(&scenarios) {
         let began = Instant::now();
-        let finding = search.find(mutant, args.seeds.map(|(from, end)| from..end));
-        found += usize::from(finding.is_detected());
+        let seeds = args.seeds.map(|(from, end)| from..end);
+        let limits = Limits { seeds, likely: detections.get(&mutant.name).copied() };
+        let finding = search.find(mutant, scenario, limits);
         println!("{}: {finding} ({:.0} s)", mutant.name, began.elapsed().as_secs_f64());
+        if let Some(seed) = finding.seed() {
+            found += 1;
+            detections.insert(mutant.name.clone(), seed);
+            build.save_detections(&detections)?;
+        }
     }
     let failed_controls = search.failed_controls();
-    for (Trial { flag, seed, .. }, failure) in &failed_controls {
-        let flag = flag.map_or(String::new(), |flag| format!(" with {flag}"));
-        println!("seed {seed}{flag} fails without a mutant: {}", failure.text);
+    for (Trial { flag, seed, seconds, .. }, failure) in &failed_controls {
+        let flag = flag.map_or(String::new(), |flag| format!(" {flag}"));
+        let text = &failure.text;
+        println!("seed {seed} with --sim-seconds {seconds}{flag} fails without a mutant: {text}");
     }
     println!("{found} of {} found", tested.len());
-    exit_code(found == tested.len() && failed_controls.is_empty())
+    Ok(exit_code(found == tested.len() && failed_controls.is_empty()))
 }
 
 /// A random first seed, so that successive runs explore different seeds.

@@ -41,6 +41,10 @@ impl Claims {
     ) -> Verdict {
         let claims = self.claims.entry(of.clone()).or_default();
         let other = claims.iter().find(|it| it.member != member && it.until_us > now_us);
+        if other.is_some() && until_us <= now_us {
+            // The response has taken longer than the session, so the member owns it at no time.
+            return Ok(());
+        }
         require(other.is_none(), "S21", || {
             format!("{of:?} is given to {member} at {now_us} while {other:?} has it")
         })?;

@@ -425,7 +425,9 @@ impl Model {
     pub fn syncs_again(&mut self, node: NodeId) {
         if self.unsynced.remove(&node) {
             let own = self.replicas.iter().filter(|(key, _)| key.0 == node);
-            self.unflushed.extend(own.map(|(key, replica)| (*key, replica.flushed..replica.end())));
+            let unflushed = own.map(|(key, replica)| (*key, replica.flushed..replica.end()));
+            // What an earlier process has left stays, if this one has flushed all its records.
+            self.unflushed.extend(unflushed.filter(|(_, offsets)| !offsets.is_empty()));
         }
     }
 

@@ -127,8 +127,8 @@ impl Scan {
         committed.compacted_end = committed.compacted_end.max(end);
     }
 
-    /// Exempts bug M10: a replica's `summary` file is damaged, so it forgets those of the present
-    /// producers whose records are offloaded.
+    /// Exempts bug M10: a replica's `summary` file is damaged or cannot be written, so it forgets those
+    /// of the present producers whose records are offloaded.
     pub fn exempt_m10(&mut self, partition: TopicPartition) {
         let committed = self.partitions.entry(partition).or_default();
         committed.lost_summary_end = committed.end;

@@ -52,14 +52,14 @@ pub struct BucketShape {
     latency_ms: u64,
     /// How far the store's clock is ahead.
     skew_ms: i64,
-    has_faults: bool,
+    pub(super) has_faults: bool,
     /// The value of `bucket_offload_when_full`.
     pub offload_when_full: &'static str,
     /// The upload bandwidth of each node in bytes per second, while faults are injected.
-    bandwidth: Option<u64>,
-    damages_objects: bool,
+    pub(super) bandwidth: Option<u64>,
+    pub(super) damages_objects: bool,
     /// Whether a node is sometimes restarted with a private, empty store.
-    has_strays: bool,
+    pub(super) has_strays: bool,
 }
 
 impl BucketShape {

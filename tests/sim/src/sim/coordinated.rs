@@ -103,7 +103,7 @@ impl World {
 
     /// Whether a partition's batches are checked. Those of the coordinated topics can be checked
     /// only against a complete log of the transaction coordinators.
-    fn is_scanned(&self, partition: TopicPartition) -> bool {
+    pub(super) fn is_scanned(&self, partition: TopicPartition) -> bool {
         let is_coordinated = |name: &str| self.shape.coordinated.iter().any(|it| it.name == name);
         self.model.metadata.image.topic_by_id(partition.topic_id).is_some_and(|topic| {
             !(self.model.may_have_lost_data(partition)

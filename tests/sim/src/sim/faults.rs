@@ -311,7 +311,7 @@ impl World {
         Ok(())
     }
 
-    fn change_settings(&mut self) -> Verdict {
+    pub(super) fn change_settings(&mut self) -> Verdict {
         self.injected(FaultClass::Settings, 0);
         let topic = self.core.random.pick(&self.shape.topics).clone();
         let least = if self.shape.survives_damage { 2 } else { 1 };
@@ -389,7 +389,12 @@ impl World {
         Ok(())
     }
 
-    fn wipe_and_start(&mut self, id: NodeId, held: Vec<TopicPartition>, within_us: Micros) {
+    pub(super) fn wipe_and_start(
+        &mut self,
+        id: NodeId,
+        held: Vec<TopicPartition>,
+        within_us: Micros,
+    ) {
         if self.may_lose_disk(id) && self.nodes[&id].incarnation > 0 {
             self.injected(FaultClass::WipedDisk, id);
             self.crash(id);
@@ -443,7 +448,7 @@ impl World {
     }
 
     /// Whether a node may be wiped. A majority of the controllers must keep their disks.
-    fn may_lose_disk(&mut self, id: NodeId) -> bool {
+    pub(super) fn may_lose_disk(&mut self, id: NodeId) -> bool {
         let lost = self.wiped.len() + usize::from(!self.wiped.contains(&id));
         (!self.shape.controllers.contains(&id) || 2 * lost < self.shape.controllers.len())
             && self.is_within_fault_model(id)
@@ -552,7 +557,7 @@ impl World {
         self.nodes[&id].disk.set_faults(faults.clone());
     }
 
-    fn hold_metadata(&mut self, id: NodeId, held_us: Micros) {
+    pub(super) fn hold_metadata(&mut self, id: NodeId, held_us: Micros) {
         let until_us = self.core.now_us() + held_us;
         self.with_process(id, |process, _| process.held_until_us = until_us);
     }

@@ -62,7 +62,10 @@ impl World {
         let node = self.nodes.get_mut(&id).expect("it has stepped");
         let Some(process) = node.process() else { return Ok(()) };
         if process.broker.has_ended() {
-            self.core.figures.happened("controllers fenced after a recovery");
+            let is_fenced = !process.broker.is_terminated();
+            self.core
+                .figures
+                .happened_times("controllers fenced after a recovery", is_fenced.into());
             node.crash(&mut self.core, &mut self.net);
             return Ok(());
         }
@@ -204,7 +207,7 @@ impl World {
         Ok(None)
     }
 
-    fn start_as_it_is(&mut self, id: NodeId) -> Verdict {
+    pub(super) fn start_as_it_is(&mut self, id: NodeId) -> Verdict {
         let node = self.nodes.get_mut(&id).expect("the node exists");
         let started = node.start(&mut self.core, &mut self.net, &self.shape, None);
         started.map_err(|error| violation("start", format!("node {id} does not start: {error}")))

@@ -7,6 +7,7 @@
 pub mod search;
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -62,10 +63,31 @@ impl MutantBuild {
         Ok(Self { program: folder.join("build/sim/sim") })
     }
 
-    /// Runs one seed in a process of its own, with these further arguments.
-    pub fn run(&self, trial: Trial<'_>, arguments: &[String]) -> Option<Failure> {
+    /// A build that exists already.
+    pub fn at(program: PathBuf) -> Self {
+        Self { program }
+    }
+
+    /// The seed that has last detected each mutant. It is only a hint, so a missing file is empty.
+    pub fn detections(&self) -> BTreeMap<String, u64> {
+        let text = fs::read(self.detections_path()).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    pub fn save_detections(&self, detections: &BTreeMap<String, u64>) -> io::Result<()> {
+        fs::write(self.detections_path(), serde_json::to_vec(detections)?)
+    }
+
+    fn detections_path(&self) -> PathBuf {
+        self.program.with_file_name("detections.json")
+    }
+
+    /// Runs one seed in a process of its own.
+    pub fn run(&self, trial: Trial<'_>, timeout_seconds: u32) -> Option<Failure> {
         let mut command = Command::new(&self.program);
-        command.args(["--verdict", &format!("--seed={}", trial.seed)]).args(arguments);
+        command.args(["--verdict", &format!("--seed={}", trial.seed)]);
+        command.arg(format!("--sim-seconds={}", trial.seconds));
+        command.arg(format!("--timeout-seconds={timeout_seconds}"));
         command.args(trial.flag).stdin(Stdio::null()).stderr(Stdio::null());
         match trial.mutant {
             Some(name) => command.env(MUTANT_VARIABLE, name),

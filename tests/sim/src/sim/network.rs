@@ -223,6 +223,15 @@ impl Network {
         }
     }
 
+    /// Delivers at once what is left of an abandoned connection.
+    pub fn hasten(&mut self, core: &mut Core, id: ConnectionId) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        for (arrives_us, _) in &mut connection.lanes[0].in_flight {
+            *arrives_us = core.now_us();
+            core.after(0, Event::Arrive { connection: id, lane: 0 });
+        }
+    }
+
     fn break_lane(&mut self, core: &mut Core, id: ConnectionId, lane: usize, late_us: Micros) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let lane_state = &mut connection.lanes[lane];

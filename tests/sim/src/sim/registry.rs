@@ -18,11 +18,11 @@ use super::{
 use crate::oracle::{Verdict, liveness};
 
 impl World {
-    /// Half of the runs with coordinators use the registry. In most of them its topic has the small
-    /// segments of the others, and is compacted; in the rest, a broker creates it on first use.
+    /// In most runs with a registry, its topic has the small segments of the others, and is
+    /// compacted. In the rest, a broker creates it on first use.
     pub(super) fn begin_registry(&mut self) {
         let groups = self.shape.coordinated.iter().find(|topic| topic.name == GROUPS).cloned();
-        let Some(mut topic) = groups.filter(|_| self.core.chance(500)) else { return };
+        let Some(mut topic) = groups.filter(|_| self.shape.has_registry) else { return };
         if self.core.chance(700) {
             (topic.name, topic.partitions) = (REGISTRY_TOPIC.to_owned(), 1);
             let command = Command::CreateTopic(topic.command(&mut self.core));

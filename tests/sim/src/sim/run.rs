@@ -161,6 +161,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         world.heal()?;
         if has_bucket(seed) {
             world.end_with_bucket(options.seconds)
+        } else if let [only] = world.shape.nodes[..] {
+            world.damage_last_copy(only)
         } else {
             world.lose_quorum().map(drop)
         }

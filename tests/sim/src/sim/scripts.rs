@@ -7,7 +7,10 @@ mod corruption;
 mod damage;
 mod files;
 mod flips;
+mod last_copy;
+mod lost_vote;
 mod lost_write;
+mod missed_removals;
 mod model;
 mod trimmed_damage;
 mod trims;
@@ -90,6 +93,8 @@ impl World {
             Script::LostWrite => self.lose_write(),
             Script::DamageBeforeTrim => self.damage_before_trim(),
             Script::DamageAfterTrim => self.damage_after_trim(),
+            Script::LostVote => self.lose_vote(),
+            Script::MissedRemovals => self.miss_removals(),
         }
     }
 

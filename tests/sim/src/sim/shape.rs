@@ -2,6 +2,7 @@
 //! and enabled faults.
 
 mod classes;
+mod features;
 mod swarm;
 mod topics;
 
@@ -11,10 +12,11 @@ use tidemark_protocol::NodeId;
 use self::topics::draw_topic;
 pub use self::{
     classes::FaultClass,
+    features::Selection,
     swarm::{Damage, Script},
 };
 use super::{
-    bucket::BucketShape,
+    bucket::{BucketShape, has_bucket},
     core::{MS, Micros, SECOND},
     network::Delays,
 };
@@ -37,13 +39,6 @@ pub const GROUPS: &str = "__groups";
 /// retention.
 pub fn is_plain(topic: &str) -> bool {
     topic.starts_with("topic-")
-}
-
-/// Whether the run of this seed damages files of every kind.
-pub fn has_damage(seed: u64) -> bool {
-    let mut shape = Shape::draw(&mut Random::new(seed));
-    shape.draw_damage(seed);
-    shape.survives_damage
 }
 
 /// The settings with which a topic is created.
@@ -69,6 +64,7 @@ pub struct TopicShape {
 
 /// The configuration of a run, which is drawn from its seed before it starts.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is drawn independently")]
 pub struct Shape {
     pub controllers: Vec<NodeId>,
     /// The time after which the replicas of a fenced broker are moved. Zero disables that.
@@ -113,6 +109,10 @@ pub struct Shape {
     pub classics: u32,
     /// Whether members of both protocols share the same groups.
     pub mixes_protocols: bool,
+    /// Whether a Streams application runs.
+    pub has_streams: bool,
+    /// Whether a client uses the schema registry.
+    pub has_registry: bool,
     /// The number of copiers, which copy the ledger in transactions. Each pair shares a
     /// transactional id and a group.
     pub copiers: u32,
@@ -139,6 +139,21 @@ pub struct Shape {
 }
 
 impl Shape {
+    /// The configuration of a run with one cluster, and the random source of its events.
+    pub fn of_seed(seed: u64, random: &mut Random) -> (Self, Random) {
+        let mut shape = Self::draw(random);
+        let events = random.fork();
+        shape.bucket = has_bucket(seed).then(|| BucketShape::draw(&mut shape, random));
+        shape.draw_damage(seed);
+        let apart = &mut random.clone().fork();
+        shape.draw_swarm(apart);
+        // Streams raises the feature level, which it cannot while a node runs an earlier release.
+        shape.has_streams =
+            !shape.coordinated.is_empty() && !shape.has(FaultClass::Release) && apart.one_in(2);
+        shape.has_registry = !shape.coordinated.is_empty() && apart.one_in(2);
+        (shape, events)
+    }
+
     /// Draws a configuration. The order of the draws determines what each seed does, so add new
     /// ones at the end.
     pub fn draw(random: &mut Random) -> Self {
@@ -185,6 +200,8 @@ impl Shape {
             members: 0,
             classics: 0,
             mixes_protocols: false,
+            has_streams: false,
+            has_registry: false,
             copiers: 0,
             has_loose_offsets: false,
             members_restart_often: false,
@@ -329,7 +346,7 @@ impl Shape {
 
     /// Draws whether files are damaged. If so, every topic gets `durability=disk`, at least three
     /// replicas and a minimum ISR of at least 2.
-    pub(super) fn draw_damage(&mut self, seed: u64) {
+    fn draw_damage(&mut self, seed: u64) {
         let random = &mut Random::new(!seed);
         self.survives_damage = self.controllers.len() >= 3 && random.one_in(2);
         if !self.survives_damage {
@@ -429,6 +446,11 @@ impl Shape {
     /// as a full one.
     pub fn condense(&mut self, seconds: u64) {
         self.fault_pause_us = (self.fault_pause_us * seconds.min(60) / 60).max(100 * MS);
+    }
+
+    /// Whether the pauses between faults are in the lower third of their range.
+    fn has_frequent_faults(&self) -> bool {
+        self.fault_pause_us < 3 * SECOND
     }
 
     /// Whether some topic drops tombstones so early that a replica that is down may miss them.

@@ -10,7 +10,7 @@ use super::{
         member::GroupEvent,
         streams::{Application, SUBTOPOLOGY, StreamsMember},
     },
-    shape::{FaultClass, GROUPS, LEDGER},
+    shape::{GROUPS, LEDGER},
     world::{FIRST_STREAMS_MEMBER, World},
 };
 use crate::oracle::Verdict;
@@ -19,14 +19,13 @@ const GROUP: &str = "application";
 const CHANGELOG: &str = "application-changelog";
 
 impl World {
-    /// Starts a Streams application in half of the runs with groups. It raises the feature level, which
-    /// it could not do while a node runs an earlier release.
+    /// Starts the Streams application, if the run has one.
     pub(super) fn begin_streams(&mut self) {
-        // A separate random source keeps these draws from changing the other runs.
-        let mut apart = self.core.random.clone().fork();
-        if self.shape.has(FaultClass::Release) || apart.one_in(2) {
+        if !self.shape.has_streams {
             return;
         }
+        // A separate random source keeps these draws from changing the other runs.
+        let mut apart = self.core.random.clone().fork();
         let topology = self.topology();
         let count = u32::try_from(apart.between(2, 6)).expect("the number is small");
         for id in (FIRST_STREAMS_MEMBER..).take(count as usize) {

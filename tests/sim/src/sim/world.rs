@@ -12,7 +12,7 @@ use tidemark_protocol::{NodeId, Offset, TopicId, TopicPartition, messages::Voter
 use tidemark_storage::disk::Faults;
 
 use super::{
-    bucket::{Backup, BucketShape, has_bucket},
+    bucket::Backup,
     calls::{AUDITOR, Call, OPERATOR},
     client::{
         ClientIo, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier,
@@ -98,12 +98,9 @@ impl World {
     /// Creates a cluster that is about to start, and that gets faults for `seconds`.
     pub fn new(seed: u64, seconds: u64, trace: Trace, timers: Timers) -> Self {
         let mut random = Random::new(seed);
-        let mut shape = Shape::draw(&mut random);
+        let (mut shape, events) = Shape::of_seed(seed, &mut random);
         shape.condense(seconds);
-        let mut core = Core::new(random.fork(), trace, timers);
-        shape.bucket = has_bucket(seed).then(|| BucketShape::draw(&mut shape, &mut random));
-        shape.draw_damage(seed);
-        shape.draw_swarm(&mut random.clone().fork());
+        let mut core = Core::new(events, trace, timers);
         let backup =
             shape.bucket.map(|bucket| Backup::new((bucket, &shape.skews_ms), &mut random, seconds));
         let net = Network::new(shape.delays);
@@ -335,6 +332,7 @@ impl World {
             return self.after_node_in_epilogue(id);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+        let has_rejected = node.has_rejected();
         if node.count_faults(&mut self.core) {
             self.flush_failed(id);
             self.suspect(id);
@@ -384,14 +382,14 @@ impl World {
             }
             self.model.quorum_seen(id, &status)?;
         }
-        self.check_replicas(id, incarnation)?;
+        self.check_replicas(id, incarnation, has_rejected)?;
         self.observe_tiers(id)?;
         self.scan(id)?;
         self.check_responses(id)
     }
 
-    /// Checks what a step has changed of a node's replicas.
-    fn check_replicas(&mut self, id: NodeId, incarnation: u64) -> Verdict {
+    /// Checks what a step has changed of a node's replicas. `has_rejected`: a disk operation has failed in it.
+    fn check_replicas(&mut self, id: NodeId, incarnation: u64, has_rejected: bool) -> Verdict {
         let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) else {
             return Ok(());
         };
@@ -406,6 +404,11 @@ impl World {
             let before = self.model.replicas.get(&(id, partition));
             if let Some(before) = before {
                 coverage::note_replica(before, &observed, &mut self.core.figures);
+                let stores_summary = observed.log_start_offset > before.start
+                    || observed.log_end_offset < before.end();
+                if has_rejected && stores_summary && before.is_running {
+                    self.model.scan.exempt_m10(partition);
+                }
             }
             has_truncated |= before.is_some_and(|it| observed.log_end_offset < it.end());
             // The journal may still have entries of a deleted log with this name.
@@ -477,7 +480,6 @@ impl World {
         self.note_restored_voters();
         self.remove_denials();
         self.upgrade_refused_nodes();
-        self.miss_marker();
         self.depose_registry();
         self.restart_failed_nodes()
     }

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use tidemark_bucket::Entry;
 use tidemark_protocol::NodeId;
+use tidemark_storage::disk::Disk as _;
 
 use super::{
     Backup,
@@ -13,6 +14,7 @@ use crate::{
     oracle::Verdict,
     sim::{
         core::{MS, Micros, SECOND},
+        node::root,
         trace::Who,
         world::World,
     },
@@ -145,6 +147,11 @@ impl World {
         let shape = self.shape.bucket.filter(|it| it.has_strays);
         let Some(shape) = shape.filter(|_| self.core.chance(200)) else { return Ok(()) };
         let (id, shared) = (*self.core.random.pick(&self.shape.nodes), self.backup().store.clone());
+        // A single node takes the first store in which it finds a catalog for its bucket.
+        let knows_bucket = self.nodes[&id].disk.exists(&root().join("bucket-in-use"));
+        if self.model.metadata.image.brokers().len() <= 1 && !knows_bucket.unwrap_or(false) {
+            return Ok(());
+        }
         let own = SimStore::new(self.core.random.fork(), shape.latency_ms, shared.lock().now_ms());
         self.core.figures.fault("nodes with another store");
         self.core.note(Who::Node(id), "gets another store", [0, 0], String::new);

@@ -63,7 +63,23 @@ impl World {
         self.core.note(Who::World, "restore", [0, 0], || format!("at {at_ms:?}, cut {cut_ms:?}"));
         step(self, cut_ms, RestoreStep::Schemas)?;
         self.register_after_restore()?;
+        let restore_rest = |world: &mut Self| {
+            step(world, cut_ms, RestoreStep::Access)?;
+            (0..plan.group_partitions).try_for_each(|partition| {
+                step(world, cut_ms, RestoreStep::Groups { partition, topic: None }).map(drop)
+            })
+        };
+        let is_hasty = self.core.chance(500);
+        if is_hasty {
+            // The later steps follow at once, and one node does not know the topics yet.
+            let id = *self.core.random.pick(&self.shape.nodes);
+            let held_us = self.core.draw(500 * MS, 4 * SECOND);
+            self.hold_metadata(id, held_us);
+        }
         step(self, cut_ms, RestoreStep::Topics { topics: topics.clone() })?;
+        if is_hasty {
+            restore_rest(self)?;
+        }
         if self.core.chance(500) {
             // Restart a node while compacted topics are still being downloaded.
             let (id, pause_us) =
@@ -75,9 +91,8 @@ impl World {
             restored.extend(self.measure((*id, name), &source, (at_ms, cut_ms))?);
         }
         restored.iter().try_for_each(|it| self.read_back(it))?;
-        step(self, cut_ms, RestoreStep::Access)?;
-        for partition in 0..plan.group_partitions {
-            step(self, cut_ms, RestoreStep::Groups { partition, topic: None })?;
+        if !is_hasty {
+            restore_rest(self)?;
         }
         self.compare_groups((&source, cut_ms.or(at_ms)), &restored)?;
         if restored.is_empty() {

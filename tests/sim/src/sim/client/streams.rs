@@ -80,6 +80,8 @@ pub struct StreamsMember {
     /// The connection on which it has exchanged API versions, as every client does first.
     greeted: Option<ConnectionId>,
     asked: Option<Asked>,
+    /// The abandoned connections, and the tasks that their heartbeats report.
+    overtaken: Vec<(ConnectionId, Tasks)>,
     /// The outstanding request that gives the group standby tasks.
     configuring: Option<Correlation>,
     is_configured: bool,
@@ -112,6 +114,7 @@ impl StreamsMember {
             left: None,
             greeted: None,
             asked: None,
+            overtaken: Vec::new(),
             configuring: None,
             is_configured: false,
             session_ends_us: None,
@@ -237,6 +240,7 @@ impl StreamsMember {
     fn restart(&mut self, at_us: Micros) {
         self.lose();
         self.share.forget();
+        self.overtaken.clear();
         self.incarnation += 1;
         (self.left, self.reported, self.next_beat_us) = (None, None, at_us);
     }
@@ -313,11 +317,11 @@ impl StreamsMember {
 
     fn beat(&mut self, io: &mut ClientIo<'_>) {
         let is_greeted = self.greeted.is_some() && self.greeted == self.connection();
-        let request = if is_greeted {
-            KafkaRequest::StreamsHeartbeat(Box::new(self.heartbeat()))
-        } else {
-            KafkaRequest::ApiVersions
-        };
+        // A report is soon outdated if the member is joining, or is about to run other tasks.
+        let is_risky = self.epoch == JOIN_EPOCH || self.running != self.told;
+        let heartbeat = is_greeted.then(|| Box::new(self.heartbeat()));
+        let has_report = heartbeat.as_ref().is_some_and(|it| it.active_tasks.is_some());
+        let request = heartbeat.map_or(KafkaRequest::ApiVersions, KafkaRequest::StreamsHeartbeat);
         let Some(correlation) = self.share.ask(Request::Kafka(request), RESPONSE_TIMEOUT_US, io)
         else {
             return self.refresh_and_retry(io);
@@ -326,9 +330,11 @@ impl StreamsMember {
         if !is_greeted {
             // It counts once the response has arrived: until then, nothing else is asked.
             self.greeted = self.connection();
-        } else if !self.is_done && io.core.chance(if self.epoch == JOIN_EPOCH { 200 } else { 20 }) {
+        } else if !self.is_done && io.core.chance(if is_risky { 300 } else { 20 }) {
             io.core.figures.fault("heartbeats of Streams members overtaken");
-            self.share.caller.abandon(correlation, io.core.draw(300 * MS, 4_000 * MS), io);
+            self.overtaken
+                .extend(self.greeted.filter(|_| has_report).map(|id| (id, self.running.clone())));
+            self.share.caller.abandon(correlation, io.core.draw(300 * MS, 8_000 * MS), io);
         }
     }
 
@@ -419,6 +425,24 @@ impl StreamsMember {
         }
         self.claim();
         self.next_beat_us = now_us + u64::from(response.heartbeat_interval_ms.cast_unsigned()) * MS;
+        if response.active_tasks.is_some() && self.running != self.told && !self.is_done {
+            self.provoke_outdated_report(io);
+        }
+    }
+
+    /// An outdated report does the most harm when it seems to confirm a new assignment. Delivers such
+    /// reports now, while the member stalls, or else makes one for later.
+    fn provoke_outdated_report(&mut self, io: &mut ClientIo<'_>) {
+        for (connection, _) in self.overtaken.extract_if(.., |(_, tasks)| *tasks == self.told) {
+            io.core.figures.fault("outdated reports that match an assignment");
+            io.net.hasten(io.core, connection);
+            self.paused_until_us = io.core.now_us() + 1_000 * MS;
+        }
+        if self.paused_until_us == 0 && io.core.chance(500) {
+            // The real client reports again after any error.
+            self.reported = None;
+            self.beat(io);
+        }
     }
 
     fn refresh_and_retry(&mut self, io: &mut ClientIo<'_>) {

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use tidemark_protocol::{
     batch::{BatchBuilder, Compression, Record},
-    messages::ProducerIdentity,
+    messages::{InitProducerIdRequest, ProducerIdentity},
 };
 
 use super::{
-    calls::{Called, NamedPartition, init},
+    calls::{Called, NamedPartition, TIMEOUT_MS, init},
     pair::{Pair, Side},
     workload::PLAIN,
 };
@@ -70,6 +70,14 @@ impl Survivor {
                 format!("the surviving producer's record {sequence} is stored {count} times")
             })
             .map_err(RunError::Safety)?;
+        }
+        // Each broker has its own block of ids.
+        for node in Side::West.nodes() {
+            let request = InitProducerIdRequest { timeout_ms: TIMEOUT_MS, transaction: None };
+            let new = pair.call(node, &request, &[])?.map(|it| it.producer.producer_id);
+            require(new != Ok(self.producer.producer_id), "M11", || {
+                format!("both clusters have assigned the producer id {new:?}")
+            })?;
         }
         pair.core.figures.happened("producers that survived a promotion");
         Ok(())

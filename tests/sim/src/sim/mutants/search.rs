@@ -11,9 +11,9 @@ use std::{
     thread,
 };
 
-use tidemark_tidy::mutants::{Mutant, Scenario};
+use tidemark_tidy::mutants::Mutant;
 
-use crate::sim::{bucket::has_bucket, shape::has_damage};
+use crate::sim::shape::Selection;
 
 /// One run of the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +21,7 @@ pub struct Trial<'a> {
     /// The flag of a scenario that gives the seed another meaning.
     pub flag: Option<&'static str>,
     pub seed: u64,
+    pub seconds: u64,
     /// `None` in a control run.
     pub mutant: Option<&'a str>,
 }
@@ -36,17 +37,18 @@ pub struct Failure {
 /// What the seeds of one mutant have shown.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Finding {
-    /// How many seeds were tried, up to the detection if there is one.
+    /// How many seeds of the scenario there are up to the detection, or else how many were tried.
     tried: usize,
-    /// The first seed that detects the mutant, and its report.
+    /// The seed that detects the mutant, and its report.
     detection: Option<(u64, String)>,
     /// The seeds that fail only with the mutant but not as expected, by the kind of failure.
     unexpected: BTreeMap<String, Vec<u64>>,
 }
 
 impl Finding {
-    pub fn is_detected(&self) -> bool {
-        self.detection.is_some()
+    /// The seed that has detected the mutant.
+    pub fn seed(&self) -> Option<u64> {
+        self.detection.as_ref().map(|(seed, _)| *seed)
     }
 }
 
@@ -64,6 +66,34 @@ impl fmt::Display for Finding {
     }
 }
 
+/// The runs in which a mutant is looked for.
+#[derive(Debug)]
+pub struct Scenario {
+    flag: Option<&'static str>,
+    selection: Selection,
+}
+
+impl Scenario {
+    pub fn of(mutant: &Mutant) -> Result<Self, String> {
+        let (flag, features) = match mutant.scenario.as_str() {
+            "mirror" => (Some("--mirror"), "any"),
+            "queues" => (Some("--queues"), "any"),
+            features => (None, features),
+        };
+        let selection = features.parse().map_err(|error| format!("{}: {error}", mutant.name))?;
+        Ok(Self { flag, selection })
+    }
+}
+
+/// Where the search for one mutant differs from its row in the table.
+#[derive(Clone, Debug, Default)]
+pub struct Limits {
+    /// These seeds replace those of the budget.
+    pub seeds: Option<Range<u64>>,
+    /// The seed that detected the mutant last time. It is tried first, if it is among the seeds.
+    pub likely: Option<u64>,
+}
+
 /// Tests mutants one after another. `run` performs a trial.
 pub struct Search<R> {
     run: R,
@@ -77,21 +107,30 @@ impl<R: Fn(Trial<'_>) -> Option<Failure> + Sync> Search<R> {
         Self { run, threads, controls: Mutex::default() }
     }
 
-    /// Tries the seeds of the mutant's scenario: those in `range`, or else those of its budget.
-    pub fn find(&self, mutant: &Mutant, range: Option<Range<u64>>) -> Finding {
-        let budget = if range.is_some() { usize::MAX } else { mutant.budget };
-        let seeds = range.unwrap_or(0..u64::MAX).filter(|seed| match mutant.scenario {
-            Scenario::Bucket => has_bucket(*seed),
-            Scenario::Damage => has_damage(*seed),
-            Scenario::Any | Scenario::Mirror | Scenario::Queues => true,
-        });
-        // A detection takes the remaining seeds away.
-        let (remaining, results) = (Mutex::new(Some(seeds.take(budget))), Mutex::default());
-        let next = || lock(&remaining).as_mut()?.next();
+    /// Tries the seeds of the mutant's scenario.
+    pub fn find(&self, mutant: &Mutant, scenario: &Scenario, limits: Limits) -> Finding {
+        let budget = if limits.seeds.is_some() { usize::MAX } else { mutant.budget };
+        let seeds = limits.seeds.unwrap_or(0..u64::MAX);
+        let seeds = seeds.filter(|seed| scenario.selection.matches(*seed)).take(budget);
+        let caused_failure = |seed| {
+            let control =
+                Trial { flag: scenario.flag, seed, seconds: mutant.seconds, mutant: None };
+            self.caused_failure(&mutant.name, control)
+        };
         let is_expected = |failure: &Failure| mutant.expected.contains(&failure.kind);
+        if let Some(likely) = limits.likely
+            && let Some(before) = seeds.clone().position(|seed| seed == likely)
+            && let Some(failure) = caused_failure(likely).filter(is_expected)
+        {
+            let detection = Some((likely, failure.text));
+            return Finding { tried: before + 1, detection, ..Finding::default() };
+        }
+        // A detection takes the remaining seeds away.
+        let (remaining, results) = (Mutex::new(Some(seeds)), Mutex::default());
+        let next = || lock(&remaining).as_mut()?.next();
         let work = || {
             while let Some(seed) = next() {
-                let failure = self.caused_failure(mutant, seed);
+                let failure = caused_failure(seed);
                 if failure.as_ref().is_some_and(is_expected) {
                     *lock(&remaining) = None;
                 }
@@ -123,18 +162,13 @@ impl<R: Fn(Trial<'_>) -> Option<Failure> + Sync> Search<R> {
     }
 
     /// How a seed fails with the mutant, unless it also fails without.
-    fn caused_failure(&self, mutant: &Mutant, seed: u64) -> Option<Failure> {
-        let flag = match mutant.scenario {
-            Scenario::Mirror => Some("--mirror"),
-            Scenario::Queues => Some("--queues"),
-            Scenario::Any | Scenario::Bucket | Scenario::Damage => None,
-        };
-        let control = Trial { flag, seed, mutant: None };
+    fn caused_failure(&self, mutant: &str, control: Trial<'static>) -> Option<Failure> {
+        let failure = (self.run)(Trial { mutant: Some(mutant), ..control })?;
         let known = lock(&self.controls).get(&control).cloned();
         let without = known.unwrap_or_else(|| (self.run)(control));
         let is_clean = without.is_none();
         lock(&self.controls).insert(control, without);
-        if is_clean { (self.run)(Trial { flag, seed, mutant: Some(&mutant.name) }) } else { None }
+        is_clean.then_some(failure)
     }
 }
 
@@ -146,8 +180,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    fn mutant(scenario: Scenario, budget: usize) -> Mutant {
-        Mutant { name: "bug".to_owned(), scenario, budget, expected: vec!["S1".to_owned()] }
+    fn find<R>(search: &Search<R>, scenario: &str, budget: usize, limits: Limits) -> Finding
+    where
+        R: Fn(Trial<'_>) -> Option<Failure> + Sync,
+    {
+        let (name, scenario, expected) = ("bug".into(), scenario.into(), vec!["S1".into()]);
+        let mutant = Mutant { name, scenario, seconds: 12, budget, expected };
+        search.find(&mutant, &Scenario::of(&mutant).unwrap(), limits)
     }
 
     fn failure(kind: &str) -> Option<Failure> {
@@ -168,7 +207,7 @@ mod tests {
         for threads in [1, 4] {
             let search = Search::new(threads, run);
             assert_eq!(
-                search.find(&mutant(Scenario::Any, 10), None).to_string(),
+                find(&search, "any", 10, Limits::default()).to_string(),
                 "found after 4 seeds, at seed 3: S1 is violated; unexpected hang in 1 seeds, first at 0"
             );
             let failed: Vec<_> = search.failed_controls().iter().map(|it| it.0.seed).collect();
@@ -179,9 +218,19 @@ mod tests {
     #[test]
     fn the_budget_counts_the_seeds_of_the_scenario_unless_a_range_replaces_it() {
         let search = Search::new(1, run);
-        assert!(!search.find(&mutant(Scenario::Any, 3), None).is_detected());
-        assert!(search.find(&mutant(Scenario::Bucket, 3), None).is_detected());
-        assert!(search.find(&mutant(Scenario::Any, 3), Some(0..4)).is_detected());
+        assert_eq!(find(&search, "any", 3, Limits::default()).seed(), None);
+        assert_eq!(find(&search, "bucket", 3, Limits::default()).seed(), Some(5));
+        let limits = Limits { seeds: Some(0..4), likely: None };
+        assert_eq!(find(&search, "any", 3, limits).seed(), Some(3));
+    }
+
+    #[test]
+    fn the_likely_seed_counts_only_within_the_budget() {
+        let search = Search::new(1, run);
+        let likely = |seed| Limits { seeds: None, likely: Some(seed) };
+        assert_eq!(find(&search, "any", 10, likely(7)).seed(), Some(7));
+        assert_eq!(find(&search, "any", 10, likely(2)).seed(), Some(3));
+        assert_eq!(find(&search, "any", 3, likely(7)).seed(), None);
     }
 
     #[test]
@@ -189,11 +238,18 @@ mod tests {
         let controls = Mutex::new(Vec::new());
         let search = Search::new(1, |trial: Trial<'_>| {
             lock(&controls).extend(trial.mutant.is_none().then_some((trial.flag, trial.seed)));
-            None
+            trial.mutant.and(failure("S1"))
         });
-        for scenario in [Scenario::Any, Scenario::Mirror, Scenario::Any, Scenario::Mirror] {
-            search.find(&mutant(scenario, 1), None);
+        for scenario in ["any", "mirror", "any", "mirror"] {
+            find(&search, scenario, 1, Limits::default());
         }
         assert_eq!(*lock(&controls), [(None, 0), (Some("--mirror"), 0)]);
+    }
+
+    #[test]
+    fn the_table_has_only_scenarios_that_occur() {
+        for mutant in tidemark_tidy::mutants::table() {
+            Scenario::of(&mutant).unwrap();
+        }
     }
 }

@@ -17,9 +17,9 @@ use crate::sim::{
 const TRIM_ATTEMPTS: usize = 10;
 
 /// Consecutive batches of one segment.
-struct Victims {
-    path: PathBuf,
-    batches: Vec<StoredBatch>,
+pub(super) struct Victims {
+    pub(super) path: PathBuf,
+    pub(super) batches: Vec<StoredBatch>,
 }
 
 impl World {
@@ -94,7 +94,7 @@ impl World {
     }
 
     /// Chooses a batch that lies within `offsets`, and returns it with those that follow it there.
-    fn choose_victims(
+    pub(super) fn choose_victims(
         &mut self,
         id: NodeId,
         partition: TopicPartition,

@@ -61,6 +61,22 @@ impl World {
         }
         self.set_damaged(id, DamageScope::Everything, true);
         self.bring_back(id)?;
+        if self.core.chance(500) {
+            self.kill_in_turn(id)?;
+        }
         self.await_repair()
+    }
+
+    /// Kills and restarts each other node, while `stale` may not have noticed what it lacks.
+    fn kill_in_turn(&mut self, stale: NodeId) -> Scripted {
+        self.core.figures.fault("others killed after a rollback");
+        let others = self.pick_nodes(self.shape.nodes.len() as u64);
+        for id in others.into_iter().filter(|id| *id != stale) {
+            self.take_down(id, Stop::Kill)?;
+            self.wait_up_to(2 * SECOND)?;
+            self.bring_back(id)?;
+            self.wait_up_to(SECOND)?;
+        }
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Shape;
+use super::{FaultClass, Shape};
 use crate::random::Random;
 
 /// A fault of several steps.
@@ -20,6 +20,8 @@ pub enum Script {
     DamageBeforeTrim,
     /// This is the only one that needs no other replica.
     DamageAfterTrim,
+    LostVote,
+    MissedRemovals,
 }
 
 impl Script {
@@ -65,7 +67,7 @@ impl Damage {
 impl Shape {
     /// Keeps all, half or a quarter of the fault classes that were drawn, and draws the scripts and
     /// the kinds of damage.
-    pub(in crate::sim) fn draw_swarm(&mut self, random: &mut Random) {
+    pub(super) fn draw_swarm(&mut self, random: &mut Random) {
         let kept_one_in = *random.pick(&[1, 1, 2, 4]);
         let mut classes: BTreeSet<_> = self.faults.iter().copied().collect();
         classes.retain(|_| random.one_in(kept_one_in));
@@ -78,6 +80,12 @@ impl Shape {
         }
         if random.one_in(2) {
             self.scripts.extend([Script::DamageAfterTrim; 3]);
+        }
+        if self.has(FaultClass::WipedDisk) && self.controllers.len() >= 3 && random.one_in(4) {
+            self.scripts.extend([Script::LostVote; 2]);
+        }
+        if self.forgets_removals() && self.controllers.len() >= 3 && random.one_in(3) {
+            self.scripts.extend([Script::MissedRemovals; 2]);
         }
     }
 }
