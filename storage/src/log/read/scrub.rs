@@ -11,10 +11,11 @@ use tidemark_protocol::{
 
 use super::{AttemptError, LogReader, cause, quarantine};
 use crate::{
-    disk::Disk,
+    disk::{Disk, DiskError, DiskFile as _},
     error::ReadError,
     index::IndexEntry,
-    segment::{self, Segment},
+    segment::{self, OpenFile, Segment},
+    walk::Walk,
 };
 
 /// The result of one step of a scrub.
@@ -116,8 +117,9 @@ impl<D: Disk> LogReader<D> {
             // The index may now lead past deleted or quarantined batches.
             return Err(AttemptError::Changed);
         }
-        let range = confirmed.offset..segment.entry_after(&older, at.position).offset;
-        let next = range.end;
+        let suspect = confirmed..segment.entry_after(&older, at.position);
+        let next = suspect.end.offset;
+        let range = differing(&file, suspect)?;
         self.shared.set_damage_cause(cause(segment));
         quarantine::add_only_in_memory(&self.shared, range.clone());
         Ok(Scrubbed { only_in_memory: Some(range), ..step(next, read_bytes) })
@@ -137,6 +139,32 @@ impl<D: Disk> LogReader<D> {
             only_in_memory: Some(range),
         })
     }
+}
+
+/// The offsets from the first to the last of these batches that the disk has otherwise than memory. The
+/// next process refuses them unless the journal restores them, so they must include no intact batch
+/// before or after the damage.
+fn differing<D: Disk>(
+    file: &Arc<OpenFile<D>>,
+    Range { start, end }: Range<IndexEntry>,
+) -> Result<Range<Offset>, DiskError> {
+    let stored = file.read_stored(start.position..end.position)?;
+    let mut walk = Walk::new(Arc::clone(file), start.position, end.position, true);
+    let (mut at, mut found) = (start, None::<Range<Offset>>);
+    let index = |at: IndexEntry| usize::try_from(at.position - start.position).expect("it is read");
+    while at.position < end.position {
+        // Memory may have dropped it meanwhile, and the rest is then unknown.
+        let intact = walk.intact(&at)?.map(|(_, next)| next);
+        let next = intact.unwrap_or(end);
+        let is_same = intact.is_some()
+            && stored.get(index(at)..index(next))
+                == Some(&file.file.slice(at.position..next.position)[..]);
+        if !is_same {
+            found = Some(found.map_or(at.offset, |found| found.start)..next.offset);
+        }
+        at = next;
+    }
+    Ok(found.unwrap_or(start.offset..end.offset))
 }
 
 /// Looks at the batches in `bytes`, which begin at `floor`. The records of those in front of `wanted` were

@@ -7,7 +7,7 @@ use std::{
 
 use tidemark_protocol::{Offset, batch::Compression};
 use tidemark_storage::{
-    Log, LogConfig, LogReader, ReadError, Residency, disk::Disk, testing::SimDisk,
+    Log, LogConfig, LogReader, ReadError, ReadOutcome, Residency, disk::Disk, testing::SimDisk,
 };
 
 use super::model::{Place, batch, flush, small_config};
@@ -130,6 +130,22 @@ fn what_memory_still_has_is_served_until_it_is_dropped() {
     // A follower cuts its log in front of the damage, to copy the rest again.
     log.truncate(range.start).unwrap();
     assert_eq!(reader.damaged_from(), None);
+}
+
+#[test]
+fn only_the_batch_that_differs_from_memory_is_noted() {
+    let sparse = LogConfig { index_interval_bytes: 1 << 20, ..small_config() };
+    for position in (0..1500).step_by(13) {
+        let (disk, log, logs) = filled_with(2, &sparse);
+        let reader = log.reader();
+        let read = |offset| reader.read(offset, reader.log_end_offset(), 1, Residency::Any);
+        reader.read(reader.log_start_offset(), Offset::MAX, 1 << 20, Residency::Any).unwrap();
+        disk.bit_rot_on_medium(&logs[0], position, 3);
+        let found = scrub(&reader, 700);
+        let [range] = &found.only_in_memory[..] else { panic!("at {position}: {found:?}") };
+        let Ok(ReadOutcome::Batches { next_offset, .. }) = read(range.start) else { panic!() };
+        assert_eq!(range.end, next_offset, "at {position}, {range:?} is more than one batch");
+    }
 }
 
 #[test]
