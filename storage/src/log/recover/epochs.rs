@@ -32,13 +32,18 @@ impl<D: Disk> Log<D> {
         self.epochs = file.clone().unwrap_or_default();
         // Such batches were not acknowledged, and a wrong epoch in one of them could win an election.
         let drops_unflushed = policy.has_peers && policy.is_flushed_first;
-        History::of(Copies {
+        let history = History::of(Copies {
             file,
             checkpoint: checkpoint.unwrap_or_default(),
             checkpointed: plan.log_start..plan.epochs_end,
             was_written: plan.has_epochs || plan.durable_end > 0,
             keeps_unflushed_from: if drops_unflushed { Offset::MAX } else { plan.durable_end },
-        })
+        });
+        if let Some(lost_from) = history.lost_from {
+            // A compaction or a repair since the checkpoint may have sealed later batches.
+            plan.scan_from(lost_from.max(plan.log_start));
+        }
+        history
     }
 }
 

@@ -4,7 +4,8 @@
 //! - A flush stores the history before its batches count as durable. So a trusted history has the
 //!   epoch of every durable batch, and a header that differs is corrupt or was never flushed.
 //! - The `epochs` file is trusted like every state file: if its checksum is valid, and the checkpoint
-//!   does not contradict it. Otherwise the checkpoint's copy is used, as far as that reaches.
+//!   does not contradict it. Otherwise the checkpoint's copy is used as far as that reaches, and all
+//!   later batches are scanned.
 //! - A header changes the history only if the checksum chain of an index confirms it, or where nothing
 //!   else can tell. If it replaces a lost history unconfirmed, [`History::is_doubtful`] says so.
 

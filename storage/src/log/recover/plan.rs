@@ -137,6 +137,16 @@ impl Plan {
         }
     }
 
+    /// Scans the sealed segments that end after `offset`, instead of taking them over unread.
+    pub(super) fn scan_from(&mut self, offset: Offset) {
+        let kept = self.sealed.partition_point(|sealed| sealed.end.offset <= offset);
+        let scanned = self.sealed.split_off(kept);
+        let Some(last) = scanned.last() else { return };
+        self.durable_end = self.durable_end.max(last.end.offset);
+        self.scan.splice(..0, scanned.iter().map(|sealed| sealed.base));
+        (self.recovery_point, self.clean) = (None, false);
+    }
+
     fn apply_start_markers(&mut self, names: &[DirEntry], meta: &PartitionMeta) {
         let newest = start::marked(names, meta.incarnation);
         if let Some((offset, name)) = newest.filter(|(offset, _)| *offset > self.log_start) {

@@ -11,6 +11,7 @@ use tidemark_storage::{
 };
 
 use super::{
+    compaction,
     model::{Model, ModelBatch, Place, batch, cases, flush, identity, small_config},
     scrub::check_sound,
 };
@@ -304,4 +305,27 @@ proptest! {
     fn a_damaged_log_claims_only_what_is_true_and_keeps_what_is_intact(case in case()) {
         check(&case);
     }
+}
+
+#[test]
+fn a_lost_history_is_rebuilt_from_a_segment_that_was_compacted_after_the_checkpoint() {
+    let (place, config) = (Place::prepare(SimDisk::new(1), Path::new("/")), compaction::config());
+    let (mut log, mut now_ms) = (place.create(&config), 1000);
+    let append = |log: &mut Log<SimDisk>, key, epoch, now_ms| {
+        let batch = compaction::keyed(Compression::None, 1000, &[(Some(key), Some(50))]);
+        log.append(&[batch], epoch, now_ms).unwrap();
+        flush(log).unwrap();
+    };
+    append(&mut log, 1, 1, now_ms);
+    append(&mut log, 1, 1, now_ms);
+    let checkpoint = log.checkpoint();
+    append(&mut log, 2, 4, now_ms);
+    compaction::roll(&mut log, &mut now_ms);
+    append(&mut log, 3, 4, now_ms);
+    compaction::compact(&mut log, now_ms, usize::MAX).unwrap().expect("a pass is due");
+    let epochs = log.epochs().clone();
+    drop(log);
+    place.disk.bit_rot(&place.dir.join("epochs"), 0, 0);
+    let (log, recovery) = place.open(&config, Some(checkpoint)).unwrap();
+    assert_eq!((log.epochs(), recovery.corrupt), (&epochs, vec![]));
 }
