@@ -109,8 +109,11 @@ async fn attempt<'a>(
     let Some(obstacle) = first_obstacle else { return Ok(false) };
     let will_truncate = match obstacle {
         Obstacle::Transient => return Ok(false),
-        // The leader's responses remove these records, unless the follower knows that they are committed.
         Obstacle::Superseded => fall_back(node, view, others, false).await?,
+        Obstacle::Diverged => {
+            let may_truncate = may_discard_diverged(node, view).await?;
+            fall_back(node, view, others, may_truncate).await?
+        }
         Obstacle::NoCopy { .. } | Obstacle::AwaitsCompaction(_) | Obstacle::Local(_) => {
             fall_back(node, view, others, true).await?
         }
@@ -128,6 +131,15 @@ async fn attempt<'a>(
         _ => view.problems.clear(ProblemKind::NoIntactCopy),
     }
     Ok(false)
+}
+
+/// Whether a follower may truncate before damaged records that its leader does not have. An ISR member
+/// fetches instead, which is faster. But the leader's response may lead into the damage, where the log
+/// cannot be cut, and the follower then drops out of the ISR.
+async fn may_discard_diverged(node: &Node, view: &PartitionView) -> Result<bool, Failure> {
+    let is_in_sync = node.image().partition(view.id).is_none_or(|it| it.isr.contains(&node.id));
+    let Some(first) = view.reader.damaged_from().filter(|_| !is_in_sync) else { return Ok(false) };
+    Ok(!RepairCommand::ask(view, |reply| RepairCommand::IsProtected(first, reply)).await?)
 }
 
 fn report(view: &PartitionView, offsets: &Range<Offset>, reasons: &[String]) {

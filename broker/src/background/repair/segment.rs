@@ -29,9 +29,10 @@ pub(super) enum Obstacle {
     NoCopy { offsets: Range<Offset>, reasons: Vec<String> },
     /// This broker has an intact copy, and has been asked to compact it as far as this replica has.
     AwaitsCompaction(BrokerId),
-    /// The leader has deleted the offsets or has other records there. The follower removes them
-    /// when it fetches.
+    /// The leader has deleted the offsets. The follower does too when it fetches.
     Superseded,
+    /// The leader has other records at the offsets, or none.
+    Diverged,
     /// This broker cannot write the new segment.
     Local(Failure),
     /// The log has changed, or is being flushed.
@@ -115,7 +116,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         match outcome {
             Ok(()) => Ok(()),
             Err(Stop::Obstacle(obstacle)) => Err(obstacle),
-            Err(Stop::Diverged) => Err(Obstacle::Superseded),
+            Err(Stop::Diverged) => Err(Obstacle::Diverged),
             Err(Stop::CompactedFurther) => {
                 let reason = "the other replicas have compacted the log differently".to_owned();
                 Err(Obstacle::NoCopy { offsets: range, reasons: vec![reason] })
