@@ -1,9 +1,10 @@
 //! Starts a node on another volume than the one it has stopped on.
 
+use tidemark_controller::VoterChange;
 use tidemark_protocol::{DirectoryId, NodeId};
 use tidemark_storage::disk::{Faults, Refusals, SimDisk};
 
-use super::{Scripted, Stop, model::DamageScope};
+use super::{Scripted, Stop, TIMEOUT_US, model::DamageScope};
 use crate::sim::{core::SECOND, trace::Who, world::World};
 
 impl World {
@@ -76,6 +77,28 @@ impl World {
             self.wait_up_to(2 * SECOND)?;
             self.bring_back(id)?;
             self.wait_up_to(SECOND)?;
+        }
+        self.add_dropped_voter(stale)
+    }
+
+    /// The exemption for a known issue: a leader that is killed between removing a node's other
+    /// directory and adding this one takes that plan with it. The operator then adds the controller.
+    fn add_dropped_voter(&mut self, id: NodeId) -> Scripted {
+        let is_dropped = |world: &mut Self| {
+            let (_, status) = world.leading_controller()?;
+            Some(status.voters.iter().chain(&status.learners).all(|it| it.id.node != id))
+        };
+        if !self.shape.controllers.contains(&id)
+            || self.wait_until(TIMEOUT_US, |world| is_dropped(world) == Some(false))?
+        {
+            return Ok(());
+        }
+        let process = self.nodes[&id].process();
+        if let Some(own) = process.and_then(|it| it.broker.quorum())
+            && let Some((leader, _)) = self.leading_controller()
+        {
+            self.core.figures.happened("voters added by the operator");
+            self.with_process(leader, |it, _| it.broker.change_voters(VoterChange::Add(own.me)));
         }
         Ok(())
     }
