@@ -29,6 +29,8 @@ pub(crate) struct LogDirs {
     pub(crate) topics_dir: PathBuf,
     pub(crate) orphans: OrphanedLogs,
     pub(crate) case_guard: Option<CaseGuard>,
+    /// Whether this process has started without its `checkpoint` file.
+    pub(crate) has_lost_checkpoint: bool,
 }
 
 /// What to do with another partition's directory in the place of a log.
@@ -56,8 +58,9 @@ impl LogDirs {
         let identity = LogIdentity { partition: id };
         let config = log_config(&topic.config);
         let has_peers = topic.partition(id.partition).is_some_and(|it| it.replicas.len() > 1);
-        let policy =
+        let mut policy =
             RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
+        policy.has_lost_checkpoint = self.has_lost_checkpoint && checkpoint.is_none();
         let open = || {
             self.clear_nobodys(&dir, checkpoint, now_ms)?;
             if checkpoint.is_none() && self.is_free(&dir)? {

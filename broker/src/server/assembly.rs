@@ -149,7 +149,7 @@ impl Server {
         let (broker, hosts) = broker_on(&node, sessions);
         node.metrics.add_source(&broker);
 
-        let dirs = log_dirs(&data_dir, environment.open_segments_max, &node);
+        let dirs = log_dirs(&data_dir, &checkpoints, environment.open_segments_max, &node);
         let (files, orphans) = (dirs.files.clone(), dirs.orphans.clone());
         let assignments = AssignmentsTask::new(node, Arc::clone(&data_dir), dirs, assigned_in);
         Ok((
@@ -167,7 +167,12 @@ impl Server {
     }
 }
 
-fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize, node: &Node) -> LogDirs {
+fn log_dirs(
+    data_dir: &DataDir<Disk>,
+    checkpoints: &Checkpoints,
+    open_segments_max: usize,
+    node: &Node,
+) -> LogDirs {
     let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
     let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
     let (sandbox, state) = (node.tasks.sandbox.as_deref(), &node.memory.state);
@@ -179,7 +184,8 @@ fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize, node: &Node) -> 
     let simulated = sandbox.and_then(Sandbox::index_bytes_max);
     files.limit_index_memory(simulated.unwrap_or(state.indexes.limit_bytes));
     let case_guard = CaseGuard::if_needed(disk, &topics_dir);
-    LogDirs { files, topics_dir, orphans, case_guard, producers: Arc::clone(&state.producers) }
+    let (producers, has_lost_checkpoint) = (Arc::clone(&state.producers), checkpoints.is_lost());
+    LogDirs { files, producers, topics_dir, orphans, case_guard, has_lost_checkpoint }
 }
 
 /// Replays the journal of the last process, and loads its checkpoints.

@@ -54,11 +54,18 @@ pub struct RebuildPolicy {
     pub has_peers: bool,
     /// Records are acknowledged only after their flush.
     pub is_flushed_first: bool,
+    /// The checkpoint that said how far the log is durable is lost.
+    pub has_lost_checkpoint: bool,
 }
 
 impl RebuildPolicy {
     pub fn new(has_peers: bool, is_flushed_first: bool) -> Self {
-        Self { has_peers, is_flushed_first }
+        Self { has_peers, is_flushed_first, has_lost_checkpoint: false }
+    }
+
+    /// Whether an invalid batch may be corruption wherever it is, with nothing else to tell.
+    pub(super) fn doubts_torn_writes(self) -> bool {
+        self.has_lost_checkpoint && !self.has_peers
     }
 }
 

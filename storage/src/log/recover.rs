@@ -8,6 +8,8 @@
 //!   that no later recovery finds them.
 //! - If the checkpoint or an index's seal proves that they were durable, they are corrupt. They are
 //!   reported, quarantined and left in place, and the log continues after them.
+//! - If the checkpoint is lost and there is no other replica, they are corrupt too. Where no batch
+//!   after them can be found, they are removed, and the log is marked as incomplete.
 //!
 //! Recovery may be interrupted at any point and run again.
 
@@ -29,7 +31,9 @@ use plan::Plan;
 use scan::{Scan, Stop};
 use tidemark_protocol::Offset;
 
-use super::{DirtyRange, Log, RebuildPolicy, Tail, quarantine, restore::restore_deferred};
+use super::{
+    DirtyRange, Log, RebuildPolicy, Tail, incomplete, quarantine, restore::restore_deferred,
+};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
@@ -90,6 +94,8 @@ struct Opening<D: Disk> {
     expected: Offset,
     policy: RebuildPolicy,
     history: History,
+    /// Whether the log has the `incomplete` marker.
+    is_incomplete: bool,
 }
 
 impl<D: Disk> Log<D> {
@@ -145,9 +151,10 @@ impl<D: Disk> Log<D> {
             summary.filter(|(incarnation, _)| *incarnation == meta.incarnation).map(|it| it.1);
         let history = log.load_history(&mut plan, policy);
         let (expected, report) = (plan.log_start, Recovery::default());
-        let mut opening = Opening { log, plan, report, expected, policy, history };
+        let is_incomplete = names.iter().any(|entry| entry.name == INCOMPLETE_FILE);
+        let mut opening = Opening { log, plan, report, expected, policy, history, is_incomplete };
         opening.run()?;
-        if opening.is_doubtful() || names.iter().any(|entry| entry.name == INCOMPLETE_FILE) {
+        if opening.is_doubtful() || opening.is_incomplete {
             let end = opening.log.log_end_offset();
             opening.log.shared.incomplete_from.store(end, Ordering::Release);
         }
@@ -328,8 +335,11 @@ impl<D: Disk> Opening<D> {
                 .filter(|point| point.position > at.position && point.offset > at.offset);
             let known = scan.known_after().or(point);
             let (is_durable, log_start) = (at.offset < self.plan.durable_end, self.plan.log_start);
-            let may_continue = stop == Stop::NoBatch && (is_durable || at.offset < log_start);
+            let is_in_doubt = self.policy.doubts_torn_writes();
+            let may_continue =
+                stop == Stop::NoBatch && (is_durable || is_in_doubt || at.offset < log_start);
             let near = if may_continue { scan.after_damage(known)? } else { None };
+            let is_durable = is_durable || (is_in_doubt && near.is_some());
             // The file may be shorter now than a known boundary says.
             let next = near.or(known).filter(|entry| entry.position <= file.file.len());
             if !is_durable && next.is_none_or(|next| next.offset > log_start) {
@@ -353,13 +363,37 @@ impl<D: Disk> Opening<D> {
         if next_base.is_some_and(|next| self.may_follow(next)) {
             return Ok(true);
         }
-        let cleared = torn::clear(&self.log.shared, &segment, &file, stop != Stop::Truncation)?;
+        self.remove_tail(&segment, &file, stop)?;
+        Ok(false)
+    }
+
+    /// Removes what follows the last batch of the log.
+    fn remove_tail(
+        &mut self,
+        segment: &Segment<D>,
+        file: &Arc<OpenFile<D>>,
+        stop: Stop,
+    ) -> Result<(), OpenError> {
+        let is_torn = stop != Stop::Truncation;
+        if is_torn && self.policy.doubts_torn_writes() && torn::exists(segment, file)? {
+            self.doubt_end()?;
+        }
+        let cleared = torn::clear(&self.log.shared, segment, file, is_torn)?;
         if self.plan.pending_truncation.is_some() {
-            torn::clear_always(&segment, &file)?;
+            torn::clear_always(segment, file)?;
         }
         self.report.torn_bytes += cleared.bytes;
         self.report.torn_batches += cleared.batches;
-        Ok(false)
+        Ok(())
+    }
+
+    /// Marks the log as incomplete, before its end is removed without proof that it was not durable.
+    fn doubt_end(&mut self) -> Result<(), DiskError> {
+        let shared = &self.log.shared;
+        let cause = "the checkpoint is lost, so the invalid end of the log may have been durable";
+        shared.set_damage_cause(cause.to_owned());
+        self.is_incomplete = true;
+        incomplete::mark(shared.disk(), &shared.dir)
     }
 
     /// Publishes the batches that a scan found, and marks them as unflushed.
@@ -404,7 +438,11 @@ impl<D: Disk> Opening<D> {
 
     /// Removes segments after the end of the log.
     fn discard(&mut self, bases: &[Offset]) -> Result<(), OpenError> {
-        torn::set_aside(&self.log.shared, bases, self.plan.pending_truncation.is_none())?;
+        let is_torn = self.plan.pending_truncation.is_none();
+        if is_torn && self.policy.doubts_torn_writes() && !bases.is_empty() {
+            self.doubt_end()?;
+        }
+        torn::set_aside(&self.log.shared, bases, is_torn)?;
         self.report.segments_removed += bases.len();
         Ok(())
     }

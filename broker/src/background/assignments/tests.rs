@@ -73,6 +73,7 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
         topics_dir,
         orphans,
         case_guard: None,
+        has_lost_checkpoint: false,
         producers: crate::memory::state::ProducerMemory::ample(),
     };
     let (assigned_in, assigned) = watch::channel(0);

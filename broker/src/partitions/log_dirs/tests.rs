@@ -60,6 +60,7 @@ fn start(disk: &SimDisk) -> Outcome<(DataDir<Disk>, LogDirs, Checkpoints)> {
         topics_dir: data_dir.topics_dir(),
         orphans,
         case_guard: None,
+        has_lost_checkpoint: false,
         producers: ProducerMemory::ample(),
     };
     Ok((data_dir, dirs, checkpoints))

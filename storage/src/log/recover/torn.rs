@@ -24,6 +24,11 @@ pub(super) struct Cleared {
     pub batches: u64,
 }
 
+/// Whether anything follows a segment's end.
+pub(super) fn exists<D: Disk>(segment: &Segment<D>, file: &OpenFile<D>) -> Result<bool, DiskError> {
+    Ok(last_nonzero(file, segment.end())?.is_some())
+}
+
 /// Overwrites everything after a segment's end with zeros, durably. If there are whole batches,
 /// which were appended but never known to be durable, and `keep` is true, the tail is copied to
 /// `torn/` first.

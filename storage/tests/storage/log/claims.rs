@@ -181,8 +181,9 @@ impl Stopped {
     /// `None`: the log is refused, and a broker would copy it again.
     fn open(&self, case: &Case) -> Option<Log<SimDisk>> {
         let files = SegmentFiles::new(self.place.disk.clone(), 2);
-        let (log, policy) =
+        let (log, mut policy) =
             ((identity(), case.config.clone()), RebuildPolicy::new(case.has_peers, true));
+        policy.has_lost_checkpoint = case.ending == Ending::CrashWithoutCheckpoint;
         match Log::open_rebuilding(&files, &self.place.dir, log, self.checkpoint.as_ref(), policy) {
             Ok((mut log, _)) => {
                 flush(&mut log).unwrap();
@@ -244,6 +245,10 @@ fn check(case: &Case) {
         assert!(log.epochs().latest() <= Some(model.latest_epoch()), "{:?}", log.epochs());
     }
     assert!(log.log_end_offset() >= checkpointed_end);
+    if case.ending == Ending::CrashWithoutCheckpoint && !case.has_peers {
+        let is_whole = log.log_end_offset() == model.log_end;
+        assert!(is_whole || log.reader().is_incomplete(), "the loss of the end is silent");
+    }
 
     // The write of the last epoch was lost after the checkpoint, which peers can make up for.
     let may_be_short = case.has_peers
@@ -278,6 +283,15 @@ fn unindexed(log_start: Offset, ending: Ending, flips: Vec<Flip>) -> Case {
 
 fn flip(batch: usize, field: Field, bit: u8) -> Flip {
     Flip { batch, field, bit }
+}
+
+#[test]
+fn a_corrupt_batch_costs_no_other_although_the_checkpoint_is_lost() {
+    let case = unindexed(0, Ending::CrashWithoutCheckpoint, vec![flip(5, Field::Records, 0)]);
+    let stopped = Stopped::new(&case);
+    let log = stopped.open(&case).unwrap();
+    assert_eq!(log.log_end_offset(), stopped.model.log_end);
+    assert_eq!(log.reader().quarantined()[..], [Range { start: 10, end: 12 }]);
 }
 
 #[test]
