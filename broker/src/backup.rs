@@ -58,15 +58,14 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
     node.metrics.bucket().repaired(0);
     let writing = async {
         check_store(context).await;
-        let recording = wrong_store::record_use(context);
-        tokio::join!(biased; catalog::run(context), space::run(context), recording);
+        tokio::join!(biased; catalog::run(context), space::run(context));
     };
     let backing_up = async { tokio::join!(biased; writing, copy_partitions(context)) };
     shutdown.or_stop(Box::pin(backing_up)).await;
 }
 
 /// Returns when the store has shown that it honours conditional writes, is not ahead of this node, and
-/// has not lost the backup.
+/// is the one that the node has used before.
 async fn check_store(context: Context<'_>) {
     let (Context { node, handle }, mut warnings) = (context, Warnings::default());
     let mut is_store_sound = false;

@@ -11,7 +11,10 @@ use tidemark_controller::{ChangeTiering, Image, is_recovery_between};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, messages::BackupProgressRequest};
 use tokio::time::Instant;
 
-use super::copier::{Step, Stop};
+use super::{
+    copier::{Step, Stop},
+    wrong_store,
+};
 use crate::partitions::{
     remote::{Deletion, Leadership},
     shard::Command,
@@ -197,7 +200,13 @@ impl Step<'_> {
         let mut request = BackupProgressRequest::default();
         // Data objects have unique names. A separate store could have a manifest of the same name.
         request.object = object;
-        for id in self.witnesses()? {
+        let witnesses = self.witnesses()?;
+        if witnesses.is_empty() {
+            wrong_store::check(self.context).await.map_err(|error| {
+                Failure::new(ErrorCode::NotReady, format!("no records are offloaded: {error}"))
+            })?;
+        }
+        for id in witnesses {
             let seen_at = handle.state().shared_at.get(&id).copied();
             if seen_at.is_some_and(|at| node.clock.since(at) < handle.timing.commit) {
                 continue;

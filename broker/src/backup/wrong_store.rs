@@ -1,51 +1,43 @@
-//! Keeps a cluster's only broker from writing to an empty store that has taken the place of its bucket,
-//! such as a directory that is not mounted. Records that it offloaded there would be missing later.
+//! Keeps a cluster's only broker from offloading to an empty store that has taken the place of its
+//! bucket, such as a directory that is not mounted. Those records would be missing later.
 //!
-//! With several brokers, the others notice that. A single one needs its own evidence: a file says that
-//! the store at this URL has had the cluster's catalog, and the last catalog is never deleted.
+//! With several brokers, the others notice that. A single one needs its own evidence. It creates an
+//! object in the first store that it finds at a URL, notes that in a file, and never creates it again.
 
+use bytes::Bytes;
 use tidemark_bucket::{BucketError, layout};
 use tidemark_storage::disk::Disk as _;
-use tokio::time::sleep;
 
-use super::{CHECK_INTERVAL, Context};
+use super::Context;
 
 const FILE: &str = "bucket-in-use";
 const FILE_BYTES_MAX: usize = 64 << 10;
+const OBJECT_CONTENT: &[u8] = b"Tidemark knows its bucket by this object. Do not delete it.\n";
 
-/// Fails if this node must not write to the store.
+/// Fails if this node must not rely on the store.
 pub(super) async fn check(context: Context<'_>) -> Result<(), BucketError> {
-    if context.node.image().brokers().len() > 1
-        || !is_recorded(context).await?
-        || has_catalog(context).await?
-    {
-        return Ok(());
-    }
-    Err(BucketError::Config(format!(
-        "the store lacks the backup that this node has written to the same `bucket_url`; mount the \
-         directory or correct the endpoint. To begin a new backup in this store, delete {}",
-        context.handle.data_dir.join(FILE).display()
-    )))
-}
-
-/// Writes the file as soon as the store has a catalog.
-pub(super) async fn record_use(context: Context<'_>) {
-    if is_recorded(context).await.unwrap_or(false) {
-        return;
-    }
     let Context { node, handle } = context;
-    loop {
-        // Whoever writes the catalog reports a store that fails, and the disk watch a disk that does.
-        if has_catalog(context).await.unwrap_or(false) {
-            let (disk, path) = (handle.disk.clone(), handle.data_dir.join(FILE));
-            let content = content(context);
-            let write = move || disk.write_file(&path, content.as_bytes());
-            if let Some(Ok(())) = node.tasks.blocking().run("bucket-marker", write).await {
-                return;
-            }
-        }
-        sleep(CHECK_INTERVAL).await;
+    let is_alone = node.image().brokers().len() <= 1;
+    let is_recorded = match is_recorded(context).await {
+        Err(error) if is_alone => return Err(error),
+        Ok(true) if !is_alone => return Ok(()),
+        read => read.unwrap_or(false),
+    };
+    let (store, name) = (handle.bucket.store(), layout::in_use(&node.cluster_id));
+    if !is_recorded {
+        store.create(name.clone(), Bytes::from_static(OBJECT_CONTENT)).await?;
     }
+    if store.size(name.clone()).await?.is_none() {
+        return Err(BucketError::Config(format!(
+            "the store lacks {name}, which this node has created at the same `bucket_url`; mount the \
+             directory or correct the endpoint. To use this store from now on, delete {}",
+            handle.data_dir.join(FILE).display()
+        )));
+    }
+    if !is_recorded {
+        record(context).await;
+    }
+    Ok(())
 }
 
 /// Another URL or another cluster id begins another backup.
@@ -65,6 +57,13 @@ async fn is_recorded(context: Context<'_>) -> Result<bool, BucketError> {
     }
 }
 
-async fn has_catalog(Context { node, handle }: Context<'_>) -> Result<bool, BucketError> {
-    Ok(!handle.bucket.list(&layout::catalog(&node.cluster_id)).await?.is_empty())
+/// A failure does not stop the backup, because offloading may be what frees a full disk. The next
+/// check tries again.
+async fn record(context: Context<'_>) {
+    let Context { node, handle } = context;
+    let (disk, path, content) = (handle.disk.clone(), handle.data_dir.join(FILE), content(context));
+    let write = move || disk.write_file(&path, content.as_bytes());
+    if let Some(Err(error)) = node.tasks.blocking().run("bucket-marker", write).await {
+        tracing::warn!(%error, "cannot note which bucket is in use");
+    }
 }

@@ -1,6 +1,7 @@
 //! The names of objects. Numbers have 20 digits, so that names sort like them.
 //!
 //! ```text
+//! CLUSTER/in-use
 //! CLUSTER/catalog/NUMBER.json
 //! CLUSTER/cuts/NUMBER.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/manifests/NUMBER.json
@@ -29,6 +30,12 @@ pub fn partition(cluster_id: &str, id: TopicPartition) -> String {
 
 pub fn catalog(cluster_id: &str) -> String {
     format!("{cluster_id}/catalog")
+}
+
+/// The object by which a broker recognizes the store that it has used before.
+#[doc(hidden)]
+pub fn in_use(cluster_id: &str) -> String {
+    format!("{cluster_id}/in-use")
 }
 
 pub(crate) fn cuts(cluster_id: &str) -> String {

@@ -276,24 +276,26 @@ fn the_wrong_bucket_is_reported_and_offloaded_records_return_with_the_right_one(
 }
 
 #[test]
-fn a_single_broker_writes_nothing_to_an_empty_store_in_the_place_of_its_bucket() -> Result<()> {
+fn a_single_broker_offloads_nothing_to_an_empty_store_in_the_place_of_its_bucket() -> Result<()> {
     let (store, away) = (Store::new()?, tempfile::tempdir()?);
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        let marker = cluster.files(1)?.join("bucket-in-use");
-        eventually("the bucket noted", || Ok(marker.exists()))?;
+        sync(&cli);
         let backup = store.dir.path().join(cluster_id(&cli)?);
-        cluster.terminate(1)?;
+        cluster.pause(1)?;
         fs::rename(&backup, away.path().join("backup"))?;
-        cluster.start_all()?;
+        cluster.resume(1)?;
 
         create_with_local_retention(&cli, "1");
         enable(&cli);
         produce(&cli, "orders", 0..COUNT);
+        await_problem(&cli, "no records are offloaded")?;
+        cluster.terminate(1)?;
+        cluster.start_all()?;
         await_problem(&cli, "bucket-in-use")?;
-        assert!(!backup.exists() && has_first_segment(cluster, 1)?);
+        assert!(has_first_segment(cluster, 1)?);
 
-        fs::remove_file(&marker)?;
+        fs::remove_file(cluster.files(1)?.join("bucket-in-use"))?;
         await_offloaded(cluster)?;
         assert_holds(&cli, "orders", 0..COUNT);
         Ok(())

@@ -147,7 +147,7 @@ impl World {
         let shape = self.shape.bucket.filter(|it| it.has_strays);
         let Some(shape) = shape.filter(|_| self.core.chance(200)) else { return Ok(()) };
         let (id, shared) = (*self.core.random.pick(&self.shape.nodes), self.backup().store.clone());
-        // A single node takes the first store in which it finds a catalog for its bucket.
+        // A single node takes the first store that it finds for its bucket.
         let knows_bucket = self.nodes[&id].disk.exists(&root().join("bucket-in-use"));
         if self.model.metadata.image.brokers().len() <= 1 && !knows_bucket.unwrap_or(false) {
             return Ok(());
