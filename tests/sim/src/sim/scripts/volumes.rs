@@ -84,21 +84,20 @@ impl World {
     /// The exemption for a known issue: a leader that is killed between removing a node's other
     /// directory and adding this one takes that plan with it. The operator then adds the controller.
     fn add_dropped_voter(&mut self, id: NodeId) -> Scripted {
-        let is_dropped = |world: &mut Self| {
-            let (_, status) = world.leading_controller()?;
-            Some(status.voters.iter().chain(&status.learners).all(|it| it.id.node != id))
+        let own = |world: &Self| Some(world.nodes[&id].process()?.broker.quorum()?.me);
+        let votes = |world: &mut Self| {
+            let voters = world.leading_controller().map(|(_, status)| status.voters);
+            voters.iter().flatten().any(|voter| Some(voter.id) == own(world))
         };
-        if !self.shape.controllers.contains(&id)
-            || self.wait_until(TIMEOUT_US, |world| is_dropped(world) == Some(false))?
-        {
+        if !self.shape.controllers.contains(&id) || self.wait_until(TIMEOUT_US, votes)? {
             return Ok(());
         }
-        let process = self.nodes[&id].process();
-        if let Some(own) = process.and_then(|it| it.broker.quorum())
-            && let Some((leader, _)) = self.leading_controller()
+        if let Some(own) = own(self)
+            && let Some((leader, status)) = self.leading_controller()
+            && status.voters.iter().chain(&status.learners).all(|it| it.id.node != id)
         {
             self.core.figures.happened("voters added by the operator");
-            self.with_process(leader, |it, _| it.broker.change_voters(VoterChange::Add(own.me)));
+            self.with_process(leader, |it, _| it.broker.change_voters(VoterChange::Add(own)));
         }
         Ok(())
     }
