@@ -90,10 +90,14 @@ impl Timeline {
         self.deletions.iter().rfind(|it| it.1 <= at_us).map_or(0, |it| it.0)
     }
 
-    /// Whether the first manifest was written before the first record.
+    /// Whether the first manifest was written before the first record, by a leader that had not been
+    /// replaced meanwhile. A replaced one cannot say that the log was still empty.
     pub(super) fn was_always_copied(&self) -> bool {
         let first_us = self.committed_us(0).unwrap_or(Micros::MAX);
-        self.manifests.first().is_some_and(|first| first.at_us < first_us)
+        self.manifests.first().is_some_and(|first| {
+            let mut earlier = self.decisions.iter().take_while(|it| it.at_us <= first.at_us);
+            first.at_us < first_us && earlier.all(|it| it.epoch <= first.epoch)
+        })
     }
 
     /// The end of the records that were decided at least `lag_us` before `at_us`. Records count
