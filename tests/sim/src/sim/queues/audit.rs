@@ -192,10 +192,12 @@ impl Run<'_> {
         request.max_wait_ms = 60_000;
         let (index, api) =
             (self.pair.image(Side::East).metadata_index(), QueueFetchRequest::API.number());
+        let is_current = self.pair.image_of(leader).is_some_and(|it| it.metadata_index() == index);
         let fetch = self.pair.begin(leader, api, &request, &[]);
         self.pair.wait(SECOND).map_err(RunError::Safety)?;
-        // New metadata also ends the wait, and an update may have been in transit.
-        let is_quiet = self.pair.image(Side::East).metadata_index() == index
+        // New metadata also ends the wait, and an update may have been in transit to the leader.
+        let is_quiet = is_current
+            && self.pair.image(Side::East).metadata_index() == index
             && self.history.newest.metadata_index() == index;
         if self.pair.has_ended(fetch) && is_quiet {
             return fail("a fetch without records has not waited");
