@@ -492,11 +492,14 @@ impl Model {
         self.followed.extend(seen.followed.map(|(_, epoch)| (key, epoch)));
         let Some(replica) = self.replicas.get(&key) else { return Ok(()) };
         let epoch = |led: &Option<Led>| led.as_ref().map(|led| led.epoch);
-        if seen.led.is_none() || epoch(&replica.led) != epoch(&seen.led) {
+        // A leader can commit records and then resign in the same step, because its disk fails.
+        let has_resigned = seen.led.is_none() && seen.followed.is_none();
+        let led = if has_resigned { replica.led.clone() } else { seen.led.clone() };
+        if led.is_none() || epoch(&replica.led) != epoch(&led) {
             return Ok(());
         }
         let high_watermark = seen.high_watermark.min(replica.end());
-        commit_immutable::advance(self, key, &Observed { high_watermark, ..seen.clone() })
+        commit_immutable::advance(self, key, &Observed { high_watermark, led, ..seen.clone() })
     }
 
     /// Handles the end of a process. Its logs stay as they were until the next one opens them.

@@ -239,7 +239,7 @@ impl World {
     }
 
     /// Scans the newly committed batches.
-    fn scan_committed(&mut self) -> Verdict {
+    pub(super) fn scan_committed(&mut self) -> Verdict {
         let committed = std::mem::take(&mut self.model.appends.unscanned);
         if committed.is_empty() {
             return Ok(());

@@ -89,6 +89,8 @@ impl World {
                 self.model.died(id, &Observed::of(id, &replica, &followers))?;
             }
         }
+        // Responses of this step may reach their clients before any node takes another step.
+        self.scan_committed()?;
         self.core.figures.fault("crash midway");
         self.check_interrupted(id)?;
         // The interrupted write may have torn the page of the commit index.
