@@ -3,6 +3,9 @@
 //! Only the active controller acts, and only through Raft's membership changes, which need a
 //! majority. A node that is no member is added only if it has never been in the quorum, so a
 //! controller that an operator has removed stays out. See `docs/design/controller.md`.
+//!
+//! Invariant: a node is a member throughout the replacement of its vote, so any later leader
+//! completes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +14,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use tidemark_controller::{IncarnationId, QuorumStatus, VoterChange};
+use tidemark_controller::{IncarnationId, QuorumStatus, VoterChange, quorum::CONTROLLERS_MAX};
 use tidemark_protocol::{
     NodeId,
     messages::{QuorumHelloRequest, QuorumHelloResponse, VoterId},
@@ -31,20 +34,16 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
 }
 
 async fn repair(node: &Node, local: &ControllerHandle) {
-    // Members whose old directory was removed. They may be missing from the configuration.
-    let mut replaced = BTreeSet::new();
     let mut ruled_out = BTreeMap::new();
     let mut leader = node.control.leader_changes();
     while leader.wait_for(|leader| *leader == Some(node.id)).await.is_ok() {
         sleep(CHECK_INTERVAL).await;
         let Ok(status) = local.status().await else { continue };
         let members = || status.voters.iter().chain(&status.learners);
-        let is_alive = |id: &NodeId| members().any(|it| it.id.node == *id && it.is_alive);
-        replaced.retain(|id| !is_alive(id));
-        let mut absent: BTreeSet<_> = node.config.controllers.keys().copied().collect();
-        absent.extend(members().map(|it| it.id.node).chain(replaced.iter().copied()));
-        absent.retain(|id| status.is_leader && !is_alive(id));
-        let is_member = |id| replaced.contains(&id) || members().any(|it| it.id.node == id);
+        let is_member = |id| members().any(|it| it.id.node == id);
+        let missing = node.config.controllers.keys().copied().filter(|id| !is_member(*id));
+        let silent = members().filter(|it| !it.is_alive).map(|it| it.id.node);
+        let absent: BTreeSet<_> = missing.chain(silent).filter(|_| status.is_leader).collect();
         let candidates = absent.into_iter().map(|id| candidate(node, id, is_member(id)));
         let is_unlisted =
             |id| status.is_leader && !is_member(id) && !node.config.controllers.contains_key(&id);
@@ -60,7 +59,6 @@ async fn repair(node: &Node, local: &ControllerHandle) {
         };
         match change {
             VoterChange::Remove(old) => {
-                replaced.insert(old.node);
                 tracing::warn!(
                     node = old.node,
                     "a controller has another disk or has lost its metadata; replacing its vote"
@@ -75,9 +73,8 @@ async fn repair(node: &Node, local: &ControllerHandle) {
     }
 }
 
-/// The voter id of a node with the controller role that may be added. If it is or just was
-/// a member (`is_member`), it may return with any directory: for example with its own volume, after it
-/// has run on the empty mount point.
+/// The voter id of a node with the controller role that may be added. A member may return with any
+/// directory: for example with its own volume, after it has run on the empty mount point.
 async fn candidate(node: &Node, id: NodeId, is_member: bool) -> Option<VoterId> {
     let hello = hello(node, id).await?;
     (hello.voters?.is_empty() || is_member)
@@ -128,19 +125,23 @@ async fn hello(node: &Node, id: NodeId) -> Option<QuorumHelloResponse> {
 
 /// The next change that brings `candidate` into the quorum.
 ///
-/// The old directory goes first. With both as voters, the loss of the new disk too would cost two
-/// votes of four.
+/// It joins as a learner, which the quorum promotes once the node's other directories are removed.
 fn step(status: &QuorumStatus, candidate: VoterId) -> Option<VoterChange> {
     let alive = status.voters.iter().filter(|voter| voter.is_alive).count();
     if !status.is_leader || 2 * alive <= status.voters.len() {
         return None;
     }
-    let mut members = status.voters.iter().chain(&status.learners);
-    match members.find(|member| member.id.node == candidate.node) {
-        None => Some(VoterChange::Add(candidate)),
-        // If it is alive, two processes have the same node id.
-        Some(old) => (old.id != candidate && !old.is_alive).then_some(VoterChange::Remove(old.id)),
+    let members = || status.voters.iter().chain(&status.learners);
+    let mut others = members().filter(|it| it.id.node == candidate.node && it.id != candidate);
+    if others.clone().any(|other| other.is_alive) {
+        // Two processes have the same node id.
+        return None;
     }
+    // A full quorum has to make room first.
+    if members().all(|it| it.id != candidate) && members().count() < CONTROLLERS_MAX {
+        return Some(VoterChange::Add(candidate));
+    }
+    others.next_back().map(|other| VoterChange::Remove(other.id))
 }
 
 #[cfg(test)]
@@ -177,7 +178,11 @@ mod tests {
     #[test]
     fn a_vote_is_replaced_only_if_it_is_silent_and_a_majority_is_alive() {
         let (old, new) = (voter(3, 0), voter(3, 9));
-        assert_eq!(step(&led_by_first(&[true, true, false]), new), Some(VoterChange::Remove(old)));
+        let mut status = led_by_first(&[true, true, false]);
+        assert_eq!(step(&status, new), Some(VoterChange::Add(new)));
+        status.learners.push(VoterStatus { id: new, ..status.voters[2] });
+        assert_eq!(step(&status, new), Some(VoterChange::Remove(old)));
+        assert_eq!(step(&status, old), Some(VoterChange::Remove(new)), "the old disk is back");
         assert_eq!(step(&led_by_first(&[true, true]), new), Some(VoterChange::Add(new)));
         assert_eq!(step(&led_by_first(&[true, true, true]), new), None, "a duplicate node id");
         assert_eq!(step(&led_by_first(&[true, false, false]), new), None, "no majority");

@@ -151,14 +151,19 @@ pub(crate) async fn change_quorum(
     let deadline = Instant::now() + timeout(request.timeout_ms);
     let controller = active(&broker)?;
     let before = controller.status().await?;
-    let Some(change) = wanted(&broker, &request, &before).await? else {
+    let Some(mut change) = wanted(&broker, &request, &before).await? else {
         return Ok(voters(&before.voters));
     };
     loop {
         controller.change_voters(change).await?;
         let status = controller.status().await?;
         if is_through(change, &status) {
-            return Ok(voters(&status.voters));
+            // A node whose vote is being replaced is a member with both of its directories.
+            let learner = status.learners.iter().find(|one| one.id.node == request.node);
+            match learner.filter(|_| request.add_at.is_none()) {
+                Some(learner) => change = VoterChange::Remove(learner.id),
+                None => return Ok(voters(&status.voters)),
+            }
         }
         if !status.is_leader {
             let message = "another node is now the active controller and will complete the change";

@@ -81,16 +81,19 @@ impl<D: Disk> RaftQuorum<D> {
         Ok(())
     }
 
-    /// Promotes a learner that has caught up, or almost, to a voter.
+    /// Promotes a learner that has caught up, or almost, to a voter. A node never gets a second vote: the
+    /// loss of its new disk too would then cost two votes of four.
     pub(super) fn promote_learner(&mut self) {
         if self.node.raft.has_pending_conf() {
             return;
         }
         let end = self.node.raft.raft_log.committed;
-        let caught_up = self.membership.learners().find(|(id, _)| {
-            self.node.raft.prs().get(*id).is_some_and(|progress| {
-                progress.recent_active && progress.matched + CAUGHT_UP_ENTRIES >= end
-            })
+        let has_vote = |node| self.membership.voters().any(|(_, voter)| voter.node == node);
+        let caught_up = self.membership.learners().find(|(id, learner)| {
+            !has_vote(learner.node)
+                && self.node.raft.prs().get(*id).is_some_and(|progress| {
+                    progress.recent_active && progress.matched + CAUGHT_UP_ENTRIES >= end
+                })
         });
         let Some((_, voter)) = caught_up else { return };
         if let Err(reason) = self.propose_change(&MembershipChange::Promote(voter)) {

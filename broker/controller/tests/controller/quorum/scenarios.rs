@@ -207,6 +207,19 @@ fn a_removed_voter_stays_removed_after_a_power_loss() {
     }
 }
 
+#[test]
+fn a_new_disk_gets_its_vote_only_after_the_old_one_has_lost_it() {
+    let (mut cluster, leader) = calm(1, 3);
+    let node = others(&cluster, leader)[0];
+    let (old, voters) = (cluster.hosts[&node].me, cluster.voters(leader));
+    let new = cluster.add_passive(node);
+    cluster.change_voters(VoterChange::Add(new));
+    cluster.run(2_000);
+    assert_eq!(cluster.voters(node), voters, "it has caught up, as a learner");
+    cluster.change_voters(VoterChange::Remove(old));
+    cluster.run_until(1_000, "it votes", |cluster| cluster.voters(leader).contains(&new));
+}
+
 /// Repeats a replacement of a voter until it is complete.
 fn replace(cluster: &mut Cluster, old: VoterId, new: VoterId) {
     let limit_ms = cluster.now_ms + 5_000;

@@ -1,10 +1,9 @@
 //! Starts a node on another volume than the one it has stopped on.
 
-use tidemark_controller::VoterChange;
 use tidemark_protocol::{DirectoryId, NodeId};
 use tidemark_storage::disk::{Faults, Refusals, SimDisk};
 
-use super::{Scripted, Stop, TIMEOUT_US, model::DamageScope};
+use super::{Scripted, Stop, model::DamageScope};
 use crate::sim::{core::SECOND, trace::Who, world::World};
 
 impl World {
@@ -77,27 +76,6 @@ impl World {
             self.wait_up_to(2 * SECOND)?;
             self.bring_back(id)?;
             self.wait_up_to(SECOND)?;
-        }
-        self.add_dropped_voter(stale)
-    }
-
-    /// The exemption for a known issue: a leader that is killed between removing a node's other
-    /// directory and adding this one takes that plan with it. The operator then adds the controller.
-    fn add_dropped_voter(&mut self, id: NodeId) -> Scripted {
-        let own = |world: &Self| Some(world.nodes[&id].process()?.broker.quorum()?.me);
-        let votes = |world: &mut Self| {
-            let voters = world.leading_controller().map(|(_, status)| status.voters);
-            voters.iter().flatten().any(|voter| Some(voter.id) == own(world))
-        };
-        if !self.shape.controllers.contains(&id) || self.wait_until(TIMEOUT_US, votes)? {
-            return Ok(());
-        }
-        if let Some(own) = own(self)
-            && let Some((leader, status)) = self.leading_controller()
-            && status.voters.iter().chain(&status.learners).all(|it| it.id.node != id)
-        {
-            self.core.figures.happened("voters added by the operator");
-            self.with_process(leader, |it, _| it.broker.change_voters(VoterChange::Add(own)));
         }
         Ok(())
     }
