@@ -11,6 +11,7 @@ use super::{
     Context, Warnings,
     cut::Cutter,
     purge::{self, Expired},
+    wrong_store,
 };
 use crate::{
     bucket::{CutStatus, is_copyable, millis},
@@ -97,13 +98,14 @@ impl Keeper {
         (context, expired): (Context<'_>, &Expired),
     ) -> Result<(), BucketError> {
         let Context { node, handle } = context;
+        let (round_began, checked) = (node.clock.now(), handle.state().metadata_checked);
+        let is_checking = handle.state().awaits_check(checked, round_began);
+        wrong_store::recheck(context).await?;
         let keeper = match keeper {
             Some(keeper) => keeper,
             None => keeper.insert(Self::take_over(context).await?),
         };
         let trims = std::mem::take(&mut handle.state().trims);
-        let (round_began, checked) = (node.clock.now(), handle.state().metadata_checked);
-        let is_checking = handle.state().awaits_check(checked, round_began);
         if is_checking {
             // New ones replace those that may be missing or corrupt.
             keeper.written_at = None;

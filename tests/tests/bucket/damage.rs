@@ -195,6 +195,12 @@ fn a_sync_replaces_what_the_bucket_has_lost_before_it_succeeds() -> Result<()> {
             cluster.pause(1)?;
             fs::remove_dir_all(backup.join(lost))?;
             cluster.resume(1)?;
+            if lost.is_empty() {
+                // An emptied bucket looks like a directory that is not mounted, so the operator decides.
+                assert!(!run(&cli, "bucket status --sync --timeout 2s").is_done());
+                await_problem(&cli, "bucket-in-use")?;
+                fs::remove_file(cluster.files(1)?.join("bucket-in-use"))?;
+            }
             sync(&cli);
             done(&cli, &format!("bucket verify {} --deep", store.url));
             let read = done(&cli, &format!("consume orders --from {} -f %o,", store.url));

@@ -289,7 +289,8 @@ fn a_single_broker_offloads_nothing_to_an_empty_store_in_the_place_of_its_bucket
         create_with_local_retention(&cli, "1");
         enable(&cli);
         produce(&cli, "orders", 0..COUNT);
-        await_problem(&cli, "no records are offloaded")?;
+        await_problem(&cli, "bucket-in-use")?;
+        assert!(!run(&cli, "cluster health").is_done());
         cluster.terminate(1)?;
         cluster.start_all()?;
         await_problem(&cli, "bucket-in-use")?;
