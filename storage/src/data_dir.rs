@@ -122,7 +122,7 @@ pub struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Whether the checkpoint file was corrupt, or missing although there are logs.
+    /// Whether the checkpoint file was corrupt, outdated, or missing although there were logs.
     #[doc(hidden)]
     pub fn is_lost(&self) -> bool {
         self.is_lost
@@ -387,6 +387,14 @@ impl<D: Disk> DataDir<D> {
         self.disk.exists(&self.root.join(CLEAN_FILE))
     }
 
+    fn unmark_clean(&self) -> Result<(), DiskError> {
+        if self.is_marked_clean()? {
+            self.disk.unlink(&self.root.join(CLEAN_FILE))?;
+            self.disk.sync_dir(&self.root)?;
+        }
+        Ok(())
+    }
+
     fn read_checkpoints(&self) -> Result<Checkpoints, OpenError> {
         let clean_path = self.root.join(CLEAN_FILE);
         let marker: Option<CleanMarker> = state_file::read_cache(
@@ -395,10 +403,6 @@ impl<D: Disk> DataDir<D> {
             Kind::CleanMarker,
             SMALL_FILE_BYTES_MAX,
         );
-        if self.is_marked_clean()? {
-            self.disk.unlink(&clean_path)?;
-            self.disk.sync_dir(&self.root)?;
-        }
         let path = self.root.join(CHECKPOINT_FILE);
         let lost = |fault: &dyn std::fmt::Display| {
             tracing::error!(path = %path.display(), %fault, "the checkpoint is lost; reading all logs instead");
@@ -409,7 +413,9 @@ impl<D: Disk> DataDir<D> {
             read => read?,
         };
         let Some(bytes) = bytes else {
-            if self.disk.list(&self.topics_dir()).is_ok_and(|topics| !topics.is_empty()) {
+            if marker.is_some()
+                || self.disk.list(&self.topics_dir()).is_ok_and(|topics| !topics.is_empty())
+            {
                 return lost(&"it is missing");
             }
             // The file is older than every log, so that its absence shows a loss.
@@ -424,14 +430,19 @@ impl<D: Disk> DataDir<D> {
                 Err(error) => return lost(&error),
             };
         let crc = crc32fast::hash(&bytes);
-        let marker = marker.filter(|marker| marker.checkpoint_crc == crc);
+        // Its entries still hold, but the logs may have been durable beyond them.
+        let is_lost = marker.as_ref().is_some_and(|marker| marker.checkpoint_crc != crc);
+        if is_lost {
+            tracing::error!(path = %path.display(), "the checkpoint is not that of the last shutdown");
+        }
+        let marker = marker.filter(|_| !is_lost);
         let clean = marker.is_some();
         let by_log =
             entries.into_iter().map(|(log, checkpoint)| (log, Checkpoint { clean, ..checkpoint }));
         let clean_epoch = marker.as_ref().and_then(|marker| marker.broker_epoch);
         let metadata_index = marker.map_or(0, |marker| marker.metadata_index);
         let (by_log, replayed) = (by_log.collect(), Replayed::default());
-        Ok(Checkpoints { by_log, clean, clean_epoch, metadata_index, replayed, is_lost: false })
+        Ok(Checkpoints { by_log, clean, clean_epoch, metadata_index, replayed, is_lost })
     }
 
     /// Must be called before the first [`crate::Log::checkpoint`] of those that are passed to the
@@ -462,8 +473,13 @@ impl<D: Disk> DataDir<D> {
         let path = self.root.join(CHECKPOINT_FILE);
         let stored: Option<Vec<(TopicPartition, Checkpoint)>> =
             state_file::read_cache(&self.disk, &path, Kind::Checkpoint, CHECKPOINT_BYTES_MAX);
-        // A damaged file has no checkpoint of any log.
-        let mut kept = stored.unwrap_or_default();
+        let Some(mut kept) = stored else {
+            // An empty list would hide the loss, and an unreadable file may still have these logs.
+            return match self.disk.unlink(&path) {
+                Err(error) if !error.is_not_found() => Err(error),
+                _ => self.disk.sync_dir(&self.root),
+            };
+        };
         let before = kept.len();
         kept.retain(|(log, _)| !file.forgotten.contains(log));
         if kept.len() == before && file.is_durable {

@@ -22,6 +22,8 @@ pub(crate) const SUMMARY_FILE: &str = "summary";
 pub(crate) const DEFERRED_FILE: &str = "journal-entries";
 /// An empty file: the log may lack its newest records; see [`crate::log::incomplete`].
 pub(crate) const INCOMPLETE_FILE: &str = "incomplete";
+/// An empty file: the log has not been opened since its checkpoint was lost.
+pub(crate) const LOST_CHECKPOINT_FILE: &str = "checkpoint-lost";
 /// What `epochs` is renamed to when the deletion of the log begins.
 pub(crate) const DELETED_FILE: &str = "deleted";
 /// The directory for batches that recovery found after the end of the log.

@@ -57,16 +57,21 @@ impl LogDirs {
         let dir = self.dir(topic, id.partition);
         let identity = LogIdentity { partition: id };
         let config = log_config(&topic.config);
-        let has_peers = topic.partition(id.partition).is_some_and(|it| it.replicas.len() > 1);
-        let mut policy =
-            RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
-        policy.has_lost_checkpoint = self.has_lost_checkpoint && checkpoint.is_none();
+        let policy = rebuild_policy(topic, id);
+        // Without the checkpoint, a lost directory looks like a partition that never had a record.
+        let may_be_lost =
+            self.has_lost_checkpoint && stray == Stray::Keep && !policy.has_second_copy();
         let open = || {
             self.clear_nobodys(&dir, checkpoint, now_ms)?;
             if checkpoint.is_none() && self.is_free(&dir)? {
                 // This time distinguishes the new log from an earlier one of the same partition,
                 // which may have left checkpoints behind.
-                let log = Log::create(&self.files, &dir, identity, config.clone(), now_ms)?;
+                let mut log = Log::create(&self.files, &dir, identity, config.clone(), now_ms)?;
+                if may_be_lost {
+                    let cause =
+                        "the `checkpoint` file was lost, so nothing confirms that it is empty";
+                    log.mark_incomplete(cause.to_owned())?;
+                }
                 return Ok((log, Recovery::default()));
             }
             Log::open_rebuilding(&self.files, &dir, (identity, config.clone()), checkpoint, policy)
@@ -82,7 +87,7 @@ impl LogDirs {
             // Without a checkpoint or current metadata, it may be the directory of another topic.
             Err(error)
                 if error.is_damage()
-                    && has_peers
+                    && policy.has_peers
                     && (checkpoint.is_some() || stray == Stray::MoveAside) =>
             {
                 let aside = self.orphans.keep_damaged(&dir, now_ms)?;
@@ -228,6 +233,17 @@ impl LogDirs {
             tracing::debug!(dir = %topic_dir.display(), "removed");
         }
     }
+}
+
+fn rebuild_policy(topic: &Topic, id: TopicPartition) -> RebuildPolicy {
+    let partition = topic.partition(id.partition);
+    let has_peers = partition.is_some_and(|it| it.replicas.len() > 1);
+    let mut policy =
+        RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
+    // The metadata may be outdated, and with a minimum of 1 the ISR may have shrunk since.
+    policy.may_be_only_copy = topic.config.min_insync_replicas < 2
+        || partition.is_none_or(|it| it.candidates().len() < 2);
+    policy
 }
 
 /// Flushes recovered records that were not durable before a crash. Consumers may have read them, so

@@ -49,6 +49,11 @@ impl<D: Disk> DataDir<D> {
         assert_ne!(*phase, JournalPhase::InUse, "a journal in use must not be replayed");
         let replayed = journal::replay(self, threads, may_salvage)?;
         let mut checkpoints = self.read_checkpoints()?;
+        if checkpoints.is_lost {
+            // The next checkpoint file would hide the loss from the logs that are opened after it.
+            self.mark_logs(incomplete::mark_lost_checkpoint)?;
+        }
+        self.unmark_clean()?;
         let is_corrupt = replayed.is_damaged();
         // A lost frame or segment leaves a hole. With proof of how much was durable, the scan
         // quarantines the hole instead of taking it for the end of the log.
@@ -65,7 +70,8 @@ impl<D: Disk> DataDir<D> {
             }
         }
         if is_corrupt {
-            self.mark_logs_incomplete()?;
+            // A lost frame may have held the last entry of any log.
+            self.mark_logs(incomplete::mark)?;
         }
         journal::retire(self, is_corrupt)?;
         *phase = JournalPhase::Replayed;
@@ -73,8 +79,7 @@ impl<D: Disk> DataDir<D> {
         Ok(checkpoints)
     }
 
-    /// A lost frame may have held the last entry of any log.
-    fn mark_logs_incomplete(&self) -> Result<(), DiskError> {
+    fn mark_logs(&self, mark: fn(&D, &Path) -> Result<(), DiskError>) -> Result<(), DiskError> {
         let subdirs = |dir: &Path| match self.disk.list(dir) {
             // Its logs cannot be opened either.
             Err(error) if error.is_unreadable() => Ok(Vec::new()),
@@ -83,7 +88,7 @@ impl<D: Disk> DataDir<D> {
             }),
         };
         for topic in subdirs(&self.topics_dir())? {
-            subdirs(&topic)?.iter().try_for_each(|log| incomplete::mark(&self.disk, log))?;
+            subdirs(&topic)?.iter().try_for_each(|log| mark(&self.disk, log))?;
         }
         Ok(())
     }

@@ -136,6 +136,11 @@ impl StoppedLog {
         &self.recovery
     }
 
+    /// Whether the log may have had records after its end.
+    pub fn is_incomplete(&self) -> bool {
+        self.reader.is_incomplete()
+    }
+
     /// Reads and verifies some batches, beginning with the one that contains `offset`.
     pub fn read(&self, offset: Offset) -> Result<Bytes, ReadError> {
         let end = self.reader.log_end_offset();

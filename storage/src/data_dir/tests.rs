@@ -152,3 +152,21 @@ fn a_missing_checkpoint_file_is_lost_once_there_are_logs() {
     std::fs::remove_file(temp.path().join(CHECKPOINT_FILE)).unwrap();
     assert!(dir.load_checkpoints().unwrap().is_lost());
 }
+
+#[test]
+fn a_new_checkpoint_file_does_not_hide_the_loss_of_the_last_one() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = open(temp.path());
+    let log_dir = dir.log_dir("orders", 0);
+    std::fs::create_dir_all(&log_dir).unwrap();
+    std::fs::write(temp.path().join(CHECKPOINT_FILE), "garbage").unwrap();
+    dir.forget_checkpoints(&[LOG]).unwrap();
+    assert!(dir.load_checkpoints().unwrap().is_lost());
+    dir.write_checkpoints(&[]).unwrap();
+    assert!(!dir.load_checkpoints().unwrap().is_lost());
+
+    let files = crate::SegmentFiles::new(dir.disk().clone(), 2);
+    let (identity, config) = (crate::LogIdentity { partition: LOG }, crate::LogConfig::default());
+    let (log, _) = crate::Log::open(&files, &log_dir, identity, config, None).unwrap();
+    assert!(log.reader().is_incomplete());
+}

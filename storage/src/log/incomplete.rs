@@ -10,7 +10,7 @@ use tidemark_protocol::Offset;
 use super::{Log, LogReader, Shared, quarantine};
 use crate::{
     disk::{Disk, DiskError},
-    file_names::INCOMPLETE_FILE,
+    file_names::{INCOMPLETE_FILE, LOST_CHECKPOINT_FILE},
 };
 
 /// The value of `Shared::incomplete_from` without a marker.
@@ -18,7 +18,17 @@ pub(super) const COMPLETE: Offset = Offset::MAX;
 
 /// Marks the closed log in `dir`, durably. It needs no data block.
 pub(crate) fn mark<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
-    match disk.create(&dir.join(INCOMPLETE_FILE), 0, 0) {
+    create_marker(disk, dir, INCOMPLETE_FILE)
+}
+
+/// Records in the closed log in `dir` that its checkpoint is lost. Whether that makes it incomplete
+/// depends on its other replicas, which are known only when it is opened.
+pub(crate) fn mark_lost_checkpoint<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
+    create_marker(disk, dir, LOST_CHECKPOINT_FILE)
+}
+
+fn create_marker<D: Disk>(disk: &D, dir: &Path, name: &str) -> Result<(), DiskError> {
+    match disk.create(&dir.join(name), 0, 0) {
         Ok(_) | Err(DiskError::Exists { .. }) => disk.sync_dir(dir),
         Err(error) => Err(error),
     }

@@ -54,18 +54,18 @@ pub struct RebuildPolicy {
     pub has_peers: bool,
     /// Records are acknowledged only after their flush.
     pub is_flushed_first: bool,
-    /// The checkpoint that said how far the log is durable is lost.
-    pub has_lost_checkpoint: bool,
+    /// Its peers may lack records that it has acknowledged.
+    pub may_be_only_copy: bool,
 }
 
 impl RebuildPolicy {
     pub fn new(has_peers: bool, is_flushed_first: bool) -> Self {
-        Self { has_peers, is_flushed_first, has_lost_checkpoint: false }
+        Self { has_peers, is_flushed_first, may_be_only_copy: false }
     }
 
-    /// Whether an invalid batch may be corruption wherever it is, with nothing else to tell.
-    pub(super) fn doubts_torn_writes(self) -> bool {
-        self.has_lost_checkpoint && !self.has_peers
+    /// Whether another replica can confirm the end of the log.
+    pub fn has_second_copy(self) -> bool {
+        self.has_peers && !self.may_be_only_copy
     }
 }
 

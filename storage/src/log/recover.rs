@@ -8,13 +8,14 @@
 //!   that no later recovery finds them.
 //! - If the checkpoint or an index's seal proves that they were durable, they are corrupt. They are
 //!   reported, quarantined and left in place, and the log continues after them.
-//! - If the checkpoint is lost and there is no other replica, they are corrupt too. Where no batch
-//!   after them can be found, they are removed, and the log is marked as incomplete.
+//! - If the checkpoint is lost and there is no second copy, any of them may have been durable. See
+//!   [`lost_checkpoint`].
 //!
 //! Recovery may be interrupted at any point and run again.
 
 mod epochs;
 mod history;
+mod lost_checkpoint;
 mod plan;
 mod rewrite;
 mod scan;
@@ -30,10 +31,9 @@ use history::History;
 use plan::Plan;
 use scan::{Scan, Stop};
 use tidemark_protocol::Offset;
+use torn::Keep;
 
-use super::{
-    DirtyRange, Log, RebuildPolicy, Tail, incomplete, quarantine, restore::restore_deferred,
-};
+use super::{DirtyRange, Log, RebuildPolicy, Tail, quarantine, restore::restore_deferred};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
@@ -196,6 +196,7 @@ impl<D: Disk> Opening<D> {
         }
         self.adopt_history()?;
         self.complete()?;
+        self.conclude_lost_checkpoint()?;
         self.log.publish_epochs();
         Ok(())
     }
@@ -280,7 +281,7 @@ impl<D: Disk> Opening<D> {
             let from_recovery_point =
                 self.plan.recovery_point.is_some_and(|point| point.segment_base == base);
             if !self.may_follow(base) && !from_recovery_point {
-                if base < self.expected || self.expected >= self.plan.durable_end {
+                if base < self.expected || !self.is_corruption(self.expected, Some(base)) {
                     return self.discard(&bases[index..]);
                 }
                 // The missing segment was durable.
@@ -334,12 +335,11 @@ impl<D: Disk> Opening<D> {
                 .map(|point| point.at)
                 .filter(|point| point.position > at.position && point.offset > at.offset);
             let known = scan.known_after().or(point);
-            let (is_durable, log_start) = (at.offset < self.plan.durable_end, self.plan.log_start);
-            let is_in_doubt = self.policy.doubts_torn_writes();
-            let may_continue =
-                stop == Stop::NoBatch && (is_durable || is_in_doubt || at.offset < log_start);
+            let log_start = self.plan.log_start;
+            let may_continue = stop == Stop::NoBatch
+                && (at.offset < self.plan.durable_end.max(log_start) || self.is_end_unknown());
             let near = if may_continue { scan.after_damage(known)? } else { None };
-            let is_durable = is_durable || (is_in_doubt && near.is_some());
+            let is_durable = self.is_corruption(at.offset, near.map(|it| it.offset).or(next_base));
             // The file may be shorter now than a known boundary says.
             let next = near.or(known).filter(|entry| entry.position <= file.file.len());
             if !is_durable && next.is_none_or(|next| next.offset > log_start) {
@@ -374,26 +374,18 @@ impl<D: Disk> Opening<D> {
         file: &Arc<OpenFile<D>>,
         stop: Stop,
     ) -> Result<(), OpenError> {
-        let is_torn = stop != Stop::Truncation;
-        if is_torn && self.policy.doubts_torn_writes() && torn::exists(segment, file)? {
-            self.doubt_end()?;
-        }
-        let cleared = torn::clear(&self.log.shared, segment, file, is_torn)?;
+        let keep = match stop {
+            Stop::Truncation => Keep::Nothing,
+            _ if self.is_end_unknown() => Keep::Everything,
+            _ => Keep::WholeBatches,
+        };
+        let cleared = torn::clear(&self.log.shared, segment, file, keep)?;
         if self.plan.pending_truncation.is_some() {
             torn::clear_always(segment, file)?;
         }
         self.report.torn_bytes += cleared.bytes;
         self.report.torn_batches += cleared.batches;
         Ok(())
-    }
-
-    /// Marks the log as incomplete, before its end is removed without proof that it was not durable.
-    fn doubt_end(&mut self) -> Result<(), DiskError> {
-        let shared = &self.log.shared;
-        let cause = "the checkpoint is lost, so the invalid end of the log may have been durable";
-        shared.set_damage_cause(cause.to_owned());
-        self.is_incomplete = true;
-        incomplete::mark(shared.disk(), &shared.dir)
     }
 
     /// Publishes the batches that a scan found, and marks them as unflushed.
@@ -438,11 +430,7 @@ impl<D: Disk> Opening<D> {
 
     /// Removes segments after the end of the log.
     fn discard(&mut self, bases: &[Offset]) -> Result<(), OpenError> {
-        let is_torn = self.plan.pending_truncation.is_none();
-        if is_torn && self.policy.doubts_torn_writes() && !bases.is_empty() {
-            self.doubt_end()?;
-        }
-        torn::set_aside(&self.log.shared, bases, is_torn)?;
+        torn::set_aside(&self.log.shared, bases, self.plan.pending_truncation.is_none())?;
         self.report.segments_removed += bases.len();
         Ok(())
     }

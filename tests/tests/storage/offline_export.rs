@@ -128,6 +128,15 @@ fn the_segments_are_exported_if_the_journal_is_lost() -> Result<()> {
 }
 
 #[test]
+fn an_export_without_the_checkpoint_does_not_claim_to_be_complete() -> Result<()> {
+    let rig = Rig::with_log(1)?;
+    fs::remove_file(rig.path("data/checkpoint"))?;
+    rig.export("log", &[])?.exits(7).says(&["the true end of the log is unknown"]);
+    ensure!(rig.import("log", "0") == lines("value ", 0..5));
+    Ok(())
+}
+
+#[test]
 fn corrupt_or_missing_records_are_reported_and_the_rest_is_exported() -> Result<()> {
     let rig = Rig::with_log(3)?;
     rig.corrupt("topics/log/0/00000000000000000000.log", b"value 2")?;

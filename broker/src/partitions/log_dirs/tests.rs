@@ -227,3 +227,15 @@ fn a_log_that_cannot_be_opened_is_set_aside_only_if_it_has_other_replicas() {
         assert!(disk.exists(Path::new("/data/damaged/t-3-2000/00000000000000000000.log")).unwrap());
     }
 }
+
+#[test]
+fn after_the_loss_of_the_checkpoint_only_a_new_partition_is_known_to_be_empty() {
+    for stray in [Stray::Keep, Stray::MoveAside] {
+        let (_data_dir, mut dirs, _) = start(&SimDisk::new(1)).unwrap();
+        dirs.has_lost_checkpoint = true;
+        drop(dirs.open(&topic(), ID, None, (stray, 1000)).unwrap());
+        dirs.has_lost_checkpoint = false;
+        let (log, _) = dirs.open(&topic(), ID, None, (Stray::Keep, 2000)).unwrap();
+        assert_eq!(log.reader().is_incomplete(), stray == Stray::Keep);
+    }
+}

@@ -11,7 +11,10 @@ use crate::{
     disk::{DirEntry, Disk},
     epochs::EpochStart,
     error::OpenError,
-    file_names::{EPOCHS_FILE, LOG_START_FILE, QUARANTINE_FILE, REPLACED_FILE, TRUNCATIONS_FILE},
+    file_names::{
+        EPOCHS_FILE, LOG_START_FILE, LOST_CHECKPOINT_FILE, QUARANTINE_FILE, REPLACED_FILE,
+        TRUNCATIONS_FILE,
+    },
     index::{IndexEntry, IndexFile},
     log::{
         compact::{REPLACED_BYTES_MAX, ReplacedSegment},
@@ -25,6 +28,7 @@ use crate::{
 
 /// What a recovery has to do.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they say which files exist")]
 pub(super) struct Plan {
     /// Nothing was written since the checkpoint.
     pub clean: bool,
@@ -51,6 +55,7 @@ pub(super) struct Plan {
     pub epochs_end: Offset,
     pub has_epochs: bool,
     pub has_quarantine: bool,
+    pub has_lost_checkpoint: bool,
     /// Temporary files that a crash left.
     pub leftovers: Vec<String>,
     pub truncations: Truncations,
@@ -72,6 +77,7 @@ impl Plan {
         let mut plan = Self {
             has_epochs: has(EPOCHS_FILE),
             has_quarantine: has(QUARANTINE_FILE),
+            has_lost_checkpoint: has(LOST_CHECKPOINT_FILE),
             leftovers: leftovers(names),
             ..Self::default()
         };
@@ -88,6 +94,7 @@ impl Plan {
                 truncations: plan.truncations,
                 leftovers: plan.leftovers,
                 has_quarantine: plan.has_quarantine,
+                has_lost_checkpoint: plan.has_lost_checkpoint,
                 replaced: stored_replacements(disk, dir, names)?,
                 removals_end: removals::stored(disk, dir, names)?,
                 ..Self::default()

@@ -14,7 +14,7 @@ use crate::{
 
 /// Bytes that are searched at a time.
 const WINDOW_BYTES: u64 = 1 << 20;
-/// Most bytes of a torn tail that are kept.
+/// Most bytes of a torn tail that one file keeps.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 
 /// The size of a torn tail that was removed.
@@ -24,34 +24,54 @@ pub(super) struct Cleared {
     pub batches: u64,
 }
 
-/// Whether anything follows a segment's end.
-pub(super) fn exists<D: Disk>(segment: &Segment<D>, file: &OpenFile<D>) -> Result<bool, DiskError> {
-    Ok(last_nonzero(file, segment.end())?.is_some())
+/// What is copied to `torn/` before a tail is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Keep {
+    Nothing,
+    /// Its beginning, if it may have whole batches and the disk has space.
+    WholeBatches,
+    /// All of it, because it may have been durable. Without space, it is not removed.
+    Everything,
 }
 
-/// Overwrites everything after a segment's end with zeros, durably. If there are whole batches,
-/// which were appended but never known to be durable, and `keep` is true, the tail is copied to
-/// `torn/` first.
+/// What the headers of a tail show.
+struct Survey {
+    intact_batches: u64,
+    /// The end of the last of them.
+    intact_end: u64,
+    /// Where the headers stop leading to each other. Any bytes after it may be batches too.
+    headers_end: u64,
+}
+
+/// Overwrites everything after a segment's end with zeros, durably.
 pub(super) fn clear<D: Disk>(
     shared: &Shared<D>,
     segment: &Segment<D>,
     file: &Arc<OpenFile<D>>,
-    keep: bool,
+    keep: Keep,
 ) -> Result<Cleared, DiskError> {
     let from = segment.end();
     let Some(end) = last_nonzero(file, from)? else { return Ok(Cleared::default()) };
-    let (batches, end_of_batches) = whole_batches(file, from);
+    let Survey { intact_batches: batches, intact_end, headers_end } = survey(file, from);
     // A batch may end with zeros.
-    let end = end.max(end_of_batches);
-    if batches > 0 && keep {
-        let until = end.min(from + KEPT_BYTES_MAX);
-        let bytes = file.file.slice(from..until);
-        let name = format!("{:020}-{from}.tail", segment.base);
-        match torn_dir(shared).and_then(|dir| shared.disk().write_file(&dir.join(name), &bytes)) {
-            Err(error) if !error.is_full() => return Err(error),
-            Err(error) => tracing::warn!(%error, "cannot keep a copy of a torn tail"),
-            Ok(()) => {}
+    let end = end.max(intact_end);
+    let copy = |start: u64| {
+        let bytes = file.file.slice(start..end.min(start + KEPT_BYTES_MAX));
+        let name = format!("{:020}-{start}.tail", segment.base);
+        shared.disk().write_file(&torn_dir(shared)?.join(name), &bytes)
+    };
+    match keep {
+        Keep::Everything => {
+            let mut parts = 0..(end - from).div_ceil(KEPT_BYTES_MAX);
+            parts.try_for_each(|part| copy(from + part * KEPT_BYTES_MAX))?;
         }
+        Keep::WholeBatches if batches > 0 || headers_end < end => match copy(from) {
+            Err(error) if error.is_full() => {
+                tracing::warn!(%error, "cannot keep a copy of a torn tail");
+            }
+            copied => copied?,
+        },
+        Keep::WholeBatches | Keep::Nothing => {}
     }
     tracing::warn!(
         segment = %segment.path().display(), position = from, bytes = end - from, batches,
@@ -137,8 +157,7 @@ fn end_of_content(window: &[u8]) -> Option<usize> {
     None
 }
 
-/// The number of intact batches from `from` on, and the end of the last one.
-fn whole_batches<D: Disk>(file: &Arc<OpenFile<D>>, from: u64) -> (u64, u64) {
+fn survey<D: Disk>(file: &Arc<OpenFile<D>>, from: u64) -> Survey {
     let mut walk = Walk::new(Arc::clone(file), from, file.file.len(), true);
     let (mut count, mut end) = (0, from);
     while let Ok(Some(header)) = walk.peek() {
@@ -149,5 +168,5 @@ fn whole_batches<D: Disk>(file: &Arc<OpenFile<D>>, from: u64) -> (u64, u64) {
             end = walk.position();
         }
     }
-    (count, end)
+    Survey { intact_batches: count, intact_end: end, headers_end: walk.position() }
 }

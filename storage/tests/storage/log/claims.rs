@@ -28,6 +28,8 @@ enum Field {
     Magic,
     /// The CRC covers this one.
     Records,
+    /// The whole batch reads as zeros, like unused space.
+    Zeroed,
 }
 
 impl Field {
@@ -37,7 +39,7 @@ impl Field {
             Self::Length => 9..12,
             Self::Epoch => 15..16,
             Self::Magic => 16..17,
-            Self::Records => 70..80,
+            Self::Records | Self::Zeroed => 70..80,
         }
     }
 }
@@ -79,8 +81,9 @@ struct Case {
 }
 
 fn flips() -> impl Strategy<Value = Vec<Flip>> {
-    use Field::{BaseOffset, Epoch, Length, Magic, Records};
-    let field = prop::sample::select(vec![BaseOffset, Length, Epoch, Epoch, Magic, Records]);
+    use Field::{BaseOffset, Epoch, Length, Magic, Records, Zeroed};
+    let field =
+        prop::sample::select(vec![BaseOffset, Length, Epoch, Epoch, Magic, Records, Zeroed]);
     let near = prop::collection::btree_map(0..3_usize, (field, any::<u8>()), 0..=3);
     (0..BATCHES - 2, near).prop_map(|(first, near)| {
         let flip = |(distance, (field, bit))| Flip { batch: first + distance, field, bit };
@@ -146,6 +149,11 @@ impl Stopped {
             let mut closed = log.close().unwrap();
             closed.clean = true;
             checkpoint = Some(closed);
+        } else {
+            drop(log);
+        }
+        if case.ending == Ending::CrashWithoutCheckpoint {
+            place.disk.write_file(&place.dir.join("checkpoint-lost"), &[]).unwrap();
         }
         match case.epochs_file {
             EpochsFile::Intact => {}
@@ -168,9 +176,17 @@ impl Stopped {
             let Some(base) = bases.iter().rfind(|base| **base <= offset) else { continue };
             let before = self.model.batches[..flip.batch].iter().filter(|it| it.base >= *base);
             let position: u64 = before.map(|it| it.bytes.len() as u64).sum();
+            let path = dir.join(format!("{base:020}.log"));
+            if flip.field == Field::Zeroed {
+                let (mut content, start) =
+                    (disk.content(&path), usize::try_from(position).unwrap());
+                content[start..][..self.model.batches[flip.batch].bytes.len()].fill(0);
+                disk.overwrite(&path, &content);
+                continue;
+            }
             let bytes = flip.field.bytes();
             let byte = bytes.start + u64::from(flip.bit / 8) % (bytes.end - bytes.start);
-            disk.bit_rot(&dir.join(format!("{base:020}.log")), position + byte, flip.bit % 8);
+            disk.bit_rot(&path, position + byte, flip.bit % 8);
         }
         for name in names.iter().filter(|name| !case.has_indexes && name.contains(".index")) {
             disk.delete(&dir.join(name));
@@ -181,9 +197,8 @@ impl Stopped {
     /// `None`: the log is refused, and a broker would copy it again.
     fn open(&self, case: &Case) -> Option<Log<SimDisk>> {
         let files = SegmentFiles::new(self.place.disk.clone(), 2);
-        let (log, mut policy) =
+        let (log, policy) =
             ((identity(), case.config.clone()), RebuildPolicy::new(case.has_peers, true));
-        policy.has_lost_checkpoint = case.ending == Ending::CrashWithoutCheckpoint;
         match Log::open_rebuilding(&files, &self.place.dir, log, self.checkpoint.as_ref(), policy) {
             Ok((mut log, _)) => {
                 flush(&mut log).unwrap();
@@ -195,6 +210,18 @@ impl Stopped {
                 assert!(error.is_damage() && case.has_peers && has_two_faults, "{error}");
                 None
             }
+        }
+    }
+
+    /// Every live batch that was not `hit` is still in some file, if only in `torn/`.
+    fn check_nothing_destroyed(&self, hit: &BTreeSet<Offset>) {
+        let disk = &self.place.disk;
+        let files: Vec<_> = disk.files().iter().map(|(path, _)| disk.content(path)).collect();
+        let log_bytes: usize = self.model.batches.iter().map(|batch| batch.bytes.len()).sum();
+        for batch in self.model.visible().filter(|batch| !hit.contains(&batch.base)) {
+            let mut stored =
+                files.iter().flat_map(|it| it.windows(batch.bytes.len()).take(log_bytes));
+            assert!(stored.any(|it| *it == batch.bytes), "batch {} is destroyed", batch.base);
         }
     }
 
@@ -250,6 +277,10 @@ fn check(case: &Case) {
         assert!(is_whole || log.reader().is_incomplete(), "the loss of the end is silent");
     }
 
+    if log.log_end_offset() < model.log_end {
+        stopped.check_nothing_destroyed(&hit);
+    }
+
     // The write of the last epoch was lost after the checkpoint, which peers can make up for.
     let may_be_short = case.has_peers
         && case.epochs_file == EpochsFile::Outdated
@@ -260,9 +291,11 @@ fn check(case: &Case) {
         check_sound(&log.reader());
         assert_eq!(log.reader().ranges_to_repair(), []);
     }
-    let keeps_boundaries = live.clone().all(|flip| flip.field != Field::Length)
-        && live.clone().all(|flip| flip.field != Field::Records);
-    if checkpointed_end == model.log_end && (hit.len() == 1 || keeps_boundaries) {
+    let has_hit = |field| live.clone().any(|flip| flip.field == field);
+    let keeps_boundaries = !has_hit(Field::Length) && !has_hit(Field::Records);
+    // Without a header, the quarantine reaches to the next index entry.
+    let is_exact = !has_hit(Field::Zeroed) && (hit.len() == 1 || keeps_boundaries);
+    if checkpointed_end == model.log_end && is_exact {
         let is_alone = hit.len() == case.flips.len();
         assert!(refused == hit || !is_alone, "{refused:?} are refused, {hit:?} are damaged");
     }

@@ -178,6 +178,13 @@ fn losses(partition: PartitionIndex, log: &StoppedLog, omitted: &Omitted) -> Vec
         let end = log.offsets().end;
         losses.push(format!("a torn write at offset {end}, which was not known to be durable"));
     }
+    if log.is_incomplete() {
+        let end = log.offsets().end;
+        losses.push(format!(
+            "any records from offset {end} on: the checkpoint, the journal or a state file was \
+             damaged, so the true end of the log is unknown"
+        ));
+    }
     losses.iter().map(|loss| format!("partition {partition}: left out {loss}")).collect()
 }
 
