@@ -107,6 +107,9 @@ async fn attempt<'a>(
         }
     }
     let Some(obstacle) = first_obstacle else { return Ok(false) };
+    if !matches!(obstacle, Obstacle::Transient) {
+        RepairCommand::ask(view, RepairCommand::Pause).await?;
+    }
     let will_truncate = match obstacle {
         Obstacle::Transient => return Ok(false),
         Obstacle::Superseded => fall_back(node, view, others, false).await?,

@@ -91,8 +91,7 @@ pub(crate) struct Producers {
     is_quiet: bool,
     /// A time in the past, and where the log ended then.
     mark: Option<(u64, Offset)>,
-    /// Set if the state was built across corrupt batches.
-    gaps: Option<Gaps>,
+    gaps: Gaps,
     /// Every batch from this offset on was seen here, and none is a barrier.
     barriers_end: Offset,
 }
@@ -109,7 +108,7 @@ impl Producers {
             summary_bytes: 0,
             is_quiet: true,
             mark: None,
-            gaps: None,
+            gaps: Gaps::default(),
             barriers_end: 0,
         }
     }
@@ -142,17 +141,27 @@ impl Producers {
 
     /// Whether the state lacks corrupt batches that have been repaired or deleted since.
     pub(crate) fn needs_reload(&self, log: &Log) -> bool {
-        self.gaps.is_some_and(|gaps| gaps.have_changed(log))
+        self.gaps.have_changed(log)
+    }
+
+    /// Whether the state lacks batches that an unfinished repair has restored.
+    pub(crate) fn lacks_repaired(&self, log: &Log) -> bool {
+        self.gaps.have_shrunk(log)
+    }
+
+    /// The offsets that were corrupt when the state was built.
+    pub(crate) fn gaps(&self) -> &[Range<Offset>] {
+        &self.gaps.ranges
     }
 
     /// The log has no barrier from this offset on.
     pub(crate) fn barriers_end(&self) -> Offset {
-        self.barriers_end.max(self.gaps.map_or(0, |gaps| gaps.last_end))
+        self.barriers_end.max(self.gaps().last().map_or(0, |gap| gap.end))
     }
 
     fn read(&mut self, log: &Log) -> Result<(), DiskError> {
         let mut offset = 0;
-        (self.stored_end, self.gaps) = (0, None);
+        (self.stored_end, self.gaps) = (0, Gaps::default());
         // The batches that follow an older summary are gone, and may have ended its transactions.
         let summary = log.summary().filter(|it| it.end_offset >= log.log_start_offset());
         if let Some(Summary { end_offset, content }) = summary {
@@ -197,8 +206,8 @@ impl Producers {
                 }
                 Ok(_nothing_left) => break,
                 Err(ReadError::Corrupt { range }) => {
-                    self.gaps = Some(Gaps::after(self.gaps, &range, &self.states));
                     offset = range.end;
+                    self.gaps.add(range, &self.states);
                 }
                 Err(ReadError::OutOfRange { range, .. }) if range.start > offset => {
                     offset = range.start;
@@ -390,8 +399,7 @@ impl Producers {
     pub(crate) fn last_stable_offset(&mut self, high_watermark: Offset) -> Offset {
         let last_stable = self.states.last_stable_offset(high_watermark);
         self.states.high_watermark_reached(high_watermark);
-        let undecided = self.gaps.and_then(|gaps| gaps.undecided_from);
-        undecided.map_or(last_stable, |undecided| undecided.min(last_stable))
+        self.gaps.undecided_from.map_or(last_stable, |undecided| undecided.min(last_stable))
     }
 
     /// Aborted transactions, ordered by their end.
@@ -479,7 +487,7 @@ impl Producers {
         committed: Offset,
         may_be_early: bool,
     ) -> Option<SummaryJob> {
-        if self.gaps.is_some() {
+        if !self.gaps().is_empty() {
             return None;
         }
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
@@ -516,7 +524,7 @@ impl Producers {
     /// The summary for a checkpoint. An empty one always fits; a longer one is written only when
     /// the log is closed.
     pub(crate) fn checkpoint_summary(&self, log: &Log, is_last: bool) -> Option<Summary> {
-        if self.gaps.is_some() {
+        if !self.gaps().is_empty() {
             return None;
         }
         let (flushed, end) = (log.flushed_offset(), log.log_end_offset());

@@ -166,7 +166,8 @@ impl Read {
         match view.reader.slice_records(start, end, max_bytes, Residency::Hot) {
             Ok(ReadOutcome::Batches { bytes, next_offset }) => {
                 metrics.disk().read(Tier::Hot, bytes.len() as u64);
-                Ok(self.fill(view, Batches { bytes, next_offset }, version) && self.hide_barriers())
+                Ok(self.fill(view, Batches { bytes, next_offset }, version)?
+                    && self.hide_barriers())
             }
             Ok(ReadOutcome::Cold) => Ok(false),
             Err(_) if view.is_remote(start) => self.load_remote(view, max_bytes, metrics),
@@ -192,7 +193,7 @@ impl Read {
                 }
                 continue;
             }
-            if self.fill(view, batches?, version) && self.hide_barriers() {
+            if self.fill(view, batches?, version)? && self.hide_barriers() {
                 break;
             }
         }
@@ -235,16 +236,22 @@ impl Read {
 
     /// Adds batches and their aborted transactions. Returns `false` if compaction or retention has
     /// pruned that list since `aborted_version`: it may then be incomplete for these batches.
-    fn fill(&mut self, view: &PartitionView, batches: Batches, aborted_version: u64) -> bool {
+    fn fill(
+        &mut self,
+        view: &PartitionView,
+        batches: Batches,
+        aborted_version: u64,
+    ) -> Result<bool, Failure> {
         if let Some(stable) = &mut self.stable {
+            view.require_outcomes(self.next_offset..batches.next_offset)?;
             let aborted = aborted(view, &batches, self.next_offset);
             if view.aborted_version() != aborted_version {
-                return false;
+                return Ok(false);
             }
             stable.aborted = aborted;
         }
         (self.bytes, self.next_offset) = (batches.bytes, batches.next_offset);
-        true
+        Ok(true)
     }
 
     /// Copies the bytes unless they are committed, so that a truncation cannot change them.

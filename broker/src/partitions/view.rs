@@ -61,6 +61,9 @@ pub(crate) struct PartitionView {
     aborted: RwLock<VecDeque<AbortedTransaction>>,
     has_aborted: AtomicBool,
     aborted_version: AtomicU64,
+    /// The offsets that `aborted` says nothing about, because they were corrupt when it was built.
+    gaps: Mutex<Vec<Range<Offset>>>,
+    has_gaps: AtomicBool,
     /// The epoch in which this broker leads, plus one.
     leadership: AtomicU64,
     /// When that leadership began, on the monotonic clock.
@@ -114,6 +117,8 @@ impl PartitionView {
             aborted: RwLock::default(),
             has_aborted: AtomicBool::new(false),
             aborted_version: AtomicU64::new(0),
+            gaps: Mutex::default(),
+            has_gaps: AtomicBool::new(false),
             leadership: AtomicU64::new(NOT_LEADING),
             leads_since_ms: AtomicU64::new(0),
             followership: AtomicU64::new(NOT_SERVING),
@@ -181,6 +186,21 @@ impl PartitionView {
         let first = aborted.partition_point(|one| one.last_offset < offsets.start);
         let rest = aborted.iter().skip(first);
         rest.filter(|one| one.first_offset < offsets.end).copied().collect()
+    }
+
+    /// Fails unless a later call of [`Self::aborted`] is complete for these offsets.
+    pub(crate) fn require_outcomes(&self, offsets: Range<Offset>) -> Result<(), Failure> {
+        let overlaps =
+            |gap: &Range<Offset>| gap.start.max(offsets.start) < gap.end.min(offsets.end);
+        if self.has_gaps.load(Ordering::Acquire) && lock(&self.gaps).iter().any(overlaps) {
+            let message = format!(
+                "{} is being repaired, and it is not yet known which of these records are aborted; \
+                 retry",
+                self.name()
+            );
+            return Err(Failure::new(ErrorCode::NotReady, message));
+        }
+        Ok(())
     }
 
     /// Changes whenever aborted transactions are pruned. That happens after their records have
@@ -341,6 +361,12 @@ impl PartitionView {
         aborted.clone_from(all);
         aborted.shrink_to(2 * all.len());
         self.has_aborted.store(!aborted.is_empty(), Ordering::Release);
+    }
+
+    /// Called only by the shard, after [`Self::set_aborted`] with the same producer state.
+    pub(crate) fn set_gaps(&self, gaps: &[Range<Offset>]) {
+        *lock(&self.gaps) = gaps.to_vec();
+        self.has_gaps.store(!gaps.is_empty(), Ordering::Release);
     }
 
     /// Adds an aborted transaction. Called only by the shard.

@@ -4,6 +4,8 @@
 //! - A transaction that was open before a gap has no known outcome. Its marker may be in the gap, and
 //!   a later marker may be that of the producer's next transaction. So it stays undecided.
 //! - The state stays marked until it is rebuilt. Deleting the gap does not undo what it has missed.
+//! - The batches of a gap may be aborted. So a repair alone neither serves them as committed, nor lets
+//!   compaction take them for the newest values of their keys.
 //! - A marked state is never stored as a summary.
 
 use std::ops::Range;
@@ -14,31 +16,33 @@ use tidemark_protocol::Offset;
 use crate::disk::Log;
 
 /// The corrupt ranges that were skipped.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Gaps {
-    first_end: Offset,
-    pub(super) last_end: Offset,
+    pub(super) ranges: Vec<Range<Offset>>,
     /// The first offset of the oldest transaction that was open before one of them.
     pub(super) undecided_from: Option<Offset>,
 }
 
 impl Gaps {
-    /// Adds a gap to the `earlier` ones. `states` has seen the batches before it.
-    pub(super) fn after(
-        earlier: Option<Self>,
-        gap: &Range<Offset>,
-        states: &ProducerStates,
-    ) -> Self {
+    /// Adds the next gap. `states` has seen the batches before it.
+    pub(super) fn add(&mut self, gap: Range<Offset>, states: &ProducerStates) {
         let open = states.open_transactions().next().and_then(|(_, it)| it.transaction_start);
-        Self {
-            first_end: earlier.map_or(gap.end, |earlier| earlier.first_end),
-            last_end: gap.end,
-            undecided_from: earlier.and_then(|earlier| earlier.undecided_from).or(open),
-        }
+        self.undecided_from = self.undecided_from.or(open);
+        self.ranges.push(gap);
     }
 
-    /// Whether a rebuild would know more, because the first gap is deleted or all are repaired.
+    /// Whether the first gap is deleted or all are repaired. A rebuild may read the whole log, so it
+    /// does not follow each segment of a repair.
     pub(super) fn have_changed(&self, log: &Log) -> bool {
-        self.first_end <= log.log_start_offset() || log.reader().ranges_to_repair().is_empty()
+        let Some(first) = self.ranges.first() else { return false };
+        first.end <= log.log_start_offset() || log.reader().ranges_to_repair().is_empty()
+    }
+
+    /// Whether any batch of a gap can be read by now.
+    pub(super) fn have_shrunk(&self, log: &Log) -> bool {
+        let (quarantined, log_start) = (log.reader().quarantined(), log.log_start_offset());
+        self.ranges.iter().any(|gap| {
+            !quarantined.iter().any(|it| it.start <= gap.start.max(log_start) && gap.end <= it.end)
+        })
     }
 }

@@ -49,6 +49,7 @@ impl Extract {
                     Ok(_) | Err(ReadError::OutOfRange { .. }) => break,
                     Err(error) => return Err(read_failure(view, from, error, metrics)),
                 };
+            view.require_outcomes(from..next)?;
             let aborted = aborted_in(view, from..next);
             if view.aborted_version() != version {
                 continue;

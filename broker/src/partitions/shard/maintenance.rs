@@ -1,6 +1,6 @@
 //! Periodic maintenance of logs: rolling by age, retention, and the start and end of a compaction.
 
-use tidemark_protocol::TopicPartition;
+use tidemark_protocol::{Offset, TopicPartition};
 use tidemark_replication::Event;
 use tidemark_storage::{AbortedRange, CompactionBounds, LogConfig};
 
@@ -28,8 +28,9 @@ impl Shard {
 impl Shard {
     pub(super) fn begin_compaction(&mut self, id: TopicPartition) -> Option<CompactionJob> {
         let partition = self.partitions.get_mut(&id)?;
+        let known_end = partition.producers.gaps().first().map_or(Offset::MAX, |gap| gap.start);
         let bounds = CompactionBounds {
-            decided: partition.view.last_stable_offset(),
+            decided: partition.view.last_stable_offset().min(known_end),
             removals_max: partition.replica.removals_max(),
         };
         let job = partition.log.compaction_job(bounds, self.context.wall_ms)?;

@@ -82,6 +82,7 @@ impl Partition {
     ) -> Self {
         let replica = Replica::new(replica).repaired_by_caller();
         view.set_aborted(producers.aborted());
+        view.set_gaps(producers.gaps());
         Self {
             log,
             producers,

@@ -26,6 +26,8 @@ pub(crate) enum RepairCommand {
     Install(RepairOutcome, oneshot::Sender<Result<bool, Failure>>),
     /// Raise the leader's log start to that of another replica.
     AdoptLogStart(Offset, oneshot::Sender<Result<(), Failure>>),
+    /// Nothing more can be repaired for now, so serve what has been.
+    Pause(oneshot::Sender<()>),
     /// Tell the replica that nothing is left to repair, or what to do about the rest.
     Conclude(Option<(LeaderEpoch, Fallback)>, oneshot::Sender<()>),
 }
@@ -75,6 +77,12 @@ impl Shard {
             RepairCommand::AdoptLogStart(offset, reply) => {
                 let offset = offset.min(partition.replica.high_watermark());
                 drop(reply.send(partition.raise_local_start(offset, context).map(drop)));
+            }
+            RepairCommand::Pause(reply) => {
+                if partition.producers.lacks_repaired(&partition.log) {
+                    partition.rebuild_producers(context);
+                }
+                reply.send(()).ok();
             }
             RepairCommand::Conclude(fallback, reply) => {
                 partition.repair_tried(fallback, context);
@@ -135,10 +143,13 @@ impl Partition {
 
     /// Rebuilds a producer state that lacks batches which have been repaired or deleted since.
     pub(super) fn complete_producers(&mut self, context: &mut ShardContext) {
-        if !self.replica.has_ended()
-            && self.producers.needs_reload(&self.log)
-            && !self.reload_producers("the end of a corruption", context)
-        {
+        if self.producers.needs_reload(&self.log) {
+            self.rebuild_producers(context);
+        }
+    }
+
+    fn rebuild_producers(&mut self, context: &mut ShardContext) {
+        if !self.replica.has_ended() && !self.reload_producers("the end of a corruption", context) {
             self.step(Event::StorageFailed, context);
         }
     }

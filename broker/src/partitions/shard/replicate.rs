@@ -480,6 +480,7 @@ impl Partition {
             return false;
         }
         self.view.set_aborted(self.producers.aborted());
+        self.view.set_gaps(self.producers.gaps());
         // A transaction whose marker was cut off is open again.
         let high_watermark = self.view.high_watermark().min(self.log.log_end_offset());
         let last_stable = self.producers.last_stable_offset(high_watermark);

@@ -1,7 +1,7 @@
 //! Compaction removes transaction markers, but never one that a replica, a restart or a reader
 //! still needs.
 
-use std::{pin::pin, sync::mpsc};
+use std::{path::Path, pin::pin, sync::mpsc};
 
 use futures_util::FutureExt;
 use tidemark_controller::{CleanupPolicy, TopicConfig};
@@ -11,15 +11,16 @@ use tidemark_protocol::{
     batch::{BatchBuilder, BatchHeader, batches},
     messages::{Acks, Isolation, ProducerIdentity},
 };
+use tidemark_storage::RepairStep;
 use tokio::{sync::oneshot, task::spawn_blocking};
 
-use super::pair::{ID, Pair};
+use super::pair::{ID, LOG_DIR, Pair};
 use crate::{
     metrics::Metrics,
     partitions::{
         kept::PortEffect,
         reads::{self, ColdReads, Wanted},
-        shard::{Command, ProduceOutcome, Verification, Verified, WriteMarker},
+        shard::{Command, ProduceOutcome, RepairCommand, Verification, Verified, WriteMarker},
     },
     process::{clock::Clock, health::Health},
 };
@@ -143,6 +144,44 @@ impl Changelog {
 
     fn aborted(&self) -> usize {
         self.pair[1].view.aborted(0..Offset::MAX).len()
+    }
+
+    fn ask_repair<T>(&mut self, command: impl FnOnce(oneshot::Sender<T>) -> RepairCommand) -> T {
+        self.pair[1].ask(|reply| Command::Repair { partition: ID, command: command(reply).into() })
+    }
+
+    /// Repairs the leader's segment with this offset from the follower.
+    fn repair(&mut self, offset: Offset) {
+        let compaction = self.ask_repair(RepairCommand::Inspect).compaction;
+        let mut job =
+            self.ask_repair(|reply| RepairCommand::Begin(offset, reply)).unwrap().unwrap();
+        loop {
+            match job.step().unwrap() {
+                RepairStep::Needs(wanted) => {
+                    let mut intact = batches(self.pair.bytes(2)).map(Result::unwrap);
+                    let batch = intact.find(|it| it.header.base_offset == wanted.start).unwrap();
+                    job.add(batch.bytes().clone(), wanted.end, compaction).unwrap();
+                }
+                RepairStep::Copied(_) => {}
+                _complete => break,
+            }
+        }
+        let done = job.finish().unwrap();
+        assert!(self.ask_repair(|reply| RepairCommand::Install(done, reply)).unwrap());
+    }
+
+    /// How many aborted transactions a `read_committed` consumer is told of, if it reads at `offset`.
+    fn aborted_at(&self, offset: Offset) -> Result<usize, ErrorCode> {
+        let wanted = Wanted {
+            leader_epoch: None,
+            offset,
+            max_bytes: 1,
+            isolation: Isolation::ReadCommitted,
+        };
+        let (pool, metrics) =
+            (ColdReads::inline(), Metrics::new(Clock::start(), Health::starting()));
+        let read = reads::read(&pool, &self.pair[1].view, wanted, &metrics).now_or_never().unwrap();
+        read.map(|it| it.stable.unwrap().aborted.len()).map_err(|failure| failure.code)
     }
 
     fn assert_nothing_is_open(&self, node: BrokerId) {
@@ -334,4 +373,27 @@ fn a_read_that_compaction_overtakes_shows_no_aborted_record() {
     });
     let mut headers = batches(read.bytes.into()).map(|batch| batch.unwrap().header);
     assert_eq!(headers.find(|header| header.base_offset == 0).unwrap().record_count, 0);
+}
+
+#[test]
+fn a_repaired_batch_is_not_taken_for_committed_while_another_stays_corrupt() {
+    let mut log = Changelog::new();
+    log.transact(b"key", true);
+    let position = log.pair.bytes(1).len() as u64;
+    let aborted = log.transact(b"key", false) - 1;
+    log.seal_after(SEGMENT_MS, b"lost");
+    log.seal_after(SEGMENT_MS, b"tick");
+    log.pair[1].disk.bit_rot(&Path::new(LOG_DIR).join(format!("{:020}.log", aborted + 2)), 70, 0);
+    log.pair.rot(1, position + 70);
+    log.pair.lead(1, 2, &[1, 2]);
+    log.pump();
+    assert_eq!(log.pair[1].view.reader.quarantined().len(), 2);
+
+    log.repair(aborted);
+    let job = log.pair[1].ask(|reply| Command::BeginCompaction { partition: ID, reply });
+    assert!(job.is_none(), "the aborted value would replace the committed one");
+    assert_eq!(log.aborted_at(aborted), Err(ErrorCode::NotReady));
+    log.ask_repair(RepairCommand::Pause);
+    assert_eq!(log.aborted_at(aborted), Ok(1));
+    log.compact();
 }

@@ -50,7 +50,7 @@ use crate::{
 };
 
 pub(super) const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 3 };
-const LOG_DIR: &str = "/data/topics/t/3";
+pub(super) const LOG_DIR: &str = "/data/topics/t/3";
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// When records are written.
 const WALL_MS: i64 = 1_700_000_000_000;
