@@ -41,6 +41,7 @@ const CLUSTER: &[&str] = &[
     "bits flipped in markers",
     "bits flipped outside a CRC",
     "blackouts with a node that stays away",
+    "checkpoints of last copies lost",
     "corrupt journals found",
     "corruption found by compaction",
     "corruption found by the scrubber",
@@ -61,6 +62,7 @@ const CLUSTER: &[&str] = &[
     "failovers with preferred racks",
     "feature level raised",
     "lost quorum",
+    "recoveries from outdated metadata",
     "voters replaced",
     "wiped while the others lag",
     // Groups, transactions and schemas.

@@ -40,6 +40,9 @@ impl World {
         let survivor = *self.core.random.pick(&self.shape.controllers);
         let kept = self.kept_by(survivor);
         self.quorum_leaders = Some(BTreeMap::new());
+        if self.core.chance(500) {
+            self.leave_behind(survivor).map_err(RunError::Safety)?;
+        }
         let returning = self.lose_majority(survivor).map_err(RunError::Safety)?;
         self.force_recovery(survivor, &returning).map_err(RunError::Safety)?;
         let began_us = self.core.now_us();
@@ -103,6 +106,19 @@ impl World {
             )
         });
         kept.collect()
+    }
+
+    /// Cuts the survivor off while the others elect leaders and offload records, so that the recovery
+    /// loses committed metadata.
+    fn leave_behind(&mut self, survivor: NodeId) -> Verdict {
+        self.core.figures.fault("recoveries from outdated metadata");
+        let others = self.shape.nodes.iter().filter(|id| **id != survivor);
+        let cuts: Vec<_> = others.flat_map(|id| [(*id, survivor), (survivor, *id)]).collect();
+        self.net.block(&cuts);
+        let cut_us = self.core.draw(SECOND, 8 * SECOND);
+        self.pass(cut_us)?;
+        self.net.unblock(&mut self.core, &cuts);
+        Ok(())
     }
 
     /// Cuts the power of all controllers. Each except the survivor is then wiped or stays off.

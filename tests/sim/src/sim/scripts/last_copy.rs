@@ -19,6 +19,7 @@ use crate::{
     sim::{
         calls::TIMEOUT_MS,
         core::{Micros, SECOND},
+        node::root,
         world::World,
     },
 };
@@ -52,13 +53,22 @@ impl World {
             disk.unlink(&path.with_file_name("summary")).ok();
         }
         disk.evict();
+        let intact_end = batches[0].header.base_offset;
+        if self.core.chance(200) {
+            if self.core.chance(500) {
+                let start = usize::try_from(batches[0].bytes.start).expect("segments are small");
+                let mut content = disk.content(&path);
+                content[start..].fill(0);
+                disk.overwrite(&path, &content);
+            }
+            return self.lose_checkpoint((id, partition), live, intact_end);
+        }
         self.start_as_it_is(id)?;
         self.demand(TIMEOUT_US, |world| {
             let end =
                 world.broker(id).readable_end(partition, None, Isolation::ReadUncommitted, false);
             (end < Some(live.end)).then(|| violation("S44", format!("{partition} ends at {end:?}")))
         })?;
-        let intact_end = batches[0].header.base_offset;
         let Some(lost_end) = self.read_last_copy((id, partition), live.clone(), intact_end)? else {
             return Ok(());
         };
@@ -67,6 +77,33 @@ impl World {
             format!("{partition} lacks records below {lost_end}, and its broker reports no damage")
         })?;
         self.give_up((id, partition), lost_end..live.end)
+    }
+
+    /// Starts the node without its checkpoint. The log may then be shorter, but not silently.
+    fn lose_checkpoint(
+        &mut self,
+        (id, partition): (NodeId, TopicPartition),
+        live: Range<Offset>,
+        intact_end: Offset,
+    ) -> Scripted {
+        self.core.figures.fault("checkpoints of last copies lost");
+        self.nodes[&id].disk.delete(&root().join("checkpoint"));
+        self.start_as_it_is(id)?;
+        let end = |world: &Self| {
+            world.broker(id).readable_end(partition, None, Isolation::ReadUncommitted, false)
+        };
+        self.demand(TIMEOUT_US, |world| {
+            let end = end(world);
+            (end < Some(intact_end))
+                .then(|| violation("S44", format!("{partition} ends at {end:?}")))
+        })?;
+        let (broker, end) = (self.broker(id), end(self));
+        let read = broker.read_log(partition, live.start, intact_end);
+        self.model.check_last_copy(partition, live.start..intact_end, intact_end, read)?;
+        let is_silent = end < Some(live.end) && broker.damaged_from(partition).is_none();
+        Ok(require(!is_silent, "S44", || {
+            format!("{partition} silently ends at {end:?} of {live:?}")
+        })?)
     }
 
     /// Trims the records before those that are `kept`, as the runbook says.
