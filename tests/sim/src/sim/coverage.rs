@@ -81,6 +81,7 @@ const CLUSTER: &[&str] = &[
     "buckets without garbage",
     "nodes with another store",
     "offloaded producers",
+    "offloads before a lost quorum",
     "reads from the bucket",
     "recoveries without the store",
     "restored group offsets",

@@ -90,6 +90,9 @@ impl World {
             }
         }
         // Responses of this step may reach their clients before any node takes another step.
+        if let Some(backup) = &mut self.backup {
+            backup.tiers.archive(&self.model)?;
+        }
         self.scan_committed()?;
         self.core.figures.fault("crash midway");
         self.check_interrupted(id)?;

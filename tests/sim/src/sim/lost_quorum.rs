@@ -9,9 +9,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tidemark_controller::{QuorumError, RaftQuorum};
-use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::Isolation};
+use tidemark_protocol::{
+    NodeId, Offset, TopicPartition,
+    messages::{AlterTopicRequest, Isolation},
+};
 
 use super::{
+    calls::TIMEOUT_MS,
     core::{MS, Micros, SECOND},
     heal::RunError,
     node::{Node, Process, root},
@@ -112,12 +116,33 @@ impl World {
     /// loses committed metadata.
     fn leave_behind(&mut self, survivor: NodeId) -> Verdict {
         self.core.figures.fault("recoveries from outdated metadata");
+        if self.backup.is_some() {
+            self.hasten_offloading()?;
+        }
         let others = self.shape.nodes.iter().filter(|id| **id != survivor);
         let cuts: Vec<_> = others.flat_map(|id| [(*id, survivor), (survivor, *id)]).collect();
         self.net.block(&cuts);
         let cut_us = self.core.draw(SECOND, 8 * SECOND);
         self.pass(cut_us)?;
         self.net.unblock(&mut self.core, &cuts);
+        Ok(())
+    }
+
+    /// Makes the leaders of a topic offload all its records. No client writes any more, so no floor
+    /// would rise otherwise.
+    fn hasten_offloading(&mut self) -> Verdict {
+        let Some((leader, _)) = self.leading_controller() else { return Ok(()) };
+        let set = [("remote.storage.enable", "true"), ("local.retention.ms", "1")];
+        let request = AlterTopicRequest {
+            name: self.core.random.pick(&self.shape.topics).name.clone(),
+            set: set.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            unset: Vec::new(),
+            validate_only: false,
+            timeout_ms: TIMEOUT_MS,
+        };
+        // It is refused if the topic is not copied.
+        let is_altered = self.call(leader, &request)?.is_ok();
+        self.core.figures.fault_times("offloads before a lost quorum", is_altered.into());
         Ok(())
     }
 
