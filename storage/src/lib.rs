@@ -46,8 +46,6 @@ pub use disk::{Disk, DiskError, DiskFile, RealDisk};
 pub use epochs::{EpochEnd, EpochHistory, EpochStart};
 pub use error::{AppendError, FlushError, OpenError, ReadError, StorageError};
 pub use journal::{CommitJob, Committed, Journal, JournalUsage, Replayed};
-#[doc(hidden)]
-pub use log::RebuildPolicy;
 pub use log::{
     CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats, Extent, FlushJob,
     FlushOutcome, JournalReceipt, Journaled, Log, LogReader, ReadOutcome, Recovery, Residency,
@@ -58,6 +56,8 @@ pub use log::{
     CompactionState, RepairError, RepairJob, RepairOutcome, RepairStep, WriteCacheMemory,
     WritePolicy,
 };
+#[doc(hidden)]
+pub use log::{EpochLimit, RebuildPolicy};
 pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;
 pub use summary::{SUMMARY_BYTES_MAX, Summary};

@@ -43,7 +43,7 @@ pub use compact::{CompactionBounds, CompactionJob, CompactionOutcome, Compaction
 pub use flush::{FlushJob, FlushOutcome};
 pub use journaled::{JournalReceipt, Journaled};
 pub use read::{LogReader, ReadOutcome, Residency, Scrubbed};
-pub use rebuild_state::RebuildPolicy;
+pub use rebuild_state::{EpochLimit, RebuildPolicy};
 pub use recover::{Extent, Recovery};
 pub use repair::{CompactionState, RepairError, RepairJob, RepairOutcome, RepairStep};
 pub use retention::RetentionStats;

@@ -36,7 +36,8 @@ impl Node {
                 let has_peers = image.partition(view.id).is_some_and(|it| it.replicas.len() > 1);
                 found.extend(corruption(&view, has_peers).map(|it| (ProblemKind::Corrupt, it)));
                 if view.reader.is_incomplete() {
-                    found.insert(ProblemKind::Incomplete, incompleteness(&view, has_peers));
+                    let is_led = image.partition(view.id).is_some_and(|it| it.leader.is_some());
+                    found.insert(ProblemKind::Incomplete, incompleteness(&view, has_peers, is_led));
                 }
             }
             problems.extend(found.into_iter().map(|(kind, message)| Problem {
@@ -87,13 +88,17 @@ fn corruption(view: &PartitionView, has_peers: bool) -> Option<String> {
     Some(format!("{what}{}; {action}", cause(view)))
 }
 
-fn incompleteness(view: &PartitionView, has_peers: bool) -> String {
-    let action = if has_peers {
+fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String {
+    let action = if has_peers && is_led {
         "the broker copies them from the leader; check the disk".to_owned()
     } else {
+        let why = if has_peers {
+            "there is no leader, so start every replica that is down. If none is complete"
+        } else {
+            "there is no other replica"
+        };
         format!(
-            "there is no other replica: to accept the loss, delete the file `topics/{}/incomplete` \
-             in the data directory",
+            "{why}: to accept the loss, delete the file `topics/{}/incomplete` in the data directory",
             view.name()
         )
     };

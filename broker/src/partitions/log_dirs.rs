@@ -7,10 +7,10 @@ use std::{
 };
 
 use tidemark_controller::{Topic, TopicDurability};
-use tidemark_protocol::TopicPartition;
+use tidemark_protocol::{BrokerId, TopicPartition};
 use tidemark_storage::{
-    Checkpoint, DataDir, Disk as _, DiskError, LogIdentity, OpenError, RebuildPolicy, Recovery,
-    StorageError, delete_log_dir, is_unowned_log_dir, log_dir_owner,
+    Checkpoint, DataDir, Disk as _, DiskError, EpochLimit, LogIdentity, OpenError, RebuildPolicy,
+    Recovery, StorageError, delete_log_dir, is_unowned_log_dir, log_dir_owner,
 };
 
 use crate::{
@@ -24,6 +24,7 @@ use crate::{
 /// Where all logs are.
 #[derive(Clone, Debug)]
 pub(crate) struct LogDirs {
+    pub(crate) broker_id: BrokerId,
     pub(crate) files: SegmentFiles,
     pub(crate) producers: Arc<ProducerMemory>,
     pub(crate) topics_dir: PathBuf,
@@ -57,7 +58,7 @@ impl LogDirs {
         let dir = self.dir(topic, id.partition);
         let identity = LogIdentity { partition: id };
         let config = log_config(&topic.config);
-        let policy = rebuild_policy(topic, id);
+        let policy = self.rebuild_policy(topic, id, stray);
         // Without the checkpoint, a lost directory looks like a partition that never had a record.
         let may_be_lost =
             self.has_lost_checkpoint && stray == Stray::Keep && !policy.has_second_copy();
@@ -122,6 +123,22 @@ impl LogDirs {
         flush_recovered(&mut log);
         let producers = Producers::load_within(&log, Arc::clone(&self.producers), now_ms)?;
         Ok((log, producers))
+    }
+
+    fn rebuild_policy(&self, topic: &Topic, id: TopicPartition, stray: Stray) -> RebuildPolicy {
+        let Some(partition) = topic.partition(id.partition) else {
+            return RebuildPolicy::default();
+        };
+        let (has_peers, candidates) = (partition.replicas.len() > 1, partition.candidates());
+        let mut policy =
+            RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
+        // The metadata may be outdated, and with a minimum of 1 the ISR may have shrunk since.
+        policy.may_be_only_copy = topic.config.min_insync_replicas < 2 || candidates.len() < 2;
+        policy.epoch_limit = (!has_peers || candidates == [self.broker_id]).then(|| match stray {
+            Stray::Keep => EpochLimit::AtLeast(partition.leader_epoch),
+            Stray::MoveAside => EpochLimit::Current(partition.leader_epoch),
+        });
+        policy
     }
 
     /// Removes logs from the checkpoint file before they are deleted. A crash may follow at any
@@ -233,17 +250,6 @@ impl LogDirs {
             tracing::debug!(dir = %topic_dir.display(), "removed");
         }
     }
-}
-
-fn rebuild_policy(topic: &Topic, id: TopicPartition) -> RebuildPolicy {
-    let partition = topic.partition(id.partition);
-    let has_peers = partition.is_some_and(|it| it.replicas.len() > 1);
-    let mut policy =
-        RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
-    // The metadata may be outdated, and with a minimum of 1 the ISR may have shrunk since.
-    policy.may_be_only_copy = topic.config.min_insync_replicas < 2
-        || partition.is_none_or(|it| it.candidates().len() < 2);
-    policy
 }
 
 /// Flushes recovered records that were not durable before a crash. Consumers may have read them, so

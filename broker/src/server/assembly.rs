@@ -185,7 +185,8 @@ fn log_dirs(
     files.limit_index_memory(simulated.unwrap_or(state.indexes.limit_bytes));
     let case_guard = CaseGuard::if_needed(disk, &topics_dir);
     let (producers, has_lost_checkpoint) = (Arc::clone(&state.producers), checkpoints.is_lost());
-    LogDirs { files, producers, topics_dir, orphans, case_guard, has_lost_checkpoint }
+    let broker_id = node.id;
+    LogDirs { broker_id, files, producers, topics_dir, orphans, case_guard, has_lost_checkpoint }
 }
 
 /// Replays the journal of the last process, and loads its checkpoints.

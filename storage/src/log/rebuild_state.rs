@@ -18,7 +18,7 @@
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
-use tidemark_protocol::Offset;
+use tidemark_protocol::{LeaderEpoch, Offset};
 
 use super::{
     Log, Recovery,
@@ -56,11 +56,22 @@ pub struct RebuildPolicy {
     pub is_flushed_first: bool,
     /// Its peers may lack records that it has acknowledged.
     pub may_be_only_copy: bool,
+    /// Set if no other replica can be elected. The log then keeps batches that only this confirms.
+    pub epoch_limit: Option<EpochLimit>,
+}
+
+/// The partition's leader epoch according to the metadata. No batch can have a higher one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EpochLimit {
+    Current(LeaderEpoch),
+    /// The metadata may be older than the log.
+    AtLeast(LeaderEpoch),
 }
 
 impl RebuildPolicy {
     pub fn new(has_peers: bool, is_flushed_first: bool) -> Self {
-        Self { has_peers, is_flushed_first, may_be_only_copy: false }
+        Self { has_peers, is_flushed_first, ..Self::default() }
     }
 
     /// Whether another replica can confirm the end of the log.

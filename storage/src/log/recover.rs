@@ -336,10 +336,16 @@ impl<D: Disk> Opening<D> {
                 .filter(|point| point.position > at.position && point.offset > at.offset);
             let known = scan.known_after().or(point);
             let log_start = self.plan.log_start;
-            let may_continue = stop == Stop::NoBatch
-                && (at.offset < self.plan.durable_end.max(log_start) || self.is_end_unknown());
+            let may_continue = match stop {
+                Stop::FutureEpoch => self.require_current_epoch().map(|()| true)?,
+                Stop::NoBatch => {
+                    at.offset < self.plan.durable_end.max(log_start) || self.is_end_unknown()
+                }
+                Stop::BrokenChain | Stop::Truncation => false,
+            };
             let near = if may_continue { scan.after_damage(known)? } else { None };
-            let is_durable = self.is_corruption(at.offset, near.map(|it| it.offset).or(next_base));
+            let is_durable = (stop == Stop::FutureEpoch && near.is_some())
+                || self.is_corruption(at.offset, near.map(|it| it.offset).or(next_base));
             // The file may be shorter now than a known boundary says.
             let next = near.or(known).filter(|entry| entry.position <= file.file.len());
             if !is_durable && next.is_none_or(|next| next.offset > log_start) {
@@ -377,7 +383,7 @@ impl<D: Disk> Opening<D> {
         let keep = match stop {
             Stop::Truncation => Keep::Nothing,
             _ if self.is_end_unknown() => Keep::Everything,
-            _ => Keep::WholeBatches,
+            _ => Keep::Beginning,
         };
         let cleared = torn::clear(&self.log.shared, segment, file, keep)?;
         if self.plan.pending_truncation.is_some() {

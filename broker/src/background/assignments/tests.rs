@@ -69,6 +69,7 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
     let (disk, topics_dir) = (data_dir.disk().clone(), data_dir.topics_dir());
     let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
     let dirs = LogDirs {
+        broker_id: 1,
         files: SegmentFiles::new(disk, 16),
         topics_dir,
         orphans,

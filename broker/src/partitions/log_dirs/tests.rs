@@ -56,6 +56,7 @@ fn start(disk: &SimDisk) -> Outcome<(DataDir<Disk>, LogDirs, Checkpoints)> {
         OrphanedLogs::new(data_dir.disk().clone(), data_dir.root(), data_dir.topics_dir());
     let files = SegmentFiles::new(data_dir.disk().clone(), 16);
     let dirs = LogDirs {
+        broker_id: 1,
         files,
         topics_dir: data_dir.topics_dir(),
         orphans,

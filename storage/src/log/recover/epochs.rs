@@ -14,7 +14,7 @@ use crate::{
     epochs::EpochHistory,
     error::OpenError,
     file_names::EPOCHS_FILE,
-    log::{Log, RebuildPolicy, incomplete},
+    log::{EpochLimit, Log, RebuildPolicy, incomplete},
     state_file::{self, Kind},
 };
 
@@ -31,14 +31,18 @@ impl<D: Disk> Log<D> {
         let file = plan.has_epochs.then(read).flatten().and_then(EpochHistory::from_entries);
         self.epochs = file.clone().unwrap_or_default();
         // Such batches were not acknowledged, and a wrong epoch in one of them could win an election.
-        let drops_unflushed = policy.has_peers && policy.is_flushed_first;
-        let history = History::of(Copies {
+        let drops_unflushed =
+            policy.has_peers && policy.is_flushed_first && policy.epoch_limit.is_none();
+        let mut history = History::of(Copies {
             file,
             checkpoint: checkpoint.unwrap_or_default(),
             checkpointed: plan.log_start..plan.epochs_end,
             was_written: plan.has_epochs || plan.durable_end > 0,
             keeps_unflushed_from: if drops_unflushed { Offset::MAX } else { plan.durable_end },
         });
+        if let Some(EpochLimit::Current(epoch) | EpochLimit::AtLeast(epoch)) = policy.epoch_limit {
+            history.epoch_max = epoch;
+        }
         if let Some(lost_from) = history.lost_from {
             // A compaction or a repair since the checkpoint may have sealed later batches.
             plan.scan_from(lost_from.max(plan.log_start));
@@ -51,6 +55,16 @@ impl<D: Disk> Opening<D> {
     /// Whether the log must not be compared with others, because its last epoch may be wrong.
     pub(super) fn is_doubtful(&self) -> bool {
         self.policy.has_peers && self.history.is_doubtful()
+    }
+
+    /// Fails unless the metadata is current. Only then is a batch with a higher epoch corrupt.
+    pub(super) fn require_current_epoch(&self) -> Result<(), OpenError> {
+        let Some(EpochLimit::AtLeast(epoch)) = self.policy.epoch_limit else { return Ok(()) };
+        Err(OpenError::Foreign {
+            path: self.log.shared.dir.clone(),
+            found: "a later leader epoch".to_owned(),
+            expected: format!("epoch {epoch}; it is opened when the broker has current metadata"),
+        })
     }
 
     /// Gives the log the history that the scan has left. The next flush stores it, if it differs.

@@ -8,10 +8,11 @@
 //!   later batches are scanned.
 //! - A header changes the history only if the checksum chain of an index confirms it, or where nothing
 //!   else can tell. If it replaces a lost history unconfirmed, [`History::is_doubtful`] says so.
+//! - Where the log is the only one that can lead, an unconfirmed epoch never exceeds the partition's.
 
 use std::ops::Range;
 
-use tidemark_protocol::{Offset, batch::BatchHeader};
+use tidemark_protocol::{LeaderEpoch, Offset, batch::BatchHeader};
 
 use crate::epochs::EpochHistory;
 
@@ -35,6 +36,8 @@ pub(super) enum Verdict {
     Contradicted,
     /// It may be an epoch that the history does not have yet.
     Unknown,
+    /// The same, but it is above the partition's epoch.
+    Future,
 }
 
 /// See the module.
@@ -43,6 +46,7 @@ pub(super) struct History {
     pub epochs: EpochHistory,
     /// The first offset whose epoch was stored and is lost.
     pub lost_from: Option<Offset>,
+    pub epoch_max: LeaderEpoch,
     /// Below this offset the history is complete.
     complete_end: Offset,
     has_unconfirmed: bool,
@@ -64,7 +68,8 @@ impl History {
 
     /// A history that has the epochs of all batches below `end`.
     pub(super) fn complete_below(epochs: EpochHistory, end: Offset) -> Self {
-        Self { epochs, lost_from: None, complete_end: end, has_unconfirmed: false }
+        let epoch_max = LeaderEpoch::MAX;
+        Self { epochs, lost_from: None, epoch_max, complete_end: end, has_unconfirmed: false }
     }
 
     /// Judges the epoch of the batch whose first live record is at `offset`.
@@ -80,6 +85,7 @@ impl History {
             .is_none_or(|last| last.epoch < header.leader_epoch && last.start <= offset);
         match (is_confirmed, is_newer && offset >= self.complete_end) {
             (true, _) => Verdict::Confirmed,
+            (false, true) if header.leader_epoch > self.epoch_max => Verdict::Future,
             (false, true) => Verdict::Unknown,
             (false, false) => Verdict::Contradicted,
         }

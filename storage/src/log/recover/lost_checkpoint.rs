@@ -38,8 +38,11 @@ impl<D: Disk> Opening<D> {
             incomplete::mark(disk, &shared.dir)?;
             self.is_incomplete = true;
             if shared.damage_cause.load().is_none() {
-                let cause =
-                    "the `checkpoint` file was lost, so nothing confirms the end of the log";
+                let cause = if self.report.torn_bytes > 0 {
+                    "the `checkpoint` file was lost, and an invalid end was moved to `torn/`"
+                } else {
+                    "the `checkpoint` file was lost, so nothing confirms the end of the log"
+                };
                 shared.set_damage_cause(cause.to_owned());
             }
         }

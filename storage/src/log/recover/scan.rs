@@ -24,6 +24,8 @@ pub(super) enum Stop {
     /// The batches up to the next boundary in the index file look valid, but are not those that it
     /// describes.
     BrokenChain,
+    /// The next batch is intact, but its epoch is above the partition's. No torn write leaves that.
+    FutureEpoch,
     /// The rest is to be truncated.
     Truncation,
 }
@@ -146,7 +148,12 @@ impl<D: Disk> Scan<D> {
                 return Ok(Stop::Truncation);
             }
             if !self.accepts_epoch(&header, next)? {
-                return Ok(Stop::NoBatch);
+                let verdict = self.history.judge(&header, header.base_offset.max(self.log_start));
+                return Ok(if verdict == Verdict::Future {
+                    Stop::FutureEpoch
+                } else {
+                    Stop::NoBatch
+                });
             }
             if self.at.position >= self.indexed + index_interval_bytes {
                 self.index(segment);
@@ -178,7 +185,7 @@ impl<D: Disk> Scan<D> {
         let goes_back = follower.is_some_and(|it| {
             it.base_offset == next.offset && it.leader_epoch < header.leader_epoch
         });
-        if verdict == Verdict::Contradicted || goes_back {
+        if verdict != Verdict::Unknown || goes_back {
             return Ok(false);
         }
         self.history.extend(header, offset);

@@ -1,11 +1,12 @@
-//! Removes the torn tail of a log, and keeps a copy of any complete batches in it.
+//! Removes the torn tail of a log, and keeps a copy of it. Damage can pass for a torn write, and
+//! can hide the intact batches after it.
 
 use std::{path::PathBuf, sync::Arc};
 
 use tidemark_protocol::Offset;
 
 use crate::{
-    disk::{Disk, DiskError, DiskFile},
+    disk::{Disk, DiskError, DiskFile, PAGE_BYTES},
     file_names::TORN_DIR,
     log::Shared,
     segment::{OpenFile, Segment, log_path},
@@ -28,19 +29,10 @@ pub(super) struct Cleared {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Keep {
     Nothing,
-    /// Its beginning, if it may have whole batches and the disk has space.
-    WholeBatches,
+    /// Its beginning, if the disk has space.
+    Beginning,
     /// All of it, because it may have been durable. Without space, it is not removed.
     Everything,
-}
-
-/// What the headers of a tail show.
-struct Survey {
-    intact_batches: u64,
-    /// The end of the last of them.
-    intact_end: u64,
-    /// Where the headers stop leading to each other. Any bytes after it may be batches too.
-    headers_end: u64,
 }
 
 /// Overwrites everything after a segment's end with zeros, durably.
@@ -52,26 +44,27 @@ pub(super) fn clear<D: Disk>(
 ) -> Result<Cleared, DiskError> {
     let from = segment.end();
     let Some(end) = last_nonzero(file, from)? else { return Ok(Cleared::default()) };
-    let Survey { intact_batches: batches, intact_end, headers_end } = survey(file, from);
-    // A batch may end with zeros.
-    let end = end.max(intact_end);
+    let (batches, end_of_batches) = whole_batches(file, from);
+    // A batch may end with zeros, also one that was not found.
+    let end = end.max(end_of_batches);
+    let kept_end = file.file.len().min(end + PAGE_BYTES);
     let copy = |start: u64| {
-        let bytes = file.file.slice(start..end.min(start + KEPT_BYTES_MAX));
+        let bytes = file.file.slice(start..kept_end.min(start + KEPT_BYTES_MAX));
         let name = format!("{:020}-{start}.tail", segment.base);
         shared.disk().write_file(&torn_dir(shared)?.join(name), &bytes)
     };
     match keep {
         Keep::Everything => {
-            let mut parts = 0..(end - from).div_ceil(KEPT_BYTES_MAX);
+            let mut parts = 0..(kept_end - from).div_ceil(KEPT_BYTES_MAX);
             parts.try_for_each(|part| copy(from + part * KEPT_BYTES_MAX))?;
         }
-        Keep::WholeBatches if batches > 0 || headers_end < end => match copy(from) {
+        Keep::Beginning => match copy(from) {
             Err(error) if error.is_full() => {
                 tracing::warn!(%error, "cannot keep a copy of a torn tail");
             }
             copied => copied?,
         },
-        Keep::WholeBatches | Keep::Nothing => {}
+        Keep::Nothing => {}
     }
     tracing::warn!(
         segment = %segment.path().display(), position = from, bytes = end - from, batches,
@@ -157,7 +150,8 @@ fn end_of_content(window: &[u8]) -> Option<usize> {
     None
 }
 
-fn survey<D: Disk>(file: &Arc<OpenFile<D>>, from: u64) -> Survey {
+/// The number of intact batches from `from` on, and the end of the last one.
+fn whole_batches<D: Disk>(file: &Arc<OpenFile<D>>, from: u64) -> (u64, u64) {
     let mut walk = Walk::new(Arc::clone(file), from, file.file.len(), true);
     let (mut count, mut end) = (0, from);
     while let Ok(Some(header)) = walk.peek() {
@@ -168,5 +162,5 @@ fn survey<D: Disk>(file: &Arc<OpenFile<D>>, from: u64) -> Survey {
             end = walk.position();
         }
     }
-    Survey { intact_batches: count, intact_end: end, headers_end: walk.position() }
+    (count, end)
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ops::Range, path::Path};
 use proptest::prelude::*;
 use tidemark_protocol::{LeaderEpoch, Offset, batch::Compression};
 use tidemark_storage::{
-    Checkpoint, Disk, Log, LogConfig, ReadError, ReadOutcome, RebuildPolicy, Residency,
+    Checkpoint, Disk, EpochLimit, Log, LogConfig, ReadError, ReadOutcome, RebuildPolicy, Residency,
     SegmentFiles, testing::SimDisk,
 };
 
@@ -77,6 +77,8 @@ struct Case {
     epochs_file: EpochsFile,
     has_indexes: bool,
     has_peers: bool,
+    /// Whether its peers, if it has any, are out of sync.
+    is_only_candidate: bool,
     flips: Vec<Flip>,
 }
 
@@ -106,15 +108,18 @@ fn case() -> impl Strategy<Value = Case> {
     ];
     let log_start = prop_oneof![Just(0), 0..2 * BATCHES as Offset];
     let epochs_file = prop::sample::select(vec![Intact, Intact, Intact, Corrupt, Outdated]);
-    (config, log_start, ending, epochs_file, any::<[bool; 2]>(), flips()).prop_map(
-        |(config, log_start, ending, epochs_file, [has_indexes, has_peers], flips)| Case {
-            config,
-            log_start,
-            ending,
-            epochs_file,
-            has_indexes,
-            has_peers,
-            flips,
+    (config, log_start, ending, epochs_file, any::<[bool; 3]>(), flips()).prop_map(
+        |(config, log_start, ending, epochs_file, [has_indexes, has_peers, is_alone], flips)| {
+            Case {
+                config,
+                log_start,
+                ending,
+                epochs_file,
+                has_indexes,
+                has_peers,
+                is_only_candidate: is_alone || !has_peers,
+                flips,
+            }
         },
     )
 }
@@ -197,8 +202,11 @@ impl Stopped {
     /// `None`: the log is refused, and a broker would copy it again.
     fn open(&self, case: &Case) -> Option<Log<SimDisk>> {
         let files = SegmentFiles::new(self.place.disk.clone(), 2);
-        let (log, policy) =
+        let (log, mut policy) =
             ((identity(), case.config.clone()), RebuildPolicy::new(case.has_peers, true));
+        policy.may_be_only_copy = case.is_only_candidate;
+        policy.epoch_limit =
+            case.is_only_candidate.then_some(EpochLimit::Current(self.model.latest_epoch()));
         match Log::open_rebuilding(&files, &self.place.dir, log, self.checkpoint.as_ref(), policy) {
             Ok((mut log, _)) => {
                 flush(&mut log).unwrap();
@@ -249,7 +257,7 @@ fn check(case: &Case) {
     let hit: BTreeSet<_> = live.clone().map(|flip| model.batches[flip.batch].base).collect();
     // After a crash, a log without a current history or a peer has no second source for the epochs
     // after its checkpoint. It keeps these batches, and with peers it is marked as incomplete.
-    let lacks_source = !case.has_peers || log.reader().is_incomplete();
+    let lacks_source = case.is_only_candidate || log.reader().is_incomplete();
     let is_unconfirmed = |flip: &&Flip| {
         lacks_source
             && flip.field == Field::Epoch
@@ -268,11 +276,11 @@ fn check(case: &Case) {
             assert_eq!(claimed, Some(batch.epoch), "the epoch at {}", batch.base);
         }
     }
-    if unconfirmed_from.is_none() {
+    if unconfirmed_from.is_none() || case.is_only_candidate {
         assert!(log.epochs().latest() <= Some(model.latest_epoch()), "{:?}", log.epochs());
     }
     assert!(log.log_end_offset() >= checkpointed_end);
-    if case.ending == Ending::CrashWithoutCheckpoint && !case.has_peers {
+    if case.ending == Ending::CrashWithoutCheckpoint && case.is_only_candidate {
         let is_whole = log.log_end_offset() == model.log_end;
         assert!(is_whole || log.reader().is_incomplete(), "the loss of the end is silent");
     }
@@ -282,7 +290,7 @@ fn check(case: &Case) {
     }
 
     // The write of the last epoch was lost after the checkpoint, which peers can make up for.
-    let may_be_short = case.has_peers
+    let may_be_short = !case.is_only_candidate
         && case.epochs_file == EpochsFile::Outdated
         && checkpointed_end <= model.epochs.last().unwrap().1;
     if hit.is_empty() {
@@ -310,6 +318,7 @@ fn unindexed(log_start: Offset, ending: Ending, flips: Vec<Flip>) -> Case {
         epochs_file: EpochsFile::Intact,
         has_indexes: false,
         has_peers: false,
+        is_only_candidate: true,
         flips,
     }
 }
@@ -328,6 +337,20 @@ fn a_corrupt_batch_costs_no_other_although_the_checkpoint_is_lost() {
 }
 
 #[test]
+fn only_current_metadata_shows_that_a_higher_epoch_is_corrupt() {
+    let case = unindexed(0, Ending::Crash(1), vec![flip(BATCHES - 1, Field::Epoch, 6)]);
+    let stopped = Stopped::new(&case);
+    let Stopped { place, checkpoint, .. } = &stopped;
+    let (files, mut policy) = (SegmentFiles::new(place.disk.clone(), 2), RebuildPolicy::default());
+    policy.epoch_limit = Some(EpochLimit::AtLeast(1));
+    let log = (identity(), case.config.clone());
+    let refused = Log::open_rebuilding(&files, &place.dir, log, checkpoint.as_ref(), policy);
+    assert!(!refused.unwrap_err().is_damage());
+    let log = stopped.open(&case).unwrap();
+    assert_eq!(log.reader().quarantined()[..], [Range { start: 46, end: 48 }]);
+}
+
+#[test]
 fn the_recovery_point_leads_past_destroyed_headers_of_deleted_batches() {
     let flips = vec![flip(9, Field::Length, 0), flip(10, Field::BaseOffset, 0)];
     check(&unindexed(24, Ending::Crash(11), flips));
@@ -342,7 +365,12 @@ fn a_corrupt_epoch_of_the_batch_with_the_log_start_is_not_confirmed() {
 #[test]
 fn the_epochs_of_deleted_batches_show_that_a_history_is_outdated() {
     let trimmed = unindexed(46, Ending::Crash(22), Vec::new());
-    check(&Case { epochs_file: EpochsFile::Outdated, has_peers: true, ..trimmed });
+    check(&Case {
+        epochs_file: EpochsFile::Outdated,
+        has_peers: true,
+        is_only_candidate: false,
+        ..trimmed
+    });
 }
 
 proptest! {
