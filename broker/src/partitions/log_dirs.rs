@@ -134,10 +134,16 @@ impl LogDirs {
             RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
         // The metadata may be outdated, and with a minimum of 1 the ISR may have shrunk since.
         policy.may_be_only_copy = topic.config.min_insync_replicas < 2 || candidates.len() < 2;
-        policy.epoch_limit = (!has_peers || candidates == [self.broker_id]).then(|| match stray {
-            Stray::Keep => EpochLimit::AtLeast(partition.leader_epoch),
-            Stray::MoveAside => EpochLimit::Current(partition.leader_epoch),
-        });
+        let epoch = partition.leader_epoch;
+        policy.epoch_limit = match stray {
+            Stray::MoveAside => {
+                (!has_peers || candidates == [self.broker_id]).then_some(EpochLimit::Current(epoch))
+            }
+            Stray::Keep if !has_peers => Some(EpochLimit::AtLeast(epoch)),
+            // Only current metadata shows whether a peer has the batches of an unconfirmed epoch.
+            Stray::Keep => (policy.may_be_only_copy && policy.is_flushed_first)
+                .then_some(EpochLimit::AtLeast(0)),
+        };
         policy
     }
 

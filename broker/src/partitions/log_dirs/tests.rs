@@ -67,12 +67,15 @@ fn start(disk: &SimDisk) -> Outcome<(DataDir<Disk>, LogDirs, Checkpoints)> {
     Ok((data_dir, dirs, checkpoints))
 }
 
+fn batch(value: u8) -> Outcome<Batch> {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.push(1000, None, Some(&[value; VALUE_BYTES]), &[]);
+    Ok(Batch::parse(&mut builder.build()?)?)
+}
+
 fn write(log: &mut Log, values: &[u8]) -> Outcome<()> {
     for value in values {
-        let mut builder = BatchBuilder::new(Compression::None);
-        builder.push(1000, None, Some(&[*value; VALUE_BYTES]), &[]);
-        let batch = Batch::parse(&mut builder.build()?)?;
-        log.append(std::slice::from_ref(&batch), 1, 1000)?;
+        log.append(&[batch(*value)?], 1, 1000)?;
     }
     Ok(())
 }
@@ -238,5 +241,39 @@ fn after_the_loss_of_the_checkpoint_only_a_new_partition_is_known_to_be_empty() 
         dirs.has_lost_checkpoint = false;
         let (log, _) = dirs.open(&topic(), ID, None, (Stray::Keep, 2000)).unwrap();
         assert_eq!(log.reader().is_incomplete(), stray == Stray::Keep);
+    }
+}
+
+#[test]
+fn only_current_metadata_decides_whether_batches_of_an_unconfirmed_epoch_are_kept() {
+    let with_isr = |isr: &[BrokerId]| {
+        let partition = Partition {
+            replicas: vec![1, 2],
+            isr: isr.to_vec(),
+            elr: Vec::new(),
+            last_known_leader: None,
+            leader: Some(1),
+            leader_epoch: 2,
+            partition_epoch: 2,
+            adding: Vec::new(),
+            removing: Vec::new(),
+        };
+        let config = TopicConfig { min_insync_replicas: 1, ..TopicConfig::default() };
+        Topic {
+            config,
+            partitions: std::iter::repeat_n(Arc::new(partition), 4).collect(),
+            ..topic()
+        }
+    };
+    for (isr, end) in [(&[1][..], 2), (&[1, 2], 1)] {
+        let (_data_dir, dirs, _) = start(&SimDisk::new(1)).unwrap();
+        let (mut log, _) = dirs.open(&with_isr(isr), ID, None, (Stray::MoveAside, 1000)).unwrap();
+        write(&mut log, &[1]).unwrap();
+        flush(&mut log).unwrap();
+        log.append(&[batch(2).unwrap()], 2, 1000).unwrap();
+        drop(log);
+        assert!(dirs.open(&with_isr(&[1, 2]), ID, None, (Stray::Keep, 2000)).is_err());
+        let (log, _) = dirs.open(&with_isr(isr), ID, None, (Stray::MoveAside, 2000)).unwrap();
+        assert_eq!(log.log_end_offset(), end);
     }
 }
