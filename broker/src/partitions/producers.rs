@@ -132,7 +132,8 @@ impl Producers {
     /// Rebuilds the state after the log was truncated. Blocks on the disk.
     pub(crate) fn reload(&mut self, log: &Log) -> Result<(), DiskError> {
         let end = log.log_end_offset();
-        self.prepared = self.prepared.take().filter(|prepared| prepared.end_offset <= end);
+        // It may describe removed batches whatever its end is, because the log may have started over.
+        self.prepared = None;
         self.mark = None;
         self.limit.truncated(end);
         self.states = ProducerStates::new();

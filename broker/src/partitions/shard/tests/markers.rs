@@ -325,3 +325,27 @@ fn a_transaction_with_a_corrupt_marker_is_undecided_until_that_is_deleted() {
         assert_eq!((pair.stable(1), pair.aborted(1)), (end, vec![]));
     }
 }
+
+#[test]
+fn a_log_that_starts_over_stores_no_summary_of_its_former_transactions() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1, 2]);
+    let (Verification { partition, producer, guard, .. }, _outcome) = pair.unverified(part(0, 0));
+    pair[1].tell(Command::Verified(Verified { partition, producer, guard, outcome: Ok(()) }));
+    pair.drop_effects();
+    // The second call finds the log quiet, and prepares a summary that waits for the commit.
+    assert_eq!(pair[1].store_summaries() + pair[1].store_summaries(), 0);
+
+    pair.assign(2, 2, 2, &[2]);
+    let _receipt = pair.produce(2, 1, Acks::All);
+    pair.drop_effects();
+    pair[2].trim(Some(1)).unwrap();
+    pair.assign(1, 2, 2, &[2]);
+    pair.pump();
+    assert_eq!(pair.ends(1).log_start_offset, 1);
+    pair[1].store_summaries();
+    pair.lose_power(1);
+    pair.lead(1, 3, &[1]);
+    pair.pump();
+    assert_eq!(pair.stable(1), 1);
+}
