@@ -47,7 +47,8 @@ impl Step<'_> {
         let local_start = self.view().reader.log_start_offset();
         if next.entries.is_empty() && next.complete_ms == 0 && next.end < local_start {
             // They were deleted before the backup began.
-            next.start_over_at(local_start, self.now());
+            let last = self.copier.lead(|it| it.deletions.last().map(|it| it.at_ms)).flatten();
+            next.begin_at(local_start, last.unwrap_or(self.now().wall_ms), self.now());
         }
         let holes_end = self.copier.lead(|it| it.holes_end).unwrap_or(0);
         let compacted_end = holes_end.max(self.view().reader.removals_end());

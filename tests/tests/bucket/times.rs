@@ -8,7 +8,7 @@ use tidemark_client::OffsetSpec;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster},
-    rigs::bucket::{Store, assert_holds, done, moment, produce, run, sync},
+    rigs::bucket::{PARTIAL, Store, assert_holds, done, moment, produce, run, sync},
     wait::eventually,
 };
 
@@ -20,6 +20,23 @@ fn a_topic_is_restored_with_the_records_and_the_settings_of_its_time() -> Result
         after_keys_were_overwritten(&cli)?;
         after_a_wrong_retention(&cli)?;
         with_false_timestamps(cluster)
+    })
+}
+
+#[test]
+fn a_restore_reports_the_records_that_were_trimmed_before_their_backup_began() -> Result<()> {
+    Store::new()?.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders -s copy_to_bucket=false");
+        produce(&cli, "orders", 0..10);
+        let at_ms = moment(&cli)?;
+        done(&cli, "topic trim orders --before 5 --yes");
+        done(&cli, "topic alter orders -s copy_to_bucket=true");
+        sync(&cli);
+        let restore = format!("topic restore orders --at {at_ms} --as before -o json");
+        let report = run(&cli, &restore).exits(PARTIAL).json();
+        assert!(report["shortfalls"].to_string().contains("lacks what was deleted"), "{report}");
+        Ok(())
     })
 }
 

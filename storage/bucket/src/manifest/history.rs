@@ -121,6 +121,16 @@ impl Manifest {
         self.spans().map(|span| span.copied_ms).min()
     }
 
+    /// Begins a backup whose earlier records were deleted by `deleted_ms`, before they were copied. A
+    /// restore to an earlier time reports that, unless it can use a replaced manifest.
+    #[doc(hidden)]
+    pub fn begin_at(&mut self, offset: Offset, deleted_ms: TimestampMs, now: Moment) {
+        self.start_over_at(offset, now);
+        if self.superseded.is_empty() {
+            self.forget_before(deleted_ms, now.store_ms);
+        }
+    }
+
     fn forget_before(&mut self, wall_ms: TimestampMs, store_ms: TimestampMs) {
         self.history_ms = self.history_ms.max(if wall_ms == 0 { store_ms } else { wall_ms });
     }
