@@ -469,7 +469,9 @@ impl<D: Disk> Log<D> {
         // The partition may have been deleted and created again during the job, which then belongs
         // to another log.
         let is_ours = Weak::ptr_eq(&self.compaction.under_way, &Arc::downgrade(&done.under_way));
-        let current = is_ours && done.truncations == self.truncations.count();
+        // After a change of the policy, the values of the dropped tombstones may have been offloaded.
+        let current =
+            is_ours && self.config.cleanup.compact && done.truncations == self.truncations.count();
         let listed = self.shared.segments.load_full();
         let mut segments = done.segments;
         let mut complete = true;

@@ -70,10 +70,12 @@ impl FullHistory {
         self.end
     }
 
-    /// Compares a compacted log with the full list of committed records.
+    /// Compares a compacted log with the full list of committed records. Those below `start` were
+    /// offloaded after a change of the cleanup policy.
     pub(super) fn compare(
         &self,
         (partition, kind): (TopicPartition, Kind),
+        start: Offset,
         bytes: &Bytes,
         keeps_removals_us: Micros,
         now_us: Micros,
@@ -106,9 +108,10 @@ impl FullHistory {
             }
         }
         for (key, last) in &self.last {
-            let may_be_gone = last
-                .removed_us
-                .is_some_and(|since_us| since_us + keeps_removals_us <= now_us + SKEW_US);
+            let may_be_gone = last.at < start
+                || last
+                    .removed_us
+                    .is_some_and(|since_us| since_us + keeps_removals_us <= now_us + SKEW_US);
             let newest = held.get(key);
             require(newest.map_or(may_be_gone, |at| *at == last.at), "S24", || {
                 format!("{partition} has key {key:?} at {newest:?}; its last record is {last:?}")

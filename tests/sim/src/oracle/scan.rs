@@ -337,6 +337,7 @@ impl Scan {
     pub fn compare_whole(
         &self,
         partition: TopicPartition,
+        start: Offset,
         bytes: &Bytes,
         keeps_removals_us: Micros,
     ) -> Verdict {
@@ -346,7 +347,7 @@ impl Scan {
             topic if topic == self.topics.keyed => Kind::Users,
             _ => Kind::Transactions,
         };
-        whole.compare((partition, kind), bytes, keeps_removals_us, self.now_us)
+        whole.compare((partition, kind), start, bytes, keeps_removals_us, self.now_us)
     }
 
     /// Compares the transactions of a replica with the committed ones. Returns how many markers it

@@ -234,8 +234,10 @@ impl World {
             return Ok(());
         }
         core.figures.check("compacted logs");
-        let bytes = process.broker.read_log(partition, 0, end);
-        model.scan.compare_whole(partition, &bytes, keeps_us)
+        let floor = model.metadata.image.tiering(partition).floor;
+        let start = state.map_or(0, |it| it.start.min(floor));
+        let bytes = process.broker.read_log(partition, start, end);
+        model.scan.compare_whole(partition, start, &bytes, keeps_us)
     }
 
     /// Scans the newly committed batches.

@@ -397,3 +397,19 @@ fn a_repaired_batch_is_not_taken_for_committed_while_another_stays_corrupt() {
     assert_eq!(log.aborted_at(aborted), Ok(1));
     log.compact();
 }
+
+#[test]
+fn a_pass_that_ends_after_compaction_was_turned_off_removes_nothing() {
+    let mut log = Changelog::new();
+    log.transact(b"key", true);
+    log.transact(b"key", true);
+    log.seal_after(SEGMENT_MS, b"tick");
+    let before = log.pair.bytes(1);
+    let job = log.pair[1].ask(|reply| Command::BeginCompaction { partition: ID, reply });
+    let done = job.expect("a pass is due").run().unwrap();
+    log.pair.config.cleanup_policy = CleanupPolicy { delete: true, compact: false };
+    log.pair.lead(1, 1, &[1, 2]);
+    log.pair[1].tell(Command::InstallCompaction { partition: ID, done });
+    log.pair[1].work();
+    assert_eq!(log.pair.bytes(1), before);
+}
