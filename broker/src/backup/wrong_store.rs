@@ -13,6 +13,7 @@ use super::Context;
 
 const FILE: &str = "bucket-in-use";
 const FILE_BYTES_MAX: usize = 64 << 10;
+const OBJECT_BYTES_MAX: u64 = 64 << 10;
 const OBJECT_CONTENT: &[u8] = b"Tidemark knows its bucket by this object. Do not delete it.\n";
 
 /// Fails if this node must not rely on the store.
@@ -46,7 +47,8 @@ pub(super) async fn check(context: Context<'_>) -> Result<(), BucketError> {
 pub(super) async fn recheck(context: Context<'_>) -> Result<(), BucketError> {
     let Context { node, handle } = context;
     let name = layout::in_use(&node.cluster_id);
-    if is_alone(context) && handle.bucket.store().size(name).await?.is_none() {
+    // Unlike a request for its size, a refused download says why.
+    if is_alone(context) && handle.bucket.store().get(name, OBJECT_BYTES_MAX).await?.is_none() {
         handle.state().is_writable = false;
         check(context).await?;
     }
