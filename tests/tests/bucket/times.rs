@@ -1,6 +1,6 @@
 //! `tidemark topic restore --at`, after the mistakes that it is meant to undo.
 
-use std::time::UNIX_EPOCH;
+use std::{fs, time::UNIX_EPOCH};
 
 use anyhow::Result;
 use serde_json::json;
@@ -8,7 +8,7 @@ use tidemark_client::OffsetSpec;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster},
-    rigs::bucket::{PARTIAL, Store, assert_holds, done, moment, produce, run, sync},
+    rigs::bucket::{PARTIAL, Store, assert_holds, cluster_id, done, moment, produce, run, sync},
     wait::eventually,
 };
 
@@ -25,13 +25,21 @@ fn a_topic_is_restored_with_the_records_and_the_settings_of_its_time() -> Result
 
 #[test]
 fn a_restore_reports_the_records_that_were_trimmed_before_their_backup_began() -> Result<()> {
-    Store::new()?.with(1, |cluster| {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
         let cli = cluster.cli();
-        done(&cli, "topic create orders -s copy_to_bucket=false");
+        sync(&cli);
+        // A file in place of their directory keeps the backup of all partitions from beginning.
+        let topics = store.dir.path().join(cluster_id(&cli)?).join("topics");
+        fs::write(&topics, "")?;
+        done(&cli, "topic create orders");
         produce(&cli, "orders", 0..10);
-        let at_ms = moment(&cli)?;
-        done(&cli, "topic trim orders --before 5 --yes");
-        done(&cli, "topic alter orders -s copy_to_bucket=true");
+        let at_ms = UNIX_EPOCH.elapsed()?.as_millis();
+        eventually("the trim, which the bucket cannot confirm", || {
+            run(&cli, "topic trim orders --before 5 --yes --timeout 1s");
+            Ok(run(&cli, "consume orders -n 1 -f %o").text() == "5")
+        })?;
+        fs::remove_file(&topics)?;
         sync(&cli);
         let restore = format!("topic restore orders --at {at_ms} --as before -o json");
         let report = run(&cli, &restore).exits(PARTIAL).json();

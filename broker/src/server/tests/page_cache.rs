@@ -157,6 +157,9 @@ async fn a_leader_verifies_what_its_follower_refuses() {
     until("the follower has its replica", || replica(follower).is_some()).await;
     reassign(&mut client, partition, &[leader]).await;
     until("the follower has lost it", || replica(follower).is_none()).await;
+    // The move ends in a new leader epoch, which fails the writes that are in progress.
+    let index = nodes[follower].inner().image().metadata_index();
+    nodes[leader].inner().assigned.clone().wait_for(|it| *it >= index).await.unwrap();
     produce(&mut client, partition, 3).await;
     // Nothing is evicted, so only the follower's rejection makes the leader verify the batch.
     corrupt(disks[leader].0.path(), 1);

@@ -40,6 +40,8 @@ async fn a_replica_catches_up_under_load_and_reports_its_progress() {
     while in_sync(producer).await > 1 {
         sleep(Duration::from_millis(20)).await;
     }
+    let index = leading.inner().image().metadata_index();
+    leading.inner().assigned.clone().wait_for(|it| *it >= index).await.unwrap();
     let large = "x".repeat(1 << 19);
     for _ in 0..2 * COPIED_MIB {
         producer.produce(topic, batch(&[&large])).await.unwrap();
