@@ -39,7 +39,10 @@ fn a_restore_reports_the_records_that_were_trimmed_before_their_backup_began() -
             run(&cli, "topic trim orders --before 5 --yes --timeout 1s");
             Ok(run(&cli, "consume orders -n 1 -f %o").text() == "5")
         })?;
+        // A running leader would still upload the trimmed records.
+        cluster.kill(1)?;
         fs::remove_file(&topics)?;
+        cluster.start_all()?;
         sync(&cli);
         let restore = format!("topic restore orders --at {at_ms} --as before -o json");
         let report = run(&cli, &restore).exits(PARTIAL).json();
