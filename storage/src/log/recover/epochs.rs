@@ -59,11 +59,11 @@ impl<D: Disk> Opening<D> {
 
     /// Fails unless the metadata is current. Only then is a batch with a higher epoch corrupt.
     pub(super) fn require_current_epoch(&self) -> Result<(), OpenError> {
-        let Some(EpochLimit::AtLeast(epoch)) = self.policy.epoch_limit else { return Ok(()) };
+        let Some(EpochLimit::AtLeast(_)) = self.policy.epoch_limit else { return Ok(()) };
         Err(OpenError::Foreign {
             path: self.log.shared.dir.clone(),
-            found: "a later leader epoch".to_owned(),
-            expected: format!("epoch {epoch}; it is opened when the broker has current metadata"),
+            found: "an unconfirmed leader epoch".to_owned(),
+            expected: "a known one; it is opened when the broker has current metadata".to_owned(),
         })
     }
 

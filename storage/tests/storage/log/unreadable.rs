@@ -182,3 +182,16 @@ fn the_scrubber_finds_an_open_file_that_was_deleted_and_the_next_start_remembers
     assert_eq!(log.damaged_from(), Some(0));
     assert!(place.disk.exists(&place.dir.join("quarantine")).unwrap());
 }
+
+#[test]
+fn the_rebuild_of_an_index_quarantines_the_bad_sectors_between_its_headers() {
+    let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+    let (log, model) = filled(&place);
+    let (checkpoint, size) = (log.close().unwrap(), model.batches[0].bytes.len() as u64);
+    place.disk.delete(&oldest(&place).with_extension("index"));
+    place.disk.make_unreadable(&oldest(&place), 2 * size - 100..2 * size);
+    place.disk.evict();
+    let (log, _) = place.open(&config(), Some(checkpoint)).unwrap();
+    assert_eq!(model.check_read(&log.reader(), 55, END, 1), 56);
+    assert_eq!(log.damaged_from(), Some(1));
+}
