@@ -52,6 +52,10 @@ impl Jobs {
         self.append.iter().chain(&self.rewrite).flat_map(|job| &job.entries).collect()
     }
 
+    pub(super) fn forgo_rewrite(&mut self) {
+        *self = Self { append: self.append.take(), ..Self::default() };
+    }
+
     /// Drops those whose files compaction may have deleted.
     pub(super) fn drop_compacted(&mut self, view: &PartitionView) {
         for job in [&mut self.append, &mut self.rewrite] {
@@ -93,6 +97,9 @@ impl Step<'_> {
                 return outcome;
             }
             self.append(next, job.into_entries());
+        }
+        if self.view().is_offloaded(self.view().reader.log_start_offset()) {
+            return Ok(());
         }
         let is_worthwhile = self.is_housekeeping && self.is_rewrite_due(next);
         let jobs = &mut self.copier.jobs;

@@ -59,6 +59,12 @@ impl Step<'_> {
         if is_whole && !self.view().is_offloaded(local_start) {
             return Box::pin(self.upload_compacted(next, is_due)).await;
         }
+        let has_tombstones = self.view().reader.removals_end() <= next.end;
+        if holes_end > next.end && has_tombstones && !self.view().remote.tiering().is_importing {
+            // The log lacks its offloaded records, so it can only continue the backup.
+            self.copier.jobs.forgo_rewrite();
+            return Box::pin(self.upload_compacted(next, is_due)).await;
+        }
         self.copier.jobs = super::compacted::Jobs::default();
         let decided = self.decided();
         if !is_due || decided <= next.end {
