@@ -1,6 +1,8 @@
 //! S1, committed records never change: once a leader's high watermark has passed a record, it stays
 //! the same under every later leader.
 
+use tidemark_protocol::Offset;
+
 use super::{Model, Observed, ReplicaKey, Verdict, require};
 
 /// Records everything that a leader's high watermark has newly passed as committed.
@@ -27,4 +29,27 @@ pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Ve
         }
     }
     Ok(())
+}
+
+impl Model {
+    /// A leader can commit and acknowledge records in the step in which its process exits, and cannot
+    /// be observed afterwards. They count as committed, so every later leader must have them.
+    pub fn acknowledged_at_exit(&mut self, key: ReplicaKey, end: Offset) -> Verdict {
+        let Some(replica) = self.replicas.get(&key).filter(|it| it.led.is_some()) else {
+            return Ok(());
+        };
+        let high_watermark = end.min(replica.end());
+        let last = Observed {
+            partition: key.1,
+            log_start_offset: replica.start,
+            log_end_offset: replica.end(),
+            flushed_offset: replica.flushed,
+            removals_end: replica.removals_end,
+            high_watermark,
+            shown_watermark: high_watermark,
+            led: replica.led.clone(),
+            followed: None,
+        };
+        advance(self, key, &last)
+    }
 }

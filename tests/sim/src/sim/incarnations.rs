@@ -89,11 +89,7 @@ impl World {
                 self.model.died(id, &Observed::of(id, &replica, &followers))?;
             }
         }
-        // Responses of this step may reach their clients before any node takes another step.
-        if let Some(backup) = &mut self.backup {
-            backup.tiers.archive(&self.model)?;
-        }
-        self.scan_committed()?;
+        self.scan_last_step()?;
         self.core.figures.fault("crash midway");
         self.check_interrupted(id)?;
         // The interrupted write may have torn the page of the commit index.
@@ -101,6 +97,15 @@ impl World {
         self.crash(id);
         self.start_later(id, 3_000 * MS);
         Ok(())
+    }
+
+    /// Scans what a process has committed in its last step. Its responses may reach their clients
+    /// before any node takes another step.
+    pub(super) fn scan_last_step(&mut self) -> Verdict {
+        if let Some(backup) = &mut self.backup {
+            backup.tiers.archive(&self.model)?;
+        }
+        self.scan_committed()
     }
 
     /// Kills a process.

@@ -367,6 +367,10 @@ impl World {
             }
         }
         if process.broker.has_ended() {
+            for (partition, end) in process.served.acknowledged.drain(..) {
+                self.model.acknowledged_at_exit((id, partition), end)?;
+            }
+            self.scan_last_step()?;
             self.reap(id);
             return Ok(());
         }
