@@ -7,6 +7,11 @@
 //! without an fsync: a stale value is still correct, but detects less log corruption. On a
 //! membership change it is stored with the vote. All writes are in place, so a full disk cannot
 //! prevent a vote.
+//!
+//! The fifth page also has the *end mark*: the index of the log's last durable entry. A log cannot
+//! confirm its own end, because lost entries can read as zeros. The mark is written before an entry is
+//! acknowledged, without an fsync. A power loss or an earlier release can leave it too high or too
+//! low, so a log that ends before it is doubtful, and not known to be corrupt.
 
 use std::path::{Path, PathBuf};
 
@@ -25,6 +30,8 @@ const VERSION: u16 = 1;
 const RECORD_BYTES: usize = 62;
 /// A shorter file lacks a copy of the vote, which may have been the newest.
 const VOTES_END: usize = 3 * PAGE_BYTES + RECORD_BYTES;
+const END_MARK_AT: usize = COMMIT_AT + 64;
+const END_MARK_MAGIC: [u8; 4] = *b"TDME";
 
 /// State that must be durable before a message depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,6 +65,7 @@ pub(super) struct VoteFile<D: Disk> {
     sequence: u64,
     vote: Vote,
     commit: u64,
+    log_end: u64,
     /// The pair of pages with the last vote.
     pair: usize,
 }
@@ -135,7 +143,8 @@ impl<D: Disk> VoteFile<D> {
         file.write_at(0, &bytes)?;
         file.sync(0..file.len())?;
         let Copy { sequence, vote, me, .. } = *newest;
-        Ok(Self { file, me, sequence, vote, commit, pair: page / 2 })
+        let log_end = decode_end_mark(&bytes[END_MARK_AT..]).unwrap_or(0);
+        Ok(Self { file, me, sequence, vote, commit, log_end, pair: page / 2 })
     }
 
     pub(super) fn owner(&self) -> VoterId {
@@ -149,6 +158,20 @@ impl<D: Disk> VoteFile<D> {
     /// The last known commit index, as the library counts.
     pub(super) fn commit(&self) -> u64 {
         self.commit
+    }
+
+    /// The index in the end mark, or 0 if there is none.
+    pub(super) fn log_end(&self) -> u64 {
+        self.log_end
+    }
+
+    /// Writes the end mark. The entries up to it must be durable. Does not sync.
+    pub(super) fn note_log_end(&mut self, log_end: u64) -> Result<(), DiskError> {
+        if log_end != self.log_end {
+            self.file.write_at(END_MARK_AT as u64, &encode_end_mark(log_end))?;
+            self.log_end = log_end;
+        }
+        Ok(())
     }
 
     pub(super) fn store(&mut self, vote: Vote) -> Result<(), DiskError> {
@@ -181,6 +204,17 @@ impl<D: Disk> VoteFile<D> {
         let Self { me, sequence, vote, commit, .. } = *self;
         Copy { sequence, vote, commit, me }
     }
+}
+
+fn encode_end_mark(log_end: u64) -> Vec<u8> {
+    let mut bytes = [&END_MARK_MAGIC[..], &log_end.to_be_bytes()].concat();
+    bytes.extend(crc32fast::hash(&bytes).to_be_bytes());
+    bytes
+}
+
+fn decode_end_mark(bytes: &[u8]) -> Option<u64> {
+    let log_end = u64::from_be_bytes(*bytes.strip_prefix(&END_MARK_MAGIC)?.first_chunk()?);
+    bytes.starts_with(&encode_end_mark(log_end)).then_some(log_end)
 }
 
 /// The intact copies, with their pages.
@@ -264,6 +298,19 @@ mod tests {
             drop(votes);
             disk.power_loss();
             assert!(open().commit() >= 5, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn the_end_mark_keeps_its_format_and_is_ignored_if_it_is_corrupt() {
+        let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/vote-end-mark-1.bin");
+        let fixture = std::fs::read(fixture).unwrap();
+        assert_eq!(encode_end_mark(258), fixture);
+        assert_eq!(decode_end_mark(&fixture), Some(258));
+        for at in 0..fixture.len() {
+            let mut corrupt = fixture.clone();
+            corrupt[at] ^= 1;
+            assert_eq!(decode_end_mark(&corrupt), None, "byte {at}");
         }
     }
 

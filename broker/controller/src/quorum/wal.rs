@@ -105,7 +105,13 @@ impl<D: Disk> Wal<D> {
         Ok(Self { log, doubt, unflushed: VecDeque::new(), bytes_since_snapshot: 0 })
     }
 
-    /// Whether an invalid end was discarded, by this process or an earlier one.
+    /// Records that the log in `dir` may lack its last entries.
+    pub(super) fn mark_doubtful(&mut self, disk: &D, dir: &Path) -> Result<(), DiskError> {
+        self.doubt = Some(DoubtFile::create(disk, dir)?);
+        Ok(())
+    }
+
+    /// Whether this process or an earlier one has found the end invalid or missing.
     pub(super) fn is_doubtful(&self) -> bool {
         self.doubt.is_some()
     }

@@ -1,6 +1,6 @@
-//! Delays the vote of a controller that has discarded an invalid end of its log.
+//! Delays the vote of a controller whose log had an invalid or missing end.
 //!
-//! That end was a torn write, or else corrupt entries that this node had acknowledged. In the second
+//! That end was a torn write, or else entries that this node had acknowledged. In the second
 //! case its vote could elect a leader that lacks them. So until a leader has confirmed its log, it
 //! supports a candidate, itself included, only if every other voter is known to have no newer log. The
 //! wait for an absent voter is bounded, because a power loss can tear the last write of every controller.
@@ -95,14 +95,14 @@ impl<D: Disk> RaftQuorum<D> {
         if self.is_only_voter() {
             tracing::warn!(
                 log_end_index,
-                "discarded a torn or corrupt end of the metadata log; no other controller has a copy"
+                "the end of the metadata log was torn or lost; no other controller has a copy"
             );
             return self.disk.wal.clear_doubt();
         }
         tracing::warn!(
             log_end_index,
             delay_ms = DELAY_MS,
-            "discarded a torn or corrupt end of the metadata log; this controller delays its vote \
+            "the end of the metadata log was torn or lost; this controller delays its vote \
              until it has heard from a leader or from all voters"
         );
         self.doubt = Some(Doubt::new(&self.config));
@@ -130,7 +130,7 @@ impl<D: Disk> RaftQuorum<D> {
             Some(Outcome::Expired) => tracing::warn!(
                 log_end_index,
                 "no leader has confirmed the metadata log, and this controller votes again; if its \
-                 discarded end was corrupt and not torn, the last metadata changes may be lost"
+                 log has lost entries that it had acknowledged, the last metadata changes may be lost"
             ),
         }
         self.doubt = None;

@@ -99,12 +99,14 @@ impl<D: Disk> RaftQuorum<D> {
         Ok(())
     }
 
-    /// Stores the commit index, and updates the state from which the library can be created again.
+    /// Stores the commit index and the end of the log, and updates the state from which the library can be
+    /// created again.
     fn note_hard_state(&mut self) -> Result<(), WalError> {
         let mut hard_state = self.node.raft.hard_state();
         let store = self.node.mut_store();
         hard_state.commit = hard_state.commit.min(store.last());
         self.disk.votes.note_commit(hard_state.commit)?;
+        self.disk.votes.note_log_end(store.last())?;
         store.hard_state = hard_state;
         Ok(())
     }

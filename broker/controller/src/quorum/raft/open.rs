@@ -197,6 +197,10 @@ fn open<D: Disk>(
     }
     let mut votes = open_votes(disk, dir, me, &mut wal, &snapshots)?;
     let recovered = recover(&wal, &mut votes, &snapshots)?;
+    if wal.last() < votes.log_end() {
+        wal.mark_doubtful(disk, dir)?;
+    }
+    votes.note_log_end(wal.last())?;
     wal.bytes_since_snapshot = recovered.bytes_since_snapshot;
     reserve.enlarge();
     let Recovered { store, membership, image, latest, .. } = recovered;

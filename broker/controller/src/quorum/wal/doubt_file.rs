@@ -1,5 +1,5 @@
-//! The `doubtful` marker: an empty file beside the log, which says that an invalid end was discarded
-//! and that no leader has confirmed the log since. It is created before that end is erased, so that
+//! The `doubtful` marker: an empty file beside the log, which says that its end was invalid or missing,
+//! and that no leader has confirmed the log since. It is created before the evidence is erased, so that
 //! another restart does not forget it.
 
 use std::path::{Path, PathBuf};
