@@ -11,6 +11,7 @@ mod connection;
 mod copier;
 mod fetch;
 mod inventory;
+mod leaders;
 pub(crate) mod offsets;
 mod pace;
 pub(crate) mod progress;

@@ -281,6 +281,7 @@ impl Copier<'_> {
         link.free_at = None;
         let quarter = self.rate.map_or(u32::MAX, |rate| (rate / 4).try_into().unwrap_or(u32::MAX));
         let round = Round {
+            cluster: Arc::clone(&self.cluster),
             broker,
             parts,
             max_bytes: quarter.clamp(FETCH_BYTES_MIN, FETCH_BYTES),
@@ -289,9 +290,8 @@ impl Copier<'_> {
             due_at: free_at.max(self.paid_at),
             session: std::mem::take(&mut link.session),
         };
-        let way =
-            (Origin::of(mirror), self.cluster.brokers[&broker].clone(), link.connection.take());
-        self.jobs.push(round::fetch(&self.mirrors.node, way, round).boxed());
+        let (origin, connection) = (Origin::of(mirror), link.connection.take());
+        self.jobs.push(round::fetch(&self.mirrors.node, origin, connection, round).boxed());
         true
     }
 

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use tidemark_mirror::{
     Halt, Witness,
     kafka::{
-        Fetch, FetchEach, FetchResponse, FetchSession, Fetched, Limit, ListOffsets, Wanted, code,
+        Fetch, FetchEach, FetchResponse, FetchSession, Fetched, Limit, ListOffsets, SourceCluster,
+        Wanted, code,
     },
 };
 use tidemark_protocol::{Offset, TimestampMs, limits::BATCH_BYTES_MAX};
@@ -18,6 +19,7 @@ use crate::{
         client::Origin,
         connection::{Connection, error_name, explain},
         fetch::converted,
+        leaders,
     },
     node::Node,
 };
@@ -27,6 +29,8 @@ const WITNESS_TIMEOUT: Duration = Duration::from_mins(1);
 const WITNESS_BYTES: u32 = 8 << 20;
 
 pub(super) struct Round {
+    /// The metadata that names `broker` as the leader.
+    pub(super) cluster: Arc<SourceCluster>,
     pub(super) broker: i32,
     pub(super) parts: Vec<Part>,
     pub(super) max_bytes: u32,
@@ -74,22 +78,46 @@ impl Outcome {
 
 pub(super) async fn fetch(
     node: &Arc<Node>,
-    (origin, address, known): (Origin, (String, u16), Option<Connection>),
+    origin: Origin,
+    known: Option<Connection>,
     mut round: Round,
 ) -> Event {
     let connection = if let Some(connection) = known {
         Ok(connection)
     } else {
         round.session.reset();
-        origin.connect(node, &address).await
+        origin.connect(node, &round.cluster.brokers[&round.broker]).await
     };
     match connection {
         Ok(mut connection) => {
-            let outcome = Box::pin(fetch_over(node, &mut connection, &mut round)).await;
+            let mut outcome = Box::pin(fetch_over(node, &mut connection, &mut round)).await;
+            if let Ok(outcomes) = &mut outcome {
+                confirm_short_logs(node, &origin, &round, outcomes).await;
+            }
             let connection = connection.is_usable().then(|| Box::new(connection));
             Event::Fetched(Box::new(round), connection, outcome)
         }
         Err(problem) => Event::Fetched(Box::new(round), None, Err(problem)),
+    }
+}
+
+/// A log that ends before its copy has diverged, unless its leader has been replaced.
+async fn confirm_short_logs(
+    node: &Arc<Node>,
+    origin: &Origin,
+    round: &Round,
+    outcomes: &mut [Outcome],
+) {
+    let (mut short, mut partitions) = (Vec::new(), Vec::new());
+    for (outcome, Part { wanted, .. }) in outcomes.iter_mut().zip(&round.parts) {
+        if matches!(outcome, Outcome::OutOfRange(start) if *start <= wanted.offset) {
+            short.push(outcome);
+            partitions.push(wanted.clone());
+        }
+    }
+    for at in leaders::replaced(node, origin, &round.cluster, &partitions).await {
+        *short[at] =
+            Outcome::Failed(format!("the source's broker {} no longer leads it", round.broker));
     }
 }
 
