@@ -13,8 +13,6 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
     let shape = io.shape;
     let controllers: Vec<_> =
         shape.controllers.iter().map(|id| format!("{id}@node-{id}:9092")).collect();
-    // Otherwise the scrubber would always find damage before a compaction does.
-    let scrubs_late = shape.survives_damage && !shape.kept.is_empty() && node.id % 2 == 1;
     let settings = [
         ("node_id", &*node.id.to_string()),
         ("data_dir", ROOT),
@@ -34,7 +32,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         // The journal is so small that it is often full, and its files are reused many times.
         ("journal_bytes", *io.core.random.pick(&["0", "64KiB", "64KiB", "256KiB", "1MiB", "4MiB"])),
         ("retention_interval", "700ms"),
-        ("scrub_interval", if scrubs_late { "6s" } else { "700ms" }),
+        ("scrub_interval", "700ms"),
         ("disk_reserve_bytes", "0"),
         ("advertised_address", &format!("node-{}:9092", node.id)),
     ];

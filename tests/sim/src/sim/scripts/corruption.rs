@@ -17,13 +17,15 @@ use crate::{
         core::{MS, Micros, SECOND},
         heal::RunError,
         segments::{StoredBatch, segments},
-        shape::Damage,
+        shape::{Damage, KEYED},
         world::World,
     },
 };
 
 /// How long a consumer may be held up by a corrupt batch.
 const READ_US: Micros = 20 * SECOND;
+/// Within this time a segment of the compacted topic is rolled, so a compaction can be the first reader.
+const COMPACTION_US: Micros = 5 * SECOND;
 
 /// A batch on a disk.
 #[derive(Clone, Debug)]
@@ -39,7 +41,13 @@ impl World {
         if !self.settle()? || self.partitions().is_empty() {
             return Ok(());
         }
-        let partitions = self.partitions();
+        let mut partitions = self.partitions();
+        let compacted = self.model.metadata.image.topic(KEYED).map(|topic| topic.id);
+        let is_compacted = |it: &TopicPartition| Some(it.topic_id) == compacted;
+        let awaits_compaction = partitions.iter().any(is_compacted) && self.core.chance(600);
+        if awaits_compaction {
+            partitions.retain(is_compacted);
+        }
         let partition = *self.core.random.pick(&partitions);
         let assigned = self.model.metadata.partition(partition).expect("it was just listed");
         let mut victims = assigned.replicas.clone();
@@ -70,6 +78,9 @@ impl World {
             offsets.push(batch.offsets.start);
         }
         self.core.figures.fault_times("several replicas corrupted", (offsets.len() > 1).into());
+        if awaits_compaction {
+            self.wait(COMPACTION_US)?;
+        }
         offsets.into_iter().try_for_each(|offset| self.read_past(partition, offset))?;
         self.await_repair()
     }
