@@ -122,6 +122,7 @@ impl Assignments {
                 Some(view) => {
                     view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
                     view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
+                    view.candidacy.set_has_one_copy(roles::has_one_copy(&placed.partition));
                     let assignment = roles::assignment(image, &placed.partition);
                     let assigned = Assigned { config: placed.topic.config, assignment };
                     changes.assign.push((view, Box::new(assigned)));

@@ -37,7 +37,7 @@ impl Node {
                 found.extend(corruption(&view, has_peers).map(|it| (ProblemKind::Corrupt, it)));
                 if view.reader.is_incomplete() {
                     let is_led = image.partition(view.id).is_some_and(|it| it.leader.is_some());
-                    found.insert(ProblemKind::Incomplete, incompleteness(&view, has_peers, is_led));
+                    found.insert(ProblemKind::Incomplete, incompleteness(&view, is_led));
                 }
             }
             problems.extend(found.into_iter().map(|(kind, message)| Problem {
@@ -88,14 +88,15 @@ fn corruption(view: &PartitionView, has_peers: bool) -> Option<String> {
     Some(format!("{what}{}; {action}", cause(view)))
 }
 
-fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String {
+fn incompleteness(view: &PartitionView, is_led: bool) -> String {
+    let has_peers = !view.candidacy.has_one_copy();
     let action = if has_peers && is_led {
         "the broker copies them from the leader; check the disk".to_owned()
     } else {
         let why = if has_peers {
             "there is no leader, so start every replica that is down. If none is complete"
         } else {
-            "there is no other replica"
+            "there is no other replica, and a move of this one waits"
         };
         format!(
             "{why}: to accept the loss, delete the file `topics/{}/incomplete` in the data directory",

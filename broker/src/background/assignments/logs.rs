@@ -137,7 +137,7 @@ impl Logs<'_> {
             self.metrics.disk().checksum_failed();
         }
         let Opening {
-            placed: LocalPartition { id, topic, .. },
+            placed: LocalPartition { id, topic, partition },
             assignment,
             tiering,
             accepted_loss,
@@ -151,6 +151,7 @@ impl Logs<'_> {
             view.remote.set_has_bucket();
         }
         view.candidacy.set_accepted_loss(accepted_loss);
+        view.candidacy.set_has_one_copy(roles::has_one_copy(&partition));
         view.traffic.start(self.clock.monotonic_ms());
         let view = Arc::new(view);
         let replica = roles::config(self.broker_id, &topic, self.replica_lag_ms);

@@ -114,6 +114,12 @@ impl Shard {
             self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
             return;
         };
+        if partition.view.reader.is_incomplete() && partition.view.candidacy.has_one_copy() {
+            // A copy of this log would pass for a second source that confirms its end.
+            let refusal = ReplicaRefusal::Error { code: ErrorCode::CorruptData };
+            self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
+            return;
+        }
         // No record is newer than the leader. A follower that claims one diverges before it.
         let last = position.last_fetched_epoch.map(|epoch| epoch.min(position.leader_epoch));
         let epoch_end = last.and_then(|epoch| partition.epoch_end(epoch));
@@ -169,7 +175,7 @@ impl Partition {
         }
         // The leader or the controller has compared this log with another, so it lacks nothing.
         if self.is_in_isr
-            && assignment.replicas.len() > 1
+            && !self.view.candidacy.has_one_copy()
             && let Err(error) = self.log.mark_complete()
         {
             drop(self.storage_failure("marking a log as complete", &error.into(), context));
