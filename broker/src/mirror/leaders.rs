@@ -1,49 +1,53 @@
-//! Finds out whether leaders of the source have been replaced.
+//! Confirms that the source's metadata is current.
 //!
-//! A broker that is cut off from its cluster still names itself as the leader, and still serves its
-//! log, which lacks the newest records. So before a mirror acts for good on where a log ends, by
-//! stopping its copy or by promoting it, it asks every broker of the source for a later leader epoch.
+//! A broker that is cut off from its cluster still describes that cluster as it last knew it, and still
+//! serves the logs that it led, which lack the newest records. So before a mirror acts for good on where
+//! a log ends, by stopping its copy or by promoting it, every listed broker must confirm the list of
+//! brokers and the leader epochs. Silence confirms nothing. A dead broker blocks this only until it is
+//! fenced, because it then leaves the list.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use tidemark_mirror::kafka::{Metadata, SourceCluster, Wanted};
-use tokio::time::timeout;
 
 use super::client::Origin;
 use crate::node::Node;
 
-/// A broker that does not respond in this time is skipped, so that a dead one blocks nothing.
-const TIMEOUT: Duration = Duration::from_secs(3);
 /// Each response lists all partitions of the source.
 const REQUESTS_IN_FLIGHT: usize = 4;
 
-/// The positions in `partitions` of those for which a broker of `cluster` knows a later leader epoch.
-pub(super) async fn replaced(
-    node: &Arc<Node>,
-    origin: &Origin,
-    cluster: &SourceCluster,
-    partitions: &[Wanted],
-) -> BTreeSet<usize> {
-    let mut replaced = BTreeSet::new();
-    // Kafka has leader epochs from version 2.1.
-    if partitions.iter().all(|wanted| wanted.leader_epoch < 0) {
-        return replaced;
-    }
-    let requests: Vec<_> =
-        cluster.brokers.values().map(|it| ask(node, origin, it).boxed()).collect();
-    let mut responses = stream::iter(requests).buffered(REQUESTS_IN_FLIGHT);
-    while let Some(response) = responses.next().await {
-        let Some(known) = response else { continue };
-        replaced
-            .extend((0..partitions.len()).filter(|at| has_later_epoch(&known, &partitions[*at])));
-    }
-    replaced
+/// What a mirror is about to rely on.
+pub(super) struct Assumed<'a> {
+    pub(super) origin: &'a Origin,
+    pub(super) cluster: &'a SourceCluster,
+    pub(super) partitions: Vec<&'a Wanted>,
 }
 
-async fn ask(node: &Arc<Node>, origin: &Origin, address: &(String, u16)) -> Option<SourceCluster> {
-    let asking = async { origin.connect(node, address).await?.call(Metadata::ALL).await };
-    timeout(TIMEOUT, asking).await.ok()?.ok()
+impl Assumed<'_> {
+    /// The error says which broker has not confirmed it.
+    pub(super) async fn confirm(&self, node: &Arc<Node>) -> Result<(), String> {
+        let requests: Vec<_> =
+            self.cluster.brokers.keys().map(|id| self.ask(node, *id).boxed()).collect();
+        stream::iter(requests).buffered(REQUESTS_IN_FLIGHT).try_collect().await
+    }
+
+    async fn ask(&self, node: &Arc<Node>, broker: i32) -> Result<(), String> {
+        let address = &self.cluster.brokers[&broker];
+        let asking = async { self.origin.connect(node, address).await?.call(Metadata::ALL).await };
+        let objection = asking.await.map_or_else(Some, |known| self.objection(&known));
+        objection.map_or(Ok(()), |why| {
+            Err(format!("broker {broker} of the source does not confirm its metadata: {why}"))
+        })
+    }
+
+    fn objection(&self, known: &SourceCluster) -> Option<String> {
+        if let Some(gone) = self.cluster.brokers.keys().find(|id| !known.brokers.contains_key(id)) {
+            return Some(format!("broker {gone} has left the cluster; stop it, if it still runs"));
+        }
+        let replaced = self.partitions.iter().find(|wanted| has_later_epoch(known, wanted))?;
+        Some(format!("{}/{} has a new leader", replaced.topic, replaced.partition))
+    }
 }
 
 fn has_later_epoch(cluster: &SourceCluster, wanted: &Wanted) -> bool {

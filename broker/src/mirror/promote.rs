@@ -19,7 +19,8 @@ use tokio::time::{sleep, timeout};
 use super::{
     Mirrors, access,
     client::{Client, Origin, copied_partitions, source_of},
-    inventory, leaders,
+    inventory,
+    leaders::Assumed,
     offsets::{self, Reading},
     progress::{FINDINGS_MAX, Gathered, gather, halted, recheck, stopped, summary},
     some_of, standby, stored,
@@ -186,7 +187,9 @@ impl Promotion<'_> {
         let reading = offsets::read(mirrors, client, (&partitions, groups), true).await;
         let mut reading = reading.map_err(one)?;
         let later = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
-        blockers.extend(replaced_leaders(client, &partitions).await);
+        let wanted = partitions.iter().map(|(.., wanted)| wanted).collect();
+        let assumed = Assumed { origin: &client.origin, cluster: &cluster, partitions: wanted };
+        blockers.extend(assumed.confirm(&mirrors.node).await.err());
         let gathered = gather(mirrors, name).await;
         blockers.extend(undrained(&partitions, (&starts, &ends, &later), &gathered));
         self.response.warnings.extend(shorter(&partitions, &starts, &gathered));
@@ -291,17 +294,6 @@ impl Promotion<'_> {
             topic.lag_ms = 0;
         }
     }
-}
-
-/// A leader that has been replaced has no new records, so its partitions look drained.
-async fn replaced_leaders(client: &Client, partitions: &Partitions) -> Option<String> {
-    let wanted: Vec<_> = partitions.iter().map(|(.., wanted)| wanted.clone()).collect();
-    let replaced = leaders::replaced(&client.node, &client.origin, &client.cluster, &wanted).await;
-    let Wanted { topic, partition, .. } = &wanted[*replaced.first()?];
-    Some(format!(
-        "the source has a new leader for {topic}/{partition}, so its end is unknown; try again, and \
-         stop any broker there that is cut off from its cluster"
-    ))
 }
 
 /// Why the copy does not have what the source has, given its log starts and two readings of its ends.

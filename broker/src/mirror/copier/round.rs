@@ -19,7 +19,7 @@ use crate::{
         client::Origin,
         connection::{Connection, error_name, explain},
         fetch::converted,
-        leaders,
+        leaders::Assumed,
     },
     node::Node,
 };
@@ -112,12 +112,16 @@ async fn confirm_short_logs(
     for (outcome, Part { wanted, .. }) in outcomes.iter_mut().zip(&round.parts) {
         if matches!(outcome, Outcome::OutOfRange(start) if *start <= wanted.offset) {
             short.push(outcome);
-            partitions.push(wanted.clone());
+            partitions.push(wanted);
         }
     }
-    for at in leaders::replaced(node, origin, &round.cluster, &partitions).await {
-        *short[at] =
-            Outcome::Failed(format!("the source's broker {} no longer leads it", round.broker));
+    let assumed = Assumed { origin, cluster: &round.cluster, partitions };
+    if !short.is_empty()
+        && let Err(why) = assumed.confirm(node).await
+    {
+        for outcome in short {
+            *outcome = Outcome::Failed(format!("the source's log ends before the copy, but {why}"));
+        }
     }
 }
 
