@@ -11,6 +11,7 @@ pub(crate) mod flusher;
 #[cfg(test)]
 pub(crate) mod kept;
 pub(crate) mod log_dirs;
+pub(crate) mod loss_reports;
 pub(crate) mod orphans;
 pub(crate) mod problems;
 pub(crate) mod producers;

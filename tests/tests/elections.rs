@@ -7,7 +7,6 @@ use tidemark_protocol::NodeId;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig},
-    wait::eventually,
 };
 
 const TOPIC: &str = "orders";
@@ -154,32 +153,27 @@ fn a_trim_waits_for_a_stalled_follower_and_outlasts_a_failover() -> Result<()> {
 }
 
 #[test]
-fn an_incomplete_only_copy_is_not_moved_until_its_loss_is_accepted() -> Result<()> {
+fn the_report_of_an_incomplete_only_copy_outlives_its_move() -> Result<()> {
     cluster::with(without_journal(), |cluster| {
         let cli = cluster.cli();
-        let place = |topic, to| drop(cli.done(&["partition", "move", topic, "--to", to, "--yes"]));
-        for topic in [TOPIC, "control"] {
-            cli.done(&["topic", "create", topic, "--replication-factor", "1"]);
-            place(topic, "1");
-        }
+        cli.done(&["topic", "create", TOPIC, "--replication-factor", "1"]);
+        cli.done(&["partition", "move", TOPIC, "--to", "1", "--yes"]);
         produce(cluster, 0..12);
         produce(cluster, 12..40);
         cluster.kill(1)?;
         lose_records(cluster, 1)?;
         start(cluster, &[1])?;
-        cluster.await_leader(TOPIC, 0, None)?;
-        let files = cluster.files(1)?;
-        let accept = |topic| fs::remove_file(files.join(format!("topics/{topic}/0/incomplete")));
-        cli.done(&["partition", "move", TOPIC, "--to", "2", "--yes", "--no-wait"]);
+        assert_eq!(records(cluster), lines(0..12));
+        cli.done(&["partition", "move", TOPIC, "--to", "2", "--yes"]);
+        cluster.terminate(1)?;
+        start(cluster, &[1])?;
+        cluster.await_formed()?;
 
-        // The first move has had more time than one that completes.
-        accept("control")?;
-        place("control", "2");
         let health = cli.run(&["cluster", "health"]);
-        ensure!(health.exits(6).text().contains("topics/orders/0/incomplete"), "{}", health.text());
-
-        accept(TOPIC)?;
-        eventually("the move", || Ok(cluster.await_leader(TOPIC, 0, None)? == 2))?;
+        let text = health.exits(6).text();
+        let file = text.split('`').find(|it| it.ends_with("-0.incomplete"));
+        fs::remove_file(cluster.files(1)?.join(file.with_context(|| text.to_owned())?))?;
+        cli.done(&["cluster", "health", "--wait", "2m"]);
         assert_eq!(records(cluster), lines(0..12));
         Ok(())
     })

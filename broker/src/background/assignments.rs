@@ -13,14 +13,15 @@ use tidemark_controller::{
     Image, IncarnationId, Tiering, Topic,
     plan::{self, LocalPartition},
 };
-use tidemark_protocol::BrokerId;
+use tidemark_protocol::{BrokerId, TopicPartition};
 use tidemark_replication::Assignment;
 
 pub(crate) use self::task::AssignmentsTask;
 use crate::{
     background::roles,
     partitions::{
-        candidacy::AcceptedLoss, registry::PartitionRegistry, shard::Assigned, view::PartitionView,
+        candidacy::AcceptedLoss, loss_reports::is_only_source, registry::PartitionRegistry,
+        shard::Assigned, view::PartitionView,
     },
 };
 
@@ -50,6 +51,8 @@ pub(crate) struct Changes {
     /// Partitions that are open, with their new roles and settings.
     pub(crate) assign: Vec<(Arc<PartitionView>, Box<Assigned>)>,
     pub(crate) open: Vec<Opening>,
+    /// Incomplete logs among `assign` that are about to be copied.
+    pub(crate) report_loss: Vec<TopicPartition>,
 }
 
 /// A log to be opened.
@@ -122,7 +125,11 @@ impl Assignments {
                 Some(view) => {
                     view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
                     view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
-                    view.candidacy.set_has_one_copy(roles::has_one_copy(&placed.partition));
+                    if view.reader.is_incomplete()
+                        && is_only_source(&placed.partition, self.broker_id)
+                    {
+                        changes.report_loss.push(placed.id);
+                    }
                     let assignment = roles::assignment(image, &placed.partition);
                     let assigned = Assigned { config: placed.topic.config, assignment };
                     changes.assign.push((view, Box::new(assigned)));

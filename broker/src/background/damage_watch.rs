@@ -32,8 +32,14 @@ async fn refresh(node: &Node) {
     node.health.set_damage(summary);
     let views = problems.iter().filter_map(|problem| node.partitions.get(problem.id));
     let marked: Vec<_> = views.filter(|view| view.reader.is_incomplete()).collect();
-    if !marked.is_empty() {
-        let check = move || marked.iter().for_each(|view| view.reader.check_incomplete_marker());
+    let reports = node.partitions.loss_reports.clone();
+    if !marked.is_empty() || !reports.partitions().is_empty() {
+        let check = move || {
+            for view in marked {
+                view.reader.check_incomplete_marker();
+            }
+            reports.refresh();
+        };
         // An error means that the broker is stopping.
         drop(node.cold_reads.run(check).await);
     }

@@ -24,14 +24,6 @@ pub(crate) fn assignment(image: &Image, partition: &Partition) -> Assignment {
     }
 }
 
-/// Whether one replica is the only source of a partition's records: any others are still copying it.
-pub(crate) fn has_one_copy(partition: &Partition) -> bool {
-    let is_copy = |id: &&BrokerId| {
-        !partition.adding.contains(id) || partition.isr.contains(id) || partition.elr.contains(id)
-    };
-    partition.replicas.iter().filter(is_copy).count() < 2
-}
-
 /// Which loss of committed records `image` records as accepted.
 pub(crate) fn accepted_loss(image: &Image, partition: TopicPartition) -> AcceptedLoss {
     if image.feature_level() < FeatureLevel::V4 {

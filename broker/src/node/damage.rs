@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidemark_protocol::{TopicPartition, ids::AUDIT_TOPIC};
 
 use super::Node;
-use crate::partitions::{problems::ProblemKind, view::PartitionView};
+use crate::partitions::{loss_reports, problems::ProblemKind, view::PartitionView};
 
 /// Most quarantined ranges that a message lists.
 const RANGES_MAX: usize = 3;
@@ -37,7 +37,7 @@ impl Node {
                 found.extend(corruption(&view, has_peers).map(|it| (ProblemKind::Corrupt, it)));
                 if view.reader.is_incomplete() {
                     let is_led = image.partition(view.id).is_some_and(|it| it.leader.is_some());
-                    found.insert(ProblemKind::Incomplete, incompleteness(&view, is_led));
+                    found.insert(ProblemKind::Incomplete, incompleteness(&view, has_peers, is_led));
                 }
             }
             problems.extend(found.into_iter().map(|(kind, message)| Problem {
@@ -52,6 +52,16 @@ impl Node {
             let message =
                 format!("the log cannot be opened, and the broker keeps trying: {failure}");
             let (kind, topic) = (ProblemKind::Unopened, Arc::clone(&topic.name));
+            problems.push(Problem { kind, topic, id, message });
+        }
+        for id in self.partitions.loss_reports.partitions() {
+            let Some(topic) = image.topic_by_id(id.topic_id) else { continue };
+            let message = format!(
+                "the partition may lack records, because its only replica was incomplete when it was \
+                 moved or copied: to accept the loss, delete the file `{}` in the data directory",
+                loss_reports::file_of(id)
+            );
+            let (kind, topic) = (ProblemKind::Incomplete, Arc::clone(&topic.name));
             problems.push(Problem { kind, topic, id, message });
         }
         problems.sort_unstable();
@@ -88,15 +98,14 @@ fn corruption(view: &PartitionView, has_peers: bool) -> Option<String> {
     Some(format!("{what}{}; {action}", cause(view)))
 }
 
-fn incompleteness(view: &PartitionView, is_led: bool) -> String {
-    let has_peers = !view.candidacy.has_one_copy();
+fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String {
     let action = if has_peers && is_led {
         "the broker copies them from the leader; check the disk".to_owned()
     } else {
         let why = if has_peers {
             "there is no leader, so start every replica that is down. If none is complete"
         } else {
-            "there is no other replica, and a move of this one waits"
+            "there is no other replica"
         };
         format!(
             "{why}: to accept the loss, delete the file `topics/{}/incomplete` in the data directory",

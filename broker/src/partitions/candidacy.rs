@@ -25,7 +25,6 @@ pub(crate) enum AcceptedLoss {
 #[derive(Debug, Default)]
 pub(crate) struct Candidacy {
     is_clean: AtomicBool,
-    has_one_copy: AtomicBool,
     /// The offset plus one.
     refused_truncation: AtomicU64,
     replicated_log_start: AtomicU64,
@@ -41,16 +40,6 @@ impl Candidacy {
 
     pub(crate) fn set_clean(&self, is_clean: bool) {
         self.is_clean.store(is_clean, Ordering::Release);
-    }
-
-    /// Whether the partition has no second replica that an election could have compared with the first.
-    pub(crate) fn has_one_copy(&self) -> bool {
-        self.has_one_copy.load(Ordering::Acquire)
-    }
-
-    /// Called before the assignment from the same metadata is sent.
-    pub(crate) fn set_has_one_copy(&self, has_one_copy: bool) {
-        self.has_one_copy.store(has_one_copy, Ordering::Release);
     }
 
     /// The offset from which this follower has committed records that its leader lacks.

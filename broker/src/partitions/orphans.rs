@@ -16,7 +16,7 @@ use crate::disk::Disk;
 /// metadata was restored.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 const DIR: &str = "left-behind";
-const DAMAGED_DIR: &str = "damaged";
+pub(super) const DAMAGED_DIR: &str = "damaged";
 
 /// The place for orphaned directories.
 #[derive(Clone, Debug)]

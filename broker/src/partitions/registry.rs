@@ -7,9 +7,12 @@ use std::{
 
 use foldhash::HashMap;
 use tidemark_protocol::TopicPartition;
-use tidemark_storage::Checkpoint;
+use tidemark_storage::{Checkpoint, DataDir, DiskError};
 
-use crate::partitions::view::PartitionView;
+use crate::{
+    disk::Disk,
+    partitions::{loss_reports::LossReports, view::PartitionView},
+};
 
 /// All partitions of this broker. A lookup takes a read lock for a few nanoseconds.
 #[derive(Debug, Default)]
@@ -18,6 +21,7 @@ pub(crate) struct PartitionRegistry {
     /// Logs that are not open, with their checkpoints. A log that cannot be opened must not lose
     /// its checkpoint.
     not_open: Mutex<BTreeMap<TopicPartition, NotOpen>>,
+    pub(crate) loss_reports: LossReports,
 }
 
 /// A log of the last process that the metadata does not name yet, or a log that could not be
@@ -30,12 +34,16 @@ struct NotOpen {
 }
 
 impl PartitionRegistry {
-    /// An empty register with the checkpoints of the last process. The metadata at hand may be too
-    /// old to name those logs.
-    pub(crate) fn expecting(known: BTreeMap<TopicPartition, Checkpoint>) -> Self {
+    /// An empty register with the loss reports and the checkpoints of the last process. The metadata at
+    /// hand may be too old to name those logs.
+    pub(crate) fn load(
+        data_dir: &DataDir<Disk>,
+        known: BTreeMap<TopicPartition, Checkpoint>,
+    ) -> Result<Self, DiskError> {
         let log = |known| NotOpen { known: Some(known), failure: None };
         let not_open = known.into_iter().map(|(id, known)| (id, log(known))).collect();
-        Self { views: RwLock::default(), not_open: Mutex::new(not_open) }
+        let loss_reports = LossReports::load(data_dir)?;
+        Ok(Self { views: RwLock::default(), not_open: Mutex::new(not_open), loss_reports })
     }
 
     pub(crate) fn get(&self, id: TopicPartition) -> Option<Arc<PartitionView>> {

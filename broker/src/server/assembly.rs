@@ -131,7 +131,7 @@ impl Server {
             control: plane.control,
             images: plane.images,
             shards: shard_handles,
-            partitions: PartitionRegistry::expecting(checkpoints.take_logs()),
+            partitions: PartitionRegistry::load(&data_dir, checkpoints.take_logs())?,
             cold_reads: environment.cold_reads,
             disk_watch,
             assigned,

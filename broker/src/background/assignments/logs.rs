@@ -20,6 +20,7 @@ use crate::{
     metrics::Metrics,
     partitions::{
         log_dirs::{LogDirs, Stray},
+        loss_reports::is_only_source,
         producers::Producers,
         registry::PartitionRegistry,
         shard::{Adoption, Command, ShardHandle, owner},
@@ -61,6 +62,9 @@ impl Logs<'_> {
         }
         self.delete(changes.delete, ErrorCode::UnknownTopicOrPartition).await;
         self.delete(changes.release, ErrorCode::NotLeader).await;
+        for id in changes.report_loss {
+            self.report_loss(id).await;
+        }
         for (view, assigned) in changes.assign {
             self.tell(&view.shard, Command::Assign { partition: view.id, assigned }).await;
         }
@@ -127,6 +131,12 @@ impl Logs<'_> {
         self.blocking.run("open a log", open).await
     }
 
+    /// Must precede the assignment that marks the log as complete.
+    async fn report_loss(self, id: TopicPartition) {
+        let (reports, data_dir) = (self.partitions.loss_reports.clone(), Arc::clone(self.data_dir));
+        self.blocking.run("report an incomplete log", move || reports.add(&data_dir, id)).await;
+    }
+
     /// Hands a log to its shard; the receiver completes when the shard serves it.
     async fn adopt(
         self,
@@ -142,6 +152,12 @@ impl Logs<'_> {
             tiering,
             accepted_loss,
         } = opening;
+        if assignment.is_some()
+            && log.reader().is_incomplete()
+            && is_only_source(&partition, self.broker_id)
+        {
+            self.report_loss(id).await;
+        }
         let shard = owner(self.shards, id);
         let metrics = self.metrics.topic(&topic.name);
         let view =
@@ -151,7 +167,6 @@ impl Logs<'_> {
             view.remote.set_has_bucket();
         }
         view.candidacy.set_accepted_loss(accepted_loss);
-        view.candidacy.set_has_one_copy(roles::has_one_copy(&partition));
         view.traffic.start(self.clock.monotonic_ms());
         let view = Arc::new(view);
         let replica = roles::config(self.broker_id, &topic, self.replica_lag_ms);

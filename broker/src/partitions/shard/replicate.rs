@@ -114,12 +114,6 @@ impl Shard {
             self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
             return;
         };
-        if partition.view.reader.is_incomplete() && partition.view.candidacy.has_one_copy() {
-            // A copy of this log would pass for a second source that confirms its end.
-            let refusal = ReplicaRefusal::Error { code: ErrorCode::CorruptData };
-            self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
-            return;
-        }
         // No record is newer than the leader. A follower that claims one diverges before it.
         let last = position.last_fetched_epoch.map(|epoch| epoch.min(position.leader_epoch));
         let epoch_end = last.and_then(|epoch| partition.epoch_end(epoch));
@@ -173,9 +167,10 @@ impl Partition {
         if is_to_lead && self.replica.leader_epoch().is_none() {
             self.reach_floor(context);
         }
-        // The leader or the controller has compared this log with another, so it lacks nothing.
+        // The leader or the controller has compared this log with another, so it lacks nothing. If the
+        // others only copy it, its report has gone to `loss_reports`.
         if self.is_in_isr
-            && !self.view.candidacy.has_one_copy()
+            && assignment.replicas.len() > 1
             && let Err(error) = self.log.mark_complete()
         {
             drop(self.storage_failure("marking a log as complete", &error.into(), context));
