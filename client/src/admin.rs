@@ -18,6 +18,7 @@ mod redrive;
 mod registry;
 mod topic_defaults;
 mod transactions;
+mod whole_cluster;
 
 use std::{
     collections::BTreeSet,
@@ -43,7 +44,6 @@ use crate::{
     cluster::{Cluster, Retry, Target},
     coordinator::Coordinator,
     error::{AdminError, RequestError},
-    pages,
     partitions::{self, LeaderRequests, OffsetSpec},
 };
 
@@ -280,15 +280,6 @@ impl Admin {
         self.metadata_from(&Target::Controller, topics).await
     }
 
-    /// The metadata of all topics, without a retry if every broker refuses.
-    pub(crate) async fn metadata_once(&self) -> Result<MetadataResponse, AdminError> {
-        let deadline = self.deadline();
-        let ask = |page| async move { self.cluster.ask_any(&page, deadline).await };
-        let answer = pages::metadata(MetadataRequest::default(), ask).await?;
-        self.cluster.update_metadata(answer.clone(), &[]);
-        Ok(answer)
-    }
-
     async fn metadata_from(
         &self,
         target: &Target,
@@ -427,7 +418,7 @@ impl Admin {
             }
         }
         // Fails with the reason if the brokers still wait.
-        self.metadata_once().await?;
+        self.whole_cluster_once().await?;
         Ok(Target::Broker(id))
     }
 

@@ -12,10 +12,12 @@ mod topic_defaults;
 
 use futures_util::future::join_all;
 use tidemark_protocol::{
-    BrokerId, ErrorCode, is_internal_topic,
+    BrokerId, ErrorCode,
+    ids::AUDIT_TOPIC,
+    is_internal_topic,
     messages::{
         DescribeBrokerResponse, DescribeBucketRequest, LogDirDescription, MetadataResponse,
-        TopicMetadata,
+        PagedMetadataRequest, TopicMetadata,
     },
 };
 use tokio::time::Instant;
@@ -56,14 +58,14 @@ impl Admin {
     /// problem in the list.
     pub async fn health(&self) -> Result<Health, AdminError> {
         let call = &self.begin_call();
-        let (metadata, mut problems) = match call.metadata_once().await {
+        let (metadata, mut problems) = match call.whole_cluster_once().await {
             Ok(metadata) => (metadata, Vec::new()),
             // A node without metadata describes no topics, and that is the time to ask for health.
             Err(error) if error.code() == Some(ErrorCode::NotReady) => {
                 (call.metadata(Some(Vec::new())).await?, vec![error.to_string()])
             }
             Err(error) if Instant::now() + ATTEMPT_MIN > call.deadline() => return Err(error),
-            Err(_) => (call.metadata(None).await?, Vec::new()),
+            Err(_) => (call.whole_cluster().await?, Vec::new()),
         };
         problems.extend(cluster_problems(&metadata));
         problems.extend(elections::reasons(call, &metadata).await);
@@ -121,10 +123,11 @@ impl Admin {
 
 /// The audit topic is in no list of topics. While a broker is down, that is the problem to report.
 async fn audit_problem(admin: &Admin) -> Option<String> {
-    let topic = admin.audit_topic().await.ok()??;
-    let (name, partition) = (&topic.name, placement::partitions_of(&topic).pop()?);
-    (partition.is_leaderless() || partition.is_below_min_isr())
-        .then(|| format!("audit events cannot be stored; see `tidemark partition describe {name}`"))
+    let topic = admin.audit_placement().await.ok()??;
+    let partition = placement::partitions_of(&topic).pop()?;
+    (partition.is_leaderless() || partition.is_below_min_isr()).then(|| {
+        format!("audit events cannot be stored; see `tidemark partition describe {AUDIT_TOPIC}`")
+    })
 }
 
 /// The problems of one broker, and the damage that it reports.
@@ -235,7 +238,7 @@ fn notes(metadata: &MetadataResponse) -> Vec<String> {
 /// An internal topic that was created when there were fewer brokers. It holds the offsets of all
 /// groups or all transactions. The controller adds replicas once three brokers are open.
 fn too_few_replicas(metadata: &MetadataResponse, topic: &TopicMetadata) -> Option<String> {
-    let name = &topic.name;
+    let name = topic.name.trim_start_matches(PagedMetadataRequest::HIDDEN_PREFIX);
     let replicas = placement::partitions_of(topic).iter().map(|it| it.target().len()).min()?;
     let wanted = open_brokers(metadata).min(INTERNAL_REPLICAS);
     (is_internal_topic(name) && replicas < wanted).then(|| {
@@ -253,7 +256,9 @@ fn open_brokers(metadata: &MetadataResponse) -> usize {
 
 /// Advice about topics that were given three replicas later, and kept a minimum ISR of 1.
 fn weak_acknowledgements(topics: &[TopicMetadata]) -> Vec<String> {
-    let is_weak = |it: &Partition| it.target().len() >= INTERNAL_REPLICAS && it.min_isr() < 2;
+    let is_weak = |it: &Partition| {
+        !it.is_hidden() && it.target().len() >= INTERNAL_REPLICAS && it.min_isr() < 2
+    };
     let mut weak = topics.iter().filter(|it| placement::partitions_of(it).iter().any(is_weak));
     let advice = |TopicMetadata { name, .. }: &TopicMetadata| {
         format!(

@@ -6,7 +6,7 @@ use std::fmt;
 
 use tidemark_protocol::{
     BrokerId, PartitionIndex, TopicId, TopicPartition,
-    messages::{BrokerMetadata, PartitionMetadata, TopicMetadata},
+    messages::{BrokerMetadata, PagedMetadataRequest, PartitionMetadata, TopicMetadata},
 };
 
 /// The default of `min_insync_replicas`.
@@ -42,6 +42,12 @@ impl Partition {
     /// The replicas after the current move.
     pub fn target(&self) -> Vec<BrokerId> {
         without(&self.metadata.replicas, &self.metadata.removing)
+    }
+
+    /// Whether the user may not describe its topic, whose name is then a placeholder.
+    #[doc(hidden)]
+    pub fn is_hidden(&self) -> bool {
+        is_hidden(&self.topic)
     }
 
     pub fn is_moving(&self) -> bool {
@@ -105,6 +111,12 @@ impl Partition {
     }
 }
 
+/// Whether this is the placeholder name of a topic that the user may not describe.
+#[doc(hidden)]
+pub fn is_hidden(topic: &str) -> bool {
+    topic.starts_with(PagedMetadataRequest::HIDDEN_PREFIX)
+}
+
 fn without(all: &[BrokerId], some: &[BrokerId]) -> Vec<BrokerId> {
     all.iter().filter(|id| !some.contains(id)).copied().collect()
 }
@@ -142,10 +154,13 @@ pub fn ids_or_dash(some: &[BrokerId]) -> String {
 /// The names of up to five partitions, and how many more there are.
 pub fn named(partitions: &[&Partition]) -> String {
     const NAMED_MAX: usize = 5;
-    let mut names: Vec<String> =
-        partitions.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-    if partitions.len() > NAMED_MAX {
-        names.push(format!("and {} more", partitions.len() - NAMED_MAX));
+    let visible: Vec<_> = partitions.iter().filter(|it| !it.is_hidden()).collect();
+    let mut names: Vec<String> = visible.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    if visible.len() > NAMED_MAX {
+        names.push(format!("and {} more", visible.len() - NAMED_MAX));
+    }
+    if let hidden @ 1.. = partitions.len() - visible.len() {
+        names.push(format!("{hidden} in topics that you may not describe"));
     }
     names.join(", ")
 }

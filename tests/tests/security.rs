@@ -4,6 +4,7 @@ mod access_changes;
 mod console_acls;
 mod dead_letters;
 mod diagnostics;
+mod hidden_topics;
 mod nodes;
 mod sasl;
 mod unauthenticated;

@@ -47,6 +47,8 @@ struct Listed {
 /// The lag of all partitions of a group.
 #[derive(Debug, Default, Serialize)]
 struct Sum {
+    /// Whether the lag of some partitions is unknown, so that the sums are lower bounds.
+    is_partial: bool,
     records: u64,
     /// Age of the oldest unread record.
     age_ms: u64,
@@ -58,7 +60,8 @@ struct Sum {
 
 impl Sum {
     fn of(lags: &[GroupLag]) -> Self {
-        let mut sum = Self::default();
+        let mut sum =
+            Self { is_partial: lags.iter().any(|one| one.lag.is_err()), ..Self::default() };
         for lag in lags.iter().filter_map(|one| one.lag.as_ref().ok()) {
             sum.records += lag.records;
             sum.age_ms = sum.age_ms.max(lag.age_ms);

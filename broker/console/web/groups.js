@@ -58,7 +58,7 @@ export function Groups({ cluster }) {
           ${group.lag?.lost_records > 0 && html` <small>${counted(group.lag.lost_records, 'record')} deleted before consumption</small>`}</th>
         <td class="wide"><${State} of=${group.state} /></td>
         <td class="number wide">${count(group.members)}</td>
-        <td class="number">${count(group.lag?.records)}<${Trend} of=${trends[group.name]} /></td>
+        <td class="number">${group.lag?.is_partial && '≥ '}${count(group.lag?.records)}<${Trend} of=${trends[group.name]} /></td>
         <td class="number">${span(group.lag?.age_ms)}</td>
         <td class="number wide">${span(group.lag?.deleted_in_ms)}</td>
       </tr>`)}</tbody>
@@ -153,7 +153,7 @@ export function Group({ name, cluster }) {
   return html`
     <div class="title">
       <div>${title}
-        <p class="about"><${State} of=${group.state} /> ${group.is_streams_group && 'Kafka Streams, '}${group.members.length > 0 && `${counted(group.members.length, 'member')}, `}lag ${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
+        <p class="about"><${State} of=${group.state} /> ${group.is_streams_group && 'Kafka Streams, '}${group.members.length > 0 && `${counted(group.members.length, 'member')}, `}lag ${group.lag.is_partial && 'at least '}${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
       </div>
       ${canWrite && html`<span>${group.members.length > 0 && html`<small>stop the group's consumers to reset offsets</small> `}
         <button type="button" disabled=${group.members.length > 0 || topics.length === 0} onClick=${() => setSeeking(true)}>Reset offsets…</button></span>`}

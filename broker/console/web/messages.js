@@ -260,7 +260,7 @@ function Readers({ name }) {
       <thead><tr><th>Group</th><th class="wide">State</th><th class="number">Lag</th><th class="number">Time lag</th></tr></thead>
       <tbody>${rows.map((it) => html`<tr key=${it.name} class=${it.lag.lost_records ? 'bad' : ''}>
         <th scope="row"><a href="#/groups/${encodeURIComponent(it.name)}">${it.name || '(no name)'}</a></th>
-        <td class="wide"><${State} of=${it.state} /></td><td class="number">${count(it.lag.records)}</td><td class="number">${span(it.lag.age_ms)}</td>
+        <td class="wide"><${State} of=${it.state} /></td><td class="number">${it.lag.is_partial && '≥ '}${count(it.lag.records)}</td><td class="number">${span(it.lag.age_ms)}</td>
       </tr>`)}</tbody>
     </table></div>`}
     ${data && !data.is_complete && html`<p>This list may be incomplete.</p>`}`;

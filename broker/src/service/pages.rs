@@ -1,12 +1,12 @@
 //! Metadata in pages, so that no response exceeds the limit on a frame's header.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::Serialize;
-use tidemark_controller::Topic;
+use tidemark_controller::{Image, Topic};
 use tidemark_protocol::{
     ids::AUDIT_TOPIC,
-    messagepack,
+    is_internal_topic, messagepack,
     messages::{
         MetadataRequest, MetadataResponse, Operation, PageCursor, PageEnd, PagedMetadataRequest,
         PagedMetadataResponse, TopicMetadata,
@@ -18,6 +18,7 @@ use super::{
     metadata::{asked_for, is_listed, metadata, shown},
     topic as named,
 };
+use crate::access::CLUSTER;
 
 /// A page ends with the item that takes it to this size. It is well below the header limit, so that
 /// building a page does not hold up a network thread.
@@ -47,8 +48,9 @@ pub(crate) fn paged_metadata(
     broker: &Guarded,
     request: PagedMetadataRequest,
 ) -> PagedMetadataResponse {
-    let (request, from) = request.split();
     let image = broker.image();
+    let with_hidden = request.with_hidden && broker.may(&image, Operation::Describe, CLUSTER);
+    let (request, from) = request.split();
     for name in request.topics.iter().flatten().filter(|name| *name != AUDIT_TOPIC) {
         broker.may_describe_named(&image, name);
     }
@@ -61,11 +63,38 @@ pub(crate) fn paged_metadata(
         Box::new(asked_for(&image, &request).into_iter().skip_while(|it| *it.name < *from.topic))
     };
     let visible = asked.filter(|it| broker.may(&image, Operation::Describe, named(&it.name)));
-    let (topics, next) = fill(visible.map(|topic| shown(broker, &image, topic)), &from);
+    let visible = visible.map(|topic| shown(broker, &image, topic));
+    // They come last, so they are collected only for the pages that reach them.
+    let hidden = with_hidden
+        .then_some(&request)
+        .into_iter()
+        .flat_map(|request| hidden_topics(broker, &image, request).split_off(&from.topic));
+    let hidden = hidden.map(|(name, topic)| TopicMetadata { name, ..shown(broker, &image, topic) });
+    let (topics, next) = fill(visible.chain(hidden), &from);
     // The brokers are at least as recent as the topics, so every leader is among them.
     let brokers = metadata(broker, &MetadataRequest::NO_TOPICS);
     let response = MetadataResponse { metadata_index: image.metadata_index(), topics, ..brokers };
     PagedMetadataResponse::new(response, Some(PageEnd::new(broker.id, next)))
+}
+
+/// The requested topics that the caller may not describe, by their placeholder names. Only internal
+/// topics are found by name, so that a request cannot test whether a name is in use.
+fn hidden_topics<'i>(
+    broker: &Guarded,
+    image: &'i Image,
+    request: &MetadataRequest,
+) -> BTreeMap<String, &'i Arc<Topic>> {
+    let prefix = PagedMetadataRequest::HIDDEN_PREFIX;
+    let placeholder = |topic: &Topic| {
+        if is_internal_topic(&topic.name) {
+            Some(format!("{prefix}{}", topic.name))
+        } else {
+            request.topics.is_none().then(|| format!("{prefix}{}", topic.id))
+        }
+    };
+    let asked = asked_for(image, request).into_iter();
+    let hidden = asked.filter(|it| !broker.may(image, Operation::Describe, named(&it.name)));
+    hidden.filter_map(|topic| Some((placeholder(topic)?, topic))).collect()
 }
 
 /// Takes a page from topics that begin at the cursor's. It has at least one partition, so that every

@@ -305,11 +305,12 @@ impl Plan {
 }
 
 /// Fetches the progress of each partition's replicas. Partitions whose leaders do not answer are
-/// missing.
+/// missing, as are hidden ones.
 pub(crate) async fn progress(
     admin: &Admin,
     partitions: &[Partition],
 ) -> Result<BTreeMap<TopicPartition, PartitionReplicas>, CliError> {
+    let partitions: Vec<_> = partitions.iter().filter(|it| !it.is_hidden()).collect();
     let named: Vec<_> = partitions.iter().map(|it| (it.topic.as_str(), it.index)).collect();
     let answers = admin.describe_replicas(&named).await?;
     let known = partitions.iter().zip(answers);

@@ -55,7 +55,7 @@ impl Admin {
     /// When no broker responds, or one refuses.
     pub async fn describe_backup(&self, copy_now: bool) -> Result<Backup, AdminError> {
         let call = self.begin_call();
-        call.backup_of(&call.metadata(None).await?, DescribeBucketRequest::new(copy_now)).await
+        call.backup_of(&call.whole_cluster().await?, DescribeBucketRequest::new(copy_now)).await
     }
 
     /// Like [`Self::describe_backup`] with `copy_now`. Brokers also check that their objects exist, and
@@ -63,7 +63,7 @@ impl Admin {
     #[doc(hidden)]
     pub async fn sync_backup(&self, began: Instant) -> Result<Backup, AdminError> {
         let (call, mut request) = (self.begin_call(), DescribeBucketRequest::new(true));
-        let metadata = call.metadata(None).await?;
+        let metadata = call.whole_cluster().await?;
         request.checked_within_ms = began.elapsed().as_millis().try_into().ok();
         call.backup_of(&metadata, request).await
     }

@@ -76,7 +76,8 @@ pub(super) async fn problem(admin: &Admin, metadata: &MetadataResponse) -> Optio
 /// leader finds them, whereas the logs have to be asked for topic by topic.
 async fn with_silent_followers(admin: &Admin, metadata: &MetadataResponse) -> Vec<Partition> {
     let mut partitions = placement::partitions(&metadata.topics);
-    partitions.retain(|it| it.metadata.isr.len() > 1);
+    // A broker that lists hidden topics also counts their damage.
+    partitions.retain(|it| it.metadata.isr.len() > 1 && !it.is_hidden());
     let named: Vec<_> = partitions.iter().map(|it| (&it.topic, it.index)).collect();
     let seen = admin.describe_replicas(&named).await.unwrap_or_default();
     let have_reported = |seen: PartitionReplicas| {

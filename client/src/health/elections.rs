@@ -22,7 +22,7 @@ const REASONS_MAX: usize = 3;
 /// The different reasons, each with one partition. They add to the problem that lists the partitions.
 pub(super) async fn reasons(admin: &Admin, metadata: &MetadataResponse) -> Vec<String> {
     let mut offline = placement::partitions(&metadata.topics);
-    offline.retain(Partition::is_leaderless);
+    offline.retain(|it| it.is_leaderless() && !it.is_hidden());
     offline.truncate(COMPARED_MAX);
     let ids: Vec<_> = offline.iter().map(Partition::id).collect();
     let plans = admin.begin_step(TIMEOUT).plan_elections(&ids).await.unwrap_or_default();

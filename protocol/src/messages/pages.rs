@@ -51,11 +51,18 @@ pub struct PagedMetadataRequest {
     /// `None`: everything in one response.
     #[serde(default)]
     pub from: Option<PageCursor>,
+    /// With a cursor and the ACL `describe cluster`: also lists the topics that the caller may not
+    /// describe, under names that begin with [`Self::HIDDEN_PREFIX`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_hidden: bool,
 }
 
 impl PagedMetadataRequest {
+    /// It sorts after every character of a valid name.
+    pub const HIDDEN_PREFIX: char = '~';
+
     pub fn new(request: MetadataRequest, from: Option<PageCursor>) -> Self {
-        Self { topics: request.topics, topic_ids: request.topic_ids, from }
+        Self { topics: request.topics, topic_ids: request.topic_ids, from, with_hidden: false }
     }
 
     pub fn split(self) -> (MetadataRequest, Option<PageCursor>) {

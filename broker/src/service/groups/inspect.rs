@@ -102,6 +102,22 @@ pub(crate) async fn description(
     group: &str,
     timeout_ms: u32,
 ) -> Result<groups::GroupDescription, Failure> {
+    let mut described = whole_description(broker, group, timeout_ms).await?;
+    let image = broker.image();
+    for member in &mut described.members {
+        for partitions in [&mut member.assigned, &mut member.revoking, &mut member.target] {
+            partitions.retain(|id| broker.may_see(&image, *id));
+        }
+    }
+    Ok(described)
+}
+
+/// Like [`description`], with the partitions that the caller must not be shown.
+pub(super) async fn whole_description(
+    broker: &Guarded,
+    group: &str,
+    timeout_ms: u32,
+) -> Result<groups::GroupDescription, Failure> {
     let asked = GroupRequest::DescribeGroup { group: group.to_owned() };
     match ask(broker, (Operation::Describe, group), timeout_ms, asked).await? {
         GroupResponse::DescribeGroup(mut described) => {
@@ -109,11 +125,6 @@ pub(crate) async fn description(
             for member in described.members.iter_mut().filter(|_| described.is_classic) {
                 let (kind, assignment) = (&described.protocol_type, &member.classic_assignment);
                 member.assigned = assigned(&image, kind, assignment);
-            }
-            for member in &mut described.members {
-                for partitions in [&mut member.assigned, &mut member.revoking, &mut member.target] {
-                    partitions.retain(|id| broker.may_see(&image, *id));
-                }
             }
             Ok(described)
         }

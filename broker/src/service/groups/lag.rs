@@ -6,17 +6,18 @@ use std::{collections::BTreeMap, sync::Arc};
 use tidemark_coordinator::groups::{FetchOffsets, GroupRequest, GroupResponse, signed_offset};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
+    limits::REQUEST_PARTITIONS_MAX,
     messages::{
         DescribeLagRequest, DescribeLagResponse, GroupLag, MeasureLagRequest, MeasureLagResponse,
         Operation,
     },
 };
 
-use super::{ask, inspect::description, wrong_answer};
+use super::{ask, inspect::whole_description, wrong_answer};
 use crate::{
     broker::Broker,
     lag::{finished_above_start, measure_committed, measure_here},
-    service::{Guarded, queues::administer::stored},
+    service::{Guarded, HIDDEN, queues::administer::stored},
 };
 
 pub(crate) async fn measure_lag(
@@ -31,7 +32,15 @@ pub(crate) async fn describe_lag(
     request: DescribeLagRequest,
 ) -> Result<DescribeLagResponse, Failure> {
     let DescribeLagRequest { group, timeout_ms } = request;
-    let known = positions(&broker, &group, timeout_ms).await?;
+    let mut known = positions(&broker, &group, timeout_ms).await?;
+    let (image, all) = (broker.image(), known.len());
+    known.retain(|id, _| broker.may_see(&image, *id));
+    let hidden = (known.len() < all).then(|| hidden_partitions(all - known.len()));
+    if known.len() + usize::from(hidden.is_some()) > REQUEST_PARTITIONS_MAX {
+        let message =
+            format!("group {group:?} consumes {all} partitions: too many for one response");
+        return Err(Failure::new(ErrorCode::TooLarge, message));
+    }
     let committed = known.iter().map(|(partition, known)| (*partition, known.committed));
     let measured = measure_committed(&broker, committed).await;
     let now_ms = broker.clock.monotonic_ms();
@@ -49,7 +58,22 @@ pub(crate) async fn describe_lag(
         });
         GroupLag { partition, member, committed, lag, drained_in_ms }
     });
-    Ok(DescribeLagResponse { partitions: lags.collect() })
+    Ok(DescribeLagResponse { partitions: lags.chain(hidden).collect() })
+}
+
+/// One entry for all partitions that the caller may not see, so that no client takes the sum of the
+/// others for the lag of the group.
+fn hidden_partitions(count: usize) -> GroupLag {
+    let message = format!(
+        "the lag of {count} of the group's partitions is unknown; it requires `describe` on their topics"
+    );
+    GroupLag {
+        partition: TopicPartition { topic_id: HIDDEN, partition: 0 },
+        member: None,
+        committed: None,
+        lag: Err(Failure::new(ErrorCode::NotAuthorized, message)),
+        drained_in_ms: None,
+    }
 }
 
 /// What is known of one partition of a group.
@@ -66,7 +90,7 @@ async fn positions(
     timeout_ms: u32,
 ) -> Result<BTreeMap<TopicPartition, Known>, Failure> {
     let mut known: BTreeMap<TopicPartition, Known> = BTreeMap::new();
-    for member in description(broker, group, timeout_ms).await?.members {
+    for member in whole_description(broker, group, timeout_ms).await?.members {
         for partition in member.assigned {
             known.entry(partition).or_default().member = Some(member.member.clone());
         }
@@ -88,15 +112,6 @@ async fn positions(
             }
         }
         other => return Err(wrong_answer(&other)),
-    }
-    let image = broker.image();
-    known.retain(|id, _| broker.may_see(&image, *id));
-    if known.len() > tidemark_protocol::limits::REQUEST_PARTITIONS_MAX {
-        let message = format!(
-            "group {group:?} consumes {} partitions: too many for one response",
-            known.len()
-        );
-        return Err(Failure::new(ErrorCode::TooLarge, message));
     }
     Ok(known)
 }

@@ -7,11 +7,12 @@ mod list;
 mod relocate;
 
 use clap::{Args, Subcommand};
-use tidemark_client::Admin;
+use tidemark_client::{Admin, placement::is_hidden};
 use tidemark_protocol::ids::AUDIT_TOPIC;
 
 use crate::{
     exit::{CliError, Exit},
+    format::{output, quantity},
     placement::{self, Partition, Selection},
     session::{self, Session},
 };
@@ -47,7 +48,13 @@ pub(crate) async fn run(session: &Session, args: PartitionArgs) -> Result<Exit, 
 
 /// The selected partitions, or all. If a topic does not exist, the error suggests similar names.
 async fn selected(admin: &Admin, selections: &[Selection]) -> Result<Vec<Partition>, CliError> {
-    let mut known = admin.metadata(None).await?;
+    let mut known = admin.whole_cluster().await?;
+    let hidden = known.topics.extract_if(.., |topic| is_hidden(&topic.name));
+    let hidden: usize = hidden.map(|topic| topic.partitions.len()).sum();
+    if hidden > 0 && selections.is_empty() {
+        let counted = quantity::counted(hidden as u64, "partition");
+        output::note(format_args!("this leaves out {counted} in topics that you may not describe"));
+    }
     if selections.iter().any(|selection| selection.topic() == AUDIT_TOPIC) {
         known.topics.extend(admin.audit_topic().await?);
     }

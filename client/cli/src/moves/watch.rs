@@ -72,8 +72,8 @@ async fn look(
     is_going: &impl Fn(&MetadataResponse, &Partition) -> bool,
 ) -> Result<(MetadataResponse, Vec<Observation>), CliError> {
     // Ask the controller: other brokers may not know of the moves yet.
-    let mut metadata = admin.newest_metadata(None).await?;
-    metadata.topics.extend(admin.audit_topic().await?);
+    let mut metadata = admin.newest_whole_cluster().await?;
+    metadata.topics.extend(admin.audit_placement().await?);
     let mut going = placement::partitions(&metadata.topics);
     going.retain(|it| is_going(&metadata, it));
     let seen = match super::progress(admin, &going).await {

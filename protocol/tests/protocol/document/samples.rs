@@ -237,7 +237,8 @@ fn topics(all: &mut Vec<Sample>) {
     api(all, &metadata, answer.clone());
     part(all, &cursor());
     part(all, &page_end());
-    let paged = PagedMetadataRequest::new(metadata, Some(cursor()));
+    let mut paged = PagedMetadataRequest::new(metadata, Some(cursor()));
+    paged.with_hidden = true;
     api(all, &paged, PagedMetadataResponse::new(answer, Some(page_end())));
 
     let (validate_only, timeout_ms) = (false, 30_000);

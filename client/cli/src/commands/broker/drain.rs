@@ -98,7 +98,7 @@ impl Report for Changed {
 
 pub(super) async fn run(session: &Session, args: DrainArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let metadata = admin.metadata(None).await?;
+    let metadata = admin.whole_cluster().await?;
     let is_draining = super::find(&metadata, args.id)?.draining;
     let mut plan = plan(&admin, args.id, &metadata, args.consent.dry_run).await?;
     if args.consent.dry_run {
@@ -168,7 +168,7 @@ async fn plan(
     }
     // Plans leave the audit topic to the controller, which needs one broker for it.
     if metadata.brokers.iter().all(|other| other.id == id || other.draining)
-        && let Some(audit) = admin.audit_topic().await?
+        && let Some(audit) = admin.audit_placement().await?
     {
         let stuck = [TopicPartition { topic_id: audit.id, partition: 0 }];
         let metadata = MetadataResponse { topics: vec![audit], ..metadata.clone() };
@@ -203,7 +203,8 @@ fn no_target(id: BrokerId, metadata: &MetadataResponse, stuck: &[TopicPartition]
     );
     let mut topics: Vec<_> = named.iter().map(|it| it.topic.as_str()).collect();
     topics.dedup();
-    let topics = if topics.len() > TOPICS_NAMED_MAX { "TOPIC".into() } else { topics.join(" ") };
+    let is_unnamed = topics.len() > TOPICS_NAMED_MAX || named.iter().any(|it| it.is_hidden());
+    let topics = if is_unnamed { "TOPIC".into() } else { topics.join(" ") };
     let others = metadata.brokers.iter().filter(|it| it.id != id);
     let mut hint = match others.filter(|it| super::state(it) == "active").count() {
         0 => "start another broker first".to_owned(),
@@ -223,7 +224,7 @@ pub(super) async fn undrain(session: &Session, args: UndrainArgs) -> Result<Exit
     let admin = session.admin().await?;
     super::find(&admin.metadata(Some(Vec::new())).await?, args.id)?;
     let answer = admin.change_broker(args.id, BrokerChange::Undrain, false).await?;
-    let partitions = placement::partitions(&admin.newest_metadata(None).await?.topics);
+    let partitions = placement::partitions(&admin.newest_whole_cluster().await?.topics);
     let leaving = partitions.iter().filter(|it| it.metadata.removing.contains(&args.id)).count();
     session.output.print(&Changed {
         id: args.id,

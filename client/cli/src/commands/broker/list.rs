@@ -85,7 +85,7 @@ impl Report for Brokers {
 }
 
 pub(super) async fn run(session: &Session, ListArgs {}: &ListArgs) -> Result<Exit, CliError> {
-    let metadata = session.admin().await?.metadata(None).await?;
+    let metadata = session.admin().await?.whole_cluster().await?;
     session.output.print(&Brokers::new(metadata))?;
     Ok(Exit::Success)
 }

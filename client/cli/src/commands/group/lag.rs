@@ -128,10 +128,16 @@ impl Lag {
         Ok(lag)
     }
 
+    /// Whether the lag of every partition is known.
+    fn is_complete(&self) -> bool {
+        self.partitions.iter().all(|one| one.error.is_none())
+    }
+
     /// Records, bytes and time that the group is behind.
     pub(super) fn summary(&self) -> String {
         let behind = format!(
-            "{}, {}, {}",
+            "{}{}, {}, {}",
+            if self.is_complete() { "" } else { "at least " },
             quantity::counted(self.records, "record"),
             quantity::bytes(self.bytes),
             span(Some(self.age_ms)),
@@ -233,7 +239,7 @@ pub(super) async fn run(session: &Session, args: &LagArgs) -> Result<Exit, CliEr
         let lag = Lag::of(&admin, &args.group).await?;
         let may_be_more = lacked_tasks
             || (deadline.is_some() && lag.records == 0 && lacks_tasks(&admin, &args.group).await?);
-        let complete = lag.partitions.iter().all(|one| one.error.is_none());
+        let complete = lag.is_complete();
         let is_read = complete && lag.records == 0 && !may_be_more;
         if !is_read && deadline.is_some_and(|deadline| Instant::now() < deadline) {
             status.show(format!("{} is behind by {}", args.group, lag.summary()));

@@ -102,8 +102,8 @@ async fn fetch(admin: &Admin, with_lag: bool) -> Result<(Groups, GroupList), Cli
     let mut list = admin.list_groups().await?;
     let groups = std::mem::take(&mut list.groups).into_iter().map(async |group| {
         let lags = if with_lag { admin.group_lag(&group.group).await.ok() } else { None };
-        let known =
-            lags.map(|lags| lags.into_iter().filter_map(|it| it.lag.ok()).collect::<Vec<_>>());
+        let known: Option<Vec<_>> =
+            lags.and_then(|lags| lags.into_iter().map(|it| it.lag.ok()).collect());
         let age = |lags: &Vec<PartitionLag>| lags.iter().map(|it| it.age_ms).max().unwrap_or(0);
         // A listing does not tell share groups and Streams groups from consumer groups.
         let is_unsure = with_lag && !group.is_classic;
