@@ -4,6 +4,7 @@
 
 mod archive;
 mod chains;
+mod late_dates;
 mod producers;
 mod restores;
 mod tiers;
