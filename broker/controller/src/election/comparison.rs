@@ -74,7 +74,7 @@ impl<'a> Comparison<'a> {
             return Err(no_choice(format!("broker {leader} leads the partition")));
         }
         let is_unclean = self.evidence == Evidence::Unflushed;
-        if is_unclean && let Some(leader) = self.most_complete(&self.writable()) {
+        if is_unclean && let Some(leader) = self.most_complete_if_writable() {
             return Ok(self.checked_choice(leader, true));
         }
         let admitted = self.table.admitted(self.evidence);
@@ -152,6 +152,14 @@ impl<'a> Comparison<'a> {
 
     fn writable(&self) -> Vec<&Replica> {
         self.table.replicas.iter().filter(|it| it.is_writable()).collect()
+    }
+
+    /// `None` if the most complete is a candidate on a failed disk. It may lead read-only, and be copied.
+    fn most_complete_if_writable(&self) -> Option<&Replica> {
+        let admitted = self.table.admitted(self.evidence).map(|(_, it)| it);
+        let read_only = admitted.filter(|it| !it.is_writable() && it.may_reach(self.committed));
+        let all: Vec<_> = read_only.chain(self.writable()).collect();
+        self.most_complete(&all).filter(|best| best.is_writable())
     }
 
     fn most_complete<'b>(&self, replicas: &[&'b Replica]) -> Option<&'b Replica> {

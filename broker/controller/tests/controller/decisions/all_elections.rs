@@ -163,6 +163,12 @@ impl Case {
         for choice in clean.iter().chain(&unclean) {
             self.check_safe(choice);
         }
+        if let Ok(choice) = &clean
+            && self.replicas.iter().all(Replica::is_sound)
+        {
+            let leader = &self.replicas[choice.leader as usize - 1];
+            assert!(leader.has_committed(), "{choice:?} loses records needlessly in {self:#?}");
+        }
         assert!(clean.is_ok() || !self.must_elect(), "{clean:?} in {self:#?}");
         assert!(unclean.is_ok() || !self.must_elect_uncleanly(), "{unclean:?} in {self:#?}");
     }
