@@ -314,11 +314,7 @@ impl<D: Disk> Opening<D> {
             segment = self.segment(&from, 0);
             segment.adopt(Arc::clone(&file));
         }
-        let index = if from.at.position == 0 {
-            plan::read_index(self.log.shared.disk(), &self.log.shared.dir, &meta, base)
-        } else {
-            None
-        };
+        let index = plan::read_index(self.log.shared.disk(), &self.log.shared.dir, &meta, base);
         let mut scan = Scan::new(&file, from, &self.history, &self.plan);
         scan.expect(index.as_ref());
         self.expected = from.at.offset;

@@ -14,14 +14,16 @@
 use std::path::Path;
 
 use serde_bytes::{ByteBuf, Bytes};
-use tidemark_protocol::Offset;
+use tidemark_protocol::{Offset, batch::BatchHeader};
 
 use super::{
     compact::{REPLACED_BYTES_MAX, ReplacedSegment},
     quarantine,
+    recover::EPOCHS_BYTES_MAX,
 };
 use crate::{
     disk::{Disk, DiskError, DiskFile},
+    epochs::EpochHistory,
     error::OpenError,
     file_names::{DEFERRED_FILE, EPOCHS_FILE, META_FILE, REPLACED_FILE, TRUNCATIONS_FILE},
     journal::format::Entry,
@@ -123,8 +125,27 @@ fn restore<'a, D: Disk>(
         }
     }
     quarantine::lift(disk, dir, restored.into_iter())?;
+    if let Some(newest) = live.last().and_then(|last| BatchHeader::parse(last.batches).ok()) {
+        invalidate_outdated_epochs(disk, dir, &newest)?;
+    }
     let end_offset = live.last().map(|last| last.header.end_offset);
     Ok(end_offset.map(|end_offset| Restored { log, truncations, end_offset, lacks_segment }))
+}
+
+/// An epoch is stored before its first journal entry, whose checksum covers it. So an `epochs` file that
+/// lacks it has lost a write. It is emptied, which makes every later recovery rebuild it.
+fn invalidate_outdated_epochs<D: Disk>(
+    disk: &D,
+    dir: &Path,
+    journaled: &BatchHeader,
+) -> Result<(), DiskError> {
+    let path = dir.join(EPOCHS_FILE);
+    let stored = state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
+    let history = stored.and_then(EpochHistory::from_entries);
+    match history.and_then(|history| history.epoch_at(journaled.last_offset())) {
+        Some(epoch) if epoch < journaled.leader_epoch => disk.write_file(&path, &[]),
+        _ => Ok(()),
+    }
 }
 
 /// Writes even bytes that seem to be there: after a failed fsync they may be only in the page cache.

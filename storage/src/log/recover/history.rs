@@ -3,9 +3,9 @@
 //! No CRC covers the epoch in a batch header, and elections rank logs by their last epoch. Hence:
 //! - A flush stores the history before its batches count as durable. So a trusted history has the
 //!   epoch of every durable batch, and a header that differs is corrupt or was never flushed.
-//! - The `epochs` file is trusted like every state file: if its checksum is valid, and the checkpoint
-//!   does not contradict it. Otherwise the checkpoint's copy is used as far as that reaches, and all
-//!   later batches are scanned.
+//! - The `epochs` file is trusted like every state file: if its checksum is valid, and neither the
+//!   checkpoint nor the journal contradicts it. Otherwise the checkpoint's copy is used as far as that
+//!   reaches, and all later batches are scanned.
 //! - A header changes the history only if the checksum chain of an index confirms it, or where nothing
 //!   else can tell. If it replaces a lost history unconfirmed, [`History::is_doubtful`] says so.
 //! - Where the log is the only one that can lead, an unconfirmed epoch never exceeds the partition's.
@@ -63,7 +63,11 @@ impl History {
         // The first entry also stands for the deleted records.
         let first = epochs.entries().first().filter(|_| end > 0);
         epochs.truncate_from_end(end.max(first.map_or(0, |first| first.start + 1)));
-        Self { lost_from: copies.was_written.then_some(end), ..Self::complete_below(epochs, end) }
+        if copies.was_written {
+            Self { lost_from: Some(end), ..Self::complete_below(epochs, end) }
+        } else {
+            Self::complete_below(epochs, copies.keeps_unflushed_from.max(end))
+        }
     }
 
     /// A history that has the epochs of all batches below `end`.

@@ -40,6 +40,8 @@ pub(super) struct Scan<D: Disk> {
     truncation: Option<Offset>,
     /// The boundaries in the index file, its seal last. The scan is checked against them.
     known: Vec<IndexEntry>,
+    /// The same, also for a scan from a recovery point, where they only confirm leader epochs.
+    indexed_boundaries: Vec<IndexEntry>,
     /// The last boundary that matched one of them, and the epoch history up to there.
     confirmed: (IndexEntry, History),
     /// Whether the running checksum can be compared with the index. After a damaged or deleted batch
@@ -64,6 +66,7 @@ impl<D: Disk> Scan<D> {
             history: history.clone(),
             truncation: plan.pending_truncation,
             known: Vec::new(),
+            indexed_boundaries: Vec::new(),
             confirmed: (from.at, history.clone()),
             chain_holds: true,
             indexed: from.at.position,
@@ -74,8 +77,11 @@ impl<D: Disk> Scan<D> {
     /// Sets the index file to check boundaries against.
     pub(super) fn expect(&mut self, index: Option<&IndexFile>) {
         let Some(index) = index else { return };
-        self.known = index.entries.iter().chain([&index.seal]).copied().collect();
-        self.known.retain(|entry| entry.position > self.at.position);
+        let boundaries = index.entries.iter().chain([&index.seal]).copied();
+        self.indexed_boundaries = boundaries.filter(|it| it.position > self.at.position).collect();
+        if self.at.position == 0 {
+            self.known.clone_from(&self.indexed_boundaries);
+        }
     }
 
     pub(super) fn at(&self) -> IndexEntry {
@@ -98,8 +104,12 @@ impl<D: Disk> Scan<D> {
 
     /// The next boundary in the index file.
     pub(super) fn known_after(&self) -> Option<IndexEntry> {
-        let passed = self.known.partition_point(|entry| entry.position <= self.at.position);
-        self.known[passed..].iter().find(|entry| entry.offset > self.at.offset).copied()
+        self.next_among(&self.known)
+    }
+
+    fn next_among(&self, boundaries: &[IndexEntry]) -> Option<IndexEntry> {
+        let passed = boundaries.partition_point(|entry| entry.position <= self.at.position);
+        boundaries[passed..].iter().find(|entry| entry.offset > self.at.offset).copied()
     }
 
     /// See [`Walk::after_damage`], for the batch that was just refused.
@@ -194,7 +204,7 @@ impl<D: Disk> Scan<D> {
 
     /// Whether the running checksum from `at` on matches the next boundary in the index file.
     fn leads_to_known(&mut self, mut at: IndexEntry) -> Result<bool, DiskError> {
-        let Some(known) = self.known_after() else { return Ok(false) };
+        let Some(known) = self.next_among(&self.indexed_boundaries) else { return Ok(false) };
         self.walk.seek(at.position);
         while at.position < known.position {
             if absent_if_damaged(self.walk.step(&mut at))? != Some(true) {

@@ -373,6 +373,35 @@ fn the_epochs_of_deleted_batches_show_that_a_history_is_outdated() {
     });
 }
 
+#[test]
+fn an_index_corrects_a_history_that_became_outdated_after_the_checkpoint() {
+    // With some of these sizes, the segment of the recovery point is sealed in the last epoch.
+    for segment_bytes in (3800..4800).step_by(100) {
+        check(&Case {
+            config: LogConfig { segment_bytes, ..small_config() },
+            epochs_file: EpochsFile::Outdated,
+            has_indexes: true,
+            has_peers: true,
+            is_only_candidate: false,
+            ..unindexed(0, Ending::Crash(3 * EPOCH_BATCHES), Vec::new())
+        });
+    }
+}
+
+#[test]
+fn a_log_that_was_never_flushed_claims_no_epoch() {
+    let case = unindexed(0, Ending::Crash(0), vec![flip(0, Field::Epoch, 3)]);
+    let case = Case { has_peers: true, is_only_candidate: false, ..case };
+    let (place, mut model) = (Place::prepare(SimDisk::new(1), Path::new("/")), Model::default());
+    let batch = batch(Compression::None, 1, &[vec![7]]);
+    place.create(&case.config).append(std::slice::from_ref(&batch), 1, 1000).unwrap();
+    model.append(&batch, 1);
+    place.disk.crash();
+    let stopped = Stopped { place, model, checkpoint: None };
+    stopped.damage(&case);
+    assert_eq!(stopped.open(&case).unwrap().epochs().latest(), None);
+}
+
 proptest! {
     #![proptest_config(cases(1500))]
 

@@ -224,3 +224,18 @@ fn a_corrupt_leader_epoch_in_the_last_batch_is_not_believed() {
     let log = start(&disk, true).0.remove(0).unwrap();
     assert_eq!((log.epochs().latest(), log.log_end_offset()), (Some(0), 1));
 }
+
+#[test]
+fn the_journal_shows_that_an_epoch_history_is_outdated() {
+    let (disk, epochs) = (SimDisk::new(1), path("topics/orders/0/epochs"));
+    let mut node = Node::warm(&disk, LOGS);
+    let outdated = disk.content(&epochs);
+    node.logs[0].assign_epoch(5, 2);
+    flush(&mut node.logs[0]).unwrap();
+    node.commit([0], 1);
+    drop(node);
+    disk.power_loss();
+    disk.overwrite(&epochs, &outdated);
+    let log = start(&disk, true).0.remove(0).unwrap();
+    assert_eq!((log.epochs().latest(), log.log_end_offset()), (Some(5), 3));
+}
