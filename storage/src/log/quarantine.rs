@@ -46,7 +46,11 @@ fn add_locked<D: Disk>(
 ) -> Range<Offset> {
     let mut ranges = Vec::clone(&shared.quarantine.load());
     let merged = merge(&mut ranges, range);
+    // Recovery takes the file for proof that these records were durable.
+    let is_never_durable =
+        shared.is_fenced() && merged.start >= shared.flushed.load(Ordering::Acquire);
     if !state_files.deleted
+        && !is_never_durable
         && let Err(error) = write(shared, &ranges)
     {
         tracing::warn!(%error, "cannot save the list of corrupt offsets");
