@@ -425,10 +425,7 @@ impl<D: Disk> Segment<D> {
                 indexed = at.position;
             }
         }
-        // The headers can be readable although the records between them are not.
-        if walk.failed_read_ahead().is_some()
-            || (at.position, at.offset, at.chain) != (until.position, until.offset, until.chain)
-        {
+        if (at.position, at.offset, at.chain) != (until.position, until.offset, until.chain) {
             // Entries that were computed from a damaged header would confirm it.
             entries.truncate(trusted);
             self.needs_survey.store(true, Ordering::Relaxed);
@@ -449,7 +446,7 @@ impl<D: Disk> Segment<D> {
         let mut at = older.last().copied().unwrap_or_else(|| first_entry(self.base, self.salt));
         let mut walk = Walk::new(self.file().ok()?, at.position, until.position, true);
         while walk.step(&mut at).ok()? {}
-        (at == until && walk.failed_read_ahead().is_none()).then(|| older.to_vec())
+        (at == until).then(|| older.to_vec())
     }
 
     /// Allocates the file up to `end`, so that a write below it cannot fail because of a full disk.

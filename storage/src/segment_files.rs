@@ -11,6 +11,7 @@
 use std::{
     collections::VecDeque,
     fmt,
+    ops::Range,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -52,6 +53,8 @@ struct OpenFiles {
     clock: Mutex<Clock>,
     /// See [`SegmentFiles::set_time`].
     now_ms: AtomicU64,
+    /// Each [`FailedRead`] holds a clone.
+    failed_reads: Arc<()>,
 }
 
 /// Most holders that are asked to close their file each time a file is opened. It bounds the work
@@ -78,10 +81,16 @@ impl<D: Disk> SegmentFiles<D> {
             count: AtomicUsize::new(0),
             clock: Mutex::default(),
             now_ms: AtomicU64::new(0),
+            failed_reads: Arc::default(),
         };
         let (directories, incarnation_min) = (Arc::default(), Arc::default());
         let (indexes, write_cache) = (Arc::default(), Arc::default());
         Self { disk, open: Arc::new(open), directories, indexes, write_cache, incarnation_min }
+    }
+
+    /// Whether any open file has a [`FailedRead`], so that a healthy disk costs no search for one.
+    pub(crate) fn has_failed_reads(&self) -> bool {
+        Arc::strong_count(&self.open.failed_reads) > 1
     }
 
     /// Lets logs cache batches in `memory`. Without it, every append is written at once.
@@ -181,7 +190,18 @@ pub(crate) struct OpenTicket {
     open: Arc<OpenFiles>,
 }
 
+/// Bytes of a file among which some were unreadable, and which have not been examined since.
+#[derive(Debug)]
+pub(crate) struct FailedRead {
+    pub bytes: Range<u64>,
+    _counted: Arc<()>,
+}
+
 impl OpenTicket {
+    pub(crate) fn failed_read(&self, bytes: Range<u64>) -> FailedRead {
+        FailedRead { bytes, _counted: Arc::clone(&self.open.failed_reads) }
+    }
+
     /// The time that [`SegmentFiles::set_time`] was last given.
     pub(crate) fn now_ms(&self) -> u64 {
         self.open.now_ms.load(Ordering::Relaxed)

@@ -1,4 +1,4 @@
-//! Keeps the damage that `/health/ready` lists up to date.
+//! Follows up on read errors, and keeps the damage that `/health/ready` lists up to date.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,11 +15,21 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
     let watching = async {
         loop {
+            examine_failed_reads(&node).await;
             refresh(&node).await;
             sleep(INTERVAL).await;
         }
     };
     shutdown.or_stop(watching).await;
+}
+
+async fn examine_failed_reads(node: &Node) {
+    for view in long_scan(node.partitions.count(), || node.partitions.with_failed_reads()) {
+        let examining = node.cold_reads.run(move || view.reader.examine_failed_reads());
+        if let Ok(Err(error)) = examining.await {
+            tracing::warn!(%error, "cannot examine a log after a read error; the scrubber will");
+        }
+    }
 }
 
 async fn refresh(node: &Node) {

@@ -63,6 +63,15 @@ impl PartitionRegistry {
         self.views.write().unwrap_or_else(PoisonError::into_inner).remove(&id)
     }
 
+    /// The logs with read errors that have yet to be examined, in order.
+    pub(crate) fn with_failed_reads(&self) -> Vec<Arc<PartitionView>> {
+        let views = self.views.read().unwrap_or_else(PoisonError::into_inner);
+        let mut found: Vec<_> =
+            views.values().filter(|it| it.reader.has_failed_reads()).cloned().collect();
+        found.sort_unstable_by_key(|view| view.id);
+        found
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.views.read().unwrap_or_else(PoisonError::into_inner).len()
     }

@@ -7,7 +7,7 @@ use std::{
     io,
     ops::Range,
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crate::{
     checked::Checked,
     disk::{BatchStart, Disk, DiskError, DiskFile, Verifier, pages},
-    segment_files::OpenTicket,
+    segment_files::{FailedRead, OpenTicket},
     walk::{Walk, WalkError},
 };
 
@@ -38,6 +38,7 @@ pub(crate) struct OpenFile<D: Disk> {
     ticket: OpenTicket,
     /// The first error that showed bytes of the file to be unreadable.
     read_error: OnceLock<String>,
+    failed_read: Mutex<Option<FailedRead>>,
 }
 
 impl<D: Disk> OpenFile<D> {
@@ -49,6 +50,7 @@ impl<D: Disk> OpenFile<D> {
             append_period,
             ticket,
             read_error: OnceLock::new(),
+            failed_read: Mutex::default(),
         }
     }
 
@@ -86,7 +88,19 @@ impl<D: Disk> OpenFile<D> {
     /// Reads bytes into memory, so that a read error is an error and not a signal.
     pub(crate) fn load(&self, range: Range<u64>) -> Result<(), DiskError> {
         self.before_read(&range);
-        self.file.populate_read(range).inspect_err(|error| self.note(error))
+        let loaded = self.file.populate_read(range.clone()).inspect_err(|error| self.note(error));
+        if loaded.as_ref().is_err_and(DiskError::is_unreadable) {
+            let mut failed = self.failed_read();
+            let bytes =
+                &mut failed.get_or_insert_with(|| self.ticket.failed_read(range.clone())).bytes;
+            *bytes = bytes.start.min(range.start)..bytes.end.max(range.end);
+        }
+        loaded
+    }
+
+    /// Every reader records its failures here, also one that has not needed the unreadable bytes.
+    pub(crate) fn failed_read(&self) -> MutexGuard<'_, Option<FailedRead>> {
+        self.failed_read.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// See [`DiskFile::read_stored`], which uses the page cache on some file systems. The result

@@ -164,6 +164,40 @@ impl<D: Disk> LogReader<D> {
         Ok(older)
     }
 
+    /// Whether a read has met unreadable bytes, and yet no damage is known.
+    #[doc(hidden)]
+    pub fn has_failed_reads(&self) -> bool {
+        let has_failed = |segment: &Arc<Segment<D>>| {
+            segment.open_file().is_some_and(|file| file.failed_read().is_some())
+        };
+        self.shared.files.has_failed_reads()
+            && self.damaged_from().is_none()
+            && self.shared.segments.load().iter().any(has_failed)
+    }
+
+    /// Quarantines the first live batches that a failed read has hit, whichever reader made it. May block.
+    #[doc(hidden)]
+    pub fn examine_failed_reads(&self) -> Result<(), DiskError> {
+        for segment in self.shared.segments.load_full().iter() {
+            let Some(file) = segment.open_file().filter(|_| self.damaged_from().is_none()) else {
+                continue;
+            };
+            let Some(failed) = file.failed_read().take() else { continue };
+            let (older, start) = (self.older_index(segment)?, self.log_start_offset());
+            let is_before =
+                |it: &IndexEntry| it.position <= failed.bytes.start || it.offset <= start;
+            self.find_unreadable(
+                segment,
+                &file,
+                segment.floor_in(&older, is_before),
+                failed.bytes.end,
+            )?;
+            // The examination has failed on the same bytes.
+            file.failed_read().take();
+        }
+        Ok(())
+    }
+
     /// Quarantines the first damage between `floor` and the position `until`. A read has met
     /// unreadable bytes there without needing them, and their repair should not wait for the
     /// scrubber. Reading a bad sector can take seconds, so a log with known damage is left alone.

@@ -7,7 +7,8 @@ use std::{
 
 use tidemark_protocol::{Offset, batch::Compression};
 use tidemark_storage::{
-    Cleanup, Disk, Log, LogConfig, ReadError, RealDisk, Residency, testing::SimDisk,
+    Cleanup, Disk, Log, LogConfig, ReadError, RealDisk, Residency,
+    testing::{Faults, SimDisk},
 };
 
 use super::model::{Model, Place, all, batch, flush, small_config};
@@ -184,7 +185,7 @@ fn the_scrubber_finds_an_open_file_that_was_deleted_and_the_next_start_remembers
 }
 
 #[test]
-fn the_rebuild_of_an_index_quarantines_the_bad_sectors_between_its_headers() {
+fn bad_sectors_that_the_rebuild_of_an_index_has_passed_over_are_quarantined() {
     let place = Place::prepare(SimDisk::new(1), Path::new("/"));
     let (log, model) = filled(&place);
     let (checkpoint, size) = (log.close().unwrap(), model.batches[0].bytes.len() as u64);
@@ -193,5 +194,27 @@ fn the_rebuild_of_an_index_quarantines_the_bad_sectors_between_its_headers() {
     place.disk.evict();
     let (log, _) = place.open(&config(), Some(checkpoint)).unwrap();
     assert_eq!(model.check_read(&log.reader(), 55, END, 1), 56);
+    assert!(log.reader().has_failed_reads());
+    log.reader().examine_failed_reads().unwrap();
     assert_eq!(log.damaged_from(), Some(1));
+}
+
+#[test]
+fn records_whose_fsync_has_failed_do_not_make_a_log_incomplete() {
+    let mut times_lost = 0;
+    for seed in 0..8 {
+        let place = Place::prepare(SimDisk::new(seed), Path::new("/"));
+        let (mut log, _) = filled(&place);
+        let checkpoint = log.checkpoint();
+        log.append(&[batch(Compression::None, 1, &[vec![7; 450]])], 1, 1000).unwrap();
+        place.disk.set_faults(Faults { failing_syncs: 1, ..Faults::default() });
+        flush(&mut log).unwrap_err();
+        place.disk.evict();
+        times_lost += u32::from(log.reader().read(END, END + 1, 1, Residency::Any).is_err());
+        drop(log);
+        place.disk.crash();
+        let (log, _) = place.open(&config(), Some(checkpoint)).unwrap();
+        assert_eq!(log.damaged_from(), None, "seed {seed}");
+    }
+    assert!(times_lost > 0, "the page cache has always kept the batch");
 }
