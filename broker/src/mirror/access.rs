@@ -204,6 +204,9 @@ pub(super) async fn copy(
     let is_first = image.copied_access(mirror).is_none()
         && source.rules.iter().any(|it| it.permission == Permission::Allow);
     let records_fences = image.has_mirror_history() && !is_first;
+    if !plan.changes.is_empty() && !is_first {
+        client.confirm_brokers().await?;
+    }
     for some in plan.changes.chunks(CHANGES_MAX) {
         let (mirror, changes) = (mirror.to_owned(), some.to_vec());
         let change = if records_fences {

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::{
     connection::{Connection, PIPELINED_MAX, error_name},
+    leaders::{Assumed, Silence},
     lock,
     pace::{Pace, metadata_lifetime},
     source::Source,
@@ -133,6 +134,21 @@ impl Client {
         (self.cluster, self.metadata_bytes) = (Arc::new(cluster), bytes);
         self.share(Arc::clone(&self.cluster), address, self.metadata_lifetime());
         Ok(())
+    }
+
+    /// Fails if one of the brokers that this client may have read from has left its cluster. It precedes
+    /// each change of something that was copied before, which an outdated answer would undo.
+    pub(super) async fn confirm_brokers(&mut self) -> Result<(), String> {
+        let assumed =
+            Assumed { origin: &self.origin, cluster: &self.cluster, partitions: Vec::new() };
+        let confirmed = assumed.confirm(&self.node, Silence::IsIgnored).await;
+        if confirmed.is_err() {
+            self.turn += 1;
+            self.pace
+                .iter_mut()
+                .for_each(|pace| *pace = Pace { is_outdated: true, ..Pace::default() });
+        }
+        confirmed
     }
 
     /// Learns the source's brokers for the other clients here, unless they do that themselves.

@@ -5,6 +5,9 @@
 //! a log ends, by stopping its copy or by promoting it, every listed broker must confirm the list of
 //! brokers and the leader epochs. Silence confirms nothing. A dead broker blocks this only until it is
 //! fenced, because it then leaves the list.
+//!
+//! A change of settings or access must not wait for a silent broker, because the old value can lose
+//! records too. It is held back only if a broker contradicts the list.
 
 use std::sync::Arc;
 
@@ -14,7 +17,7 @@ use tidemark_mirror::kafka::{Metadata, SourceCluster, Wanted};
 use super::client::Origin;
 use crate::node::Node;
 
-/// Each response lists all partitions of the source.
+/// A response may list all partitions of the source.
 const REQUESTS_IN_FLIGHT: usize = 4;
 
 /// What a mirror is about to rely on.
@@ -24,18 +27,29 @@ pub(super) struct Assumed<'a> {
     pub(super) partitions: Vec<&'a Wanted>,
 }
 
+/// What it means if a broker does not respond.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Silence {
+    Objects,
+    IsIgnored,
+}
+
 impl Assumed<'_> {
     /// The error says which broker has not confirmed it.
-    pub(super) async fn confirm(&self, node: &Arc<Node>) -> Result<(), String> {
+    pub(super) async fn confirm(&self, node: &Arc<Node>, silence: Silence) -> Result<(), String> {
         let requests: Vec<_> =
-            self.cluster.brokers.keys().map(|id| self.ask(node, *id).boxed()).collect();
+            self.cluster.brokers.keys().map(|id| self.ask(node, *id, silence).boxed()).collect();
         stream::iter(requests).buffered(REQUESTS_IN_FLIGHT).try_collect().await
     }
 
-    async fn ask(&self, node: &Arc<Node>, broker: i32) -> Result<(), String> {
+    async fn ask(&self, node: &Arc<Node>, broker: i32, silence: Silence) -> Result<(), String> {
         let address = &self.cluster.brokers[&broker];
-        let asking = async { self.origin.connect(node, address).await?.call(Metadata::ALL).await };
-        let objection = asking.await.map_or_else(Some, |known| self.objection(&known));
+        let call = if self.partitions.is_empty() { Metadata::BROKERS } else { Metadata::ALL };
+        let asking = async { self.origin.connect(node, address).await?.call(call).await };
+        let objection = match asking.await {
+            Ok(known) => self.objection(&known),
+            Err(why) => (silence == Silence::Objects).then_some(why),
+        };
         objection.map_or(Ok(()), |why| {
             Err(format!("broker {broker} of the source does not confirm its metadata: {why}"))
         })

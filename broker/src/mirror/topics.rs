@@ -233,6 +233,9 @@ pub(super) async fn follow(
             Err(failure) => findings.problems.push(failure.message),
         }
     }
+    if !changes.is_empty() && image.topics_of_mirror(mirror).next().is_some() {
+        client.confirm_brokers().await?;
+    }
     let submitted = stream::iter(changes).map(|change| mirrors.submit(change));
     let outcomes: Vec<_> = submitted.buffered(CHANGES_IN_FLIGHT).collect().await;
     findings.problems.extend(outcomes.into_iter().filter_map(|it| Some(it.err()?.message)));

@@ -33,6 +33,10 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     let is_copied = image.would_copy_defaults(round.name, round.config);
     let ours = image.topic_defaults().set_in(DefaultSource::Mirror);
     if is_copied && round.mode != Mode::Check && *ours != *theirs {
+        if let Err(why) = round.client.confirm_brokers().await {
+            memory.read = None;
+            return Err(why.into());
+        }
         let change =
             ChangeTopicDefaults::Copy { mirror: round.name.to_owned(), defaults: theirs.clone() };
         let submission = Submission::ChangeTopicDefaults(change.clone());

@@ -61,7 +61,8 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
             some_of(kept)
         ));
     }
-    if round.mode != Mode::Check {
+    if round.mode != Mode::Check && !changes.is_empty() {
+        round.client.confirm_brokers().await.inspect_err(|_| *memory = Memory::default())?;
         for some in changes.chunks(CHANGES_MAX / Mechanism::ALL.len()) {
             let change =
                 ChangeMirror::Users { mirror: round.name.to_owned(), users: some.to_vec() };
