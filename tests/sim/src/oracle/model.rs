@@ -392,6 +392,10 @@ impl Model {
             replica.damaged += marks.iter().filter(|mark| mark.is_none()).count();
             replica.marks.extend(marks);
         }
+        if seen.led.is_some() && seen.log_start_offset > self.committed_end(key.1) {
+            // Retention has deleted records in the step in which they were committed.
+            commit_immutable::advance(self, key, seen)?;
+        }
         let replica = self.replicas.get_mut(&key).expect("it was inserted or found above");
         replica.begin_at(seen.log_start_offset);
         Ok(())
@@ -429,11 +433,6 @@ impl Model {
             // What an earlier process has left stays, if this one has flushed all its records.
             self.unflushed.extend(unflushed.filter(|(_, offsets)| !offsets.is_empty()));
         }
-    }
-
-    /// Whether a failed flush of an earlier process has left records of this replica unflushed.
-    pub fn has_lost_unflushed(&self, key: ReplicaKey) -> bool {
-        self.unflushed.get(&key).is_some_and(|offsets| !offsets.is_empty())
     }
 
     /// Checks that a log's unreadable records are justified, either by a damaged disk or by a

@@ -56,13 +56,13 @@ impl World {
         (0..TEARS).try_for_each(|_| self.check_crash_image(id, &held, true))
     }
 
-    /// Whether a replica's log must open without damage. One that has lost quarantined records after a
-    /// failed fsync counts as incomplete until it has caught up, although they were never flushed.
+    /// Whether a replica's log must open without damage. A damaged journal also marks the directories of
+    /// former replicas as incomplete, and a move may bring such a one back into use.
     pub(super) fn expects_intact(&self, id: NodeId, partition: TopicPartition) -> bool {
         let is_marked = |dir: PathBuf| {
             self.nodes[&id].disk.files().iter().any(|it| it.0 == dir.join("incomplete"))
         };
-        let is_excused = self.model.has_lost_unflushed((id, partition))
+        let is_excused = self.scripts.former_replicas.contains(&(id, partition))
             && self.log_dir(partition).is_some_and(is_marked);
         self.model.expects_intact((id, partition)) && !is_excused
     }

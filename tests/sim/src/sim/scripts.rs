@@ -29,7 +29,7 @@ use super::{
     trace::Who,
     world::World,
 };
-use crate::oracle::Violation;
+use crate::oracle::{ReplicaKey, Violation};
 
 const POLL_INTERVAL_US: Micros = 100 * MS;
 /// How long a script waits for a precondition that the cluster does not guarantee. It gives up
@@ -44,6 +44,8 @@ pub(super) struct Scripts {
     /// Nodes that must stay down until the script starts them.
     pub(super) held_down: BTreeSet<NodeId>,
     damaged: Option<Damaged>,
+    /// What was not assigned to a node when all its logs were damaged, or by their repair.
+    pub(super) former_replicas: BTreeSet<ReplicaKey>,
     /// While the random faults are suspended: the shape's `push_bytes` and `stalls_per_mille`.
     suspended: Option<(usize, u64)>,
 }

@@ -101,7 +101,10 @@ impl World {
             DamageScope::Nothing | DamageScope::Metadata => Vec::new(),
             DamageScope::Partition(partition) => vec![partition],
             DamageScope::AllPartitions | DamageScope::Everything => {
-                [self.model.kept_by(id), self.replicas_on(id)].concat()
+                let assigned = self.replicas_on(id);
+                let others = self.partitions().into_iter().filter(|it| !assigned.contains(it));
+                self.scripts.former_replicas.extend(others.map(|it| (id, it)));
+                [self.model.kept_by(id), assigned].concat()
             }
         };
         for partition in partitions {
@@ -138,6 +141,7 @@ impl World {
         let assigned = self.model.metadata.partition(partition);
         let Some(assigned) = assigned.filter(|it| it.replicas.contains(&id)) else {
             if !process.broker.holds(partition) {
+                self.scripts.former_replicas.insert((id, partition));
                 self.model.removed((id, partition));
                 self.model.forget_damage((id, partition));
             }
