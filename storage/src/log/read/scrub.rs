@@ -95,7 +95,7 @@ impl<D: Disk> LogReader<D> {
                 Next::Cut(more) if stored.at.offset <= offset && !is_short => {
                     until = more.max(end.min(until + read_bytes));
                 }
-                Next::Cut(_) if stored.at.offset <= offset => break (stored, read_bytes),
+                Next::Cut(_) if is_short => break (stored, read_bytes),
                 Next::Damage => break (stored, read_bytes),
                 Next::End | Next::Cut(_) => {
                     quarantine::is_stored(&self.shared, &(offset..stored.at.offset));

@@ -218,3 +218,14 @@ fn records_whose_fsync_has_failed_do_not_make_a_log_incomplete() {
     }
     assert!(times_lost > 0, "the page cache has always kept the batch");
 }
+
+#[test]
+fn a_scrub_reports_a_bad_sector_in_the_step_that_meets_it() {
+    let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+    let (log, model) = filled(&place);
+    let size = model.batches[0].bytes.len() as u64;
+    place.disk.make_unreadable(&oldest(&place), 22 * size - 100..22 * size);
+    place.disk.evict();
+    drop(log.reader().scrub(0, 1 << 20));
+    assert!(log.damaged_from().is_some());
+}
