@@ -46,11 +46,7 @@ fn add_locked<D: Disk>(
 ) -> Range<Offset> {
     let mut ranges = Vec::clone(&shared.quarantine.load());
     let merged = merge(&mut ranges, range);
-    // Recovery takes the file for proof that these records were durable.
-    let is_never_durable =
-        shared.is_fenced() && merged.start >= shared.flushed.load(Ordering::Acquire);
     if !state_files.deleted
-        && !is_never_durable
         && let Err(error) = write(shared, &ranges)
     {
         tracing::warn!(%error, "cannot save the list of corrupt offsets");
@@ -232,6 +228,10 @@ fn write<D: Disk>(shared: &Shared<D>, ranges: &[Range<Offset>]) -> Result<(), Di
     let mut all = ranges.to_vec();
     for range in shared.only_in_memory.load().iter() {
         merge(&mut all, range.clone());
+    }
+    if shared.is_fenced() {
+        // The rest will never be durable, and recovery would take it for a lost end.
+        all = clipped(&all, &(0..shared.flushed.load(Ordering::Acquire)));
     }
     state_file::write(shared.disk(), &shared.path(QUARANTINE_FILE), Kind::Quarantine, &all)
 }
