@@ -135,6 +135,7 @@ impl LogDirs {
         // The metadata may be outdated, and with a minimum of 1 the ISR may have shrunk since.
         policy.may_be_only_copy = topic.config.min_insync_replicas < 2 || candidates.len() < 2;
         let epoch = partition.leader_epoch;
+        policy.known_epoch = epoch;
         policy.epoch_limit = match stray {
             Stray::MoveAside => {
                 (!has_peers || candidates == [self.broker_id]).then_some(EpochLimit::Current(epoch))

@@ -58,6 +58,8 @@ pub struct RebuildPolicy {
     pub may_be_only_copy: bool,
     /// Set if no other replica can be elected. The log then keeps batches that only this confirms.
     pub epoch_limit: Option<EpochLimit>,
+    /// The partition's leader epoch, according to metadata that may be outdated.
+    pub known_epoch: LeaderEpoch,
 }
 
 /// The partition's leader epoch according to the metadata. No batch can have a higher one.

@@ -30,13 +30,14 @@ impl<D: Disk> Log<D> {
         let read = || state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
         let file = plan.has_epochs.then(read).flatten().and_then(EpochHistory::from_entries);
         self.epochs = file.clone().unwrap_or_default();
-        // Such batches were not acknowledged, and a wrong epoch in one of them could win an election.
+        // No commit has relied on such batches, and a wrong epoch in one of them could win an election.
         let drops_unflushed =
             policy.has_peers && policy.is_flushed_first && policy.epoch_limit.is_none();
         let mut history = History::of(Copies {
             file,
             checkpoint: checkpoint.unwrap_or_default(),
             checkpointed: plan.log_start..plan.epochs_end,
+            known_epoch: policy.known_epoch,
             was_written: plan.has_epochs || plan.durable_end > 0,
             keeps_unflushed_from: if drops_unflushed { Offset::MAX } else { plan.durable_end },
         });

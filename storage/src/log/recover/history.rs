@@ -9,6 +9,7 @@
 //! - A header changes the history only if the checksum chain of an index confirms it, or where nothing
 //!   else can tell. If it replaces a lost history unconfirmed, [`History::is_doubtful`] says so.
 //! - Where the log is the only one that can lead, an unconfirmed epoch never exceeds the partition's.
+//!   The same holds for a log that was never flushed, and so has no history.
 
 use std::ops::Range;
 
@@ -27,6 +28,8 @@ pub(super) struct Copies {
     pub was_written: bool,
     /// From here on, batches that were never flushed are kept although the file lacks their epoch.
     pub keeps_unflushed_from: Offset,
+    /// An epoch that the partition is known to have reached.
+    pub known_epoch: LeaderEpoch,
 }
 
 /// What a history says about the epoch in a header.
@@ -49,6 +52,8 @@ pub(super) struct History {
     pub epoch_max: LeaderEpoch,
     /// Below this offset the history is complete.
     complete_end: Offset,
+    /// If the log was never flushed: the highest epoch that a header may add at any offset.
+    unflushed_epoch_max: Option<LeaderEpoch>,
     has_unconfirmed: bool,
 }
 
@@ -66,14 +71,22 @@ impl History {
         if copies.was_written {
             Self { lost_from: Some(end), ..Self::complete_below(epochs, end) }
         } else {
-            Self::complete_below(epochs, copies.keeps_unflushed_from.max(end))
+            let history = Self::complete_below(epochs, copies.keeps_unflushed_from.max(end));
+            Self { unflushed_epoch_max: Some(copies.known_epoch), ..history }
         }
     }
 
     /// A history that has the epochs of all batches below `end`.
     pub(super) fn complete_below(epochs: EpochHistory, end: Offset) -> Self {
         let epoch_max = LeaderEpoch::MAX;
-        Self { epochs, lost_from: None, epoch_max, complete_end: end, has_unconfirmed: false }
+        Self {
+            epochs,
+            lost_from: None,
+            epoch_max,
+            complete_end: end,
+            unflushed_epoch_max: None,
+            has_unconfirmed: false,
+        }
     }
 
     /// Judges the epoch of the batch whose first live record is at `offset`.
@@ -87,7 +100,9 @@ impl History {
         let is_newer = entries
             .last()
             .is_none_or(|last| last.epoch < header.leader_epoch && last.start <= offset);
-        match (is_confirmed, is_newer && offset >= self.complete_end) {
+        let may_add =
+            offset >= self.complete_end || Some(header.leader_epoch) <= self.unflushed_epoch_max;
+        match (is_confirmed, is_newer && may_add) {
             (true, _) => Verdict::Confirmed,
             (false, true) if header.leader_epoch > self.epoch_max => Verdict::Future,
             (false, true) => Verdict::Unknown,

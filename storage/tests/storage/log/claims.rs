@@ -205,6 +205,7 @@ impl Stopped {
         let (log, mut policy) =
             ((identity(), case.config.clone()), RebuildPolicy::new(case.has_peers, true));
         policy.may_be_only_copy = case.is_only_candidate;
+        policy.known_epoch = self.model.latest_epoch();
         policy.epoch_limit =
             case.is_only_candidate.then_some(EpochLimit::Current(self.model.latest_epoch()));
         match Log::open_rebuilding(&files, &self.place.dir, log, self.checkpoint.as_ref(), policy) {
@@ -389,17 +390,20 @@ fn an_index_corrects_a_history_that_became_outdated_after_the_checkpoint() {
 }
 
 #[test]
-fn a_log_that_was_never_flushed_claims_no_epoch() {
-    let case = unindexed(0, Ending::Crash(0), vec![flip(0, Field::Epoch, 3)]);
-    let case = Case { has_peers: true, is_only_candidate: false, ..case };
-    let (place, mut model) = (Place::prepare(SimDisk::new(1), Path::new("/")), Model::default());
-    let batch = batch(Compression::None, 1, &[vec![7]]);
-    place.create(&case.config).append(std::slice::from_ref(&batch), 1, 1000).unwrap();
-    model.append(&batch, 1);
-    place.disk.crash();
-    let stopped = Stopped { place, model, checkpoint: None };
-    stopped.damage(&case);
-    assert_eq!(stopped.open(&case).unwrap().epochs().latest(), None);
+fn a_log_that_was_never_flushed_keeps_only_the_epochs_that_its_partition_has_had() {
+    for (flips, claimed) in [(Vec::new(), Some(1)), (vec![flip(0, Field::Epoch, 3)], None)] {
+        let case = unindexed(0, Ending::Crash(0), flips);
+        let case = Case { has_peers: true, is_only_candidate: false, ..case };
+        let (place, mut model) =
+            (Place::prepare(SimDisk::new(1), Path::new("/")), Model::default());
+        let batch = batch(Compression::None, 1, &[vec![7]]);
+        place.create(&case.config).append(std::slice::from_ref(&batch), 1, 1000).unwrap();
+        model.append(&batch, 1);
+        place.disk.crash();
+        let stopped = Stopped { place, model, checkpoint: None };
+        stopped.damage(&case);
+        assert_eq!(stopped.open(&case).unwrap().epochs().latest(), claimed);
+    }
 }
 
 proptest! {
