@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{
     connection::{Connection, PIPELINED_MAX, error_name},
-    leaders::{Assumed, Silence},
+    leaders::{Assumed, Quorum},
     lock,
     pace::{Pace, metadata_lifetime},
     source::Source,
@@ -141,7 +141,7 @@ impl Client {
     pub(super) async fn confirm_brokers(&mut self) -> Result<(), String> {
         let assumed =
             Assumed { origin: &self.origin, cluster: &self.cluster, partitions: Vec::new() };
-        let confirmed = assumed.confirm(&self.node, Silence::IsIgnored).await;
+        let confirmed = assumed.confirm(&self.node, Quorum::Majority).await;
         if confirmed.is_err() {
             self.turn += 1;
             self.pace

@@ -6,12 +6,12 @@
 //! brokers and the leader epochs. Silence confirms nothing. A dead broker blocks this only until it is
 //! fenced, because it then leaves the list.
 //!
-//! A change of settings or access must not wait for a silent broker, because the old value can lose
-//! records too. It is held back only if a broker contradicts the list.
+//! A change of settings or access must not wait for one silent broker, because the old value can lose
+//! records too. It needs a majority, and no broker that contradicts the list.
 
 use std::sync::Arc;
 
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidemark_mirror::kafka::{Metadata, SourceCluster, Wanted};
 
 use super::client::Origin;
@@ -27,32 +27,46 @@ pub(super) struct Assumed<'a> {
     pub(super) partitions: Vec<&'a Wanted>,
 }
 
-/// What it means if a broker does not respond.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Silence {
-    Objects,
-    IsIgnored,
+/// How many of the listed brokers must respond.
+#[derive(Clone, Copy)]
+pub(super) enum Quorum {
+    All,
+    Majority,
 }
 
 impl Assumed<'_> {
     /// The error says which broker has not confirmed it.
-    pub(super) async fn confirm(&self, node: &Arc<Node>, silence: Silence) -> Result<(), String> {
-        let requests: Vec<_> =
-            self.cluster.brokers.keys().map(|id| self.ask(node, *id, silence).boxed()).collect();
-        stream::iter(requests).buffered(REQUESTS_IN_FLIGHT).try_collect().await
+    pub(super) async fn confirm(&self, node: &Arc<Node>, quorum: Quorum) -> Result<(), String> {
+        let brokers = &self.cluster.brokers;
+        let mut may_be_silent = match quorum {
+            Quorum::All => 0,
+            Quorum::Majority => brokers.len().saturating_sub(1) / 2,
+        };
+        let requests: Vec<_> = brokers.values().map(|it| self.ask(node, it).boxed()).collect();
+        let mut responses = stream::iter(requests).buffered(REQUESTS_IN_FLIGHT);
+        for broker in brokers.keys() {
+            match responses.next().await.expect("each broker is asked") {
+                Ok(None) => {}
+                Err(_) if may_be_silent > 0 => may_be_silent -= 1,
+                Ok(Some(why)) | Err(why) => {
+                    return Err(format!(
+                        "broker {broker} of the source does not confirm its metadata: {why}"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
-    async fn ask(&self, node: &Arc<Node>, broker: i32, silence: Silence) -> Result<(), String> {
-        let address = &self.cluster.brokers[&broker];
+    /// The objection of a broker, or why it has not responded.
+    async fn ask(
+        &self,
+        node: &Arc<Node>,
+        address: &(String, u16),
+    ) -> Result<Option<String>, String> {
         let call = if self.partitions.is_empty() { Metadata::BROKERS } else { Metadata::ALL };
-        let asking = async { self.origin.connect(node, address).await?.call(call).await };
-        let objection = match asking.await {
-            Ok(known) => self.objection(&known),
-            Err(why) => (silence == Silence::Objects).then_some(why),
-        };
-        objection.map_or(Ok(()), |why| {
-            Err(format!("broker {broker} of the source does not confirm its metadata: {why}"))
-        })
+        let known = self.origin.connect(node, address).await?.call(call).await?;
+        Ok(self.objection(&known))
     }
 
     fn objection(&self, known: &SourceCluster) -> Option<String> {

@@ -64,9 +64,10 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         }
     }
     report(round, memory, kept);
-    if round.mode == Mode::Check {
+    if round.mode == Mode::Check || changes.is_empty() {
         return Ok(());
     }
+    round.client.confirm_brokers().await.inspect_err(|_| *memory = Memory::default())?;
     let node = &round.mirrors.node;
     for change in changes {
         let submission = Submission::ChangeGroupSettings(change.clone());
