@@ -159,7 +159,8 @@ fn the_report_of_an_incomplete_only_copy_outlives_its_move() -> Result<()> {
         cli.done(&["topic", "create", TOPIC, "--replication-factor", "1"]);
         cli.done(&["partition", "move", TOPIC, "--to", "1", "--yes"]);
         produce(cluster, 0..12);
-        produce(cluster, 12..40);
+        // A single record, because an intact batch after the damaged one would show where the log ends.
+        produce(cluster, 12..13);
         cluster.kill(1)?;
         lose_records(cluster, 1)?;
         start(cluster, &[1])?;
