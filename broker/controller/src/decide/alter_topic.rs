@@ -1,15 +1,16 @@
 //! Changes a topic's settings atomically. Settings that affect leader eligibility take effect in
 //! the same entry.
 
-use tidemark_protocol::{Failure, messages::AlterTopicResponse};
+use tidemark_protocol::{ErrorCode, Failure, messages::AlterTopicResponse};
 
 use super::{Changes, change::Change};
 use crate::{
     command::{AlterTopic, Answer},
     image::{Image, Topic},
     leader_racks::LeaderRacks,
+    names::quote,
     record::{Decision, Record},
-    settings::{self, SettingChanges, TopicConfig},
+    settings::{self, SettingChanges, TopicConfig, TopicDurability},
 };
 
 pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Failure> {
@@ -31,6 +32,8 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     let effective = image.with_inherited((topic.id, &topic.name), &settings, &given);
     effective.check_together()?;
     image.check_tiering(topic, &effective.given)?;
+    let config = effective.config()?;
+    check_durability(topic, &config)?;
     let answer = AlterTopicResponse { settings: effective.shown() };
     let mut records = Vec::new();
     let is_changed = (&settings, &given) != (&topic.settings, &topic.given);
@@ -38,9 +41,28 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
         let (topic_id, given) = (topic.id, Some(given));
         records.push(Record::TopicSettingsChanged { topic_id, settings, given });
         let racks = LeaderRacks::of(&effective.given);
-        records.extend(partition_records(image, topic, &effective.config()?, racks));
+        records.extend(partition_records(image, topic, &config, racks));
     }
     Ok((records, Answer::TopicAltered(answer)))
+}
+
+/// Recovery and elections judge a crashed replica by the topic's current durability. With `disk`,
+/// they assume that its unflushed records were never committed, so that must not take effect while a
+/// partition depends on replicas that crashed with `memory`.
+pub(crate) fn check_durability(topic: &Topic, next: &TopicConfig) -> Result<(), Failure> {
+    if topic.config.durability == TopicDurability::Memory
+        && next.durability == TopicDurability::Disk
+        && let Some(index) =
+            topic.partitions.iter().position(|it| it.leader.is_none() && it.replicas.len() > 1)
+    {
+        let message = format!(
+            "partition {index} of topic {} has no leader, and with durability=disk its replicas \
+             could discard acknowledged records when they return; start them first",
+            quote(&topic.name)
+        );
+        return Err(Failure::new(ErrorCode::InvalidConfig, message));
+    }
+    Ok(())
 }
 
 /// The new values of settings, in canonical form. `None`: the default.

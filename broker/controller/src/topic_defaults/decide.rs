@@ -9,7 +9,7 @@ use tidemark_protocol::{
 use super::{TOPIC_DEFAULTS, TopicDefaults, own_settings_changed};
 use crate::{
     command::BrokerRun,
-    decide::alter_topic::partition_records,
+    decide::alter_topic::{check_durability, partition_records},
     image::{Image, Topic},
     mirror::is_mirrored_setting,
     names::quote,
@@ -180,6 +180,9 @@ impl Image {
             .apply_records(after.metadata_index, &self.raised_minimums(&defaults))
             .expect("each record gives an existing topic a value that it has in effect");
         after.set_topic_defaults(defaults)?;
+        for changed in after.topics_unshared(self) {
+            check_durability(self.require_topic(&changed.name)?, &changed.config)?;
+        }
         let check = |image: &Self, topic: &Topic| {
             let given = image.effective_settings(topic).given;
             settings::check_together(&given).and_then(|()| image.check_tiering(topic, &given))

@@ -1,9 +1,12 @@
 //! Elections that compare logs: after a crash of all replicas, with corrupt ones, and unclean.
 
-use tidemark_controller::election::{Choice, Comparison, ElectCompared};
+use tidemark_controller::{
+    AlterTopic, Command,
+    election::{Choice, Comparison, ElectCompared},
+};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, messages::ReplicaLog};
 
-use super::cluster::{Cluster, Restart};
+use super::cluster::{Cluster, Restart, TOPIC, settings_of};
 
 const MIN_ISR_2: (&str, &str) = ("min_insync_replicas", "2");
 
@@ -277,4 +280,20 @@ fn a_leader_is_replaced_uncleanly_only_if_a_follower_refuses_to_truncate() {
         assert_eq!((cluster.state(), cluster.partition().leader_epoch), (state.to_owned(), 1));
         assert!(cluster.has_elected_uncleanly);
     }
+}
+
+#[test]
+fn durability_is_raised_only_after_the_crashed_replicas_are_compared() {
+    let mut cluster = failed_in_turn(&[MIN_ISR_2, ("durability", "memory")]);
+    let raise = Command::AlterTopic(AlterTopic {
+        name: TOPIC.to_owned(),
+        set: settings_of(&[("durability", "disk")]),
+        unset: Vec::new(),
+        validate_only: false,
+        given: None,
+    });
+    cluster.refused(&raise, ErrorCode::InvalidConfig, "has no leader");
+    cluster.set(&[("retention_ms", "1d")]);
+    come_back(&mut cluster, &[1, 2, 3]);
+    cluster.run(&raise);
 }
