@@ -562,7 +562,7 @@ impl World {
         self.with_process(id, |process, _| process.held_until_us = until_us);
     }
 
-    fn elect(&mut self, partition: TopicPartition, to: NodeId) {
+    pub(super) fn elect(&mut self, partition: TopicPartition, to: NodeId) {
         let election = Election::Transfer { to };
         let command = ElectLeaders { election, partitions: Some(vec![partition]) };
         self.submit(Command::ElectLeaders(command));

@@ -158,11 +158,31 @@ impl World {
         self.restart_with(id, own.clone());
         self.backup().stray = Some((id, own));
         let until_us = self.core.now_us() + self.core.draw(2 * SECOND, 10 * SECOND);
+        while self.shape.nodes.len() > 1 && self.core.now_us() + 300 * MS < until_us {
+            self.run_audited(self.core.now_us() + 300 * MS)?;
+            self.lead_before_first_offload(id);
+        }
         self.run_audited(until_us)?;
         self.core.note(Who::Node(id), "gets the shared store", [0, 0], String::new);
         self.restart_with(id, shared);
         self.backup().stray = None;
         Ok(())
+    }
+
+    /// Transfers the partitions without offloaded records to a node. The restart has taken its
+    /// leaderships, and only a leader of such a partition can mistake an empty store for the bucket.
+    fn lead_before_first_offload(&mut self, node: NodeId) {
+        if !self.admin.is_idle() {
+            return;
+        }
+        for id in self.copied_partitions() {
+            let image = &self.model.metadata.image;
+            let partition = image.partition(id).expect("it was just listed");
+            let can_take_over = partition.leader != Some(node) && partition.isr.contains(&node);
+            if can_take_over && image.tiering(id).floor == 0 {
+                self.elect(id, node);
+            }
+        }
     }
 
     fn restart_with(&mut self, id: NodeId, store: SimStore) {
