@@ -25,7 +25,14 @@ struct Uncommitted {
     /// still arrive.
     since_ms: TimestampMs,
     /// How often an object with each base offset has been uploaded since then.
-    counts: BTreeMap<(Sender, Offset), u32>,
+    counts: BTreeMap<(Sender, Offset), Count>,
+}
+
+#[derive(Debug)]
+struct Count {
+    uploads: u32,
+    /// The metadata index when the last of them arrived.
+    metadata_index: u64,
 }
 
 impl Uploads {
@@ -38,16 +45,18 @@ impl Uploads {
         let Some((id, base)) = partition_of(name).zip(base_of(name)) else { return Ok(()) };
         let Uncommitted { since_ms, counts } = self.0.entry(id).or_default();
         let node = sender.0;
-        // A broker whose disk is nearly full cancels uploads that keep deleted files open.
-        if model.metadata.image.short_of_space().contains(&node)
-            || model.damaged.contains(&(node, id))
-            || sent_ms < *since_ms
-        {
+        if model.damaged.contains(&(node, id)) || sent_ms < *since_ms {
             return Ok(());
         }
-        let count = counts.entry((sender, base)).or_default();
-        *count += 1;
-        require(*count <= UPLOADS_MAX, "B20", || {
+        let metadata_index = model.metadata.image.metadata_index();
+        let last = counts.entry((sender, base)).or_insert(Count { uploads: 0, metadata_index });
+        // A broker whose disk is nearly full cancels uploads that keep deleted files open. This
+        // upload then counts in place of the previous one.
+        let mut images = model.metadata.images.range(last.metadata_index..);
+        let was_short = images.any(|(_, image)| image.short_of_space().contains(&node));
+        let count = last.uploads + u32::from(!was_short);
+        *last = Count { uploads: count, metadata_index };
+        require(count <= UPLOADS_MAX, "B20", || {
             format!(
                 "node {node} has uploaded offset {base} of {id} {count} times, and committed none"
             )
