@@ -17,7 +17,10 @@ impl World {
     ) -> Result<(), RunError> {
         let ends = self.ends_of_groups(source, cut_ms)?;
         let backup = self.backup.as_ref().expect("the run has a bucket");
-        let end_of = |id| restored.iter().find(|it| it.source == id).map(|it| it.offsets.end);
+        let end_of = |id| {
+            let output = restored.iter().find(|it| it.source == id && !it.is_beyond_history);
+            output.map(|it| it.offsets.end)
+        };
         let mut difference = None;
         for ((group, from), offset) in backup.tiers.group_offsets(&self.model, &ends) {
             let Some(target) = restored.iter().find(|it| it.source == from) else { continue };

@@ -26,7 +26,13 @@ impl World {
         self.await_goal(("S32", RESUME_US), |it| kept.iter().find_map(|kept| it.unresumed(*kept)))?;
         for &(id, end) in kept {
             let offsets = self.backup().tiers.deleted(id).min(end)..end;
-            self.read_back(&Restored { source: id, id, offsets, gaps: Vec::new() })?;
+            self.read_back(&Restored {
+                source: id,
+                id,
+                offsets,
+                gaps: Vec::new(),
+                is_beyond_history: false,
+            })?;
         }
         self.core.figures.check("backups after a forced recovery");
         Ok(())

@@ -44,6 +44,8 @@ pub(super) struct Restored {
     pub(super) offsets: Range<Offset>,
     /// Records that were deleted before they were copied.
     pub(super) gaps: Vec<Range<Offset>>,
+    /// The partition is compacted, and the restore reports that its state of that time is gone.
+    pub(super) is_beyond_history: bool,
 }
 
 /// The time to restore to, and the time of the cut.
@@ -240,7 +242,12 @@ impl World {
                 format!("{from} would be restored with {offsets:?}; the bucket has {copied:?}")
             })?;
         }
-        Ok(Restored { source: from, id, offsets, gaps: gaps(&backup.entries(&plan)?) })
+        let topic = self.model.metadata.image.topic_by_id(from.topic_id);
+        let is_beyond_history = topic.is_some_and(|it| it.config.cleanup_policy.compact)
+            && plan.history_ms.is_some()
+            && plan.complete_ms.is_none();
+        let gaps = gaps(&backup.entries(&plan)?);
+        Ok(Restored { source: from, id, offsets, gaps, is_beyond_history })
     }
 
     pub(super) fn has_retention(&mut self, id: TopicPartition) -> bool {
@@ -250,7 +257,7 @@ impl World {
 
     /// Compares what a `read_committed` consumer gets with what was committed in the source.
     pub(super) fn read_back(&mut self, restored: &Restored) -> Result<(), RunError> {
-        let Restored { source, id: partition, offsets, gaps } = restored.clone();
+        let Restored { source, id: partition, offsets, gaps, .. } = restored.clone();
         let (mut start, mut offset, mut records) =
             (offsets.start, offsets.start, Vec::<Record>::new());
         let has_retention = self.has_retention(partition);
