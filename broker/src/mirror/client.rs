@@ -137,7 +137,7 @@ impl Client {
     }
 
     /// Fails if one of the brokers that this client may have read from has left its cluster. It precedes
-    /// each change of something that was copied before, which an outdated answer would undo.
+    /// each change of copied settings, ACLs or users, which an outdated answer would undo.
     pub(super) async fn confirm_brokers(&mut self) -> Result<(), String> {
         let assumed =
             Assumed { origin: &self.origin, cluster: &self.cluster, partitions: Vec::new() };

@@ -1,9 +1,9 @@
 //! Confirms that the source's metadata is current.
 //!
 //! A broker that is cut off from its cluster still describes that cluster as it last knew it, and still
-//! serves the logs that it led, which lack the newest records. So before a mirror acts for good on where
-//! a log ends, by stopping its copy or by promoting it, every listed broker must confirm the list of
-//! brokers and the leader epochs. Silence confirms nothing. A dead broker blocks this only until it is
+//! serves the logs that it led, which lack the newest records. So before a mirror stops or promotes a
+//! copy because of where the source's log ends, every listed broker must confirm the list of
+//! brokers and the leader epochs. A dead broker blocks this only until it is
 //! fenced, because it then leaves the list.
 //!
 //! A change of settings or access must not wait for one silent broker, because the old value can lose

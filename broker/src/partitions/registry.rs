@@ -34,7 +34,7 @@ struct NotOpen {
 }
 
 impl PartitionRegistry {
-    /// An empty register with the loss reports and the checkpoints of the last process. The metadata at
+    /// An empty registry with the loss reports and the checkpoints of the last process. The metadata at
     /// hand may be too old to name those logs.
     pub(crate) fn load(
         data_dir: &DataDir<Disk>,
