@@ -228,6 +228,12 @@ impl SimDisk {
         state.image.file_at(path).map_or(Vec::new(), |inode| state.image.failed_reads(inode))
     }
 
+    /// Whether there are [`Self::failed_reads`].
+    #[doc(hidden)]
+    pub fn has_failed_read(&self, path: &Path) -> bool {
+        !self.failed_reads(path).is_empty()
+    }
+
     /// The content of a file, including its unreadable bytes. It is empty if there is no such file.
     #[doc(hidden)]
     pub fn content(&self, path: &Path) -> Vec<u8> {
