@@ -24,6 +24,8 @@ pub(crate) const DEFERRED_FILE: &str = "journal-entries";
 pub(crate) const INCOMPLETE_FILE: &str = "incomplete";
 /// An empty file: the log has not been opened since its checkpoint was lost.
 pub(crate) const LOST_CHECKPOINT_FILE: &str = "checkpoint-lost";
+/// An empty file: batches may have been committed before their flush.
+pub(crate) const UNFLUSHED_COMMITS_FILE: &str = "unflushed-commits";
 /// What `epochs` is renamed to when the deletion of the log begins.
 pub(crate) const DELETED_FILE: &str = "deleted";
 /// The directory for batches that recovery found after the end of the log.

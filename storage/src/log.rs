@@ -26,6 +26,7 @@ mod retention;
 mod start;
 mod summary;
 mod truncate;
+mod unflushed_commits;
 mod write_cache;
 
 use std::{
@@ -202,6 +203,7 @@ pub struct Log<D: Disk> {
     /// The number of changes of `epochs` so far, and of those that are on disk.
     epochs_version: u64,
     epochs_saved: u64,
+    unflushed_commits: unflushed_commits::UnflushedCommits,
     /// Where the synced part ends.
     recovery_point: Option<RecoveryPoint>,
     truncations: Truncations,
@@ -277,6 +279,7 @@ impl<D: Disk> Log<D> {
             meta_written: false,
             meta_durable: false,
             dir_exists: false,
+            unflushed_commits: unflushed_commits::UnflushedCommits::default(),
             tail: None,
             dirty: Vec::new(),
             entries: journaled::Entries::default(),

@@ -176,6 +176,7 @@ impl<D: Disk> Log<D> {
         now_ms: u64,
     ) -> Result<(), AppendError> {
         let file = self.tail_for(bytes, next_offset, now_ms)?;
+        self.mark_unflushed_commits()?;
         let tail = self.tail.as_ref().expect("`tail_for` leaves a tail");
         let (segment, start) = (Arc::clone(&tail.segment), tail.at.position);
         segment.allocate(&file, start + bytes)?;

@@ -308,6 +308,7 @@ impl<D: Disk> Log<D> {
         (self.meta_written, self.meta_durable) = (true, true);
         self.names_synced = self.names_synced.max(done.names_created);
         self.epochs_saved = self.epochs_saved.max(done.epochs_version.unwrap_or(0));
+        self.unmark_unflushed_commits();
         if done.truncations != self.truncations.count() {
             // The log was truncated during the flush. What is left of the flushed range is flushed
             // again.

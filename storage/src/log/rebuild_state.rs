@@ -52,7 +52,8 @@ use crate::{
 pub struct RebuildPolicy {
     /// Other replicas have the acknowledged records.
     pub has_peers: bool,
-    /// Records are acknowledged only after their flush.
+    /// Records are now committed only after their flush. The log records whether that was so when it
+    /// was written, unless an earlier release wrote it.
     pub is_flushed_first: bool,
     /// Its peers may lack records that it has acknowledged.
     pub may_be_only_copy: bool,

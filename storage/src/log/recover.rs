@@ -143,6 +143,7 @@ impl<D: Disk> Log<D> {
         }
         let mut log = Self::empty(files, dir, meta, config);
         log.dir_exists = dir_exists;
+        log.unflushed_commits.is_marked = plan.has_unflushed_commits;
         // Only a completed flush shows that the names of the directory and of `partition.meta` are
         // durable. An empty segment gets a recovery point without one.
         log.meta_written = has_meta;

@@ -46,9 +46,8 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     Ok((records, Answer::TopicAltered(answer)))
 }
 
-/// Recovery and elections judge a crashed replica by the topic's current durability. With `disk`,
-/// they assume that its unflushed records were never committed, so that must not take effect while a
-/// partition depends on replicas that crashed with `memory`.
+/// With `disk`, an election assumes that any two crashed replicas have all committed records. That must
+/// not take effect while a partition waits for replicas that crashed with `memory`.
 pub(crate) fn check_durability(topic: &Topic, next: &TopicConfig) -> Result<(), Failure> {
     if topic.config.durability == TopicDurability::Memory
         && next.durability == TopicDurability::Disk
@@ -56,8 +55,8 @@ pub(crate) fn check_durability(topic: &Topic, next: &TopicConfig) -> Result<(), 
             topic.partitions.iter().position(|it| it.leader.is_none() && it.replicas.len() > 1)
     {
         let message = format!(
-            "partition {index} of topic {} has no leader, and with durability=disk its replicas \
-             could discard acknowledged records when they return; start them first",
+            "partition {index} of topic {} has no leader, and with durability=disk a replica \
+             that lacks acknowledged records could be elected; start its replicas first",
             quote(&topic.name)
         );
         return Err(Failure::new(ErrorCode::InvalidConfig, message));

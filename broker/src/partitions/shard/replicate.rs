@@ -16,7 +16,7 @@ use tidemark_storage::{AppendError, ReadError, StorageError, disk::FileSlice};
 
 use super::{
     Shard, ShardContext, Urgency,
-    partition::{Partition, log_config, replica_settings, storage_durability},
+    partition::{Partition, log_config, replica_settings},
 };
 use crate::{
     disk::{Log, watch::DiskState},
@@ -100,7 +100,6 @@ impl Shard {
         let Assigned { config, assignment } = assigned;
         if let Some(partition) = self.partitions.get_mut(&id) {
             partition.log.set_config(log_config(&config));
-            partition.write_cached_for(storage_durability(config.durability), &mut self.context);
             partition.assign(assignment, replica_settings(&config), &mut self.context);
         }
     }
@@ -153,6 +152,7 @@ impl Partition {
         settings: Settings,
         context: &mut ShardContext,
     ) {
+        self.set_durability(settings.durability, context);
         let epoch = assignment.leader_epoch;
         let is_to_lead = assignment.leader == Some(self.replica.config().broker_id);
         if !is_to_lead {

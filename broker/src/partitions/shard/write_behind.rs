@@ -53,18 +53,14 @@ impl Partition {
         }
     }
 
-    /// Precedes a change of the topic's durability. With `memory`, cached batches would count for the
-    /// high watermark before their flush.
-    pub(super) fn write_cached_for(
+    /// Precedes an assignment. With `memory`, batches count for the high watermark before their flush.
+    pub(super) fn set_durability(
         &mut self,
         durability: StorageDurability,
         context: &mut ShardContext,
     ) {
-        let is_flushed = self.log.flushed_offset() == self.log.log_end_offset();
-        if durability == StorageDurability::Memory
-            && !is_flushed
-            && let Err(error) = self.log.write_cached()
-        {
+        let is_memory = durability == StorageDurability::Memory;
+        if let Err(error) = self.log.allow_unflushed_commits(is_memory) {
             self.failed(&format!("write to {}: {error}", self.view.name()), context);
         }
     }

@@ -30,9 +30,9 @@ impl<D: Disk> Log<D> {
         let read = || state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
         let file = plan.has_epochs.then(read).flatten().and_then(EpochHistory::from_entries);
         self.epochs = file.clone().unwrap_or_default();
+        let was_flushed_first = policy.is_flushed_first && !plan.has_unflushed_commits;
         // No commit has relied on such batches, and a wrong epoch in one of them could win an election.
-        let drops_unflushed =
-            policy.has_peers && policy.is_flushed_first && policy.epoch_limit.is_none();
+        let drops_unflushed = policy.has_peers && was_flushed_first && policy.epoch_limit.is_none();
         let mut history = History::of(Copies {
             file,
             checkpoint: checkpoint.unwrap_or_default(),

@@ -13,7 +13,7 @@ use crate::{
     error::OpenError,
     file_names::{
         EPOCHS_FILE, LOG_START_FILE, LOST_CHECKPOINT_FILE, QUARANTINE_FILE, REPLACED_FILE,
-        TRUNCATIONS_FILE,
+        TRUNCATIONS_FILE, UNFLUSHED_COMMITS_FILE,
     },
     index::{IndexEntry, IndexFile},
     log::{
@@ -54,6 +54,7 @@ pub(super) struct Plan {
     pub epochs: Vec<EpochStart>,
     pub epochs_end: Offset,
     pub has_epochs: bool,
+    pub has_unflushed_commits: bool,
     pub has_quarantine: bool,
     pub has_lost_checkpoint: bool,
     /// Temporary files that a crash left.
@@ -76,6 +77,7 @@ impl Plan {
         let has = |name: &str| names.iter().any(|entry| entry.name == name);
         let mut plan = Self {
             has_epochs: has(EPOCHS_FILE),
+            has_unflushed_commits: has(UNFLUSHED_COMMITS_FILE),
             has_quarantine: has(QUARANTINE_FILE),
             has_lost_checkpoint: has(LOST_CHECKPOINT_FILE),
             leftovers: leftovers(names),

@@ -413,6 +413,58 @@ proptest! {
     fn a_damaged_log_claims_only_what_is_true_and_keeps_what_is_intact(case in case()) {
         check(&case);
     }
+
+    #[test]
+    fn a_crash_keeps_what_may_be_committed_whatever_the_durability_is_by_then(
+        steps in prop::collection::vec(prop::sample::select(&Step::ALL[..]), 0..16),
+    ) {
+        check_commits(&steps);
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Append,
+    NewLeader,
+    Flush,
+    ToggleDurability,
+    Crash,
+}
+
+impl Step {
+    const ALL: [Self; 5] =
+        [Self::Append, Self::NewLeader, Self::Flush, Self::ToggleDurability, Self::Crash];
+}
+
+/// Each recovery finds that the topic now has `durability=disk`.
+fn check_commits(steps: &[Step]) {
+    let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+    let mut log = place.create(&small_config());
+    let (mut epoch, mut is_memory, mut committed) = (1, false, 0);
+    for step in steps.iter().chain(&[Step::Crash, Step::Flush]) {
+        match step {
+            Step::Append => {
+                log.append(&[batch(Compression::None, 1, &[vec![7]])], epoch, 1000).unwrap();
+            }
+            Step::NewLeader => epoch += 1,
+            Step::Flush => flush(&mut log).unwrap(),
+            Step::ToggleDurability => is_memory = !is_memory,
+            Step::Crash => {
+                drop(log);
+                place.disk.crash();
+                let files = SegmentFiles::new(place.disk.clone(), 2);
+                let (opened, policy) =
+                    ((identity(), small_config()), RebuildPolicy::new(true, true));
+                log = Log::open_rebuilding(&files, &place.dir, opened, None, policy).unwrap().0;
+                assert!(log.log_end_offset() >= committed, "{log:?} lacks {committed}");
+                is_memory = false;
+            }
+        }
+        log.allow_unflushed_commits(is_memory).unwrap();
+        committed =
+            committed.max(if is_memory { log.log_end_offset() } else { log.flushed_offset() });
+    }
+    assert!(!place.disk.exists(&place.dir.join("unflushed-commits")).unwrap());
 }
 
 #[test]
