@@ -205,7 +205,11 @@ pub(super) async fn copy(
         && source.rules.iter().any(|it| it.permission == Permission::Allow);
     let records_fences = image.has_mirror_history() && !is_first;
     if !plan.changes.is_empty() && !is_first {
-        client.confirm_brokers().await?;
+        let has_same = async |mut client: Client| {
+            let other = read(&mut client, &image).await?;
+            Ok(other.rules == source.rules && other.quotas == source.quotas)
+        };
+        client.confirm("ACLs and quotas", has_same).await?;
     }
     for some in plan.changes.chunks(CHANGES_MAX) {
         let (mirror, changes) = (mirror.to_owned(), some.to_vec());

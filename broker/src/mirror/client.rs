@@ -1,5 +1,7 @@
 //! A source as a whole: its metadata, and a connection to each of its brokers.
 
+mod confirm;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
@@ -15,7 +17,6 @@ use tokio::time::Instant;
 
 use super::{
     connection::{Connection, PIPELINED_MAX, error_name},
-    leaders::{Assumed, Quorum},
     lock,
     pace::{Pace, metadata_lifetime},
     source::Source,
@@ -72,6 +73,10 @@ pub(super) struct Client {
     connections: BTreeMap<(String, u16), Connection>,
     /// Which address to ask for the metadata first.
     turn: usize,
+    /// If set, it gets the requests that any broker answers.
+    only_broker: Option<i32>,
+    /// The last result of [`Self::coordinators`].
+    coordinators: Vec<i32>,
     /// Why the last metadata is not from the first address that was asked.
     pub(super) detour: Option<String>,
     known: Arc<Mutex<Option<Known>>>,
@@ -90,6 +95,8 @@ impl Client {
             cluster: Arc::default(),
             connections: BTreeMap::new(),
             turn: 0,
+            only_broker: None,
+            coordinators: Vec::new(),
             detour: None,
             known,
             pace: None,
@@ -134,21 +141,6 @@ impl Client {
         (self.cluster, self.metadata_bytes) = (Arc::new(cluster), bytes);
         self.share(Arc::clone(&self.cluster), address, self.metadata_lifetime());
         Ok(())
-    }
-
-    /// Fails if one of the brokers that this client may have read from has left its cluster. It precedes
-    /// each change of copied settings, ACLs or users, which an outdated answer would undo.
-    pub(super) async fn confirm_brokers(&mut self) -> Result<(), String> {
-        let assumed =
-            Assumed { origin: &self.origin, cluster: &self.cluster, partitions: Vec::new() };
-        let confirmed = assumed.confirm(&self.node, Quorum::Majority).await;
-        if confirmed.is_err() {
-            self.turn += 1;
-            self.pace
-                .iter_mut()
-                .for_each(|pace| *pace = Pace { is_outdated: true, ..Pace::default() });
-        }
-        confirmed
     }
 
     /// Learns the source's brokers for the other clients here, unless they do that themselves.
@@ -253,6 +245,9 @@ impl Client {
 
     /// One that is connected, if possible. The metadata may still list a broker that is down.
     pub(super) fn any_broker(&self) -> i32 {
+        if let Some(broker) = self.only_broker {
+            return broker;
+        }
         let all = || self.cluster.brokers.iter();
         let connected: Vec<_> = all().filter(|it| self.connections.contains_key(it.1)).collect();
         let brokers = if connected.is_empty() { all().collect() } else { connected };

@@ -89,13 +89,22 @@ pub(super) async fn read<K: Clone>(
     let (groups, active, problems, removed) = Default::default();
     let mut reading = Reading { number, groups, active, problems, removed };
     let (mut failed, mut bytes) = (BTreeMap::<String, BTreeSet<String>>::new(), 0);
-    for broker in client.brokers() {
+    let mut answered = BTreeSet::new();
+    for broker in client.coordinators().await? {
         let mut listed = client.call(broker, ListGroups).await?;
         listed.retain(|it| it.protocol_type != "share" && patterns.includes(&it.name));
         for some in listed.chunks(PIPELINED_MAX) {
             let calls: Vec<_> =
                 some.iter().map(|it| OffsetFetch::new(&it.name, requires_stable)).collect();
             for (group, topics) in some.iter().zip(client.call_all(broker, &calls).await?) {
+                if topics.is_ok() && !answered.insert(group.name.clone()) {
+                    client.distrust_metadata();
+                    return Err(format!(
+                        "two brokers of the source coordinate group {}; if that lasts, stop the one \
+                         that is cut off from its cluster",
+                        quote(&group.name)
+                    ));
+                }
                 match reading.add(group, topics, &keys) {
                     Ok(added) => bytes += added,
                     Err(why) => drop(failed.entry(why).or_default().insert(quote(&group.name))),

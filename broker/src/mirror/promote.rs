@@ -20,7 +20,7 @@ use super::{
     Mirrors, access,
     client::{Client, Origin, copied_partitions, source_of},
     inventory,
-    leaders::{Assumed, Quorum},
+    leaders::Assumed,
     offsets::{self, Reading},
     progress::{FINDINGS_MAX, Gathered, gather, halted, recheck, stopped, summary},
     some_of, standby, stored,
@@ -189,7 +189,7 @@ impl Promotion<'_> {
         let later = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
         let wanted = partitions.iter().map(|(.., wanted)| wanted).collect();
         let assumed = Assumed { origin: &client.origin, cluster: &cluster, partitions: wanted };
-        blockers.extend(assumed.confirm(&mirrors.node, Quorum::All).await.err());
+        blockers.extend(assumed.confirm(&mirrors.node).await.err());
         let gathered = gather(mirrors, name).await;
         blockers.extend(undrained(&partitions, (&starts, &ends, &later), &gathered));
         self.response.warnings.extend(shorter(&partitions, &starts, &gathered));

@@ -89,6 +89,12 @@ impl From<String> for Obstacle {
     }
 }
 
+impl From<Obstacle> for String {
+    fn from((Obstacle::Unavailable(why) | Obstacle::Failed(why)): Obstacle) -> Self {
+        why
+    }
+}
+
 impl From<Failure> for Obstacle {
     fn from(failure: Failure) -> Self {
         use ErrorCode::{NotAuthenticated, NotAuthorized, UnsupportedApi};
@@ -101,6 +107,17 @@ impl From<Failure> for Obstacle {
             _ => Self::Failed(failure.message),
         }
     }
+}
+
+/// The last reading of a kind of state that each of the source's brokers has in its metadata.
+trait Definition: Default + Send + Sync {
+    const STATE: State;
+
+    /// Brings it up to date.
+    fn read(&mut self, round: &mut Round<'_>) -> impl Future<Output = Result<(), Obstacle>> + Send;
+
+    /// Whether both readings lead to the same copy.
+    fn is_same(&self, other: &Self) -> bool;
 }
 
 /// One pass over some kinds of state.
@@ -131,6 +148,19 @@ impl<'a> Round<'a> {
     /// `None`: the source is Kafka, or an earlier release.
     async fn ask(&mut self, request: StateRequest) -> Result<Option<StateResponse>, Obstacle> {
         Ok(self.client.call_optional(ReadState::new(request)).await?.transpose()?)
+    }
+
+    /// Fails unless a majority of the source's brokers give what `memory` has. It is then forgotten, so
+    /// that the next round reads it again.
+    async fn confirm<D: Definition>(&mut self, memory: &mut D) -> Result<(), Obstacle> {
+        let (mirror, known) = ((self.mirrors, self.name, self.config), &*memory);
+        let has_same = async |mut client: Client| {
+            let mut other = D::default();
+            other.read(&mut Round::new(mirror, &mut client, Mode::Check, BTreeSet::new())).await?;
+            Ok(other.is_same(known))
+        };
+        let confirmed = self.client.confirm(label(D::STATE), has_same).await;
+        Ok(confirmed.inspect_err(|_| *memory = D::default())?)
     }
 
     /// The revision to name in a request.

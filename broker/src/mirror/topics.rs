@@ -200,7 +200,7 @@ pub(super) async fn follow(
     let names: Vec<_> = topics.keys().copied().cloned().collect();
     let (mut described, mut changes) = (describe(client, &names).await?, Vec::new());
     let mut failed: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
-    let mut findings = Findings::default();
+    let (mut findings, mut altered) = (Findings::default(), BTreeMap::new());
     for (name, source) in topics {
         let Some(configs) = described.remove(&**name) else { continue };
         let inherited = inherited(&image, configs.as_deref().unwrap_or_default());
@@ -220,7 +220,7 @@ pub(super) async fn follow(
             settings: settings::understood(&given),
             seed: node.tasks.random_seed(),
             validate_only: false,
-            given: Some(given),
+            given: Some(given.clone()),
             replicas: Vec::new(),
         };
         let mut follow =
@@ -229,20 +229,51 @@ pub(super) async fn follow(
         let change = ChangeMirror::Follow(follow);
         match image.has_mirror_change(&change) {
             Ok(true) => {}
+            Ok(false) if state.is_some() => {
+                altered.insert(Arc::clone(name), Alteration { given, change });
+            }
             Ok(false) => changes.push(change),
             Err(failure) => findings.problems.push(failure.message),
         }
     }
-    if !changes.is_empty() && image.topics_of_mirror(mirror).next().is_some() {
-        client.confirm_brokers().await?;
+    let confirmed = confirm(mirrors, &image, client, &altered).await;
+    if confirmed.is_ok() {
+        changes.extend(altered.into_values().map(|it| it.change));
     }
     let submitted = stream::iter(changes).map(|change| mirrors.submit(change));
     let outcomes: Vec<_> = submitted.buffered(CHANGES_IN_FLIGHT).collect().await;
+    confirmed?;
     findings.problems.extend(outcomes.into_iter().filter_map(|it| Some(it.err()?.message)));
     let failed = failed.into_iter().map(|(why, names)| format!("{}: {why}", some_of(names)));
     findings.problems.extend(failed);
     absent(client, &image, mirror).await?.report(mirror, &mut findings);
     Ok(findings)
+}
+
+/// A change of an existing copy, and the settings that it gives it.
+struct Alteration {
+    given: TopicSettings,
+    change: ChangeMirror,
+}
+
+async fn confirm(
+    mirrors: &Mirrors,
+    image: &Image,
+    client: &mut Client,
+    altered: &BTreeMap<Arc<str>, Alteration>,
+) -> Result<(), String> {
+    if altered.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<_> = altered.keys().cloned().collect();
+    let has_same = async |mut client: Client| {
+        let described = describe(&mut client, &names).await?;
+        let given = |name: &str| {
+            mirrored_settings(mirrors, image, name, described.get(name)?.as_ref().ok()?).ok()
+        };
+        Ok(altered.iter().all(|(name, it)| given(name).as_ref() == Some(&it.given)))
+    };
+    client.confirm(&format!("settings of {}", some_of(&names)), has_same).await
 }
 
 /// Records in the metadata when topics were complete, for later leaders: that an adopted topic has

@@ -19,7 +19,7 @@ use crate::{
         client::Origin,
         connection::{Connection, error_name, explain},
         fetch::converted,
-        leaders::{Assumed, Quorum},
+        leaders::Assumed,
     },
     node::Node,
 };
@@ -117,7 +117,7 @@ async fn confirm_short_logs(
     }
     let assumed = Assumed { origin, cluster: &round.cluster, partitions };
     if !short.is_empty()
-        && let Err(why) = assumed.confirm(node, Quorum::All).await
+        && let Err(why) = assumed.confirm(node).await
     {
         for outcome in short {
             *outcome = Outcome::Failed(format!("the source's log ends before the copy, but {why}"));

@@ -8,9 +8,12 @@ use tidemark_mirror::kafka::{Config, GroupConfigs, ListConfiguredGroups, Refusab
 use tidemark_protocol::messages::{StateRequest, StateResponse, TopicSettings, state_digest};
 use tokio::time::Instant;
 
-use super::{KAFKA_INTERVAL, Mode, Obstacle, Round, is_in_use, queue_store, unexpected};
+use super::{
+    Definition, KAFKA_INTERVAL, Mode, Obstacle, Round, is_in_use, queue_store, unexpected,
+};
 use crate::{
     coordinators::group_settings::find,
+    inventory::State,
     mirror::{CONTROLLER_TIMEOUT, connection::error_name, some_of},
 };
 
@@ -32,7 +35,7 @@ pub(super) struct Memory {
 }
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
-    read(round, memory).await?;
+    memory.read(round).await?;
     let (image, origin) = (round.mirrors.node.image(), format!("{:x} ", round.origin()));
     let none = TopicSettings::new();
     let is_copy =
@@ -67,7 +70,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     if round.mode == Mode::Check || changes.is_empty() {
         return Ok(());
     }
-    round.client.confirm_brokers().await.inspect_err(|_| *memory = Memory::default())?;
+    round.confirm(memory).await?;
     let node = &round.mirrors.node;
     for change in changes {
         let submission = Submission::ChangeGroupSettings(change.clone());
@@ -124,24 +127,33 @@ fn report(round: &mut Round<'_>, memory: &Memory, kept: BTreeSet<String>) {
         .extend(memory.hidden.iter().map(|why| format!("not copying all group settings: {why}")));
 }
 
-async fn read(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
-    match round.ask(StateRequest::GroupSettings { known: round.known(memory.revision) }).await? {
-        Some(StateResponse::GroupSettings { revision, groups, hidden }) => {
-            let hidden = (hidden > 0)
-                .then(|| format!("the source's user lacks `DescribeConfigs` on {hidden} groups"));
-            let (revision, groups) = (Some(revision), groups.into_iter().collect());
-            *memory = Memory { revision, groups, hidden, ..Memory::default() };
-        }
-        Some(StateResponse::Unchanged) => {}
-        Some(_) => return Err(unexpected()),
-        None => {
-            let is_recent = memory.kafka_read_at.is_some_and(|at| at.elapsed() < KAFKA_INTERVAL);
-            if !is_recent || round.mode != Mode::Follow {
-                *memory = read_kafka(round).await?;
+impl Definition for Memory {
+    const STATE: State = State::GroupSettings;
+
+    async fn read(&mut self, round: &mut Round<'_>) -> Result<(), Obstacle> {
+        match round.ask(StateRequest::GroupSettings { known: round.known(self.revision) }).await? {
+            Some(StateResponse::GroupSettings { revision, groups, hidden }) => {
+                let hidden = (hidden > 0).then(|| {
+                    format!("the source's user lacks `DescribeConfigs` on {hidden} groups")
+                });
+                let (revision, groups) = (Some(revision), groups.into_iter().collect());
+                *self = Self { revision, groups, hidden, ..Self::default() };
+            }
+            Some(StateResponse::Unchanged) => {}
+            Some(_) => return Err(unexpected()),
+            None => {
+                let is_recent = self.kafka_read_at.is_some_and(|at| at.elapsed() < KAFKA_INTERVAL);
+                if !is_recent || round.mode != Mode::Follow {
+                    *self = read_kafka(round).await?;
+                }
             }
         }
+        Ok(())
     }
-    Ok(())
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.groups == other.groups
+    }
 }
 
 async fn read_kafka(round: &mut Round<'_>) -> Result<Memory, Obstacle> {

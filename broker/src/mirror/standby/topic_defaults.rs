@@ -8,35 +8,47 @@ use tidemark_mirror::kafka::DescribeConfigs;
 use tidemark_protocol::messages::TopicSettings;
 use tokio::time::Instant;
 
-use super::{KAFKA_INTERVAL, Mode, Obstacle, Round};
-use crate::mirror::{CONTROLLER_TIMEOUT, connection::error_name, topics::source_settings};
+use super::{Definition, KAFKA_INTERVAL, Mode, Obstacle, Round};
+use crate::{
+    inventory::State,
+    mirror::{CONTROLLER_TIMEOUT, connection::error_name, topics::source_settings},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    read: Option<(Instant, Result<TopicSettings, String>)>,
+    read_at: Option<Instant>,
+    defaults: Option<Result<TopicSettings, String>>,
+}
+
+impl Definition for Memory {
+    const STATE: State = State::TopicDefaults;
+
+    async fn read(&mut self, round: &mut Round<'_>) -> Result<(), Obstacle> {
+        let is_recent = self.read_at.is_some_and(|at| at.elapsed() < KAFKA_INTERVAL);
+        if !is_recent || round.mode != Mode::Follow {
+            *self = Self { read_at: Some(Instant::now()), defaults: Some(read(round).await?) };
+        }
+        Ok(())
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.defaults == other.defaults
+    }
 }
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
-    let is_recent = |(at, _): &(Instant, _)| at.elapsed() < KAFKA_INTERVAL;
-    let (_, theirs) =
-        match memory.read.take().filter(is_recent).filter(|_| round.mode == Mode::Follow) {
-            Some(recent) => memory.read.insert(recent),
-            None => memory.read.insert((Instant::now(), read(round).await?)),
-        };
-    let theirs = match theirs {
+    memory.read(round).await?;
+    let theirs = match memory.defaults.clone().expect("they were just read") {
         Ok(theirs) => theirs,
         // `mirror check` reports that it cannot read the source's broker settings.
         Err(_) if round.mode == Mode::Check => return Ok(()),
-        Err(why) => return Err(Obstacle::Unavailable(why.clone())),
+        Err(why) => return Err(Obstacle::Unavailable(why)),
     };
     let (node, image) = (&round.mirrors.node, round.mirrors.node.image());
     let is_copied = image.would_copy_defaults(round.name, round.config);
     let ours = image.topic_defaults().set_in(DefaultSource::Mirror);
-    if is_copied && round.mode != Mode::Check && *ours != *theirs {
-        if let Err(why) = round.client.confirm_brokers().await {
-            memory.read = None;
-            return Err(why.into());
-        }
+    if is_copied && round.mode != Mode::Check && *ours != theirs {
+        round.confirm(memory).await?;
         let change =
             ChangeTopicDefaults::Copy { mirror: round.name.to_owned(), defaults: theirs.clone() };
         let submission = Submission::ChangeTopicDefaults(change.clone());

@@ -6,7 +6,7 @@ use tidemark_controller::{COPIED_USERS, ChangeMirror, access::CHANGES_MAX, names
 use tidemark_mirror::kafka::{ListUsers, Refusable};
 use tidemark_protocol::messages::{Mechanism, StateRequest, StateResponse, Verifier};
 
-use super::{Mode, Obstacle, Round, unexpected};
+use super::{Definition, Mode, Obstacle, Round, unexpected};
 use crate::{
     inventory::State,
     mirror::{inventory, some_of, source::Source},
@@ -22,7 +22,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     if !inventory::is_copied(State::Users, round.config) {
         return Ok(());
     }
-    match read(round, memory).await {
+    match memory.read(round).await {
         Err(Obstacle::Unavailable(why)) => return report_missing(round, &why).await,
         outcome => outcome?,
     }
@@ -62,7 +62,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         ));
     }
     if round.mode != Mode::Check && !changes.is_empty() {
-        round.client.confirm_brokers().await.inspect_err(|_| *memory = Memory::default())?;
+        round.confirm(memory).await?;
         for some in changes.chunks(CHANGES_MAX / Mechanism::ALL.len()) {
             let change =
                 ChangeMirror::Users { mirror: round.name.to_owned(), users: some.to_vec() };
@@ -72,25 +72,33 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     Ok(())
 }
 
-async fn read(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
-    let (node, unavailable) =
-        (&round.mirrors.node, |why: &str| Obstacle::Unavailable(why.to_owned()));
-    if !Source::read(node, &round.config.source).await?.is_verified_tls() {
-        return Err(unavailable(
-            "they need a Tidemark source, and TLS with a verified certificate",
-        ));
-    }
-    if !node.image().has_feature(&COPIED_USERS) {
-        return Err(unavailable(&format!("{COPIED_USERS}; run `tidemark cluster upgrade`")));
-    }
-    match round.ask(StateRequest::Users { known: round.known(memory.revision) }).await? {
-        Some(StateResponse::Users { revision, users }) => {
-            *memory = Memory { revision: Some(revision), users: users.into_iter().collect() };
-            Ok(())
+impl Definition for Memory {
+    const STATE: State = State::Users;
+
+    async fn read(&mut self, round: &mut Round<'_>) -> Result<(), Obstacle> {
+        let (node, unavailable) =
+            (&round.mirrors.node, |why: &str| Obstacle::Unavailable(why.to_owned()));
+        if !Source::read(node, &round.config.source).await?.is_verified_tls() {
+            return Err(unavailable(
+                "they need a Tidemark source, and TLS with a verified certificate",
+            ));
         }
-        Some(StateResponse::Unchanged) => Ok(()),
-        Some(_) => Err(unexpected()),
-        None => Err(unavailable("Kafka and earlier releases of Tidemark do not give them out")),
+        if !node.image().has_feature(&COPIED_USERS) {
+            return Err(unavailable(&format!("{COPIED_USERS}; run `tidemark cluster upgrade`")));
+        }
+        match round.ask(StateRequest::Users { known: round.known(self.revision) }).await? {
+            Some(StateResponse::Users { revision, users }) => {
+                *self = Self { revision: Some(revision), users: users.into_iter().collect() };
+                Ok(())
+            }
+            Some(StateResponse::Unchanged) => Ok(()),
+            Some(_) => Err(unexpected()),
+            None => Err(unavailable("Kafka and earlier releases of Tidemark do not give them out")),
+        }
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.users == other.users
     }
 }
 

@@ -91,6 +91,7 @@ const CLUSTER: &[&str] = &[
 ];
 
 const MIRROR: &[&str] = &[
+    "changes copied past an outdated broker",
     "copies stopped",
     "fail-backs",
     "forced promotions",
@@ -98,6 +99,8 @@ const MIRROR: &[&str] = &[
     "mirrored schemas",
     "planned promotions",
     "producers that survived a promotion",
+    "source broker cut off",
+    "source metadata withheld",
     "source re-created",
     "source trimmed",
     "source truncated",

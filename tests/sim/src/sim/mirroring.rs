@@ -1,9 +1,10 @@
-//! Runs with two clusters, of which one mirrors the other. They check M1 to M13 of `docs/simulator.md`.
+//! Runs with two clusters, of which one mirrors the other. They check M1 to M14 of `docs/simulator.md`.
 //!
 //! An operator's script writes to the source and promotes the copy, while faults hit both clusters.
 
 pub(super) mod calls;
 mod ledger;
+mod outdated;
 pub(super) mod pair;
 mod script;
 mod state;

@@ -13,6 +13,7 @@ use tidemark_protocol::{
 
 use super::{
     calls::{LONG_TIMEOUT_MS, NamedPartition, at_coordinator, init_at, not_yet},
+    outdated,
     pair::{Pair, Side},
     state::State,
     survivor::Survivor,
@@ -52,6 +53,9 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
         pair.retry(("L10", "a commit"), |pair| commit(pair, side, LOCAL_GROUP, offset))?;
     }
     work(&mut workload, pair, seconds * SECOND)?;
+    if pair.core.chance(500) {
+        outdated::run(pair, &mut workload)?;
+    }
     let early = workload.write(pair, Side::West, PARTITIONS[0], None)?;
     ensure(early.is_err(), "M4", || "a mirrored topic has accepted a client's record".to_owned())?;
 
@@ -74,7 +78,7 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
     if is_planned { await_in_sync(pair, Side::East) } else { Ok(()) }
 }
 
-fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), RunError> {
+pub(super) fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), RunError> {
     pair.retry(("L7", "the replicas"), |pair| {
         let image = pair.image(side);
         let mut lagging = image
@@ -84,7 +88,7 @@ fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), RunError> {
     })
 }
 
-fn ensure(
+pub(super) fn ensure(
     holds: bool,
     property: &'static str,
     text: impl FnOnce() -> String,
@@ -199,7 +203,11 @@ fn promote_as_planned(pair: &mut Pair) -> Result<(), RunError> {
     Ok(())
 }
 
-fn group_offset(pair: &mut Pair, side: Side, group: &str) -> Result<Option<Offset>, RunError> {
+pub(super) fn group_offset(
+    pair: &mut Pair,
+    side: Side,
+    group: &str,
+) -> Result<Option<Offset>, RunError> {
     pair.retry(("L10", "a group's offset"), |pair| {
         pair.at_leader(side, PARTITIONS[0], |pair, _, partition| {
             let (group, partitions) = (group.to_owned(), Some(vec![partition]));

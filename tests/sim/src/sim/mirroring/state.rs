@@ -38,15 +38,7 @@ impl State {
             }
             return Ok(());
         }
-        let rule = Rule {
-            resource: ResourceKind::Topic,
-            pattern: Pattern::Literal,
-            name: PLAIN.to_owned(),
-            user: format!("reader-{}", pair.core.draw(1, USERS)),
-            host: "*".to_owned(),
-            operation: Operation::Read,
-            permission: Permission::Allow,
-        };
+        let rule = read_rule(&format!("reader-{}", pair.core.draw(1, USERS)));
         self.rules.insert(rule.clone());
         let grants = pair.core.chance(600);
         let change = if grants { AccessChange::AddRule } else { AccessChange::RemoveRule };
@@ -93,6 +85,18 @@ impl State {
             pair.core.figures.happened_times("mirrored schemas", found.is_some().into());
         }
         Ok(())
+    }
+}
+
+pub(super) fn read_rule(user: &str) -> Rule {
+    Rule {
+        resource: ResourceKind::Topic,
+        pattern: Pattern::Literal,
+        name: PLAIN.to_owned(),
+        user: user.to_owned(),
+        host: "*".to_owned(),
+        operation: Operation::Read,
+        permission: Permission::Allow,
     }
 }
 
