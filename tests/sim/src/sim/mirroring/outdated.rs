@@ -34,7 +34,10 @@ pub(super) fn run(pair: &mut Pair, workload: &mut Workload) -> Result<(), RunErr
     commit_all(pair, 0)?;
     await_copied_rule(pair, true)?;
 
-    let (outdated, mut cut) = (pair.any(Side::East), Vec::new());
+    // A mirror returns only to its bootstrap address once a broker is no longer listed.
+    let outdated =
+        if pair.core.chance(600) { Side::East.bootstrap() } else { pair.any(Side::East) };
+    let mut cut = Vec::new();
     if pair.core.chance(700) {
         pair.core.figures.fault("source broker cut off");
         let others = Side::East.nodes().into_iter().filter(|it| *it != outdated);

@@ -36,6 +36,11 @@ impl Side {
         }
     }
 
+    /// The node that a mirror of this cluster knows from its configuration.
+    pub(super) const fn bootstrap(self) -> NodeId {
+        self.nodes()[2]
+    }
+
     fn of(node: NodeId) -> Self {
         if Self::East.nodes().contains(&node) { Self::East } else { Self::West }
     }

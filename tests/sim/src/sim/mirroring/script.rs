@@ -9,10 +9,11 @@ use tidemark_protocol::{
         ChangeMirrorRequest, DescribeMirrorsRequest, FetchOffsetsRequest, MirrorAction,
         MirrorConfig, OffsetQuery,
     },
+    partitioner::partition_for_key,
 };
 
 use super::{
-    calls::{LONG_TIMEOUT_MS, NamedPartition, at_coordinator, init_at, not_yet},
+    calls::{LONG_TIMEOUT_MS, NamedPartition, init_at, not_yet},
     outdated,
     pair::{Pair, Side},
     state::State,
@@ -28,6 +29,7 @@ use crate::{
 };
 
 const MIRROR: &str = "move";
+const GROUPS: &str = "__groups";
 /// A group that commits offsets in both clusters.
 const LOCAL_GROUP: &str = "auditing";
 
@@ -108,7 +110,7 @@ fn names(topics: &[&str]) -> Vec<String> {
 fn start(pair: &mut Pair, side: Side, adopted: &[&str]) -> Result<(), RunError> {
     let source = if side == Side::West { Side::East } else { Side::West };
     let mut config = MirrorConfig::default();
-    (config.source, config.topics) = (format!("node-{}", source.nodes()[0]), names(adopted));
+    (config.source, config.topics) = (format!("node-{}", source.bootstrap()), names(adopted));
     config.copies_access = adopted.is_empty();
     let request = change(MirrorAction::Start { config, adopt: !adopted.is_empty() });
     pair.core.note(Who::World, "mirror", [side as u64, 0], String::new);
@@ -203,6 +205,7 @@ fn promote_as_planned(pair: &mut Pair) -> Result<(), RunError> {
     Ok(())
 }
 
+/// Asks the current coordinator, because a replaced one that is cut off still responds.
 pub(super) fn group_offset(
     pair: &mut Pair,
     side: Side,
@@ -210,10 +213,12 @@ pub(super) fn group_offset(
 ) -> Result<Option<Offset>, RunError> {
     pair.retry(("L10", "a group's offset"), |pair| {
         pair.at_leader(side, PARTITIONS[0], |pair, _, partition| {
+            let count = pair.image(side).topic(GROUPS).map_or(1, |it| it.partition_count());
+            let coordinator = (GROUPS, partition_for_key(group.as_bytes(), count));
             let (group, partitions) = (group.to_owned(), Some(vec![partition]));
             let request =
                 FetchOffsetsRequest { group, member: None, partitions, require_stable: false };
-            at_coordinator(pair, side, |pair, node| {
+            pair.at_leader(side, coordinator, |pair, node, _| {
                 let found = pair
                     .call(node, &request, &[])?
                     .and_then(|mut it| it.partitions.remove(0).outcome);
