@@ -51,7 +51,7 @@ impl Leader {
             };
             follower.broker = *broker;
             follower.is_eligible_leader = assignment.elr.contains(&broker.id);
-            follower.set_in_isr(in_isr, core.log.log_end_offset, core.now_ms);
+            follower.set_in_isr(in_isr, core);
             if self.pending_isr.is_none() {
                 follower.forget_proposal();
             }

@@ -22,6 +22,8 @@ pub(crate) struct Progress {
     pub(crate) is_eligible_leader: bool,
     /// A position was accepted in this leader epoch: `log_end` and `flushed` are valid.
     pub(crate) is_known: bool,
+    /// It was behind when it left the in-sync set, and has not reported since.
+    is_silent: bool,
     log_end: Offset,
     flushed: Offset,
     /// 0 until it reports.
@@ -83,6 +85,7 @@ impl Progress {
             in_sync: if in_isr { InSync::Committed } else { InSync::No },
             is_eligible_leader: false,
             is_known: false,
+            is_silent: false,
             log_end: 0,
             flushed: 0,
             log_start: 0,
@@ -110,7 +113,11 @@ impl Progress {
     }
 
     /// Applies the committed in-sync set, which may be unchanged.
-    pub(crate) fn set_in_isr(&mut self, in_isr: bool, leader_log_end: Offset, now_ms: u64) {
+    pub(crate) fn set_in_isr(&mut self, in_isr: bool, core: &Core) {
+        let (leader_log_end, now_ms) = (core.log.log_end_offset, core.now_ms);
+        if self.is_in_sync() && !in_isr {
+            self.is_silent = self.stored_offset(core.config.durability) < leader_log_end;
+        }
         // The allowed lag is counted from when the replica joins. Otherwise a replica that is far
         // behind, because its disk is full for example, would be removed at once, and would join
         // again at once while the high watermark cannot advance.
@@ -153,6 +160,7 @@ impl Progress {
         self.in_sync == InSync::No
             && self.broker.eligible
             && self.is_known
+            && !self.is_silent
             && reported_offset >= core.high_watermark
             && reported_offset >= start_offset
             && self.log_start >= core.log.log_start_offset
@@ -212,6 +220,7 @@ impl Progress {
             self.log_start_sent_ms = None;
         }
         self.is_known = true;
+        self.is_silent = false;
         self.log_end = position.fetch_offset;
         self.flushed = position.flushed_offset;
         self.reported_end = Some(position.fetch_offset);
