@@ -122,6 +122,7 @@ impl Planner<'_> {
             self.measure();
             self.relieve_full_disks()?;
             self.enter_leader_racks()?;
+            self.spread_over_racks()?;
             self.even_out(Resource::Disk, Kind::Replica)?;
             // Another leader costs no copy, so that is tried first.
             self.even_out(Resource::Traffic, Kind::Leader)?;
@@ -194,11 +195,38 @@ impl Planner<'_> {
             (model.in_rack(partition, *broker) > 1, model.rank(partition, *broker))
         };
         let from = replicas().max_by_key(order).filter(|broker| order(broker) > (false, rank))?;
-        let is_empty = model.partitions[partition].load.bytes == 0;
-        let resource = if is_empty { Resource::Replicas } else { Resource::Disk };
-        let brokers = model.sorted_by(|broker| broker.level(resource)).into_iter();
+        let brokers = self.emptiest_for(partition).into_iter();
         let in_rack = brokers.filter(|to| model.rank(partition, *to) == rank);
         let mut shifts = in_rack.map(|to| Shift { partition, kind: Kind::Replica, from, to });
+        shifts.find(|shift| self.is_allowed(Goal::LeaderRacks, *shift))
+    }
+
+    /// The open brokers, from the one that is best for another replica of the partition.
+    fn emptiest_for(&self, partition: usize) -> Vec<usize> {
+        let is_empty = self.model.partitions[partition].load.bytes == 0;
+        let resource = if is_empty { Resource::Replicas } else { Resource::Disk };
+        self.model.sorted_by(|broker| broker.level(resource))
+    }
+
+    fn spread_over_racks(&mut self) -> Progress {
+        for partition in self.model.partitions_in_too_few_racks() {
+            while let Some(shift) = self.shift_to_unused_rack(partition) {
+                self.take(Goal::LeaderRacks, shift)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a follower from a rack that has another replica, so the leader and all racks stay.
+    fn shift_to_unused_rack(&self, partition: usize) -> Option<Shift> {
+        let (model, brokers) = (&self.model, self.emptiest_for(partition));
+        let followers = &model.partitions[partition].replicas[1..];
+        let is_spare =
+            |from: &&usize| followers.contains(from) && model.in_rack(partition, **from) > 1;
+        let mut shifts = brokers.iter().rev().filter(is_spare).flat_map(|&from| {
+            let unused = brokers.iter().filter(|to| model.in_rack(partition, **to) == 0);
+            unused.map(move |&to| Shift { partition, kind: Kind::Replica, from, to })
+        });
         shifts.find(|shift| self.is_allowed(Goal::LeaderRacks, *shift))
     }
 
@@ -380,7 +408,9 @@ impl Planner<'_> {
         *left = left.checked_sub(1).ok_or(LimitReached)?;
         let level = |broker: usize| match goal {
             Goal::FullDisk => self.model.brokers[broker].full_percent(),
-            Goal::LeaderRacks => 0,
+            Goal::LeaderRacks => {
+                u32::try_from(self.model.in_rack(shift.partition, broker)).unwrap_or(u32::MAX)
+            }
             Goal::Disk => self.model.percent(broker, Resource::Disk),
             Goal::Traffic => self.model.percent(broker, Resource::Traffic),
             Goal::Replicas => small(self.model.brokers[broker].level(Resource::Replicas)),
@@ -413,6 +443,9 @@ impl Planner<'_> {
             return Some(format!(
                 "{count} of the partitions have no replica in the rack that should lead"
             ));
+        }
+        if let count @ 1.. = model.partitions_in_too_few_racks().len() {
+            return Some(format!("{count} of the partitions are in fewer racks than possible"));
         }
         let resources = [(Resource::Disk, "disk use"), (Resource::Traffic, "traffic")];
         resources.into_iter().find_map(|(resource, name)| {

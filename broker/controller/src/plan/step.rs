@@ -11,7 +11,8 @@ use tidemark_protocol::{BrokerId, TopicPartition};
 pub enum Goal {
     /// Relieves a nearly full disk.
     FullDisk,
-    /// Puts a replica into a rack that `leader_racks` names.
+    /// Puts a replica into a rack that has none, because `leader_racks` names it or because another
+    /// rack has several. The metadata stores goals, so earlier releases could not read a separate one.
     LeaderRacks,
     /// Evens out the size of the logs, relative to the size of the disks.
     Disk,
@@ -96,6 +97,9 @@ impl fmt::Display for Step {
         match self.goal {
             Goal::FullDisk => {
                 write!(out, "the disk of broker {from} is {gives}% full, that of {to} {takes}%")
+            }
+            Goal::LeaderRacks if *gives > 1 => {
+                write!(out, "the rack of broker {from} has {gives} replicas, that of {to} has none")
             }
             Goal::LeaderRacks => {
                 write!(out, "leader_racks names the rack of broker {to}, which has no replica")

@@ -96,6 +96,27 @@ fn a_hundred_brokers_converge_despite_failures_and_then_stay_still() {
 }
 
 #[test]
+fn replicas_that_share_a_rack_are_spread_although_the_brokers_are_even() {
+    let mut world = World::new(1);
+    (0..6).for_each(|_| world.add_broker(1_000 * GIB));
+    world.add_topic("t", 12, (GIB, 0));
+    let ids = world.rig.ids("t");
+    for (id, first) in ids.iter().zip(0..) {
+        reassign(&mut world.rig, *id, &[0, 3, 1].map(|distance| (first + distance) % 6 + 1));
+        world.rig.catch_up(*id);
+    }
+    let spans_all = |replicas: &[BrokerId]| (0..3).all(|it| replicas.iter().any(|id| id % 3 == it));
+    let planned = plan::balance(world.image(), &ids, 100).changes;
+    assert_eq!(planned.iter().filter(|it| spans_all(it.replicas.as_ref().unwrap())).count(), 12);
+
+    world.switch(true, 4);
+    assert_eq!(world.converge(), State::Balanced);
+    assert!(ids.iter().all(|id| spans_all(&world.rig.partition(*id).replicas)));
+    assert!(world.begun[0].step.to_string().contains("has 2 replicas"));
+    world.stays_still(20);
+}
+
+#[test]
 fn new_brokers_fill_and_nothing_moves_once_the_moves_are_forgotten() {
     let mut world = small();
     world.loads.values_mut().for_each(|load| load.1 = 4 << 20);
