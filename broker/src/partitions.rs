@@ -20,5 +20,6 @@ pub(crate) mod refusals;
 pub(crate) mod registry;
 pub(crate) mod remote;
 pub(crate) mod shard;
+pub(crate) mod stable_offsets;
 mod traffic;
 pub(crate) mod view;

@@ -158,8 +158,13 @@ groups:
           description: Controllers keep losing contact with each other. Look for long pauses, overloaded hosts and a flapping network before you raise election_timeout.
 
       - alert: TidemarkIsrKeepsShrinking
-        expr: sum by (job, namespace, instance) (increase(tidemark_isr_shrinks_total[10m])) > 20
-        for: 10m
+        # One burst leaves the window before `for` has passed, and restarts in the cluster explain several.
+        expr: >-
+          sum by (job, namespace, instance) (increase(tidemark_isr_shrinks_total[10m])) > 20
+          unless on (job, namespace, instance) (
+            tidemark_node_info and on (cluster_id) (tidemark_node_info and on (job, namespace, instance) tidemark_uptime_seconds < 300)
+          )
+        for: 15m
         labels: {severity: ticket}
         annotations:
           summary: "The ISR keeps shrinking for partitions led by {{ $labels.instance }}"
@@ -333,7 +338,10 @@ groups:
           description: Some records are not being delivered. `tidemark group describe` names the cause and the remedy.
 
       - alert: TidemarkQueueDiscardsRecords
-        expr: increase(tidemark_queue_discarded_total{reason!="skipped"}[10m]) > 0
+        # `increase` misses what a new series has at its first scrape.
+        expr: >-
+          increase(tidemark_queue_discarded_total{reason!="skipped"}[10m]) > 0
+          or (tidemark_queue_discarded_total{reason!="skipped"} > 0 unless last_over_time(tidemark_queue_discarded_total[1h] offset 10m))
         labels: {severity: ticket}
         annotations:
           summary: "Share group {{ $labels.group }} discards records of {{ $labels.topic }} on {{ $labels.instance }}: {{ $labels.reason }}"
@@ -412,19 +420,19 @@ groups:
           description: The groups or transactions of these coordinators are unavailable. The broker's log names the partition and the record.
 
       - alert: TidemarkTransactionHangs
-        expr: max by (job, namespace, instance) (tidemark_transaction_oldest_open_seconds) > 1800
+        expr: max by (job, namespace, instance) (tidemark_transaction_oldest_open_seconds > 1800 or tidemark_stable_offset_held_seconds > 1800)
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "A transaction has been open for {{ $value | humanizeDuration }}"
-          description: This exceeds every transaction timeout unless transaction_timeout_max was raised, so its coordinator on {{ $labels.instance }} is stuck. It blocks read_committed consumers; `tidemark txn list` shows it and `tidemark txn abort` ends it.
+          description: This exceeds every transaction timeout unless transaction_timeout_max was raised, so its coordinator is stuck or has lost it. It blocks read_committed consumers; `tidemark txn list` or `tidemark txn hanging` shows it.
 
       - alert: TidemarkMarkersStuck
-        expr: min by (job, namespace, instance) (min_over_time(tidemark_transactions{state="ending"}[5m])) > 0 and sum by (job, namespace, instance) (increase(tidemark_transactions_ended_total[5m])) == 0
+        expr: max by (job, namespace, instance) (tidemark_transaction_oldest_ending_seconds) > 300
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} transactions are stuck committing or aborting"
+          summary: "A transaction has been committing or aborting for {{ $value | humanizeDuration }}"
           description: Transaction markers cannot be written to one of their partitions. `tidemark partition list --leaderless` and `--under-min-isr` show which.
 
   - name: tidemark-process

@@ -139,11 +139,13 @@ fn a_transaction_shows_while_it_is_open_and_once_it_has_ended() -> Result<()> {
         prometheus.wait_for("sum(tidemark_transactions{state=\"open\"})", 1.0)?;
         prometheus.wait_for("sum(tidemark_transaction_oldest_open_seconds > bool 0)", 1.0)?;
         prometheus.wait_for(undecided, 2.0)?;
+        prometheus.wait_for("sum(tidemark_stable_offset_held_seconds > bool 0)", 1.0)?;
         producer.commit().await?;
         prometheus
             .wait_for("sum(tidemark_transactions_ended_total{outcome=\"committed\"})", 1.0)?;
         prometheus.wait_for("sum(tidemark_transactions{state=\"open\"})", 0.0)?;
         prometheus.wait_for(undecided, 0.0)?;
+        prometheus.wait_for("sum(tidemark_stable_offset_held_seconds)", 0.0)?;
         producer.close().await;
         Ok(())
     })

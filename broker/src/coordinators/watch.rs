@@ -22,6 +22,7 @@ use super::{
 use crate::{
     metrics::{Scrape, ScrapeSource, table},
     node::Node,
+    partitions::stable_offsets::{HeldOffset, HeldOffsets},
     process::{clock::Clock, tasks::Shutdown},
 };
 
@@ -46,6 +47,10 @@ struct Counted {
     ending: u64,
     /// When the oldest of the open ones began.
     oldest_ms: Option<TimestampMs>,
+    /// When the oldest of the ending ones was decided.
+    oldest_ending_ms: Option<TimestampMs>,
+    /// The longest time for which a transaction has held back a last stable offset here.
+    held: Duration,
 }
 
 impl ScrapeSource for CoordinatorWatch {
@@ -54,10 +59,13 @@ impl ScrapeSource for CoordinatorWatch {
         counted.scrape_groups(scrape);
         scrape.gauge(&table::TRANSACTIONS, &["open"], counted.open);
         scrape.gauge(&table::TRANSACTIONS, &["ending"], counted.ending);
-        let age_ms =
-            counted.oldest_ms.map_or(0, |began| self.clock.wall_ms().saturating_sub(began));
-        let age = Duration::from_millis(u64::try_from(age_ms).unwrap_or(0));
-        scrape.gauge_f64(&table::TRANSACTION_OLDEST, &[], age.as_secs_f64());
+        let age = |since_ms: Option<TimestampMs>| {
+            let age_ms = since_ms.map_or(0, |it| self.clock.wall_ms().saturating_sub(it));
+            Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)).as_secs_f64()
+        };
+        scrape.gauge_f64(&table::TRANSACTION_OLDEST, &[], age(counted.oldest_ms));
+        scrape.gauge_f64(&table::TRANSACTION_OLDEST_ENDING, &[], age(counted.oldest_ending_ms));
+        scrape.gauge_f64(&table::STABLE_OFFSET_HELD, &[], counted.held.as_secs_f64());
     }
 }
 
@@ -89,11 +97,13 @@ impl Counted {
     fn add_transactions(&mut self, other: &Self) {
         self.open += other.open;
         self.ending += other.ending;
-        self.oldest_ms = match (self.oldest_ms, other.oldest_ms) {
-            (Some(known), Some(other)) => Some(known.min(other)),
-            (known, other) => known.or(other),
-        };
+        self.oldest_ms = earliest(self.oldest_ms, other.oldest_ms);
+        self.oldest_ending_ms = earliest(self.oldest_ending_ms, other.oldest_ending_ms);
     }
+}
+
+fn earliest(one: Option<TimestampMs>, other: Option<TimestampMs>) -> Option<TimestampMs> {
+    one.into_iter().chain(other).min()
 }
 
 /// Every state of a group that is shown.
@@ -118,8 +128,12 @@ pub(crate) async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
     node.metrics.add_source(&watch);
     let mut rounds = tokio::time::interval(INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut held_offsets = HeldOffsets::default();
     while shutdown.or_stop(rounds.tick()).await.is_some() {
-        let Some(counted) = shutdown.or_stop(count(&coordinators)).await else { return };
+        let Some(mut counted) = shutdown.or_stop(count(&coordinators)).await else { return };
+        let held = node.partitions.all().into_iter().filter_map(|view| HeldOffset::of(&view));
+        counted.held =
+            Duration::from_millis(held_offsets.longest_ms(node.clock.monotonic_ms(), held));
         *watch.counted.lock().unwrap_or_else(PoisonError::into_inner) = counted;
     }
 }
@@ -155,10 +169,12 @@ fn of(transactions: &Transactions) -> Counted {
     for transaction in transactions.values() {
         if transaction.state == TransactionState::Ongoing {
             counted.open += 1;
-            let began = transaction.started_ms;
-            counted.oldest_ms = Some(counted.oldest_ms.map_or(began, |known| known.min(began)));
+            counted.oldest_ms = earliest(counted.oldest_ms, Some(transaction.started_ms));
+        } else if transaction.state.decision().is_some() {
+            counted.ending += 1;
+            counted.oldest_ending_ms =
+                earliest(counted.oldest_ending_ms, Some(transaction.updated_ms));
         }
-        counted.ending += u64::from(transaction.state.decision().is_some());
     }
     counted
 }
@@ -200,6 +216,6 @@ mod tests {
         counted.add_transactions(&of(&[one("f", TransactionState::Ongoing, 5)].into()));
         assert_eq!((counted.open, counted.oldest_ms), (3, Some(5)));
         counted.add_transactions(&Counted::default());
-        assert_eq!(counted.oldest_ms, Some(5));
+        assert_eq!((counted.oldest_ms, counted.oldest_ending_ms), (Some(5), Some(1)));
     }
 }

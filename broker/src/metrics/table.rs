@@ -279,6 +279,10 @@ metrics! {
         "Transactions coordinated by this broker: open, ending (committed or aborted, but some markers are not written yet).";
     TRANSACTION_OLDEST = Kind::Gauge, "tidemark_transaction_oldest_open_seconds" []
         "Age of the oldest open transaction coordinated by this broker; 0 if there is none. It blocks `read_committed` consumers.";
+    TRANSACTION_OLDEST_ENDING = Kind::Gauge, "tidemark_transaction_oldest_ending_seconds" []
+        "Longest time for which a decided transaction coordinated by this broker has waited for its markers; 0 if there is none.";
+    STABLE_OFFSET_HELD = Kind::Gauge, "tidemark_stable_offset_held_seconds" []
+        "Longest time for which one transaction has held back the last stable offset of a partition while this broker has led it, whether or not a coordinator knows that transaction.";
     TRANSACTIONS_ENDED = Kind::Counter, "tidemark_transactions_ended_total" ["outcome"]
         "Transactions that coordinators on this broker have ended: committed, aborted (by their producer), timed_out, operator (`txn abort`), fenced (another producer took over the transactional id).";
     UNDECIDED_RECORDS = Kind::Gauge, "tidemark_undecided_records" ["topic"]

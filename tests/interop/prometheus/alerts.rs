@@ -29,7 +29,7 @@ const NODE: &[(&str, &str)] = &[
     ("tidemark_leader_changes_total", "10"),
     ("tidemark_unclean_elections_total", "0"),
     ("tidemark_quorum_elections_total", "1"),
-    ("tidemark_isr_shrinks_total", "3"),
+    (SHRINKS, "3"),
     ("tidemark_replica_lag_max_seconds", "0.1"),
     ("tidemark_metadata_lag_seconds", "0"),
     ("tidemark_disk_state", "0"),
@@ -48,8 +48,8 @@ const NODE: &[(&str, &str)] = &[
     ("tidemark_certificates_valid_seconds", "600000"),
     ("tidemark_coordinators{kind='groups',state='broken'}", "0"),
     ("tidemark_transaction_oldest_open_seconds", "2"),
-    ("tidemark_transactions{state='ending'}", "1"),
-    ("tidemark_transactions_ended_total", "0+50x40"),
+    ("tidemark_transaction_oldest_ending_seconds", "1"),
+    ("tidemark_stable_offset_held_seconds", "5"),
     ("tidemark_memory_waiting_requests", "0"),
     ("tidemark_memory_waiting_requests{purpose='bucket_writes'}", "3"),
     ("tidemark_bucket_lag_seconds", "630"),
@@ -67,6 +67,8 @@ const NODE: &[(&str, &str)] = &[
 ];
 const FAST_PRODUCES: &str =
     "tidemark_request_seconds_bucket{api='produce',stage='total',le='0.01'}";
+const SHRINKS: &str = "tidemark_isr_shrinks_total";
+const DISCARDED: &str = "tidemark_queue_discarded_total{reason='failed'}";
 const IS_LEADER: &str = "tidemark_controller_is_leader";
 const SILENT: &str = "tidemark_quorum_voter_silent{voter='2'}";
 const MISSING: &str = "tidemark_quorum_voter_missing{voter='2'}";
@@ -114,7 +116,7 @@ const NODE_FAULTS: &[Fault] = &[
     ("UncleanElection", "tidemark_unclean_elections_total", "0 1", 1),
     ("BrokerNotReady", "tidemark_ready", "0", 1),
     ("ReplicaLag", "tidemark_replica_lag_max_seconds", "31", 5),
-    ("IsrKeepsShrinking", "tidemark_isr_shrinks_total", "0+30x40", 11),
+    ("IsrKeepsShrinking", SHRINKS, "0+30x40", 16),
     ("MetadataBehind", "tidemark_metadata_lag_seconds", "11", 1),
     ("DiskFailed", "tidemark_disk_state", "3", 1),
     ("DiskFull", "tidemark_disk_state", "2", 1),
@@ -134,7 +136,8 @@ const NODE_FAULTS: &[Fault] = &[
     ("MirrorStopped", "tidemark_mirror_problems", "1", 5),
     ("MirrorBehind", "tidemark_mirror_lag_seconds", "301", 15),
     ("QueueStalled", "tidemark_queue_stalled", "1", 10),
-    ("QueueDiscardsRecords", "tidemark_queue_discarded_total{reason='failed'}", "0 1", 1),
+    ("QueueDiscardsRecords", DISCARDED, "0+0x15 1", 16),
+    ("QueueDiscardsRecords", DISCARDED, "_ _ 3 3", 3),
     ("ProduceRefused", "tidemark_records_rejected_total{reason='DiskFull'}", "0+900x40", 11),
     ("SlowProduce", FAST_PRODUCES, "0", 16),
     ("ConnectionsRejected", "tidemark_connections_rejected_total{reason='limit'}", "0+1x40", 6),
@@ -142,7 +145,8 @@ const NODE_FAULTS: &[Fault] = &[
     ("CertificateExpires", "tidemark_certificates_valid_seconds", "9000+0x60", 60),
     ("CoordinatorBroken", "tidemark_coordinators{kind='groups',state='broken'}", "1", 1),
     ("TransactionHangs", "tidemark_transaction_oldest_open_seconds", "1801", 5),
-    ("MarkersStuck", "tidemark_transactions_ended_total", "9", 11),
+    ("TransactionHangs", "tidemark_stable_offset_held_seconds", "1801", 5),
+    ("MarkersStuck", "tidemark_transaction_oldest_ending_seconds", "301", 10),
     ("FewFileDescriptorsLeft", "process_open_fds", "801", 6),
     ("MemoryBudgetExhausted", "tidemark_memory_waiting_requests", "1", 5),
     ("StateMemoryLow", "tidemark_state_refusals_total{kind='groups'}", "0 1", 3),
@@ -231,7 +235,15 @@ fn cases() -> Vec<(&'static str, Case)> {
     let starting = case(4).stop("a", "1").set("a1", &[("tidemark_build_info", "1")]);
     let found_early = [("tidemark_checksum_failures_total", "1"), ("tidemark_uptime_seconds", "9")];
     let down = case(20).stop("a2", "1 1 0+0x20");
+    let restart = |instance| {
+        let uptime = [("tidemark_uptime_seconds", "9000+60x9 0+60x20")];
+        case(20).set("a1", &[(SHRINKS, "0+30x40")]).set(instance, &uptime)
+    };
     let mut cases = vec![
+        ("a rolling restart", restart("a2")),
+        ("a restart in another cluster", restart("b2").fires("IsrKeepsShrinking", node)),
+        ("one node stops", case(11).set("a1", &[(SHRINKS, "0 90 180+0x20")])),
+        ("records were discarded long ago", case(15).set("a1", &[(DISCARDED, "3")])),
         ("two healthy clusters", case(35)),
         (
             "two leaders",
