@@ -118,7 +118,7 @@ def paged_export(site: Site) -> None:
 
 
 def hidden_reference(site: Site) -> None:
-    """A referenced version that ACLs hide is not a race, so the export finishes with a warning."""
+    """A referenced version that ACLs hide is not a race, so the export finishes as a partial success."""
     with site.nodes("hidden", is_secured=True) as nodes:
         nodes.create_user("admin", "--admin")
         nodes.create_user("reader", "--consume", "orders", "--group", "reader")
@@ -127,5 +127,5 @@ def hidden_reference(site: Site) -> None:
             nodes.http("POST", f"/subjects/{topic}-value/versions", schema(topic, references=references), user="admin").json()
         for user in ("admin", "reader"):
             done = nodes.run("--login", f"{user}/tidemark.toml", "schema", "export", TIDEMARK_SECURITY_DIR="")
-            assert done.returncode == 0, done
+            assert done.returncode == (7 if user == "reader" else 0), done
             assert (b'version 1 of "secret-value"' in done.stderr) == (user == "reader"), done

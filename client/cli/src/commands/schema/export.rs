@@ -29,7 +29,8 @@ pub(crate) struct ExportArgs {}
 
 pub(super) async fn run(admin: &Admin, ExportArgs {}: &ExportArgs) -> Result<Exit, CliError> {
     let mut snapshot = Snapshot::new();
-    snapshot.versions = all_versions(admin).await?;
+    let Versions { bodies, is_complete } = all_versions(admin).await?;
+    snapshot.versions = bodies;
     snapshot.max_ids.extend(admin.registry(RegistryCall::Contexts).await?.contexts);
     loop {
         let after = snapshot.settings.keys().next_back().cloned();
@@ -43,12 +44,18 @@ pub(super) async fn run(admin: &Admin, ExportArgs {}: &ExportArgs) -> Result<Exi
     }
     let mut json = serde_json::to_vec_pretty(&snapshot).expect("writing into memory cannot fail");
     json.push(b'\n');
-    output::print_bytes(&json).map(|()| Exit::Success)
+    output::print_bytes(&json).map(|()| if is_complete { Exit::Success } else { Exit::Partial })
+}
+
+struct Versions {
+    bodies: Vec<SchemaBody>,
+    /// Whether they include all versions that they reference.
+    is_complete: bool,
 }
 
 /// Lists again if a version is deleted permanently before its schema is read. It cannot be skipped,
 /// because a version that has been read may reference it.
-async fn all_versions(admin: &Admin) -> Result<Vec<SchemaBody>, CliError> {
+async fn all_versions(admin: &Admin) -> Result<Versions, CliError> {
     let key = |it: &SchemaVersion| (it.subject.clone(), it.version, it.id);
     // Each schema is read once, so later attempts are short and unlikely to meet a deletion.
     let mut schemas = BTreeMap::new();
@@ -69,13 +76,14 @@ async fn all_versions(admin: &Admin) -> Result<Vec<SchemaBody>, CliError> {
         // them. One that is missing twice is hidden from this user.
         let missing = missing_references(&entries);
         if missing.is_subset(&missing_before) {
-            for (subject, version) in missing {
+            for (subject, version) in &missing {
                 output::note(format_args!(
                     "warning: the export references version {version} of {subject:?} but does not \
                      contain it; export as a user whose ACLs allow it to describe that subject"
                 ));
             }
-            return Ok(entries.into_iter().map(|(it, schema)| body(it, schema)).collect());
+            let bodies = entries.into_iter().map(|(it, schema)| body(it, schema)).collect();
+            return Ok(Versions { bodies, is_complete: missing.is_empty() });
         }
         missing_before = missing;
     }

@@ -17,6 +17,9 @@ use crate::{
     session::{self, Session},
 };
 
+const UNCONFIRMED_HINT: &str = "the records may be deleted already, but a replica or the bucket has not \
+    confirmed it; see `tidemark topic describe`, `tidemark cluster health` and `tidemark bucket status`";
+
 /// Permanently delete the oldest records of a topic
 ///
 /// Deletes all records before the position, in every partition; the record at the position stays.
@@ -83,7 +86,8 @@ impl Report for Trimmed {
                 (_, _, 0) => "nothing to trim",
                 (true, ..) => "trimmed",
                 (false, true, _) => "would be trimmed",
-                (false, false, _) => "not trimmed",
+                // A leader deletes before it waits for its followers and for the bucket.
+                (false, false, _) => "not confirmed",
             };
             rows.push(vec![
                 cut.partition.to_string(),
@@ -197,7 +201,9 @@ async fn carry_out(
                 cut.trimmed = true;
             }
             Err(error) => {
-                errors.push(CliError::from(error).context(format!("partition {}", cut.partition)));
+                let error = CliError::from(error).context(format!("partition {}", cut.partition));
+                let is_open = error.exit == Exit::Timeout;
+                errors.push(if is_open { error.with_hint(UNCONFIRMED_HINT) } else { error });
             }
         }
     }
