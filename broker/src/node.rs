@@ -7,7 +7,7 @@ mod damage;
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -84,6 +84,8 @@ pub(crate) struct Node {
     pub(crate) assigned: watch::Receiver<u64>,
     /// Whether the node has all metadata that was committed before its start. Until then it has none, or old metadata.
     pub(crate) is_current: watch::Sender<bool>,
+    /// When it became current, if the cluster was new then.
+    pub(crate) joined_new_cluster_at: OnceLock<Instant>,
     /// Since when newer metadata is being applied, while it is.
     pub(crate) behind_since: watch::Sender<Option<Instant>>,
     /// This broker's registration with the controller.

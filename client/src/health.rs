@@ -8,6 +8,7 @@ pub(crate) mod levels;
 mod mirror;
 mod nodes;
 mod quorum;
+mod redundancy;
 mod topic_defaults;
 
 use futures_util::future::join_all;
@@ -231,6 +232,7 @@ fn notes(metadata: &MetadataResponse) -> Vec<String> {
     if open_brokers(metadata) < INTERNAL_REPLICAS {
         notes.extend(metadata.topics.iter().filter_map(|topic| too_few_replicas(metadata, topic)));
     }
+    notes.extend(redundancy::notes(&metadata.brokers, &partitions));
     notes.extend(weak_acknowledgements(&metadata.topics));
     notes
 }
@@ -422,7 +424,9 @@ mod tests {
             metadata.topics[0].partitions[0].isr = replicas.to_vec();
             (cluster_problems(&metadata).join("\n"), notes(&metadata).join("\n"))
         };
-        assert_eq!(tells("orders", 3, &[1]), Default::default());
+        assert_eq!(tells("orders", 2, &[1]), Default::default());
+        let (problem, note) = tells("orders", 3, &[1, 2]);
+        assert!(problem.is_empty() && note.contains("fewer than 3 replicas: orders/0"), "{note}");
         assert_eq!(tells("__groups", 1, &[1]), Default::default());
         let (problem, note) = tells("__groups", 2, &[1]);
         assert!(problem.is_empty() && note.contains("1 replica and could have 2"), "{note}");
@@ -435,6 +439,25 @@ mod tests {
         let setting = ("min_insync_replicas".to_owned(), "2".to_owned());
         metadata.topics[0].settings.extend([setting]);
         assert_eq!(notes(&metadata), [""; 0]);
+    }
+
+    #[test]
+    fn a_partition_is_named_while_it_could_span_another_rack() {
+        let is_named = |racks: [&str; 3], is_last_fenced| {
+            let mut metadata = metadata(vec![1, 2], Some(1));
+            let broker = |(id, rack): (BrokerId, &str)| BrokerMetadata {
+                id,
+                rack: Some(rack.to_owned()),
+                fenced: id == 3 && is_last_fenced,
+                ..BrokerMetadata::default()
+            };
+            metadata.brokers = (1..).zip(racks).map(broker).collect();
+            notes(&metadata).iter().any(|it| it.contains("in fewer racks than possible: t/0"))
+        };
+        assert!(is_named(["a", "a", "b"], false));
+        assert!(!is_named(["a", "a", "b"], true));
+        assert!(!is_named(["a", "a", "a"], false));
+        assert!(!is_named(["a", "b", "c"], false));
     }
 
     #[test]

@@ -57,6 +57,27 @@ fn a_controller_without_its_vote_is_ready_but_not_caught_up() -> Result<()> {
 }
 
 #[test]
+fn the_first_topic_of_a_new_cluster_waits_for_its_last_broker() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        cluster.ids().into_iter().try_for_each(|id| cluster.kill(id))?;
+        cluster.ids().into_iter().try_for_each(|id| cluster.wipe(id))?;
+        cluster.set_flag(3, "roles", "controller")?;
+        cluster.ids().into_iter().try_for_each(|id| cluster.spawn(id))?;
+        cluster.ids().into_iter().try_for_each(|id| cluster.await_ready(id))?;
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "explicit", "--replication-factor", "2"]);
+        let early = cli.run(&["topic", "create", "default", "--timeout", "3s"]);
+        early.exits_among(&[1, 5]).says(&["only 2 of 3 brokers"]);
+        cluster.add_node()?;
+        let created = cli.done(&["topic", "create", "default", "-o", "json"]).json();
+        ensure!(created["topics"][0]["replication_factor"] == 3, "{created}");
+        let health = cli.done(&["cluster", "health", "--wait", "1m"]);
+        ensure!(health.text().contains("fewer than 3 replicas: explicit/0;"), "{}", health.text());
+        Ok(())
+    })
+}
+
+#[test]
 fn a_single_node_that_grows_to_three_can_then_be_lost() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let configs = three_nodes(dir.path())?;

@@ -157,7 +157,8 @@ settings! {
     leader_balance_interval: Time = "1m", "1s" ..= "7d";
     /// Default partition count of new topics.
     default_partitions: Count = "1", "1" ..= "100000";
-    /// Default replication factor of new topics, capped at the number of brokers.
+    /// Default replication factor of new topics, capped at the number of brokers. In a new cluster with
+    /// fewer brokers than this and than `controllers`, a topic waits up to 20 s for them.
     default_replication_factor: Count = "3", "1" ..= "32";
     /// Whether a missing topic is created when a Kafka client tries to produce to it. Native
     /// clients always create topics explicitly.

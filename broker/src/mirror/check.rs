@@ -380,7 +380,7 @@ impl Check<'_> {
                 topic.size_bytes.filter(|_| self.image.topic(name).is_none()).unwrap_or(0),
             );
         }
-        let replicas = u64::from(topics::replication_factor(self.mirrors, &self.image));
+        let replicas = u64::from(self.mirrors.node.default_replicas());
         let each = needed.saturating_mul(replicas) / self.image.brokers().len().max(1) as u64;
         let free = self.mirrors.node.disk_watch.space().free_bytes;
         if each > free {

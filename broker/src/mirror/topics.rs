@@ -25,6 +25,7 @@ use super::{
     some_of,
     supervisor::{CHANGES_IN_FLIGHT, Findings},
 };
+use crate::node::TIMEOUT_MS_MAX;
 
 /// Topics whose completeness one change records.
 const NOTED_MAX: usize = 10_000;
@@ -172,13 +173,6 @@ impl Absent {
     }
 }
 
-/// The configured number of replicas, but at most one for each broker.
-pub(super) fn replication_factor(mirrors: &Mirrors, image: &Image) -> u16 {
-    let brokers = image.brokers().filter(|broker| !broker.draining).count();
-    let configured = mirrors.node.config.default_replication_factor as usize;
-    u16::try_from(configured.min(brokers).max(1)).expect("its setting is bounded")
-}
-
 /// Creates and changes topics as the client's metadata says. One that fails does not stop the others.
 pub(super) async fn follow(
     mirrors: &Mirrors,
@@ -186,6 +180,7 @@ pub(super) async fn follow(
     client: &mut Client,
     adopts: bool,
 ) -> Result<Findings, String> {
+    mirrors.node.await_formed(TIMEOUT_MS_MAX).await.map_err(|failure| failure.message)?;
     let (node, image, cluster) = (&mirrors.node, mirrors.node.image(), Arc::clone(&client.cluster));
     let config = &image.require_mirror(mirror).map_err(|failure| failure.message)?.config;
     let mut topics: BTreeMap<_, _> = selected(&cluster, config).collect();
@@ -216,7 +211,7 @@ pub(super) async fn follow(
             name: name.to_string(),
             id: TopicId(node.tasks.random_id().into_bytes()),
             partitions: source.partitions.len().try_into().unwrap_or(u32::MAX),
-            replication_factor: replication_factor(mirrors, &image),
+            replication_factor: node.default_replicas(),
             settings: settings::understood(&given),
             seed: node.tasks.random_seed(),
             validate_only: false,

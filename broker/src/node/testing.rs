@@ -56,6 +56,7 @@ pub(crate) fn node(
         disk_watch,
         assigned: assigned.1,
         is_current: watch::Sender::new(true),
+        joined_new_cluster_at: std::sync::OnceLock::new(),
         behind_since: watch::Sender::new(None),
         registration: registration.1,
         wanted: watch::Sender::new(WantedState::Active),

@@ -97,10 +97,7 @@ impl Server {
         let plane = ControlPlane::open(&data_dir, &config, &environment, &disk_watch)?;
 
         let Environment { clock, metrics, tasks, shard_queue_max: queue_max, .. } = environment;
-        let journal_bytes = journal::capacity_bytes(&config, &data_dir);
-        let journal = Journal::new(&data_dir, journal_bytes, tasks.random_seed());
-        let committer = (journal_bytes > 0).then(|| Committer::new(journal, disk_watch.clone()));
-        let flusher = Flusher::new(committer);
+        let flusher = flusher(&data_dir, &config, &disk_watch, tasks.random_seed());
         let (sessions, streams) = (Arc::<Sessions>::default(), Arc::<Streams>::default());
         let (port, isr_changes, verifications) =
             ReplicaNetwork::new(Arc::clone(&sessions), Arc::clone(&streams));
@@ -136,6 +133,7 @@ impl Server {
             disk_watch,
             assigned,
             is_current: watch::Sender::new(false),
+            joined_new_cluster_at: std::sync::OnceLock::new(),
             behind_since: watch::Sender::new(None),
             registration,
             wanted: watch::Sender::new(WantedState::Active),
@@ -217,6 +215,13 @@ fn recover(
         metrics.disk().checksum_failed();
     }
     Ok(checkpoints)
+}
+
+/// It uses the journal, unless that is switched off.
+fn flusher(data_dir: &DataDir<Disk>, config: &NodeConfig, watch: &DiskWatch, seed: u64) -> Flusher {
+    let journal_bytes = journal::capacity_bytes(config, data_dir);
+    let journal = Journal::new(data_dir, journal_bytes, seed);
+    Flusher::new((journal_bytes > 0).then(|| Committer::new(journal, watch.clone())))
 }
 
 /// Builds the broker on top of a node, and the tasks of its coordinators.

@@ -237,6 +237,7 @@ impl Server {
         } else {
             readiness::reach_active_controller(broker).await;
         }
+        broker.note_joined();
         broker.is_current.send_replace(true);
     }
 

@@ -128,7 +128,7 @@ fn from_metadata(broker: &Broker) -> [Entry; 3] {
     let image = broker.image();
     let replicas = |name: &str, topic: &str| {
         let existing = image.topic(topic).map(|topic| usize::from(topic.replication_factor()));
-        let count = existing.unwrap_or_else(|| topics::replicas(&image));
+        let count = existing.unwrap_or_else(|| topics::replicas(&image).into());
         let doc = format!("The replication factor of {topic}. It grows with the cluster, up to 3.");
         let entry = fixed_entry(name.to_owned(), count.to_string(), BY_DEFAULT, doc);
         Entry { value_type: ValueType::Int, ..entry }

@@ -19,7 +19,6 @@ use crate::{
     service::{
         Guarded,
         cluster::topic_defaults::{latest_image, topic_defaults},
-        topics::create_topic::default_replicas,
     },
 };
 
@@ -43,7 +42,7 @@ pub(super) fn entries(broker: &Broker) -> Vec<Entry> {
     let entry = |setting: &Setting| {
         let built_in = if setting.name == MIN_INSYNC_REPLICAS {
             // What a topic with the default replication factor gets.
-            settings::min_insync_replicas_for(default_replicas(broker).into()).to_string()
+            settings::min_insync_replicas_for(broker.default_replicas().into()).to_string()
         } else {
             to_kafka(setting.default).to_owned()
         };

@@ -50,15 +50,14 @@ async fn create(
     let given = settings::canonical(&request.settings)?;
     require_bucket_for(&broker, &given)?;
     if request.replication_factor.is_none() {
-        // A node that knows no brokers yet would choose one replica.
-        broker.await_current(request.timeout_ms).await?;
+        broker.await_formed(request.timeout_ms).await?;
     }
     let id = TopicId(broker.tasks.random_id().into_bytes());
     let command = CreateTopic {
         name: request.name.clone(),
         id,
         partitions: request.partitions.unwrap_or(broker.config.default_partitions),
-        replication_factor: request.replication_factor.unwrap_or_else(|| default_replicas(&broker)),
+        replication_factor: request.replication_factor.unwrap_or_else(|| broker.default_replicas()),
         settings: settings::understood(&given),
         seed: broker.tasks.random_seed(),
         validate_only: request.validate_only,
@@ -114,12 +113,4 @@ pub(crate) async fn keep_placed(
     };
     let moved = begin_moves(broker, request, false).await?;
     moved.moves.into_iter().collect()
-}
-
-/// The configured number of replicas, but at most one for each registered broker. Brokers that are
-/// down count, so that a short outage does not cost a topic a replica for good.
-pub(crate) fn default_replicas(broker: &Broker) -> u16 {
-    let brokers = broker.image().brokers().filter(|broker| !broker.draining).count();
-    let configured = broker.config.default_replication_factor as usize;
-    u16::try_from(configured.min(brokers).max(1)).expect("its setting is bounded")
 }
