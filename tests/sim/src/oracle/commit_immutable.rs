@@ -12,6 +12,11 @@ pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Ve
         !model.may_have_lost_data(partition) && model.metadata.partition(partition).is_some();
     let Model { replicas, committed_logs, appends, .. } = model;
     let (replica, committed_log) = (&replicas[&key], committed_logs.entry(partition).or_default());
+    // A leader that commits alone can append, commit and trim a record in one step.
+    let has_led_alone = [&replica.led, &seen.led]
+        .iter()
+        .all(|led| led.as_ref().is_some_and(|it| it.maximal_isr == [node]));
+    let unobserved_end = if has_led_alone { replica.start } else { 0 };
     for at in committed_log.end()..seen.high_watermark {
         require(at < replica.end(), "S1", || {
             let watermark = seen.high_watermark;
@@ -20,7 +25,7 @@ pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Ve
         // The leader's copy may be damaged.
         let mut in_sync = seen.led.iter().flat_map(|led| &led.maximal_isr);
         let mark = in_sync.find_map(|id| replicas.get(&(*id, partition))?.mark(at));
-        require(mark.is_some() || !is_guaranteed, "S6", || {
+        require(mark.is_some() || at < unobserved_end || !is_guaranteed, "S6", || {
             format!("node {node} commits {at} of {partition}, which no replica in sync can read")
         })?;
         committed_log.push(mark);
