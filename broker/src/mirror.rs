@@ -12,6 +12,7 @@ mod copier;
 mod fetch;
 mod inventory;
 mod leaders;
+mod membership;
 pub(crate) mod offsets;
 mod pace;
 pub(crate) mod progress;

@@ -58,7 +58,9 @@ impl Origin {
 pub(super) struct Known {
     origin: Origin,
     cluster: Arc<SourceCluster>,
-    /// Who has sent it.
+    /// The last metadata that [`Origin::accept`] has passed.
+    accepted: Option<Arc<SourceCluster>>,
+    /// Who has sent `cluster`.
     address: (String, u16),
     /// Until when a paced client uses it instead of asking.
     expires_at: Instant,
@@ -73,10 +75,10 @@ pub(super) struct Client {
     connections: BTreeMap<(String, u16), Connection>,
     /// Which address to ask for the metadata first.
     turn: usize,
+    /// The brokers of the last refused metadata. With one bootstrap address, no others may be known.
+    candidates: Vec<(String, u16)>,
     /// If set, it gets the requests that any broker answers.
     only_broker: Option<i32>,
-    /// The last result of [`Self::coordinators`].
-    coordinators: Vec<i32>,
     /// Why the last metadata is not from the first address that was asked.
     pub(super) detour: Option<String>,
     known: Arc<Mutex<Option<Known>>>,
@@ -95,8 +97,8 @@ impl Client {
             cluster: Arc::default(),
             connections: BTreeMap::new(),
             turn: 0,
+            candidates: Vec::new(),
             only_broker: None,
-            coordinators: Vec::new(),
             detour: None,
             known,
             pace: None,
@@ -134,27 +136,50 @@ impl Client {
                 return Ok(());
             }
         }
-        let (cluster, address, bytes) = self.ask_metadata(Metadata::ALL).await?;
-        // A broker that is cut off from its controller keeps answering with old metadata.
-        self.turn += usize::from(*self.cluster == cluster);
-        self.origin.cluster_id.get_or_insert_with(|| cluster.id.clone());
-        (self.cluster, self.metadata_bytes) = (Arc::new(cluster), bytes);
-        self.share(Arc::clone(&self.cluster), address, self.metadata_lifetime());
-        Ok(())
+        let mut refused = Vec::new();
+        loop {
+            let (cluster, address, bytes) = self.ask_metadata(Metadata::ALL).await?;
+            let last = self.known().and_then(|known| known.accepted);
+            let Err(why) = self.origin.accept(&self.node, last.as_deref(), &cluster).await else {
+                // A broker that is cut off from its controller keeps answering with old metadata.
+                self.turn += usize::from(*self.cluster == cluster);
+                self.origin.cluster_id.get_or_insert_with(|| cluster.id.clone());
+                (self.cluster, self.metadata_bytes) = (Arc::new(cluster), bytes);
+                self.candidates.clear();
+                self.share(address);
+                return Ok(());
+            };
+            self.turn += 1;
+            if refused.contains(&address) || refused.len() == ATTEMPTS_MAX {
+                let (host, port) = address;
+                return Err(format!(
+                    "{host}:{port} has outdated metadata: {why}; stop it, or name other bootstrap servers"
+                ));
+            }
+            refused.push(address);
+            self.candidates = cluster.brokers.into_values().collect();
+        }
     }
 
     /// Learns the source's brokers for the other clients here, unless they do that themselves.
     pub(super) async fn refresh_brokers(&mut self, age_max: Duration) -> Result<(), String> {
         if self.known().is_none_or(|known| known.expires_at.elapsed() >= age_max) {
             let (cluster, address, _) = self.ask_metadata(Metadata::BROKERS).await?;
-            self.share(Arc::new(cluster), address, Duration::ZERO);
+            let (origin, cluster) = (self.origin.clone(), Arc::new(cluster));
+            let (accepted, expires_at) = (self.known().and_then(|it| it.accepted), Instant::now());
+            *lock(&self.known) = Some(Known { origin, cluster, accepted, address, expires_at });
         }
         Ok(())
     }
 
-    fn share(&self, cluster: Arc<SourceCluster>, address: (String, u16), lifetime: Duration) {
-        let (origin, expires_at) = (self.origin.clone(), Instant::now() + lifetime);
-        *lock(&self.known) = Some(Known { origin, cluster, address, expires_at });
+    fn share(&self, address: (String, u16)) {
+        *lock(&self.known) = Some(Known {
+            origin: self.origin.clone(),
+            cluster: Arc::clone(&self.cluster),
+            accepted: Some(Arc::clone(&self.cluster)),
+            address,
+            expires_at: Instant::now() + self.metadata_lifetime(),
+        });
     }
 
     /// Also returns the address that has responded, and the size of the exchange.
@@ -163,9 +188,10 @@ impl Client {
         call: Metadata,
     ) -> Result<(SourceCluster, (String, u16), u64), String> {
         let mut addresses = Source::read(&self.node, &self.origin.name).await?.bootstrap;
-        let (bootstrap, known) = (addresses.len(), self.known());
-        for address in known.as_ref().map_or(&self.cluster, |it| &it.cluster).brokers.values() {
-            if !addresses[..bootstrap].contains(address) {
+        let known = self.known();
+        let listed = known.as_ref().map_or(&self.cluster, |it| &it.cluster).brokers.values();
+        for address in listed.chain(&self.candidates) {
+            if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
         }

@@ -2,8 +2,8 @@
 //!
 //! A broker that is cut off from its cluster still describes that cluster as it last knew it, and still
 //! serves the logs that it led, which lack the newest records. So before a mirror stops or promotes a
-//! copy because of where the source's log ends, every listed broker must confirm the list of brokers
-//! and the leader epochs. A dead broker blocks this only until it is fenced, and so leaves the list.
+//! copy because of where the source's log ends, every listed broker must confirm the leader epochs, and
+//! no broker may contradict the list. A dead broker blocks this only until it is fenced.
 
 use std::sync::Arc;
 
@@ -34,26 +34,15 @@ impl Assumed<'_> {
                 format!("broker {broker} of the source does not confirm its metadata: {why}")
             })?;
         }
-        Ok(())
+        self.origin.ask_witnesses(node, self.cluster).await
     }
 
     async fn ask(&self, node: &Arc<Node>, address: &(String, u16)) -> Result<(), String> {
         let known = self.origin.connect(node, address).await?.call(Metadata::ALL).await?;
-        require_listed(self.cluster, &known)?;
         match self.partitions.iter().find(|wanted| has_later_epoch(&known, wanted)) {
             Some(it) => Err(format!("{}/{} has a new leader", it.topic, it.partition)),
             None => Ok(()),
         }
-    }
-}
-
-/// Fails unless `known` still lists all brokers of `assumed`.
-pub(super) fn require_listed(assumed: &SourceCluster, known: &SourceCluster) -> Result<(), String> {
-    match assumed.brokers.keys().find(|id| !known.brokers.contains_key(id)) {
-        Some(gone) => {
-            Err(format!("broker {gone} has left the source's cluster; stop it, if it still runs"))
-        }
-        None => Ok(()),
     }
 }
 

@@ -90,7 +90,7 @@ pub(super) async fn read<K: Clone>(
     let mut reading = Reading { number, groups, active, problems, removed };
     let (mut failed, mut bytes) = (BTreeMap::<String, BTreeSet<String>>::new(), 0);
     let mut answered = BTreeSet::new();
-    for broker in client.coordinators().await? {
+    for broker in client.brokers() {
         let mut listed = client.call(broker, ListGroups).await?;
         listed.retain(|it| it.protocol_type != "share" && patterns.includes(&it.name));
         for some in listed.chunks(PIPELINED_MAX) {

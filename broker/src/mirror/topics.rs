@@ -25,7 +25,7 @@ use super::{
     some_of,
     supervisor::{CHANGES_IN_FLIGHT, Findings},
 };
-use crate::node::TIMEOUT_MS_MAX;
+use crate::node::{Node, TIMEOUT_MS_MAX};
 
 /// Topics whose completeness one change records.
 const NOTED_MAX: usize = 10_000;
@@ -195,7 +195,8 @@ pub(super) async fn follow(
     let names: Vec<_> = topics.keys().copied().cloned().collect();
     let (mut described, mut changes) = (describe(client, &names).await?, Vec::new());
     let mut failed: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
-    let (mut findings, mut altered) = (Findings::default(), BTreeMap::new());
+    let (mut findings, mut created, mut altered) =
+        (Findings::default(), Vec::new(), BTreeMap::new());
     for (name, source) in topics {
         let Some(configs) = described.remove(&**name) else { continue };
         let inherited = inherited(&image, configs.as_deref().unwrap_or_default());
@@ -207,17 +208,7 @@ pub(super) async fn follow(
         let state = image.topic(name).and_then(|topic| image.mirrored(topic.id));
         // The source has been upgraded to a version with topic ids.
         let source_id = source.id.filter(|_| state.is_none_or(|state| state.source_id.is_some()));
-        let topic = CreateTopic {
-            name: name.to_string(),
-            id: TopicId(node.tasks.random_id().into_bytes()),
-            partitions: source.partitions.len().try_into().unwrap_or(u32::MAX),
-            replication_factor: node.default_replicas(),
-            settings: settings::understood(&given),
-            seed: node.tasks.random_seed(),
-            validate_only: false,
-            given: Some(given.clone()),
-            replicas: Vec::new(),
-        };
+        let topic = new_copy(node, name, source, given.clone());
         let mut follow =
             FollowTopic::new(mirror.to_owned(), (topic, source_id), adopts, node.clock.wall_ms());
         follow.inherited = inherited;
@@ -227,11 +218,17 @@ pub(super) async fn follow(
             Ok(false) if state.is_some() => {
                 altered.insert(Arc::clone(name), Alteration { given, change });
             }
-            Ok(false) => changes.push(change),
+            Ok(false) => {
+                created.push(Arc::clone(name));
+                changes.push(change);
+            }
             Err(failure) => findings.problems.push(failure.message),
         }
     }
-    let confirmed = confirm(mirrors, &image, client, &altered).await;
+    if image.topics_of_mirror(mirror).next().is_some() {
+        confirm_existence(client, &created).await?;
+    }
+    let confirmed = confirm_settings(mirrors, &image, client, &altered).await;
     if confirmed.is_ok() {
         changes.extend(altered.into_values().map(|it| it.change));
     }
@@ -245,13 +242,38 @@ pub(super) async fn follow(
     Ok(findings)
 }
 
+fn new_copy(node: &Node, name: &str, source: &SourceTopic, given: TopicSettings) -> CreateTopic {
+    CreateTopic {
+        name: name.to_owned(),
+        id: TopicId(node.tasks.random_id().into_bytes()),
+        partitions: source.partitions.len().try_into().unwrap_or(u32::MAX),
+        replication_factor: node.default_replicas(),
+        settings: settings::understood(&given),
+        seed: node.tasks.random_seed(),
+        validate_only: false,
+        given: Some(given),
+        replicas: Vec::new(),
+    }
+}
+
 /// A change of an existing copy, and the settings that it gives it.
 struct Alteration {
     given: TopicSettings,
     change: ChangeMirror,
 }
 
-async fn confirm(
+/// An outdated broker may still have a topic that was deleted at the source, and then here.
+async fn confirm_existence(client: &mut Client, names: &[Arc<str>]) -> Result<(), String> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let has_all = async |mut client: Client| {
+        Ok(describe(&mut client, names).await?.values().all(Result::is_ok))
+    };
+    client.confirm(&format!("new topics {}", some_of(names)), has_all).await
+}
+
+async fn confirm_settings(
     mirrors: &Mirrors,
     image: &Image,
     client: &mut Client,

@@ -54,7 +54,7 @@ impl SourceQueues {
         if !has_request && round.mode == Mode::Follow {
             return Ok(read);
         }
-        for broker in round.client.coordinators().await? {
+        for broker in round.client.brokers() {
             let mut listed = round.client.call(broker, ListGroups).await?;
             listed.retain(|it| it.protocol_type == SHARE && round.config.groups.includes(&it.name));
             let has_members: BTreeMap<_, _> =
