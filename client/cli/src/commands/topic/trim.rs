@@ -73,6 +73,8 @@ struct Cut {
     /// An estimate that assumes records of equal size.
     size_bytes_estimate: u64,
     trimmed: bool,
+    /// The request has failed, but a leader deletes before it waits for its followers and the bucket.
+    unconfirmed: bool,
 }
 
 impl Report for Trimmed {
@@ -82,12 +84,11 @@ impl Report for Trimmed {
         let mut rows =
             Rows::new(&[">PARTITION", ">START", ">NEW START", ">RECORDS", ">ABOUT", "STATUS"]);
         for cut in &self.partitions {
-            let status = match (cut.trimmed, self.dry_run, cut.records) {
-                (_, _, 0) => "nothing to trim",
-                (true, ..) => "trimmed",
-                (false, true, _) => "would be trimmed",
-                // A leader deletes before it waits for its followers and for the bucket.
-                (false, false, _) => "not confirmed",
+            let status = match cut {
+                Cut { unconfirmed: true, .. } => "not confirmed",
+                Cut { records: 0, .. } => "nothing to trim",
+                Cut { trimmed: true, .. } => "trimmed",
+                Cut { .. } => "would be trimmed",
             };
             rows.push(vec![
                 cut.partition.to_string(),
@@ -131,6 +132,8 @@ pub(super) async fn run(session: &Session, args: TrimArgs) -> Result<Exit, CliEr
             ));
         }
         args.consent.obtain("Trim?")?;
+    }
+    if !args.consent.dry_run {
         errors = carry_out(&admin, &args.name, &mut report.partitions).await?;
     }
     session.output.print(&report)?;
@@ -183,13 +186,14 @@ async fn plan(
         .collect()
 }
 
-/// Deletes the planned records, and records the outcomes in the plan.
+/// Deletes the planned records, and records the outcomes in the plan. A partition whose leader has
+/// deleted them already is asked too, because an earlier trim may not have been confirmed.
 async fn carry_out(
     admin: &Admin,
     topic: &str,
     cuts: &mut [Cut],
 ) -> Result<Vec<CliError>, CliError> {
-    let mut cuts: Vec<&mut Cut> = cuts.iter_mut().filter(|cut| cut.records > 0).collect();
+    let mut cuts: Vec<&mut Cut> = cuts.iter_mut().filter(|cut| cut.log_start > 0).collect();
     let orders: Vec<_> =
         cuts.iter().map(|cut| (topic, cut.partition, Some(cut.log_start))).collect();
     let outcomes = admin.delete_records(&orders).await?;
@@ -198,9 +202,10 @@ async fn carry_out(
         match outcome {
             Ok(log_start) => {
                 cut.log_start = log_start;
-                cut.trimmed = true;
+                cut.trimmed = cut.records > 0;
             }
             Err(error) => {
+                cut.unconfirmed = true;
                 let error = CliError::from(error).context(format!("partition {}", cut.partition));
                 let is_open = error.exit == Exit::Timeout;
                 errors.push(if is_open { error.with_hint(UNCONFIRMED_HINT) } else { error });
@@ -223,6 +228,7 @@ fn cut(log: &super::Extent, point: Point, time: Option<Offset>) -> Cut {
         records,
         size_bytes_estimate: u64::try_from(share).unwrap_or(u64::MAX),
         trimmed: false,
+        unconfirmed: false,
     }
 }
 
