@@ -233,12 +233,14 @@ impl<'a> Model<'a> {
         replicas.filter(|it| self.brokers[**it].rack == self.brokers[broker].rack).count()
     }
 
-    /// Those with several replicas in one rack, and none in another that has an open broker.
+    /// The movable ones with several replicas in one rack, and none in another that has an open broker.
     pub(super) fn partitions_in_too_few_racks(&self) -> Vec<usize> {
         let open = self.brokers.iter().enumerate().filter(|(_, broker)| broker.is_open);
         let one_per_rack: BTreeMap<_, _> = open.map(|(index, it)| (it.rack, index)).collect();
         let could_spread = |&partition: &usize| {
-            self.partitions[partition].replicas.iter().any(|it| self.in_rack(partition, *it) > 1)
+            let PartitionModel { is_movable, replicas, .. } = &self.partitions[partition];
+            *is_movable
+                && replicas.iter().any(|it| self.in_rack(partition, *it) > 1)
                 && one_per_rack.values().any(|it| self.in_rack(partition, *it) == 0)
         };
         (0..self.partitions.len()).filter(could_spread).collect()
