@@ -6,7 +6,6 @@ pub(crate) mod controller;
 pub(crate) mod controller_client;
 pub(crate) mod copies;
 pub(crate) mod dial;
-pub(crate) mod formation;
 pub(crate) mod metadata_exchange;
 pub(crate) mod metadata_feed;
 pub(crate) mod peer;

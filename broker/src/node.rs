@@ -4,6 +4,7 @@
 //! that is built on it: [`crate::broker::Broker`] puts the layers together.
 
 mod damage;
+pub(crate) mod formation;
 
 use std::{
     sync::{

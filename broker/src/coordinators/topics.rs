@@ -9,10 +9,7 @@ use tidemark_protocol::{
     partitioner::partition_for_key,
 };
 
-use crate::{
-    cluster::formation::possible_replicas,
-    node::{self, Node},
-};
+use crate::node::{self, Node, formation::possible_replicas};
 
 /// Groups, their members and their offsets.
 pub(crate) const GROUPS: &str = "__groups";

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::node::{self, Node};
 
-/// Shorter than the 30 s for which clients wait by default.
+/// Shorter than the 30 s for which Kafka's clients wait by default.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// At most `wanted`, and at most one for each registered broker. Brokers that are down count, so that
@@ -36,29 +36,40 @@ impl Node {
         possible_replicas(&self.image(), self.config.default_replication_factor)
     }
 
-    /// Waits until the registered brokers may decide a replication factor. After `timeout_ms` it refuses
-    /// with an error that clients retry.
+    /// Refuses, with an error that clients retry, while more brokers are expected.
+    pub(crate) fn require_formed(&self) -> Result<(), Failure> {
+        let (registered, expected) = (self.image().brokers().count(), self.expected_brokers());
+        let remaining = self.formation_time_left();
+        if registered >= expected || remaining.is_zero() {
+            return Ok(());
+        }
+        let message = format!(
+            "the cluster is new, and only {registered} of {expected} brokers have registered; start \
+             the others, give a replication factor, or retry in {} s",
+            remaining.as_secs() + 1
+        );
+        Err(Failure::new(ErrorCode::NotReady, message))
+    }
+
+    /// Like [`Self::require_formed`], after waiting for current metadata and for the brokers.
     pub(crate) async fn await_formed(&self, timeout_ms: u32) -> Result<(), Failure> {
         let began = self.clock.now();
         self.await_current(timeout_ms).await?;
-        let Some(joined_at) = self.joined_new_cluster_at.get() else { return Ok(()) };
-        let remaining = FORMATION_TIMEOUT.saturating_sub(self.clock.since(*joined_at));
         let patience = node::timeout(timeout_ms).saturating_sub(self.clock.since(began));
-        let expected =
-            self.config.controllers.len().min(self.config.default_replication_factor as usize);
-        let mut images = self.images.clone();
-        let formed = images.wait_for(|it| remaining.is_zero() || it.brokers().count() >= expected);
-        match timeout(remaining.min(patience), formed).await {
-            Ok(Ok(_)) => return Ok(()),
-            Err(_) if remaining <= patience => return Ok(()),
-            Ok(Err(_)) | Err(_) => {}
-        }
-        let message = format!(
-            "the cluster is new, and only {} of {expected} brokers have registered; start the others, \
-             give a replication factor, or retry in {} s",
-            self.image().brokers().count(),
-            remaining.saturating_sub(patience).as_secs() + 1
-        );
-        Err(Failure::new(ErrorCode::NotReady, message))
+        let (mut images, remaining) = (self.images.clone(), self.formation_time_left());
+        let expected = if remaining.is_zero() { 0 } else { self.expected_brokers() };
+        let formed = images.wait_for(|it| it.brokers().count() >= expected);
+        // If the time is over, the check says why.
+        drop(timeout(remaining.min(patience), formed).await);
+        self.require_formed()
+    }
+
+    fn expected_brokers(&self) -> usize {
+        self.config.controllers.len().min(self.config.default_replication_factor as usize)
+    }
+
+    fn formation_time_left(&self) -> Duration {
+        let age = self.joined_new_cluster_at.get().map(|at| self.clock.since(*at));
+        age.map_or(Duration::ZERO, |age| FORMATION_TIMEOUT.saturating_sub(age))
     }
 }

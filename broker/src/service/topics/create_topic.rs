@@ -24,6 +24,10 @@ pub(crate) async fn create_topic(
     broker: Guarded,
     request: CreateTopicRequest,
 ) -> Result<CreateTopicResponse, Failure> {
+    if request.replication_factor.is_none() {
+        // These callers retry, and learn the reason if they give up. Kafka's `CreateTopics` waits instead.
+        broker.require_formed()?;
+    }
     create_placed(broker, request, Vec::new()).await
 }
 
