@@ -9,6 +9,7 @@ use tidemark_protocol::{
     ErrorCode, TopicPartition,
     messages::{FetchRequest, MetadataRequest, PartitionMove, ReassignPartitionsRequest},
 };
+use tidemark_storage::{Disk as _, DiskFile as _, RealDisk};
 use tokio::{
     io::AsyncReadExt as _,
     net::{TcpSocket, TcpStream},
@@ -21,6 +22,7 @@ use super::{
 };
 use crate::disk::FaultyDisk;
 
+const SEGMENT: &str = "topics/orders/0/00000000000000000000.log";
 const VALUE_BYTES: usize = 256 << 10;
 /// Three times what the buffers of a socket hold at most by default.
 const LONG_BATCHES: u64 = 48;
@@ -42,15 +44,25 @@ pub(super) async fn produce(client: &mut Client, partition: TopicPartition, batc
 
 /// Changes the record at `offset`, in the page cache and on disk.
 pub(super) fn corrupt(dir: &Path, offset: u64) -> File {
-    let path = dir.join("topics/orders/0/00000000000000000000.log");
-    let file = File::options().write(true).open(path).unwrap();
-    file.write_all_at(b"ROTTEN", (2 * offset + 1) * VALUE_BYTES as u64 / 2).unwrap();
+    let file = File::options().write(true).open(dir.join(SEGMENT)).unwrap();
+    file.write_all_at(b"ROTTEN", corrupt_position(offset)).unwrap();
     file.sync_all().unwrap();
     file
 }
 
-pub(super) fn evict(file: &File) {
-    rustix::fs::fadvise(file, 0, None, Advice::DontNeed).unwrap();
+/// Changes the record at `offset` only on disk. The kernel ignores the advice for a page that is busy.
+async fn corrupt_and_evict(dir: &Path, offset: u64) {
+    let (file, at) = (corrupt(dir, offset), corrupt_position(offset));
+    let mapped = RealDisk::new().open(&dir.join(SEGMENT), file.metadata().unwrap().len()).unwrap();
+    let is_evicted = || {
+        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+        !mapped.is_resident(at..at + 1)
+    };
+    until("the page is evicted", is_evicted).await;
+}
+
+fn corrupt_position(offset: u64) -> u64 {
+    (2 * offset + 1) * VALUE_BYTES as u64 / 2
 }
 
 pub(super) async fn until(what: &str, is_so: impl Fn() -> bool) {
@@ -117,7 +129,7 @@ async fn the_newest_records_are_verified_after_eviction() {
     let mut client = broker.connect().await;
     let partition = client.create_topic("orders", 1).await;
     produce(&mut client, partition, 3).await;
-    evict(&corrupt(dir.path(), 1));
+    corrupt_and_evict(dir.path(), 1).await;
 
     assert_eq!(fetch(&mut client, partition, 1).await, Some(ErrorCode::CorruptData));
     assert!(broker.metric("tidemark_checksum_failures_total") > 0.0);
@@ -125,7 +137,7 @@ async fn the_newest_records_are_verified_after_eviction() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn pages_evicted_under_a_stalled_response_are_verified() {
     let dir = on_disk();
     let broker = TestBroker::start(dir.path()).await;
@@ -134,7 +146,9 @@ async fn pages_evicted_under_a_stalled_response_are_verified() {
     produce(&mut producer, partition, LONG_BATCHES).await;
     let victim = LONG_BATCHES * 2 / 3;
     let (_client, mut socket) = stalled(&broker, partition, 0).await;
-    evict(&corrupt(dir.path(), victim));
+    // The only worker runs this once it has stopped sending, so the socket has been full.
+    tokio::spawn(async {}).await.unwrap();
+    corrupt_and_evict(dir.path(), victim).await;
 
     let mut received = Vec::new();
     let ended = tokio::time::timeout(WAIT_MAX, socket.read_to_end(&mut received)).await;
