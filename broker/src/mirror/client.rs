@@ -60,6 +60,8 @@ pub(super) struct Known {
     cluster: Arc<SourceCluster>,
     /// The last metadata that [`Origin::accept`] has passed.
     accepted: Option<Arc<SourceCluster>>,
+    /// The last address of each broker that accepted metadata has ever listed.
+    seen: Arc<BTreeMap<i32, (String, u16)>>,
     /// Who has sent `cluster`.
     address: (String, u16),
     /// Until when a paced client uses it instead of asking.
@@ -140,6 +142,9 @@ impl Client {
         loop {
             let (cluster, address, bytes) = self.ask_metadata(Metadata::ALL).await?;
             let last = self.known().and_then(|known| known.accepted);
+            // After a refusal, the last list needs witnesses too.
+            let last =
+                last.filter(|it| self.candidates.is_empty() || it.brokers != cluster.brokers);
             let Err(why) = self.origin.accept(&self.node, last.as_deref(), &cluster).await else {
                 // A broker that is cut off from its controller keeps answering with old metadata.
                 self.turn += usize::from(*self.cluster == cluster);
@@ -153,7 +158,7 @@ impl Client {
             if refused.contains(&address) || refused.len() == ATTEMPTS_MAX {
                 let (host, port) = address;
                 return Err(format!(
-                    "{host}:{port} has outdated metadata: {why}; stop it, or name other bootstrap servers"
+                    "the metadata of {host}:{port} may be outdated: {why}; stop the broker that is cut off"
                 ));
             }
             refused.push(address);
@@ -166,17 +171,28 @@ impl Client {
         if self.known().is_none_or(|known| known.expires_at.elapsed() >= age_max) {
             let (cluster, address, _) = self.ask_metadata(Metadata::BROKERS).await?;
             let (origin, cluster) = (self.origin.clone(), Arc::new(cluster));
-            let (accepted, expires_at) = (self.known().and_then(|it| it.accepted), Instant::now());
-            *lock(&self.known) = Some(Known { origin, cluster, accepted, address, expires_at });
+            let (accepted, seen) =
+                self.known().map(|it| (it.accepted, it.seen)).unwrap_or_default();
+            let expires_at = Instant::now();
+            *lock(&self.known) =
+                Some(Known { origin, cluster, accepted, seen, address, expires_at });
         }
         Ok(())
     }
 
+    /// The addresses of the brokers that this node has seen listed, now or earlier.
+    pub(super) fn seen_addresses(&self) -> Vec<(String, u16)> {
+        self.known().map(|known| known.seen.values().cloned().collect()).unwrap_or_default()
+    }
+
     fn share(&self, address: (String, u16)) {
+        let mut seen = self.known().map(|known| known.seen).unwrap_or_default();
+        Arc::make_mut(&mut seen).extend(self.cluster.brokers.clone());
         *lock(&self.known) = Some(Known {
             origin: self.origin.clone(),
             cluster: Arc::clone(&self.cluster),
             accepted: Some(Arc::clone(&self.cluster)),
+            seen,
             address,
             expires_at: Instant::now() + self.metadata_lifetime(),
         });

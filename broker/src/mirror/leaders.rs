@@ -21,6 +21,8 @@ pub(super) struct Assumed<'a> {
     pub(super) origin: &'a Origin,
     pub(super) cluster: &'a SourceCluster,
     pub(super) partitions: Vec<&'a Wanted>,
+    /// Further addresses that may contradict it.
+    pub(super) former: &'a [(String, u16)],
 }
 
 impl Assumed<'_> {
@@ -34,11 +36,19 @@ impl Assumed<'_> {
                 format!("broker {broker} of the source does not confirm its metadata: {why}")
             })?;
         }
-        self.origin.ask_witnesses(node, self.cluster).await
+        self.origin.ask_witnesses(node, self.cluster, self.former).await
     }
 
     async fn ask(&self, node: &Arc<Node>, address: &(String, u16)) -> Result<(), String> {
         let known = self.origin.connect(node, address).await?.call(Metadata::ALL).await?;
+        let count = |of: &SourceCluster, it: &Wanted| {
+            of.topics.get(&it.topic).map(|it| it.partitions.len())
+        };
+        if let Some(it) =
+            self.partitions.iter().find(|it| count(&known, it) > count(self.cluster, it))
+        {
+            return Err(format!("{} has new partitions", it.topic));
+        }
         match self.partitions.iter().find(|wanted| has_later_epoch(&known, wanted)) {
             Some(it) => Err(format!("{}/{} has a new leader", it.topic, it.partition)),
             None => Ok(()),

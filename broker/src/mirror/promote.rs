@@ -188,7 +188,8 @@ impl Promotion<'_> {
         let mut reading = reading.map_err(one)?;
         let later = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
         let wanted = partitions.iter().map(|(.., wanted)| wanted).collect();
-        let assumed = Assumed { origin: &client.origin, cluster: &cluster, partitions: wanted };
+        let (origin, former) = (&client.origin, &client.seen_addresses());
+        let assumed = Assumed { origin, cluster: &cluster, partitions: wanted, former };
         blockers.extend(assumed.confirm(&mirrors.node).await.err());
         let gathered = gather(mirrors, name).await;
         blockers.extend(undrained(&partitions, (&starts, &ends, &later), &gathered));

@@ -115,7 +115,7 @@ async fn confirm_short_logs(
             partitions.push(wanted);
         }
     }
-    let assumed = Assumed { origin, cluster: &round.cluster, partitions };
+    let assumed = Assumed { origin, cluster: &round.cluster, partitions, former: &[] };
     if !short.is_empty()
         && let Err(why) = assumed.confirm(node).await
     {
