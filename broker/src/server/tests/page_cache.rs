@@ -147,6 +147,7 @@ async fn pages_evicted_under_a_stalled_response_are_verified() {
     let victim = LONG_BATCHES * 2 / 3;
     let (_client, mut socket) = stalled(&broker, partition, 0).await;
     // The only worker runs this once it has stopped sending, so the socket has been full.
+    #[expect(clippy::disallowed_methods, reason = "the task is not part of the broker")]
     tokio::spawn(async {}).await.unwrap();
     corrupt_and_evict(dir.path(), victim).await;
 
