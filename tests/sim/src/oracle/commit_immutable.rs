@@ -10,9 +10,9 @@ pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Ve
     let (node, partition) = key;
     let is_guaranteed =
         !model.may_have_lost_data(partition) && model.metadata.partition(partition).is_some();
-    let Model { replicas, committed_logs, appends, .. } = model;
+    let Model { replicas, committed_logs, appends, scan, .. } = model;
     let (replica, committed_log) = (&replicas[&key], committed_logs.entry(partition).or_default());
-    // A leader that commits alone can append, commit and trim a record in one step.
+    // A leader that commits alone can append and commit a record in the step in which retention deletes it.
     let has_led_alone = [&replica.led, &seen.led]
         .iter()
         .all(|led| led.as_ref().is_some_and(|it| it.maximal_isr == [node]));
@@ -31,6 +31,8 @@ pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Ve
         committed_log.push(mark);
         if let Some(mark) = mark.filter(|_| is_guaranteed) {
             appends.commit(partition, at, mark);
+        } else if at < unobserved_end {
+            scan.skip(partition, at);
         }
     }
     Ok(())

@@ -134,6 +134,14 @@ impl Scan {
         committed.lost_summary_end = committed.end;
     }
 
+    /// Passes over the next offset, whose record was deleted before it could be read.
+    pub(super) fn skip(&mut self, partition: TopicPartition, offset: Offset) {
+        let committed = self.partitions.entry(partition).or_default();
+        if committed.end == offset {
+            committed.end += 1;
+        }
+    }
+
     /// The offset up to which a partition has been scanned.
     pub fn end(&self, partition: TopicPartition) -> Offset {
         self.partitions.get(&partition).map_or(0, |committed| committed.end)
