@@ -36,8 +36,8 @@ struct Arguments {
     /// The `tidemarkd` of the earlier release.
     earlier: PathBuf,
     /// The feature level of the earlier release. From 2 on, the cluster has an ACL and a quota from
-    /// the start. At 3 it also has an ACL for a CIDR block and a share group's settings.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
+    /// the start. From 3 it also has an ACL for a CIDR block and a share group's settings.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
     level: u8,
     /// The number of faults before the first node is upgraded, and after each change of a node's
     /// version.
@@ -132,7 +132,11 @@ impl Run<'_> {
         self.roll(Some(earlier))?;
         self.roll(None)?;
         self.expect_level(self.arguments.level)?;
+        if self.arguments.level < 4 { self.lock_out(earlier) } else { Ok(()) }
+    }
 
+    /// Raises the feature level above that of the earlier release.
+    fn lock_out(&mut self, earlier: &Path) -> Result<()> {
         allow_from(self.cluster, ADDRESS_RANGE).context("use a feature of level 3")?;
         self.expect_level(3)?;
         self.inject_round()?;
@@ -172,7 +176,7 @@ impl Run<'_> {
             if self.arguments.level >= 3 {
                 configure_queue(self.cluster, 4 + node);
             }
-            if !left.is_empty() {
+            if !left.is_empty() && self.arguments.level < 4 {
                 self.expect_refusals()?;
             }
         }
