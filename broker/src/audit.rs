@@ -118,6 +118,13 @@ impl AuditLog {
         }
     }
 
+    /// Records a gap for a node that cannot know that it had events.
+    pub(crate) fn note_lost_disk(&self, node: NodeId) {
+        let reason =
+            format!("node {node} has lost its disk, and may not have stored its last events");
+        self.record(self.gap(&reason));
+    }
+
     /// An event that stands for an unknown number of missing ones.
     pub(crate) fn gap(&self, reason: &str) -> AuditEvent {
         queue::gap(node_actor(self.node), reason)

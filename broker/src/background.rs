@@ -12,6 +12,7 @@ pub(crate) mod leader_handoff;
 pub(crate) mod listeners;
 pub(crate) mod log_clock;
 pub(crate) mod maintenance;
+pub(crate) mod monitor;
 pub(crate) mod move_verifier;
 pub(crate) mod quorum_repair;
 mod reachability;

@@ -12,4 +12,5 @@ pub(crate) mod peer;
 pub(crate) mod peers;
 pub(crate) mod pending_command;
 pub(crate) mod presence;
+pub(crate) mod read_index;
 pub(crate) mod snapshot_chunks;

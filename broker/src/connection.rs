@@ -123,6 +123,8 @@ pub(crate) enum Closed {
     ByPeer,
     #[error("the broker is stopping")]
     Stopping,
+    #[error("the broker is cut off from its cluster")]
+    CutOff,
     #[error("{0}")]
     BadFrame(String),
     #[error("the peer is not reading its responses")]

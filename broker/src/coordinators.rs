@@ -51,6 +51,8 @@ const ASKS_QUEUED_MAX: usize = 1024;
 pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
     /// The internal topic that its records are in.
     const TOPIC: &'static str;
+    /// Whether it still responds when it may have been replaced.
+    const SERVES_OUTDATED: bool = false;
     /// Reads the log. Serves nothing.
     type Loader: Clone + Default + Send + 'static;
     type Config;
@@ -92,6 +94,9 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
     fn take_memory_use(&mut self) -> MemoryUse {
         MemoryUse::default()
     }
+
+    /// Tells the machine whether other nodes have confirmed the wall time.
+    fn trust_time(&mut self, _is_trusted: bool) {}
 
     /// Tells the machine how many bytes its state may have, given that of the others.
     fn limit_memory(&mut self, _bytes: usize) {}
@@ -172,12 +177,24 @@ pub(crate) struct Counts {
     pub(crate) loading: AtomicU64,
     /// Their log cannot be read: nothing is served from it.
     pub(crate) broken: AtomicU64,
+    /// Since when some have been loading.
+    loading_since_ms: AtomicU64,
 }
 
 impl Counts {
-    fn set(&self, Tally { serving, loading, broken }: Tally) {
+    /// Those that are broken, and those that are loading if some have been since `at_ms`.
+    pub(crate) fn unavailable_since(&self, at_ms: Option<u64>) -> u64 {
+        let loading = self.loading.load(Ordering::Acquire);
+        let is_late = Some(self.loading_since_ms.load(Ordering::Relaxed)) <= at_ms;
+        self.broken.load(Ordering::Relaxed) + if is_late { loading } else { 0 }
+    }
+
+    fn set(&self, now_ms: u64, Tally { serving, loading, broken }: Tally) {
         self.serving.store(serving, Ordering::Relaxed);
-        self.loading.store(loading, Ordering::Relaxed);
+        if self.loading.load(Ordering::Relaxed) == 0 {
+            self.loading_since_ms.store(now_ms, Ordering::Relaxed);
+        }
+        self.loading.store(loading, Ordering::Release);
         self.broken.store(broken, Ordering::Relaxed);
     }
 }

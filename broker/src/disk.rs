@@ -5,11 +5,12 @@ mod either;
 #[cfg(test)]
 mod faulty;
 pub(crate) mod probe;
+pub(crate) mod waits;
 pub mod watch;
 
 use tidemark_storage as storage;
 
-pub(crate) use either::Disk;
+pub(crate) use either::{Disk, File};
 #[cfg(test)]
 pub(crate) use faulty::{Fault, FaultyDisk};
 

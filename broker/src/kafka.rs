@@ -82,7 +82,7 @@ enum ClientKind {
 
 /// One client connection in the Kafka protocol.
 pub(crate) struct KafkaHandler {
-    broker: Guarded,
+    pub(crate) broker: Guarded,
     logins: sasl::Logins,
     /// The last client id, in memory of its own.
     client_id: StrBytes,

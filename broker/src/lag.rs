@@ -183,7 +183,7 @@ async fn try_measure(
         deleted_in_ms: config.and_then(|config| {
             deleted_in_ms((config.retention_ms, config.retention_bytes), age_ms, bytes)
         }),
-        lost_records: log_start_offset.saturating_sub(one.offset),
+        lost_records: log_start_offset.saturating_sub(view.skip_markers(one.offset)),
     })
 }
 
@@ -219,6 +219,7 @@ async fn unread(
             first_skipped_ms.get_or_insert(batch.header.max_timestamp);
         }
         if read.next_offset >= end && first_skipped_ms.is_some() {
+            view.note_markers(from..end);
             return Ok((0, None));
         }
         if read.next_offset <= at {

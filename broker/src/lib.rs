@@ -36,6 +36,7 @@ mod login;
 mod memory;
 pub mod metrics;
 mod mirror;
+mod monitor;
 mod native;
 mod node;
 mod partitions;

@@ -51,7 +51,7 @@ const CANCELLABLE_KEPT_MAX: usize = 64;
 
 /// One client connection in the native protocol.
 pub(crate) struct NativeHandler {
-    broker: Guarded,
+    pub(crate) broker: Guarded,
     session: Session,
     decoder: FrameDecoder,
     subscriptions: Subscriptions,

@@ -5,6 +5,7 @@
 
 mod damage;
 pub(crate) mod formation;
+mod standing;
 
 use std::{
     sync::{
@@ -30,6 +31,7 @@ use crate::{
     disk::watch::DiskWatch,
     memory::Memory,
     metrics::{Metrics, RackBytes},
+    monitor::Monitor,
     partitions::{
         reads::ColdReads,
         registry::PartitionRegistry,
@@ -81,6 +83,7 @@ pub(crate) struct Node {
     /// `None` without a `bucket_url`.
     pub(crate) bucket: Option<BucketHandle>,
     pub(crate) disk_watch: DiskWatch,
+    pub(crate) monitor: Monitor,
     /// Exclusive metadata index up to which this node's partitions match the metadata.
     pub(crate) assigned: watch::Receiver<u64>,
     /// Whether the node has all metadata that was committed before its start. Until then it has none, or old metadata.
@@ -134,8 +137,14 @@ impl Node {
     }
 
     /// Refuses, with an error that clients retry, while the node would say that topics or users do not exist only because it has
-    /// no metadata. A controller has its stored metadata from the start; a broker stores none.
+    /// no metadata. A controller has its stored metadata from the start; a broker stores none. It also refuses while
+    /// it knows that it would name replaced leaders.
     pub(crate) fn require_metadata(&self) -> Result<(), Failure> {
+        if self.monitor.is_replaced() {
+            let message =
+                format!("broker {} is fenced, and its metadata is outdated; use another", self.id);
+            return Err(Failure::new(ErrorCode::NotReady, message));
+        }
         let has_metadata = self.images.borrow().metadata_index() > 0;
         if has_metadata && !self.may_be_copy() { Ok(()) } else { self.require_current() }
     }

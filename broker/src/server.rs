@@ -217,7 +217,12 @@ impl Server {
             // The thread cannot report an error, but then every request through its handle fails.
             threads.spawn_thread("controller", move || controller.run())?;
         }
-        flusher.start_threads(threads, &broker.clock, &broker.metrics)?;
+        flusher.start_threads(
+            threads,
+            &broker.clock,
+            &broker.metrics,
+            &broker.monitor.disk_waits,
+        )?;
         // Adjacent shards get different threads, which spreads a topic's partitions over the threads.
         let count = broker.config.shard_threads as usize;
         let mut shares: Vec<_> = (0..count).map(|_| Vec::new()).collect();

@@ -3,6 +3,7 @@
 //! independent of the wire encoding.
 
 pub(crate) mod access;
+pub(crate) mod activity;
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod fetch;

@@ -22,8 +22,11 @@ use bytes::Bytes;
 use tidemark_controller::{
     ChangeTopicDefaults, Feature, Image, Submission, VoterChange, balancing::ChangeBalancing,
 };
-use tidemark_protocol::{TimestampMs, TopicPartition, messages::BalancerRequest};
-use tokio::sync::{mpsc, watch};
+use tidemark_protocol::{
+    TimestampMs, TopicPartition,
+    messages::{BalancerRequest, HealthFinding},
+};
+use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::{
     connections::{ConnectionId, Dial, FIRST_IP},
@@ -38,12 +41,13 @@ use crate::{
     background::balancer,
     broker::Broker,
     cluster::controller::Runner,
-    disk::CommitJob,
+    disk::{CommitJob, waits::DiskWait},
     partitions::{
         flusher::{Flush, Flusher},
         shard::{ReplicaFingerprint, Shard},
     },
     process::{clock::ManualClock, sandbox::Report, tasks::Shutdown},
+    service::cluster::health,
 };
 pub use crate::{
     partitions::shard::ReplicaSnapshot,
@@ -64,6 +68,7 @@ pub type FlushId = u64;
 enum DiskWork {
     Flush(Box<Flush>),
     Commit(CommitJob),
+    Check(oneshot::Sender<()>),
 }
 
 /// One broker process. Its drop kills it.
@@ -82,7 +87,7 @@ pub struct SimBroker {
     committed: watch::Receiver<Arc<Image>>,
     connections: BTreeMap<ConnectionId, mpsc::UnboundedSender<Bytes>>,
     flusher: Flusher,
-    flushes: BTreeMap<FlushId, DiskWork>,
+    flushes: BTreeMap<FlushId, (DiskWork, Option<DiskWait>)>,
     next_flush: FlushId,
     /// What the oracles have seen last of every replica.
     fingerprints: BTreeMap<TopicPartition, ReplicaFingerprint>,
@@ -140,14 +145,30 @@ impl SimBroker {
 
     pub fn flush(&mut self, id: FlushId) {
         let (clock, metrics) = (&self.broker.clock, &self.broker.metrics);
-        match self.flushes.remove(&id) {
-            Some(DiskWork::Flush(flush)) => self.flusher.run(*flush, clock, metrics),
-            Some(DiskWork::Commit(job)) => {
+        let Some((work, wait)) = self.flushes.remove(&id) else { return };
+        if let Some(wait) = wait {
+            wait.end(true);
+        }
+        match work {
+            DiskWork::Flush(flush) => self.flusher.run(*flush, clock, metrics),
+            DiskWork::Commit(job) => {
                 self.flusher.committer().expect("it made the job").run(job, clock, metrics);
                 self.broker.tasks.report(Report::Happened("journal commits"));
             }
-            None => {}
+            DiskWork::Check(done) => _ = done.send(()),
         }
+    }
+
+    /// Blocks the controller until [`Self::flush_metadata`], as a write to a stalled disk does.
+    #[doc(hidden)]
+    pub fn block_controller(&mut self) {
+        self.is_controller_blocked = true;
+    }
+
+    /// The findings from which this node computes the cluster's health.
+    #[doc(hidden)]
+    pub fn health(&self) -> Vec<HealthFinding> {
+        health::findings(&self.broker)
     }
 
     pub fn flush_metadata(&mut self) {
@@ -174,7 +195,9 @@ impl SimBroker {
 
     pub fn transfer_leadership(&mut self) {
         let Some(local) = self.broker.control.local().cloned() else { return };
-        self.broker.tasks.spawn("operator", async move { local.transfer_leadership().await.ok() });
+        self.broker
+            .tasks
+            .spawn("operator", async move { local.transfer_leadership(None).await.ok() });
     }
 
     pub fn change_voters(&mut self, change: VoterChange) {
@@ -234,9 +257,14 @@ impl SimBroker {
     fn begin_flushes(&mut self) {
         let flushes = self.flusher.take_waiting().into_iter().map(Box::new).map(DiskWork::Flush);
         let commit = self.flusher.committer().and_then(|it| it.journal().commit_job());
-        for flush in flushes.chain(commit.map(DiskWork::Commit)) {
+        let checks = std::mem::take(&mut lock(&self.sandbox.state).checks);
+        let checks = checks.into_iter().map(DiskWork::Check);
+        for flush in flushes.chain(commit.map(DiskWork::Commit)).chain(checks) {
+            let is_background = matches!(&flush, DiskWork::Flush(it) if !it.urgent);
+            let now_ms = self.broker.clock.monotonic_ms();
+            let wait = (!is_background).then(|| self.broker.monitor.disk_waits.begin(now_ms));
             self.next_flush += 1;
-            self.flushes.insert(self.next_flush, flush);
+            self.flushes.insert(self.next_flush, (flush, wait));
             self.sandbox.output(Output::Flush(self.next_flush));
         }
     }

@@ -33,9 +33,9 @@ use tidemark_protocol::{
     messages::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
         CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest,
-        DescribeBrokerRequest, DescribeBrokerResponse, DescribeLogDirsResponse,
-        DescribeTopicResponse, ListedOffset, MetadataRequest, MetadataResponse,
-        PagedLogDirsRequest, TopicMetadata, TopicSettings,
+        DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
+        DescribeLogDirsResponse, DescribeTopicResponse, HealthFinding, ListedOffset,
+        MetadataRequest, MetadataResponse, PagedLogDirsRequest, TopicMetadata, TopicSettings,
     },
 };
 use tokio::time::{Instant, sleep_until};
@@ -299,6 +299,11 @@ impl Admin {
     ) -> Result<DescribeBrokerResponse, AdminError> {
         let request = DescribeBrokerRequest { include_settings };
         self.ask_about_itself(broker, &request).await
+    }
+
+    /// What any broker finds about the whole cluster.
+    pub(crate) async fn health_findings(&self) -> Result<Vec<HealthFinding>, AdminError> {
+        Ok(self.read(&Target::Any, &DescribeHealthRequest::default()).await?.findings)
     }
 
     /// Describes the node at `address`, which may be a controller that is no broker.

@@ -1,4 +1,5 @@
-//! Checks whether a cluster is healthy, and describes any problems.
+//! Reports a cluster's health. The brokers compute the [`verdict`], without names. The other modules
+//! describe its problems in detail, which also finds them on brokers of earlier releases.
 
 mod backup;
 mod balancing;
@@ -10,6 +11,7 @@ mod nodes;
 mod quorum;
 mod redundancy;
 mod topic_defaults;
+mod verdict;
 
 use futures_util::future::join_all;
 use tidemark_protocol::{
@@ -23,6 +25,7 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
+pub use self::verdict::HealthReport;
 use crate::{
     admin::Admin,
     cluster::ATTEMPT_MIN,
@@ -41,7 +44,7 @@ const DISK_FREE_PERCENT_MIN: u64 = 5;
 /// A cluster's health. See [`Admin::health`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// What is wrong, each in a sentence that names brokers or partitions. Empty: the cluster is healthy.
+    /// What is wrong or unknown, each in a sentence that names brokers or partitions. Empty: the cluster is healthy.
     pub problems: Vec<String>,
     /// Moves, drains and advice: no problems.
     pub notes: Vec<String>,
@@ -51,23 +54,23 @@ pub struct Health {
 }
 
 impl Admin {
-    /// Asks all brokers at once how they are, and looks for partitions without a leader, with too few replicas in sync, or with
-    /// damaged ones only.
+    /// Reports whether the cluster serves its clients. [`Self::health_report`] also tells a known problem
+    /// from missing evidence.
     ///
     /// # Errors
     /// When no broker answers, or the user may not describe the cluster. A broker that does not answer is a
     /// problem in the list.
     pub async fn health(&self) -> Result<Health, AdminError> {
+        Ok(self.health_report().await?.health)
+    }
+
+    /// Like [`Self::health`], with the verdict.
+    ///
+    /// # Errors
+    /// As for [`Self::health`].
+    pub async fn health_report(&self) -> Result<HealthReport, AdminError> {
         let call = &self.begin_call();
-        let (metadata, mut problems) = match call.whole_cluster_once().await {
-            Ok(metadata) => (metadata, Vec::new()),
-            // A node without metadata describes no topics, and that is the time to ask for health.
-            Err(error) if error.code() == Some(ErrorCode::NotReady) => {
-                (call.metadata(Some(Vec::new())).await?, vec![error.to_string()])
-            }
-            Err(error) if Instant::now() + ATTEMPT_MIN > call.deadline() => return Err(error),
-            Err(_) => (call.whole_cluster().await?, Vec::new()),
-        };
+        let (metadata, mut problems) = metadata(call).await?;
         problems.extend(cluster_problems(&metadata));
         problems.extend(elections::reasons(call, &metadata).await);
         problems.extend(nodes::lost_only_replicas(&metadata));
@@ -87,27 +90,40 @@ impl Admin {
             [levels, defaults, balancing].concat()
         });
         // A broker responds in order, so the requests that may wait for a controller come last.
-        let (brokers, backup, copies, quorum, mirrors, inactive) =
-            tokio::join!(brokers, backup, copies, quorum, call.mirrors_of(&metadata), inactive);
-        let brokers = brokers.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let (brokers, damaged): (Vec<_>, Vec<_>) = brokers.into_iter().unzip();
-        problems.extend(brokers.into_iter().flatten().chain(quorum));
-        if problems.is_empty() {
+        let mirrors = call.mirrors_of(&metadata);
+        let (brokers, findings, backup, copies, quorum, mirrors, inactive) = tokio::join!(
+            brokers,
+            call.health_findings(),
+            backup,
+            copies,
+            quorum,
+            mirrors,
+            inactive
+        );
+        let (mut damaged, mut unknown) = (Vec::new(), Vec::new());
+        for state in brokers {
+            let state = state?;
+            problems.extend(state.problems);
+            damaged.extend(state.damage);
+            unknown.extend(state.silence);
+        }
+        problems.extend(quorum);
+        if problems.is_empty() && unknown.is_empty() {
             problems.extend(audit_problem(call).await);
         }
         // Any other problem may keep followers silent, or their brokers from answering.
         // A broker that reports its damage also repairs it, or names the cure.
-        if problems.is_empty() && damaged.iter().all(Vec::is_empty) {
+        if problems.is_empty() && unknown.is_empty() && damaged.is_empty() {
             problems.extend(damage::problem(call, &metadata).await);
         }
-        problems.extend(damaged.concat());
+        problems.extend(damaged);
         // A broker that refuses has refused to describe itself too, which is a problem already.
         let (backup_problems, backup_notes) = backup::describe(backup.unwrap_or_default());
         let mirrors = mirrors.unwrap_or_default();
         problems.extend(backup_problems);
         problems.extend(mirrors.iter().flat_map(mirror::problems));
         let more_notes = backup_notes.into_iter().chain(mirrors.iter().map(mirror::note));
-        Ok(Health {
+        let health = Health {
             problems,
             notes: notes(&metadata)
                 .into_iter()
@@ -118,8 +134,22 @@ impl Admin {
             brokers: metadata.brokers.len(),
             topics: metadata.topics.len(),
             partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),
-        })
+        };
+        Ok(HealthReport::new(health, unknown, findings))
     }
+}
+
+/// The metadata, and the reason if it lacks the topics.
+async fn metadata(call: &Admin) -> Result<(MetadataResponse, Vec<String>), AdminError> {
+    Ok(match call.whole_cluster_once().await {
+        Ok(metadata) => (metadata, Vec::new()),
+        // A node without metadata describes no topics, and that is the time to ask for health.
+        Err(error) if error.code() == Some(ErrorCode::NotReady) => {
+            (call.metadata(Some(Vec::new())).await?, vec![error.to_string()])
+        }
+        Err(error) if Instant::now() + ATTEMPT_MIN > call.deadline() => return Err(error),
+        Err(_) => (call.whole_cluster().await?, Vec::new()),
+    })
 }
 
 /// The audit topic is in no list of topics. While a broker is down, that is the problem to report.
@@ -131,11 +161,16 @@ async fn audit_problem(admin: &Admin) -> Option<String> {
     })
 }
 
-/// The problems of one broker, and the damage that it reports.
-async fn broker_state(
-    admin: &Admin,
-    id: BrokerId,
-) -> Result<(Vec<String>, Vec<String>), AdminError> {
+/// What one broker says about itself.
+#[derive(Default)]
+struct BrokerState {
+    problems: Vec<String>,
+    damage: Vec<String>,
+    /// Why it says nothing.
+    silence: Option<String>,
+}
+
+async fn broker_state(admin: &Admin, id: BrokerId) -> Result<BrokerState, AdminError> {
     // All are sent at once: a later one could be queued behind a request that waits for a controller.
     let ask = async {
         let (state, described, reported) = tokio::join!(
@@ -145,14 +180,18 @@ async fn broker_state(
         );
         let problems = broker_problems(&state?, &described?.dirs);
         // Only the first two are retried, and they have found a broker that responds.
-        match reported {
-            Ok(reported) => Ok((problems, reported)),
-            Err(_) => Ok((problems, damage::reported(admin, id).await?)),
-        }
+        let damage = match reported {
+            Ok(reported) => reported,
+            Err(_) => damage::reported(admin, id).await?,
+        };
+        Ok(BrokerState { problems, damage, silence: None })
     };
-    ask.await.or_else(|error: AdminError| match error.code() {
-        Some(ErrorCode::NotAuthorized) => Err(error),
-        _ => Ok((vec![format!("broker {id} is not responding: {error}")], Vec::new())),
+    ask.await.or_else(|error: AdminError| {
+        if error.code() == Some(ErrorCode::NotAuthorized) {
+            return Err(error);
+        }
+        let silence = Some(format!("broker {id} is not responding: {error}"));
+        Ok(BrokerState { silence, ..BrokerState::default() })
     })
 }
 

@@ -79,9 +79,9 @@ pub use config::ClientConfig;
 pub use consumer::{Consumer, ConsumerConfig, OutOfRange, Position, Transport};
 pub use error::{AdminError, ConnectError, ConsumeError, GroupError, ProduceError, RequestError};
 pub use group::{GroupConfig, GroupConsumer, Rebalance, StartAt};
-pub use health::Health;
 #[doc(hidden)]
 pub use health::levels::PROTECTIONS;
+pub use health::{Health, HealthReport};
 pub use login_file::{LoginFile, LoginFileError};
 pub use partitions::OffsetSpec;
 pub use producer::{

@@ -275,4 +275,8 @@ apis! {
     PlanBalance = 151, "plan_balance": PlanBalanceRequest => PlanBalanceResponse;
     /// Configure or describe the continuous balancer.
     Balancer = 152, "balancer": BalancerRequest => BalancerResponse;
+    /// The verdict on the whole cluster, with its reasons.
+    DescribeHealth = 153, "describe_health": DescribeHealthRequest => DescribeHealthResponse;
+    /// A node's disk, clock and findings about itself.
+    NodeStatus = 154, "node_status": NodeStatusRequest => NodeStatusResponse;
 }

@@ -241,9 +241,15 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    /// Whether freeing space would help.
+    /// Whether freeing space or file descriptors would help. The disk itself works, so the operation
+    /// may be repeated.
     pub fn is_full(&self) -> bool {
-        matches!(self, Self::Full { .. })
+        match self {
+            Self::Io { source, .. } => {
+                matches!(Errno::from_io_error(source), Some(Errno::MFILE | Errno::NFILE))
+            }
+            other => matches!(other, Self::Full { .. }),
+        }
     }
 
     /// Whether the file or directory does not exist.

@@ -22,6 +22,7 @@ struct Cluster {
     user: Option<String>,
     /// `None`: the user may not describe the cluster.
     is_healthy: Option<bool>,
+    verdict: Option<&'static str>,
     problems: Vec<String>,
     notes: Vec<String>,
     topics: usize,
@@ -43,13 +44,14 @@ struct Broker {
 pub(crate) async fn show(session: Session) -> Outcome {
     let admin = session.admin().await?;
     let may_describe = session.may_describe_cluster();
-    let (metadata, health) = if may_describe {
-        (admin.metadata(Some(Vec::new())).await?, admin.health().await?)
+    let (metadata, health, verdict) = if may_describe {
+        let report = admin.health_report().await?;
+        (admin.metadata(Some(Vec::new())).await?, report.health, Some(report.verdict.name()))
     } else {
         let metadata = admin.metadata(None).await?;
         let partitions = metadata.topics.iter().map(|topic| topic.partitions.len()).sum();
         let counts = Health { topics: metadata.topics.len(), partitions, ..Health::default() };
-        (metadata, counts)
+        (metadata, counts, None)
     };
     let brokers = metadata.brokers.iter();
     let admin = may_describe.then_some(&admin);
@@ -62,6 +64,7 @@ pub(crate) async fn show(session: Session) -> Outcome {
         access: session.console.access().name(),
         user: session.user_name().map(str::to_owned),
         is_healthy: may_describe.then_some(health.problems.is_empty()),
+        verdict,
         problems: health.problems,
         notes: health.notes,
         topics: health.topics,

@@ -118,15 +118,21 @@ pub(crate) async fn readers(session: Session, Query(query): Query<Name>) -> Outc
     let id = topics.first().map(|topic| topic.id);
     let list = admin.list_groups().await?;
     let has_all = list.unavailable.is_empty() && list.unreachable.is_empty();
-    let is_complete = has_all && list.groups.len() <= LAGS_MAX;
-    let asked = list.groups.into_iter().take(LAGS_MAX).map(async |group| {
-        let mut lags = lags(&session, &group.group).await?;
+    let mut is_complete = has_all && list.groups.len() <= LAGS_MAX;
+    let asked = list.groups.into_iter().take(LAGS_MAX);
+    let asked = asked.map(async |group| (lags(&session, &group.group).await, group));
+    let answers: Vec<_> = stream::iter(asked).buffered(LAGS_IN_FLIGHT).collect().await;
+    let mut groups = Vec::new();
+    for (lags, group) in answers {
+        is_complete &= lags.is_some();
+        let mut lags = lags.unwrap_or_default();
         lags.retain(|lag| Some(lag.partition.topic_id) == id);
-        let lag = (!lags.is_empty()).then(|| Sum::of(&lags))?;
-        Some(Reader { name: group.group, state: state_name(group.state), lag })
-    });
-    let groups = stream::iter(asked).buffered(LAGS_IN_FLIGHT).filter_map(std::future::ready);
-    respond(&Readers { groups: groups.collect().await, is_complete })
+        if !lags.is_empty() {
+            let state = state_name(group.state);
+            groups.push(Reader { name: group.group, state, lag: Sum::of(&lags) });
+        }
+    }
+    respond(&Readers { groups, is_complete })
 }
 
 #[derive(Deserialize)]

@@ -115,9 +115,12 @@ pub(crate) async fn figures(session: Session, Query(names): Query<Names>) -> Out
     let ends = offsets(&admin, &partitions, OffsetSpec::Latest).await?;
     let newest = offsets(&admin, &partitions, OffsetSpec::MaxTimestamp).await?;
     for (at, (name, _)) in partitions.iter().enumerate() {
+        // A topic with a partition that does not respond has no figures, instead of ones that are too low.
+        let (Ok(start), Ok(end)) = (&starts[at], &ends[at]) else {
+            figures.remove(name);
+            continue;
+        };
         let Some(figures) = figures.get_mut(name) else { continue };
-        // A partition without a leader counts as empty.
-        let (Ok(start), Ok(end)) = (&starts[at], &ends[at]) else { continue };
         figures.records += end.offset.saturating_sub(start.offset);
         figures.written += end.offset;
         let newest = newest[at].as_ref().ok().map(|found| found.timestamp_ms);

@@ -82,7 +82,7 @@ function App({ first }) {
       <nav>${link('', 'Cluster')} ${[...AREAS].map(([to, text]) => link(to, text))}</nav>
       <div class="status">
         ${cluster?.user && html`<span class="user" title="Logged in as ${cluster.user}">${cluster.user}</span>`}
-        ${cluster?.is_healthy != null && html`<a href="#/" class="health"><span class="pill ${health}">${cluster.is_healthy ? 'healthy' : 'degraded'}</span></a>`}
+        ${cluster?.is_healthy != null && html`<a href="#/" class="health"><span class="pill ${health}">${cluster.verdict}</span></a>`}
       </div>
     </header>
     <main>

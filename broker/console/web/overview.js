@@ -73,7 +73,7 @@ export function Overview({ cluster }) {
     <div class="state">
       <svg viewBox="0 0 32 32" class=${tone} aria-hidden="true"><circle cx="16" cy="16" r="16" /><path d=${cluster.is_healthy ? 'M9.5 16.5l4.5 4.5 8.5-9.5' : 'M16 8.5v9M16 23v.1'} /></svg>
       <div>
-        <h1>${cluster.is_healthy ? 'Cluster is healthy' : 'Cluster is degraded'}</h1>
+        <h1>${cluster.verdict === 'unknown' ? 'Cluster health is unknown' : `Cluster is ${cluster.verdict}`}</h1>
         <p class="about">${counted(cluster.brokers.length, 'broker')}, ${counted(cluster.topics, 'topic')}, ${counted(cluster.partitions, 'partition')}</p>
       </div>
     </div>

@@ -186,6 +186,12 @@ impl GroupCoordinator {
         &self.context.config
     }
 
+    /// Nothing expires by a wall time that is not trusted. It is trusted by default.
+    #[doc(hidden)]
+    pub fn trust_time(&mut self, is_trusted: bool) {
+        self.context.is_time_trusted = is_trusted;
+    }
+
     /// Refuses new groups and offsets while the state has this many bytes. There is no limit by default.
     #[doc(hidden)]
     pub fn limit_memory(&mut self, bytes: usize) {

@@ -128,6 +128,7 @@ impl Call {
             client_id: it.client_id,
         });
         let members: Vec<_> = members.collect();
+        let partial = lags.iter().any(|it| it.lag.is_err() || named(&it.partition).is_none());
         let offsets = lags.into_iter().filter_map(|it| {
             let (TopicPartition { topic, partition }, lag) = (named(&it.partition)?, it.lag.ok());
             let (end_offset, lag) = lag.map(|lag| (lag.high_watermark, lag.records)).unzip();
@@ -140,6 +141,7 @@ impl Call {
             member_count,
             members,
             offsets: offsets.collect(),
+            partial,
         })
     }
 

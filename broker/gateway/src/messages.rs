@@ -261,6 +261,8 @@ pub(crate) struct Group {
     pub members: Vec<Member>,
     #[prost(message, repeated)]
     pub offsets: Vec<GroupOffset>,
+    #[prost(bool)]
+    pub partial: bool,
 }
 
 #[derive(Clone, PartialEq, Message, Serialize)]

@@ -33,6 +33,7 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{
+    cluster::DescribeQuorum,
     records::FetchEach,
     session::{FetchSession, SessionFetch, SessionResponse},
     standby::{EpochEnds, GroupConfigs, ReadState, Refusable, ShareOffsets, StartOffsets},

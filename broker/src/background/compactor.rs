@@ -71,6 +71,9 @@ async fn may_remove_markers(node: &Node, is_needed: bool) -> bool {
 
 async fn compact(node: &Node, partition: TopicPartition) {
     let Some(view) = node.partitions.get(partition) else { return };
+    if !node.retention_permit().is_complete(partition) {
+        return;
+    }
     let begun = view.shard.ask(|reply| Command::BeginCompaction { partition, reply }).await;
     let Ok(Some(mut job)) = begun else { return };
     let was_intact = view.reader.damaged_from().is_none();

@@ -3,7 +3,12 @@
 //! It visits a few partitions at a time and waits for each group, so that a shard with ten thousand
 //! partitions serves its producers in between. There is no timer or task per partition.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tidemark_protocol::TopicPartition;
 use tidemark_storage::DataDir;
@@ -18,7 +23,7 @@ use crate::{
     partitions::{
         flusher::Flusher,
         orphans::OrphanedLogs,
-        shard::{CheckpointBatch, Command},
+        shard::{CheckpointBatch, Command, Maintained},
     },
     process::tasks::Shutdown,
 };
@@ -50,8 +55,7 @@ impl Maintenance {
                 biased;
                 () = shutdown.started() => return,
                 _ = retention.tick() => {
-                    let ask = |partitions, reply| Command::Maintain { partitions, reply };
-                    self.ask_in_turn(ask, |()| {}).await;
+                    self.apply_retention().await;
                     self.delete_left_behind().await;
                     // This branch has priority. Restart its interval, so a slow pass cannot starve checkpoints.
                     retention.reset();
@@ -64,6 +68,24 @@ impl Maintenance {
                 }
             }
         }
+    }
+
+    async fn apply_retention(&self) {
+        let mut paused = 0;
+        let ask = |ids: Vec<TopicPartition>, reply| {
+            let permit = self.node.retention_permit();
+            let partitions: Vec<_> = ids
+                .into_iter()
+                .map(|id| Maintained { id, retention_time_ms: permit.of(id) })
+                .collect();
+            let is_paused = |it: &&Maintained| {
+                !permit.is_complete(it.id) && self.node.partitions.led(it.id).is_some()
+            };
+            paused += partitions.iter().filter(is_paused).count() as u64;
+            Command::Maintain { partitions, reply }
+        };
+        self.ask_in_turn(ask, |()| {}).await;
+        self.node.monitor.retention_paused.store(paused, Ordering::Relaxed);
     }
 
     fn begin_traffic_windows(&self) {
@@ -103,8 +125,8 @@ impl Maintenance {
     }
 
     async fn delete_left_behind(&self) {
-        let (orphans, now_ms) = (self.orphans.clone(), self.node.clock.wall_ms());
-        let now_ms = u64::try_from(now_ms).unwrap_or(0);
+        let Some(now_ms) = self.node.confirmed_time_ms() else { return };
+        let orphans = self.orphans.clone();
         let delete = move || orphans.delete_old(now_ms);
         let deleted = self.node.tasks.blocking().run("delete orphans", delete).await;
         if let Some(Err(error)) = deleted {
@@ -115,7 +137,7 @@ impl Maintenance {
     /// Sends a command for every partition to its shard, a few partitions at a time.
     async fn ask_in_turn<T>(
         &self,
-        command: impl Fn(Vec<TopicPartition>, oneshot::Sender<T>) -> Command,
+        mut command: impl FnMut(Vec<TopicPartition>, oneshot::Sender<T>) -> Command,
         mut answer: impl FnMut(T),
     ) {
         let mut by_shard: BTreeMap<usize, Vec<TopicPartition>> = BTreeMap::new();

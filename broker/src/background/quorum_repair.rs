@@ -21,19 +21,22 @@ use tidemark_protocol::{
 };
 use tokio::time::sleep;
 
-use crate::{cluster::controller::ControllerHandle, node::Node, process::tasks::Shutdown};
+use crate::{
+    audit::AuditLog, cluster::controller::ControllerHandle, node::Node, process::tasks::Shutdown,
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until `shutdown`.
-pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
+pub(crate) async fn run(node: Arc<Node>, audit_log: Arc<AuditLog>, shutdown: Shutdown) {
     if let Some(local) = node.control.local() {
-        shutdown.or_stop(repair(&node, local)).await;
+        shutdown.or_stop(repair(&node, local, &audit_log)).await;
     }
 }
 
-async fn repair(node: &Node, local: &ControllerHandle) {
+async fn repair(node: &Node, local: &ControllerHandle, audit_log: &AuditLog) {
+    let mut last_lost = None;
     let mut ruled_out = BTreeMap::new();
     let mut leader = node.control.leader_changes();
     while leader.wait_for(|leader| *leader == Some(node.id)).await.is_ok() {
@@ -63,6 +66,10 @@ async fn repair(node: &Node, local: &ControllerHandle) {
                     node = old.node,
                     "a controller has another disk or has lost its metadata; replacing its vote"
                 );
+                // The gap of a broker is recorded when it registers with its new directory.
+                if node.image().broker(old.node).is_none() && last_lost.replace(old) != Some(old) {
+                    audit_log.note_lost_disk(old.node);
+                }
             }
             VoterChange::Add(new) => {
                 tracing::info!(node = new.node, "adding a controller to the quorum");

@@ -12,11 +12,11 @@ use std::{
 };
 
 use tidemark_controller::{Image, Partition};
-use tidemark_protocol::{BrokerId, ErrorCode, Failure, messages::DescribeQuorumRequest};
+use tidemark_protocol::BrokerId;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    cluster::peers::pause,
+    cluster::{peers::pause, read_index::ActiveLog},
     node::Node,
     process::long_scan::long_scan,
     process::{health::Reason, tasks::Shutdown},
@@ -24,7 +24,6 @@ use crate::{
 
 /// How often the active controller is asked.
 const INTERVAL: Duration = Duration::from_millis(500);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest silence of the controllers, on top of an election.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
@@ -62,7 +61,7 @@ async fn watch(node: &Node) {
     let mut has_caught_up = false;
     loop {
         has_caught_up = check_caught_up(node, has_caught_up).await;
-        match active_log(node).await {
+        match node.control.active_log().await {
             Ok(ActiveLog { committed_index: committed, .. }) => {
                 answered = clock.now();
                 if !is_broker {
@@ -133,39 +132,14 @@ fn count_behind(image: &Image, me: BrokerId) -> usize {
 /// Waits until this node has all metadata that is committed now.
 pub(crate) async fn reach_active_controller(node: &Node) {
     for failures in 1.. {
-        // A controller that has just been elected has all of it in its log, but may not know how much is committed. The
-        // end is asked for anew, since a successor may cut it off.
-        if let Ok(log) = active_log(node).await
-            && let Ok(Ok(_image)) = timeout(INTERVAL, node.image_from(log.end_index)).await
+        // The index is asked for anew, because a successor may cut off the end of the log.
+        if let Ok(index) = node.control.read_index().await
+            && let Ok(Ok(_image)) = timeout(INTERVAL, node.image_from(index)).await
         {
             return;
         }
         sleep(pause(failures, node.id)).await;
     }
-}
-
-/// The metadata log of the active controller. Both indexes are exclusive.
-struct ActiveLog {
-    committed_index: u64,
-    end_index: u64,
-}
-
-async fn active_log(node: &Node) -> Result<ActiveLog, Failure> {
-    let control = &node.control;
-    let leader = control.leader().ok_or_else(|| {
-        let message = "no active controller: no majority of controllers is reachable";
-        Failure::new(ErrorCode::NotController, message)
-    })?;
-    if let Some(local) = control.local().filter(|_| leader == node.id) {
-        let status = local.status().await?;
-        return Ok(ActiveLog {
-            committed_index: status.committed_index,
-            end_index: status.log_end_index,
-        });
-    }
-    let (quorum, _payload) =
-        control.peers().ask(leader, &DescribeQuorumRequest {}, ANSWER_TIMEOUT).await?;
-    Ok(ActiveLog { committed_index: quorum.committed_index, end_index: quorum.log_end_index })
 }
 
 /// The metadata index that this node has applied.

@@ -155,10 +155,13 @@ impl Step<'_> {
         for Deletion { start, at_ms, is_trim } in deletions {
             next.delete_below(start.min(next.end), Moment::new(now.store_ms, at_ms), is_trim);
         }
-        if view.remote_end().is_some() && self.is_retention_due() {
+        if view.remote_end().is_some()
+            && self.is_retention_due()
+            && let Some(now_ms) = self.context.node.retention_permit().of(view.id)
+        {
             let config = &self.topic.config;
             let retention = Retention::new(config.retention_ms, config.retention_bytes);
-            let (bucket, now_ms) = (&self.context.handle.bucket, self.context.node.clock.wall_ms());
+            let (bucket, now_ms) = (&self.context.handle.bucket, now_ms.cast_signed());
             let expired = match retention.last_expired(bucket, next, next.start, now_ms).await {
                 // Retention passes a lost manifest page when all of it has expired.
                 Err(error) if error.is_damage() => None,

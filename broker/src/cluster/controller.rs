@@ -99,6 +99,7 @@ pub(super) enum Message {
         reply: oneshot::Sender<()>,
     },
     TransferLeadership {
+        to: Option<NodeId>,
         reply: oneshot::Sender<()>,
     },
     Close,
@@ -207,9 +208,9 @@ impl ControllerHandle {
         self.ask(|reply| Message::ChangeVoters { change, reply }).await
     }
 
-    /// Asks another controller to take over. Answers when the request was sent.
-    pub(crate) async fn transfer_leadership(&self) -> Result<(), Failure> {
-        self.ask(|reply| Message::TransferLeadership { reply }).await
+    /// Asks that controller, or else any other, to take over. Answers when the request was sent.
+    pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), Failure> {
+        self.ask(|reply| Message::TransferLeadership { to, reply }).await
     }
 
     /// Ends the thread after all earlier messages. May wait for room in the inbox.

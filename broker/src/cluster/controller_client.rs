@@ -28,7 +28,7 @@ pub(crate) const UNDECODABLE: &str = "the command cannot be decoded";
 /// The client of the active controller. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ControllerClient {
-    me: NodeId,
+    pub(super) me: NodeId,
     local: Option<ControllerHandle>,
     peers: Peers,
     leader: watch::Receiver<Option<NodeId>>,

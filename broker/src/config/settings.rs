@@ -279,6 +279,10 @@ settings! {
     /// other brokers. `0s` disables this. Choose it well above the time that a restart or a
     /// reboot takes, and use the same value on all controllers.
     dead_broker_timeout: Time = "0s", "0s" ..= "30d";
+    /// A disk, a commit or a connection between brokers that makes no progress for this long has
+    /// stalled. Health reports that, and other brokers take over if they can do better. Use the
+    /// same value on all nodes.
+    stall_timeout: Time = "5s", "1s" ..= "1h";
     /// The highest feature level at which a new cluster starts: `latest`, or a lower number to
     /// keep a downgrade possible. Use the same value on all controllers. It has no effect on an
     /// existing cluster.

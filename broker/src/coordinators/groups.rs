@@ -189,6 +189,10 @@ impl Coordinator for GroupCoordinator {
         self.take_memory_use()
     }
 
+    fn trust_time(&mut self, is_trusted: bool) {
+        self.trust_time(is_trusted);
+    }
+
     fn limit_memory(&mut self, bytes: usize) {
         self.limit_memory(bytes);
     }

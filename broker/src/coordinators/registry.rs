@@ -19,6 +19,8 @@ const BYTES_MAX: u64 = 512 << 20;
 
 impl Coordinator for RegistryCoordinator {
     const TOPIC: &'static str = REGISTRY_TOPIC;
+    /// The readers of a last survivor need their schemas.
+    const SERVES_OUTDATED: bool = true;
     type Loader = RegistryLoader;
     /// The most bytes that it stores.
     type Config = usize;

@@ -12,6 +12,7 @@ use std::{
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tidemark_controller::Image;
 use tidemark_coordinator::Now;
+use tidemark_protocol::{ErrorCode, Failure, PartitionIndex};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::yield_now,
@@ -132,11 +133,24 @@ impl<C: CarryOut> HostTask<C> {
     fn asked(&mut self, now: Now, ask: Ask<C>) {
         match ask {
             Ask::Request { partition, request, reply } => {
+                if let Err(failure) = self.require_unreplaced(partition) {
+                    // An error means that the request was given up.
+                    return drop(reply.send(Err(failure)));
+                }
                 self.share_memory();
                 self.host.request(now, partition, request, reply);
             }
             Ask::WithMachine { partition, visit } => visit(self.host.machine(partition)),
         }
+    }
+
+    fn require_unreplaced(&self, partition: PartitionIndex) -> Result<(), Failure> {
+        if C::SERVES_OUTDATED || self.node.monitor.is_connected() {
+            return Ok(());
+        }
+        let image = self.node.image();
+        let Some(topic) = image.topic(C::TOPIC) else { return Ok(()) };
+        self.node.require_unreplaced(topic, partition, ErrorCode::NotCoordinator)
     }
 
     /// Publishes the memory of all machines, and lets each use what the others leave.
@@ -166,11 +180,13 @@ impl<C: CarryOut> HostTask<C> {
 
     async fn turn(&mut self) {
         self.share_memory();
+        let is_time_trusted = self.node.confirmed_time_ms().is_some();
+        self.host.machines().for_each(|machine| machine.trust_time(is_time_trusted));
         let image = self.node.image();
         let broker = BrokerView { image: &image, partitions: &self.node.partitions };
         self.host.turn(now(&self.node), broker);
         self.act().await;
-        self.mailbox.counts.set(self.host.tally());
+        self.mailbox.counts.set(self.node.clock.monotonic_ms(), self.host.tally());
     }
 
     /// Does what the host asks for.

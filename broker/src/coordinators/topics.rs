@@ -59,6 +59,8 @@ pub(crate) async fn ensure_with(
     if let Some(topic) = node.image().topic(name) {
         return Ok(topic.id);
     }
+    // Waiting would hold up the fetches behind this request.
+    node.require_connected()?;
     node.await_formed(timeout_ms).await?;
     let replicas = replicas(&node.image());
     let command = CreateTopic {

@@ -45,6 +45,15 @@ pub(crate) enum Lock {
 }
 
 impl Disk {
+    /// The same disk, for periodic checks, which must not use up the faults that a test has planned.
+    pub(crate) fn without_faults(&self) -> Self {
+        #[cfg(test)]
+        if let Self::Faulty(_) = self {
+            return Self::default();
+        }
+        self.clone()
+    }
+
     /// See [`RealDisk::take_deleted`].
     pub(crate) fn take_deleted(&self) -> Vec<fs::File> {
         match self {

@@ -175,7 +175,7 @@ impl DiskWatch {
                 format!("{dir} has {free} free, less than disk_reserve_bytes ({reserve})")
             } else {
                 // The last check was before it filled.
-                format!("a write to {dir} failed: no space left")
+                format!("a write to {dir} failed: no space left, or too many open files")
             };
             let sentence = format!("{why}; produce requests are rejected until space is freed");
             tracing::error!("{sentence}");
@@ -187,15 +187,37 @@ impl DiskWatch {
     pub fn fail(&self, cause: &str) {
         if self.inner.failure.set(cause.to_owned()).is_ok() {
             self.inner.state.store(DiskState::Failed as u8, Ordering::SeqCst);
-            let sentence = format!(
-                "{}: {cause}; the directory rejects writes until the disk is repaired and \
-                 tidemarkd is restarted",
-                self.inner.dir.display()
-            );
+            let sentence = self.describe_failure(cause);
             tracing::error!("{sentence}");
             self.inner.health.clear(Reason::DiskFull);
             self.inner.health.raise(Reason::DiskFailed, sentence);
         }
+    }
+
+    /// A disk that does not respond keeps the node from being ready, like a failed one, but only until
+    /// it responds again.
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        let (dir, health) = (self.inner.dir.display(), &self.inner.health);
+        if is_stalled {
+            let sentence = format!("{dir} has not responded within stall_timeout");
+            tracing::error!("{sentence}");
+            health.raise(Reason::DiskFailed, sentence);
+        } else {
+            tracing::info!(%dir, "the disk responds again");
+            health.clear(Reason::DiskFailed);
+        }
+        // A stall often ends with an error, which another thread may have reported meanwhile.
+        if let Some(cause) = self.failure() {
+            health.raise(Reason::DiskFailed, self.describe_failure(cause));
+        }
+    }
+
+    fn describe_failure(&self, cause: &str) -> String {
+        format!(
+            "{}: {cause}; the directory rejects writes until the disk is repaired and tidemarkd is \
+             restarted",
+            self.inner.dir.display()
+        )
     }
 
     /// Ends all writes like [`Self::fail`], for a node that is about to exit although its disk works.

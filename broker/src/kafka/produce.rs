@@ -27,7 +27,7 @@ use crate::{
     partitions::refusals::TopicHash,
     service::{
         Guarded,
-        produce::{self, Outcome, PartitionData, PerPartition, Produce, is_authorized},
+        produce::{self, Outcome, PartitionData, PerPartition, Produce},
         throttle::ProduceCharge,
     },
 };
@@ -78,7 +78,7 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Start
     let mut producing = produce::begin(&handler.broker, image, produce, &handler.refusals).await;
     let pending = async move {
         let mut outcomes = producing.outcomes().await;
-        let pause = charge.settle(&context.broker, || is_authorized(&outcomes));
+        let pause = charge.settle(&context.broker, &outcomes);
         for (place, failure) in malformed {
             outcomes[place].result = Err(failure);
         }

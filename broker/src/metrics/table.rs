@@ -103,6 +103,12 @@ metrics! {
     METADATA_LAG = Kind::Gauge, "tidemark_metadata_lag_seconds" []
         "Age of the oldest metadata that this broker has received but not applied; 0 if there is \
          none.";
+    CLUSTER_HEALTH = Kind::Gauge, "tidemark_cluster_health" ["verdict"]
+        "1 for this node's verdict on the whole cluster, otherwise 0: healthy, unknown or degraded.";
+    CLOCK_OFFSET = Kind::Gauge, "tidemark_clock_offset_seconds" []
+        "How far this node's clock is ahead of the time on which the nodes agree; 0 without one.";
+    RETENTION_PAUSED = Kind::Gauge, "tidemark_retention_paused_partitions" []
+        "Partitions led here whose retention waits for other nodes to confirm this one.";
     UNDER_REPLICATED = Kind::Gauge, "tidemark_under_replicated_partitions" []
         "Partitions led by this broker that have replicas outside the ISR.";
     UNDER_MIN_ISR = Kind::Gauge, "tidemark_under_min_isr_partitions" []
@@ -382,6 +388,9 @@ metrics! {
         "Size of the file system of the data directory.";
     DISK_STATE = Kind::Gauge, "tidemark_disk_state" ["dir"]
         "0 ok, 2 full (writes are rejected), 3 failed (no writes until a restart).";
+    DISK_WAIT = Kind::Gauge, "tidemark_disk_wait_seconds" []
+        "The longest wait for the disk in the last three times `stall_timeout`, even if it has not \
+         ended.";
     MMAP_REGIONS = Kind::Gauge, "tidemark_mmap_regions" []
         "Memory mappings of the process; the kernel's limit is vm.max_map_count.";
 

@@ -1,6 +1,7 @@
 //! A source as a whole: its metadata, and a connection to each of its brokers.
 
 mod confirm;
+mod controller;
 
 use std::{
     collections::BTreeMap,
@@ -89,6 +90,8 @@ pub(super) struct Client {
     /// The size of requests and responses since [`Self::take_traffic`], and of the last metadata.
     traffic_bytes: u64,
     metadata_bytes: u64,
+    /// When to check again that the source's brokers reach their controller.
+    controller_due: Instant,
 }
 
 impl Client {
@@ -106,6 +109,7 @@ impl Client {
             pace: None,
             traffic_bytes: 0,
             metadata_bytes: 0,
+            controller_due: Instant::now(),
         }
     }
 

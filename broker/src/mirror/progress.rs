@@ -251,27 +251,31 @@ pub(crate) async fn describe(mirrors: &Mirrors) -> DescribeMirrorsResponse {
 }
 
 impl Mirrors {
+    /// The problems of all mirrors on this broker.
+    pub(crate) fn problem_count(&self) -> usize {
+        let (image, states) = (self.node.image(), lock(&self.states).clone());
+        states.values().map(|state| count_problems(&image, state)).sum()
+    }
+
     pub(crate) fn scrape(&self, scrape: &Scrape) {
         let (image, now_ms) = (self.node.image(), self.node.clock.wall_ms());
         let states = lock(&self.states).clone();
         for (name, state) in &states {
-            let (mut lags, mut stopped) = (BTreeMap::<Arc<str>, (u64, u64)>::new(), 0);
+            let mut lags = BTreeMap::<Arc<str>, (u64, u64)>::new();
             for (id, copy) in lock(&state.copies).iter() {
                 let progress = copy
                     .progress(image.mirrored(id.topic_id).and_then(|it| it.complete_ms), now_ms);
                 let (records, ms) = lags.entry(Arc::clone(&copy.view.topic)).or_default();
                 *records = records.saturating_add(lag_records(&progress).unwrap_or(0));
                 *ms = progress.lag_ms.max(*ms);
-                stopped += u64::from(copy.problem().or(image.halted(*id)).is_some());
             }
             for (topic, (records, ms)) in &lags {
                 scrape.gauge(&table::MIRROR_LAG_RECORDS, &[name, topic], *records);
                 let seconds = Duration::from_millis(*ms).as_secs_f64();
                 scrape.gauge_f64(&table::MIRROR_LAG_SECONDS, &[name, topic], seconds);
             }
+            scrape.gauge(&table::MIRROR_PROBLEMS, &[name], count_problems(&image, state) as u64);
             let report = lock(&state.report);
-            let problems = report.findings.values().map(|it| it.problems.len() as u64).sum::<u64>();
-            scrape.gauge(&table::MIRROR_PROBLEMS, &[name], stopped + problems);
             scrape.counter(
                 &table::MIRROR_BYTES,
                 &[name],
@@ -282,4 +286,12 @@ impl Mirrors {
             }
         }
     }
+}
+
+fn count_problems(image: &Image, state: &State) -> usize {
+    let stopped = lock(&state.copies)
+        .iter()
+        .filter(|(id, it)| it.problem().or(image.halted(**id)).is_some())
+        .count();
+    stopped + lock(&state.report).findings.values().map(|it| it.problems.len()).sum::<usize>()
 }

@@ -49,6 +49,9 @@ pub(super) fn check(handler: &NativeHandler, api: Api, frame: &Frame) -> Result<
     if senders != Senders::Anyone {
         members::require_node(handler, api, senders, frame)?;
     }
+    if awaits_commit(api) {
+        broker.activity().needs_leaders();
+    }
     let require_acls = || broker.require_rules(&broker.caller().identity);
     match needs {
         Needs::Nothing => {}
@@ -57,6 +60,21 @@ pub(super) fn check(handler: &NativeHandler, api: Api, frame: &Frame) -> Result<
         Needs::CurrentMetadata => broker.require_current()?,
     }
     Ok(())
+}
+
+/// Whether an application waits in this request for a coordinator's log.
+const fn awaits_commit(api: Api) -> bool {
+    matches!(
+        api,
+        Api::GroupHeartbeat
+            | Api::CommitOffsets
+            | Api::QueueHeartbeat
+            | Api::QueueFetch
+            | Api::QueueAcknowledge
+            | Api::InitProducerId
+            | Api::EndTransaction
+            | Api::CommitTransactionalOffsets
+    )
 }
 
 #[expect(clippy::too_many_lines, reason = "a line for each API, and no wildcard")]
@@ -86,6 +104,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::DescribeNode
         | Api::DescribeHistory
         | Api::DescribeDamage
+        | Api::DescribeHealth
         | Api::DescribeBucket
         | Api::DescribeQuorum
         | Api::ChangeQuorum
@@ -150,6 +169,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::JoinTransaction
         | Api::WriteMarkers => (Senders::NodesOfAnyRelease, Needs::Nothing),
         Api::ProbeAddress
+        | Api::NodeStatus
         | Api::DescribeLogs
         | Api::RaiseLogStarts
         | Api::RegistryStore

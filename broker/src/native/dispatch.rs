@@ -37,6 +37,7 @@ use crate::{
             describe_node::describe_node,
             describe_replicas::describe_replicas,
             elect_leaders::{elect_leaders, plan_elections},
+            health::{describe_health, node_status},
             internode,
             plan_moves::plan_moves,
             quorum::{
@@ -198,6 +199,7 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::DescribeHistory => {
             replier.respond_now(&frame, |request| describe_history(broker, &request))
         }
+        Api::DescribeHealth => replier.respond(&frame, describe_health),
         Api::DescribeDamage => {
             replier.respond_now(&frame, |_: DescribeDamageRequest| describe_damage(broker))
         }
@@ -274,6 +276,7 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::ControllerCommand => replier.respond(&frame, |broker, request| {
             internode::controller_command(Arc::clone(&broker), handler.peer_level, request)
         }),
+        Api::NodeStatus => replier.respond(&frame, node_status),
         Api::Heartbeat => cluster::heartbeat(handler, &frame, replier),
         Api::FetchMetadata => cluster::fetch_metadata(handler, &frame, replier),
         Api::ProbeAddress => replier.respond(&frame, async |broker, request| {

@@ -10,8 +10,8 @@ use tidemark_protocol::{
     api::Api,
     frame::Frame,
     messages::{
-        ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, Introduction, Operation,
-        QuorumHelloRequest, ReplicateRequest,
+        ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, Introduction,
+        NodeStatusRequest, Operation, QuorumHelloRequest, ReplicateRequest,
     },
 };
 
@@ -124,6 +124,7 @@ fn sender(api: Api, frame: &Frame) -> Option<NodeId> {
         Api::QuorumHello => Some(frame.message::<QuorumHelloRequest>().ok()?.node),
         Api::Heartbeat => Some(frame.message::<HeartbeatRequest>().ok()?.broker_id),
         Api::FetchMetadata => Some(frame.message::<FetchMetadataRequest>().ok()?.node),
+        Api::NodeStatus => Some(frame.message::<NodeStatusRequest>().ok()?.node),
         Api::Replicate => Some(frame.message::<ReplicateRequest>().ok()?.broker_id),
         Api::ControllerCommand => {
             let request: ControllerCommandRequest = frame.message().ok()?;

@@ -17,7 +17,7 @@ use crate::{
     metrics::Protocol,
     partitions::refusals::TopicHash,
     service::{
-        produce::{self, PartitionData, Produce, is_authorized},
+        produce::{self, PartitionData, Produce},
         throttle::ProduceCharge,
     },
 };
@@ -42,7 +42,7 @@ pub(super) async fn begin(handler: &mut NativeHandler, frame: Frame, replier: Re
     let mut producing = produce::begin(&broker, image, produce, &handler.refusals).await;
     let pending = async move {
         let outcomes = producing.outcomes().await;
-        let pause = charge.settle(&broker, || is_authorized(&outcomes));
+        let pause = charge.settle(&broker, &outcomes);
         let partitions: Vec<_> = outcomes.into_iter().map(|one| one.result).collect();
         for failure in partitions.iter().filter_map(|outcome| outcome.as_ref().err()) {
             replier.count_failure(failure);

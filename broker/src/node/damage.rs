@@ -29,15 +29,20 @@ impl Node {
 
     /// All problems at this moment, the most serious first.
     pub(crate) fn damage(&self) -> Vec<Problem> {
+        self.damage_among(&self.partitions.all())
+    }
+
+    /// The same, for a caller that has listed all partitions.
+    pub(crate) fn damage_among(&self, views: &[Arc<PartitionView>]) -> Vec<Problem> {
         let (image, mut problems) = (self.image(), Vec::new());
-        for view in self.partitions.all() {
+        for view in views {
             let mut found = view.problems.all();
             if view.reader.damaged_from().is_some() {
                 let has_peers = image.partition(view.id).is_some_and(|it| it.replicas.len() > 1);
-                found.extend(corruption(&view, has_peers).map(|it| (ProblemKind::Corrupt, it)));
+                found.extend(corruption(view, has_peers).map(|it| (ProblemKind::Corrupt, it)));
                 if view.reader.is_incomplete() {
                     let is_led = image.partition(view.id).is_some_and(|it| it.leader.is_some());
-                    found.insert(ProblemKind::Incomplete, incompleteness(&view, has_peers, is_led));
+                    found.insert(ProblemKind::Incomplete, incompleteness(view, has_peers, is_led));
                 }
             }
             problems.extend(found.into_iter().map(|(kind, message)| Problem {

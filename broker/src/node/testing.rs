@@ -16,6 +16,7 @@ use crate::{
     disk::watch::DiskWatch,
     memory::Memory,
     metrics::Metrics,
+    monitor::Monitor,
     partitions::{reads::ColdReads, registry::PartitionRegistry, shard::ShardHandle},
     process::{clock::Clock, health::Health, tasks::Tasks},
 };
@@ -53,6 +54,7 @@ pub(crate) fn node(
         partitions,
         cold_reads: ColdReads::new(1),
         bucket: None,
+        monitor: Monitor::new(&NodeConfig::default()),
         disk_watch,
         assigned: assigned.1,
         is_current: watch::Sender::new(true),

@@ -10,7 +10,7 @@
 use std::{
     sync::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::{self, ThreadId},
     time::Duration,
@@ -20,13 +20,15 @@ use tokio::sync::Notify;
 
 use super::flusher::{Completion, FlushedSender};
 use crate::{
-    disk::{CommitJob, Journal, watch::DiskWatch},
+    disk::{CommitJob, Journal, waits::DiskWaits, watch::DiskWatch},
     metrics::Metrics,
     process::{clock::Clock, tasks::Shutdown},
 };
 
 /// Pause before a commit that found the file system full is tried again.
 const FULL_RETRY: Duration = Duration::from_millis(500);
+/// A commit that takes longer than this indicates a slow disk.
+const SLOW_COMMIT_MS: u64 = 20;
 
 /// Commits the journal for the shards. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -44,6 +46,8 @@ struct Shared {
     /// Wakes the relay.
     decided: Notify,
     has_relay: AtomicBool,
+    /// From when the running commit counts as slow, or `u64::MAX`.
+    slow_from_ms: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -85,13 +89,27 @@ struct Waiter {
 impl Committer {
     pub(crate) fn new(journal: Journal, disk_watch: DiskWatch) -> Self {
         let (state, requested, maintenance, decided, has_relay) = Default::default();
-        let shared =
-            Shared { journal, disk_watch, state, requested, maintenance, decided, has_relay };
+        let slow_from_ms = AtomicU64::new(u64::MAX);
+        let shared = Shared {
+            journal,
+            disk_watch,
+            state,
+            requested,
+            maintenance,
+            decided,
+            has_relay,
+            slow_from_ms,
+        };
         Self { shared: Arc::new(shared) }
     }
 
     pub(crate) fn journal(&self) -> &Journal {
         &self.shared.journal
+    }
+
+    /// Whether a commit is waiting for the disk, so that any other write may block too.
+    pub(crate) fn is_slow(&self, now_ms: u64) -> bool {
+        now_ms > self.shared.slow_from_ms.load(Ordering::Relaxed)
     }
 
     /// Has the frames `first..=last` committed. `shard` gets a [`Completion::Commit`] for each, or
@@ -147,12 +165,15 @@ impl Committer {
     }
 
     /// The thread's work, until [`Self::close`].
-    pub(crate) fn serve(&self, clock: &Clock, metrics: &Metrics) {
+    pub(crate) fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
         while self.wait_for_request() {
             // A shard may have asked for a frame that was committed just before.
             self.announce();
             while let Some(job) = self.journal().commit_job() {
-                if !self.run(job, clock, metrics) && !self.pause() {
+                let wait = waits.begin(clock.monotonic_ms());
+                let is_done = self.run(job, clock, metrics);
+                wait.end(is_done);
+                if !is_done && !self.pause() {
                     return;
                 }
             }
@@ -162,7 +183,10 @@ impl Committer {
     /// Commits a frame and wakes the shards. Returns `false` if it must be tried again later.
     pub(crate) fn run(&self, job: CommitJob, clock: &Clock, metrics: &Metrics) -> bool {
         let began = clock.now();
-        match job.run() {
+        self.shared.slow_from_ms.store(clock.monotonic_ms() + SLOW_COMMIT_MS, Ordering::Relaxed);
+        let outcome = job.run();
+        self.shared.slow_from_ms.store(u64::MAX, Ordering::Relaxed);
+        match outcome {
             Ok(done) => metrics.disk().committed(clock.since(began), done.bytes, done.entries),
             Err(error) if self.journal().has_failed() => {
                 self.shared.disk_watch.fail(&format!("journal commit failed: {error}"));

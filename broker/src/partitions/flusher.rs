@@ -21,7 +21,7 @@ use tidemark_storage::{FlushError, FlushOutcome};
 use tokio::sync::{Notify, mpsc};
 
 use crate::{
-    disk::FlushJob,
+    disk::{FlushJob, waits::DiskWaits},
     metrics::Metrics,
     partitions::{committer::Committer, shard::ShardExecutor},
     process::{clock::Clock, tasks::Tasks},
@@ -159,14 +159,19 @@ impl Flusher {
         tasks: &Tasks,
         clock: &Clock,
         metrics: &Metrics,
+        waits: &DiskWaits,
     ) -> io::Result<()> {
         for index in 0..FLUSH_THREADS {
             let (queue, clock, metrics) = (Arc::clone(&self.queue), clock.clone(), metrics.clone());
-            tasks.spawn_thread(&format!("flush-{index}"), move || queue.serve(&clock, &metrics))?;
+            let waits = waits.clone();
+            tasks.spawn_thread(&format!("flush-{index}"), move || {
+                queue.serve(&clock, &metrics, &waits);
+            })?;
         }
         if let Some(committer) = self.committer.clone() {
             let (clock, metrics) = (clock.clone(), metrics.clone());
-            tasks.spawn_thread("journal", move || committer.serve(&clock, &metrics))?;
+            let waits = waits.clone();
+            tasks.spawn_thread("journal", move || committer.serve(&clock, &metrics, &waits))?;
         }
         Ok(())
     }
@@ -233,11 +238,14 @@ impl Flusher {
 }
 
 impl Queue {
-    fn serve(&self, clock: &Clock, metrics: &Metrics) {
+    fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
         while let Some(flush) = self.next() {
-            let urgent = flush.urgent;
+            // A background flush may be large enough to take long on a working disk.
+            let wait = flush.urgent.then(|| waits.begin(clock.monotonic_ms()));
             self.run(flush, clock, metrics);
-            if !urgent {
+            if let Some(wait) = wait {
+                wait.end(true);
+            } else {
                 self.lock().background_running -= 1;
                 self.arrived.notify_one();
             }

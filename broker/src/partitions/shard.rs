@@ -49,6 +49,7 @@ pub(crate) use self::{
     command::Command,
     executor::{PendingWork, SHARDS_PER_THREAD, ShardExecutor, serve},
     handle::{ShardBatch, ShardHandle, owner},
+    maintenance::Maintained,
     markers::WriteMarker,
     mirror::MirrorWrite,
     partition::{log_config, storage_durability},
@@ -233,6 +234,7 @@ impl Shard {
     /// the shard continues.
     pub(crate) fn wake(&mut self) -> bool {
         self.context.may_block = true;
+        self.context.read_clock();
         self.handle_arrived();
         if self.closing.is_some() {
             return !self.end_if_flushed();
@@ -243,9 +245,12 @@ impl Shard {
     }
 
     /// Handles what has arrived, on any thread, up to the first command that may block. Timers and
-    /// closing may block too, and are left to [`Self::wake`].
+    /// closing may block too, and are left to [`Self::wake`]. So is everything while the disk is slow.
     pub(crate) fn combine(&mut self) {
-        if self.closing.is_none() {
+        self.context.read_clock();
+        let is_slow =
+            self.context.flusher.committer().is_some_and(|it| it.is_slow(self.context.now_ms));
+        if self.closing.is_none() && !is_slow {
             self.context.may_block = false;
             self.handle_arrived();
             self.begin_flushes();
@@ -253,7 +258,6 @@ impl Shard {
     }
 
     fn handle_arrived(&mut self) {
-        self.context.read_clock();
         for _ in 0..COMMANDS_PER_WAKE_MAX {
             match self.flushes.try_recv() {
                 Ok(Completion::Flush(flushed)) => self.flushed(flushed),

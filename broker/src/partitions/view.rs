@@ -25,7 +25,10 @@ use crate::{
     disk::Reader,
     metrics::TopicMetrics,
     partitions::{
-        candidacy::Candidacy, problems::Problems, remote::Remote, shard::ShardHandle,
+        candidacy::Candidacy,
+        problems::{ProblemKind, Problems},
+        remote::Remote,
+        shard::ShardHandle,
         traffic::TrafficMeter,
     },
 };
@@ -66,6 +69,8 @@ pub(crate) struct PartitionView {
     /// The offsets that `aborted` says nothing about, because they were corrupt when it was built.
     gaps: Mutex<Vec<Range<Offset>>>,
     has_gaps: AtomicBool,
+    /// Committed offsets that were last found to have no record, which stays known after their deletion.
+    markers: Mutex<Range<Offset>>,
     /// The epoch in which this broker leads, plus one.
     leadership: AtomicU64,
     /// When that leadership began, on the monotonic clock.
@@ -120,6 +125,7 @@ impl PartitionView {
             has_aborted: AtomicBool::new(false),
             aborted_version: AtomicU64::new(0),
             gaps: Mutex::default(),
+            markers: Mutex::default(),
             has_gaps: AtomicBool::new(false),
             leadership: AtomicU64::new(NOT_LEADING),
             leads_since_ms: AtomicU64::new(0),
@@ -237,6 +243,19 @@ impl PartitionView {
         followers.into_iter().map(measure).collect()
     }
 
+    /// Notes committed offsets that have only transaction markers.
+    pub(crate) fn note_markers(&self, offsets: Range<Offset>) {
+        let mut known = lock(&self.markers);
+        let start = if known.contains(&offsets.start) { known.start } else { offsets.start };
+        *known = start..offsets.end;
+    }
+
+    /// The first offset from `offset` on that may have had a record.
+    pub(crate) fn skip_markers(&self, offset: Offset) -> Offset {
+        let known = lock(&self.markers);
+        if known.contains(&offset) { known.end } else { offset }
+    }
+
     pub(crate) fn is_deleted(&self) -> bool {
         self.deleted.load(Ordering::Acquire)
     }
@@ -296,7 +315,9 @@ impl PartitionView {
     /// Whether the local log is corrupt and leadership is about to move to another ISR member.
     pub(crate) fn is_about_to_be_given_up(&self) -> bool {
         let has_successor = lock(&self.in_sync).is_some_and(|(in_sync, _)| in_sync > 1);
-        has_successor && self.reader.damaged_from().is_some()
+        has_successor
+            && self.reader.damaged_from().is_some()
+            && !self.problems.all().contains_key(&ProblemKind::NoIntactCopy)
     }
 
     /// Advances the high watermark and wakes waiting readers. Called only by the shard.

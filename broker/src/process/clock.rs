@@ -3,6 +3,9 @@
 //! A [`Clock`] is a value that is passed down, so that a signature shows what depends on time. Wall
 //! time goes into records and decides retention; everything that measures or waits uses monotonic
 //! time. The pure crates receive numbers as arguments.
+//!
+//! Wall time is that of the system clock, unless that is far from the time on which the cluster's nodes
+//! have agreed. So one wrong clock neither misdates records nor makes them expire.
 
 use std::{
     sync::{
@@ -14,11 +17,19 @@ use std::{
 
 use tidemark_protocol::TimestampMs;
 
+/// A system clock that is further from the agreed time is wrong.
+pub(crate) const OFFSET_MS_MAX: u64 = 30_000;
+const NOT_AGREED: TimestampMs = TimestampMs::MIN;
+
 /// A clock that counts from its start. Clones share that moment.
 #[derive(Clone, Debug)]
 pub struct Clock {
     started: Instant,
     started_wall_ms: TimestampMs,
+    /// The agreed time at the start, or [`NOT_AGREED`].
+    agreed_start_ms: Arc<AtomicI64>,
+    /// The same for the latest clock of any peer.
+    latest_start_ms: Arc<AtomicI64>,
     /// `None`: the system's clocks.
     hands: Option<Arc<ManualClock>>,
 }
@@ -42,24 +53,76 @@ impl ManualClock {
 impl Clock {
     /// Starts counting now.
     pub fn start() -> Self {
-        Self { started: Instant::now(), started_wall_ms: wall_ms(), hands: None }
+        let [agreed_start_ms, latest_start_ms] = [NOT_AGREED; 2].map(|ms| Arc::new(ms.into()));
+        Self {
+            started: Instant::now(),
+            started_wall_ms: wall_ms(),
+            agreed_start_ms,
+            latest_start_ms,
+            hands: None,
+        }
     }
 
     /// A clock that shows the time of `hands`.
     pub fn with_hands(hands: Arc<ManualClock>) -> Self {
         let started_wall_ms = hands.wall_ms.load(Ordering::Relaxed);
         // The instant itself does not matter: only differences between instants are used.
-        Self { started: Instant::now(), started_wall_ms, hands: Some(hands) }
+        Self { started_wall_ms, hands: Some(hands), ..Self::start() }
     }
 
     /// Milliseconds since the Unix epoch. May jump in both directions: never subtract two of these to measure.
     pub fn wall_ms(&self) -> TimestampMs {
+        let system_ms = self.system_ms();
+        self.agreed_ms().filter(|ms| ms.abs_diff(system_ms) > OFFSET_MS_MAX).unwrap_or(system_ms)
+    }
+
+    /// The last time on which the nodes have agreed, plus the monotonic time since.
+    pub(crate) fn agreed_ms(&self) -> Option<TimestampMs> {
+        let start_ms = self.agreed_start_ms.load(Ordering::Relaxed);
+        (start_ms != NOT_AGREED).then(|| start_ms.saturating_add_unsigned(self.monotonic_ms()))
+    }
+
+    pub(crate) fn set_agreed(&self, now_ms: Option<TimestampMs>) {
+        let start_ms = now_ms.map(|ms| ms.saturating_sub_unsigned(self.monotonic_ms()));
+        self.agreed_start_ms.store(start_ms.unwrap_or(NOT_AGREED), Ordering::Relaxed);
+        self.latest_start_ms.store(NOT_AGREED, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_latest(&self, now_ms: TimestampMs) {
+        let start_ms = now_ms.saturating_sub_unsigned(self.monotonic_ms());
+        self.latest_start_ms.store(start_ms, Ordering::Relaxed);
+    }
+
+    /// The time for new records. Until the nodes agree, it is that of the latest clock, because a date
+    /// that is too early would make them expire.
+    pub(crate) fn append_ms(&self) -> TimestampMs {
+        let start_ms = self.latest_start_ms.load(Ordering::Relaxed);
+        if start_ms == NOT_AGREED || self.agreed_start_ms.load(Ordering::Relaxed) != NOT_AGREED {
+            return self.wall_ms();
+        }
+        self.system_ms().max(start_ms.saturating_add_unsigned(self.monotonic_ms()))
+    }
+
+    /// How far the system clock is ahead of the agreed time.
+    pub(crate) fn offset_ms(&self) -> Option<i64> {
+        self.agreed_ms().map(|ms| self.system_ms().saturating_sub(ms))
+    }
+
+    /// The time on the system clock, even if it is wrong.
+    pub(crate) fn system_ms(&self) -> TimestampMs {
         self.hands.as_ref().map_or_else(wall_ms, |hands| hands.wall_ms.load(Ordering::Relaxed))
     }
 
     /// The wall time at which this clock was started.
     pub fn started_wall_ms(&self) -> TimestampMs {
-        self.started_wall_ms
+        let agreed_ms = self.agreed_start_ms.load(Ordering::Relaxed);
+        let was_wrong =
+            agreed_ms != NOT_AGREED && agreed_ms.abs_diff(self.started_wall_ms) > OFFSET_MS_MAX;
+        if was_wrong {
+            self.wall_ms().saturating_sub_unsigned(self.monotonic_ms())
+        } else {
+            self.started_wall_ms
+        }
     }
 
     /// An instant to measure from or to wait for.
@@ -107,6 +170,18 @@ pub use crate::compat::ClockHands;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn records_get_the_latest_time_until_one_is_agreed() {
+        let hands = Arc::new(ManualClock::default());
+        let clock = Clock::with_hands(Arc::clone(&hands));
+        clock.set_latest(900_000);
+        hands.set(5, 5);
+        assert_eq!((clock.wall_ms(), clock.append_ms()), (5, 900_005));
+        clock.set_agreed(Some(7));
+        clock.set_latest(900_000);
+        assert_eq!(clock.append_ms(), 5);
+    }
 
     #[test]
     fn monotonic_time_starts_near_zero_and_wall_time_does_not() {

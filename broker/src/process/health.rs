@@ -15,7 +15,7 @@ pub enum Reason {
     Starting,
     /// The broker was told to stop and closes connections.
     Stopping,
-    /// A data directory failed. It accepts no writes until an operator acts.
+    /// A data directory failed, and accepts no writes until an operator acts, or it does not respond.
     DiskFailed,
     /// A data directory is full. The broker refuses records until space returns. Reads and
     /// administration work, so this alone does not take the broker out of service.

@@ -41,6 +41,9 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
     /// Takes the node's metadata, and returns it as the broker sees it: later, and not every image.
     fn hold_back(&self, images: watch::Receiver<Arc<Image>>) -> watch::Receiver<Arc<Image>>;
 
+    /// Takes as long as an fsync.
+    fn sync(&self) -> BoxFuture<'static, ()>;
+
     fn limits(&self) -> &Limits;
 
     /// The highest feature level that this process claims to support.

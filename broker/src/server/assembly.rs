@@ -25,6 +25,7 @@ use crate::{
     memory::Memory,
     metrics::Metrics,
     mirror::Mirrors,
+    monitor::Monitor,
     node::{Node, RegistrationState},
     partitions::{
         case_guard::CaseGuard,
@@ -131,6 +132,7 @@ impl Server {
             partitions: PartitionRegistry::load(&data_dir, checkpoints.take_logs())?,
             cold_reads: environment.cold_reads,
             disk_watch,
+            monitor: Monitor::new(&config),
             assigned,
             is_current: watch::Sender::new(false),
             joined_new_cluster_at: std::sync::OnceLock::new(),

@@ -8,10 +8,12 @@ use std::{
     collections::HashSet,
     io,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream, lookup_host},
@@ -32,6 +34,7 @@ use crate::{
     process::tasks::Shutdown,
     quotas::Admitted,
     server::greeting::{Greeted, Opened, Protocol, begin},
+    service::activity::Activity,
 };
 
 /// The number of connections that the kernel queues until the broker accepts them.
@@ -245,10 +248,13 @@ pub(crate) async fn serve_requests(
         Protocol::Native => {
             let mut handler = NativeHandler::new(Arc::clone(broker), caller, pushes_in);
             handler.admitted = admitted;
-            Connection::new(stream, received, handler, pushes_out, limits)
-                .with_slot(slot)
-                .run(stop)
-                .await
+            let activity = Arc::clone(handler.broker.activity());
+            let serving = pin!(
+                Connection::new(stream, received, handler, pushes_out, limits)
+                    .with_slot(slot)
+                    .run(stop)
+            );
+            or_dismissed(broker, &activity, serving).await
         }
         Protocol::Kafka if admitted == Admitted::NodesOnly => {
             return refuse_over_quota(broker, peer);
@@ -257,13 +263,33 @@ pub(crate) async fn serve_requests(
             // Nothing is pushed to Kafka clients.
             let is_encrypted = matches!(stream, Stream::Tls(_));
             let handler = KafkaHandler::new(Arc::clone(broker), caller, is_encrypted);
-            Connection::new(stream, received, handler, pushes_out, limits)
-                .with_slot(slot)
-                .run(stop)
-                .await
+            // Any of its connections may be the one on which the client asks for metadata.
+            handler.broker.activity().needs_leaders();
+            let activity = Arc::clone(handler.broker.activity());
+            let serving = pin!(
+                Connection::new(stream, received, handler, pushes_out, limits)
+                    .with_slot(slot)
+                    .run(stop)
+            );
+            or_dismissed(broker, &activity, serving).await
         }
     };
     ended(broker, peer, &closed);
+}
+
+/// Drops the connection together with its waiting requests, which a hung disk may never complete.
+async fn or_dismissed(
+    broker: &Broker,
+    activity: &Activity,
+    serving: impl Future<Output = Closed>,
+) -> Closed {
+    // This polls the future only when it was woken, not each time that the connection is.
+    let mut dismissal = FuturesUnordered::from_iter([activity.dismissed(&broker.monitor)]);
+    tokio::select! {
+        biased;
+        closed = serving => closed,
+        _ = dismissal.next() => Closed::CutOff,
+    }
 }
 
 fn ended(broker: &Broker, peer: SocketAddr, closed: &Closed) {
@@ -323,7 +349,7 @@ fn refuse(broker: &Broker, peer: SocketAddr, error: &HandshakeError) {
 fn ending(closed: &Closed) -> Ending {
     match closed {
         Closed::ByPeer => Ending::Client,
-        Closed::Stopping => Ending::Shutdown,
+        Closed::Stopping | Closed::CutOff => Ending::Shutdown,
         Closed::BadFrame(_) => Ending::ProtocolError,
         Closed::NeverReads | Closed::SlowRequest | Closed::SlowResponse | Closed::NoMemory => {
             Ending::Stalled

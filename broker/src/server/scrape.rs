@@ -7,7 +7,7 @@ use std::{
 };
 
 use tidemark_controller::{Partition, Topic};
-use tidemark_protocol::BrokerId;
+use tidemark_protocol::{BrokerId, messages::Verdict};
 
 use crate::{
     broker::Broker,
@@ -15,7 +15,7 @@ use crate::{
     coordinators::Counts,
     metrics::{Scrape, ScrapeSource, table},
     partitions::{problems::ProblemKind, view::PartitionView},
-    service::metadata::is_listed,
+    service::{cluster::health, metadata::is_listed},
 };
 
 impl ScrapeSource for Broker {
@@ -55,6 +55,7 @@ impl ScrapeSource for Broker {
         self.scrape_lag(scrape, &views);
         self.scrape_moves(scrape, &views);
         self.scrape_cluster(scrape);
+        self.scrape_health(scrape);
         self.scrape_coordinators(scrape);
         self.balancer.scrape(scrape, &self.image());
         self.metrics.racks().scrape(scrape, self.config.rack.as_deref().unwrap_or_default());
@@ -124,6 +125,21 @@ impl Broker {
         scrape.gauge(&table::REASSIGNING_REMAINING_BYTES, &[], remaining);
     }
 
+    fn scrape_health(&self, scrape: &Scrape) {
+        let verdict = Verdict::of(&health::findings(self));
+        for one in [Verdict::Good, Verdict::Unknown, Verdict::Bad] {
+            scrape.gauge(&table::CLUSTER_HEALTH, &[one.name()], u64::from(one == verdict));
+        }
+        let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
+        let offset_ms = self.clock.offset_ms().unwrap_or(0);
+        let offset = seconds(offset_ms.unsigned_abs());
+        scrape.gauge_f64(&table::CLOCK_OFFSET, &[], if offset_ms < 0 { -offset } else { offset });
+        let paused = self.monitor.retention_paused.load(Ordering::Relaxed);
+        scrape.gauge(&table::RETENTION_PAUSED, &[], paused);
+        let wait_ms = self.monitor.evidence().disk.longest_wait_ms();
+        scrape.gauge_f64(&table::DISK_WAIT, &[], seconds(wait_ms));
+    }
+
     fn scrape_coordinators(&self, scrape: &Scrape) {
         self.lag.scrape(self, scrape);
         let kinds = [
@@ -132,7 +148,7 @@ impl Broker {
             ("registry", self.coordinators.registry.counts()),
         ];
         for (kind, counts) in kinds {
-            let Counts { serving, loading, broken } = counts;
+            let Counts { serving, loading, broken, .. } = counts;
             for (state, count) in [("serving", serving), ("loading", loading), ("broken", broken)] {
                 scrape.gauge(&table::COORDINATORS, &[kind, state], count.load(Ordering::Relaxed));
             }

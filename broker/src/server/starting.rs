@@ -15,6 +15,7 @@ use crate::{
         balancer, compactor, damage_watch, deleted_files, directory_version, journal,
         leader_handoff, listeners, log_clock,
         maintenance::{self, Maintenance},
+        monitor::{self, disk_check, permissions, poll, succession},
         move_verifier, quorum_repair, readiness,
         registration::RegistrationTask,
         repair, scrubber, topic_defaults,
@@ -30,6 +31,7 @@ use crate::{
     queues,
     replicas::{IsrChanges, copying},
     service::audit::writer,
+    service::cluster::health,
     service::queues::letters,
     service::transactions::join,
 };
@@ -82,6 +84,7 @@ impl Server {
             self.start_broker_tasks(start, hosts, address);
         }
         self.start_maintenance();
+        self.start_monitor();
         broker.health.set_data_address(address);
         if is_broker {
             broker.health.raise(Reason::Joining, "registering with the active controller");
@@ -177,7 +180,8 @@ impl Server {
         tasks.spawn("lag", lag::watch::run(Arc::clone(&broker.lag), coordinators(), shutdown()));
         tasks.spawn("coordinator-watch", coordinators::watch::run(coordinators(), shutdown()));
         tasks.spawn("copying", copying::run(Arc::clone(&broker.sessions), node(), shutdown()));
-        tasks.spawn("quorum-repair", quorum_repair::run(node(), shutdown()));
+        let audit_log = Arc::clone(&broker.audit_log);
+        tasks.spawn("quorum-repair", quorum_repair::run(node(), audit_log, shutdown()));
         if broker.control.local().is_some() {
             tasks.spawn("elections", elections::task::run(node(), shutdown()));
             tasks.spawn("move-verifier", move_verifier::run(node(), shutdown()));
@@ -190,6 +194,19 @@ impl Server {
         if broker.bucket.is_some() {
             tasks.spawn("backup", backup::run(node(), shutdown()));
         }
+    }
+
+    /// Starts the tasks that collect evidence of health, and act on it.
+    fn start_monitor(&self) {
+        let (broker, tasks) = (&self.broker, &self.broker.tasks);
+        let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
+        let data_dir = || Arc::clone(&self.data_dir);
+        tasks.spawn("monitor", monitor::run(node(), shutdown()));
+        tasks.spawn("peer-status", poll::run(node(), shutdown()));
+        tasks.spawn("succession", succession::run(node(), shutdown()));
+        tasks.spawn("disk-check", disk_check::run(node(), data_dir(), shutdown()));
+        tasks.spawn("permissions", permissions::run(node(), data_dir(), shutdown()));
+        tasks.spawn("own-health", health::own::run(Arc::clone(broker), shutdown()));
     }
 
     pub(crate) fn maintenance(&self) -> Maintenance {

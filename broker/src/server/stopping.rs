@@ -45,7 +45,7 @@ impl Server {
         let Some(local) = broker.control.local() else { return };
         let mut leader = broker.control.leader_changes();
         while *leader.borrow_and_update() == Some(broker.id) {
-            if local.transfer_leadership().await.is_err() {
+            if local.transfer_leadership(None).await.is_err() {
                 return;
             }
             let another = leader.wait_for(|leader| *leader != Some(broker.id));

@@ -10,6 +10,7 @@ pub(crate) mod describe_log_dirs;
 pub(crate) mod describe_node;
 pub(crate) mod describe_replicas;
 pub(crate) mod elect_leaders;
+pub(crate) mod health;
 pub(crate) mod internode;
 pub(crate) mod plan_moves;
 pub(crate) mod quorum;

@@ -20,7 +20,10 @@ use tidemark_protocol::{
     messages::{AuditActor, AuditEvent, AuditOutcome, Operation, ResourceKind, TopicSettings},
 };
 
-use super::audit::{access, cluster::CLUSTER_NAME, groups::CommitSeries};
+use super::{
+    activity::Activity,
+    audit::{access, cluster::CLUSTER_NAME, groups::CommitSeries},
+};
 use crate::{
     access::{CLUSTER, Caller, Identity, not_authorized},
     audit::{self, Action},
@@ -54,12 +57,13 @@ struct CallerContext {
     commits: Mutex<CommitSeries>,
 }
 
-/// The protocol and client through which the caller connected, for the audit log.
+/// The connection through which the caller came.
 #[derive(Clone, Debug)]
 struct Origin {
     protocol: &'static str,
     /// The client of a gateway, a console or a relay.
     declared: Option<Arc<AuditActor>>,
+    activity: Arc<Activity>,
 }
 
 #[derive(Debug)]
@@ -92,13 +96,25 @@ impl Guarded {
 
     /// For a protocol with this name in the audit log.
     pub(crate) fn over(protocol: &'static str, broker: Arc<Broker>, caller: Caller) -> Self {
-        Self::with(broker, caller, false, Origin { protocol, declared: None }, None)
+        Self::with(
+            broker,
+            caller,
+            false,
+            Origin { protocol, declared: None, activity: Arc::default() },
+            None,
+        )
     }
 
     /// For Kafka's protocol, in which an anonymous client is denied like any user. Its clients
     /// understand an authentication error only during a SASL exchange.
     pub(crate) fn naming_resources(broker: Arc<Broker>, caller: Caller) -> Self {
-        Self::with(broker, caller, true, Origin { protocol: "kafka", declared: None }, None)
+        Self::with(
+            broker,
+            caller,
+            true,
+            Origin { protocol: "kafka", declared: None, activity: Arc::default() },
+            None,
+        )
     }
 
     fn with(
@@ -128,9 +144,13 @@ impl Guarded {
         &self.0.caller
     }
 
+    pub(crate) fn activity(&self) -> &Arc<Activity> {
+        &self.0.origin.activity
+    }
+
     /// Changes the caller's identity. Earlier clones keep the old one.
     pub(crate) fn log_in(&mut self, identity: Identity) {
-        let origin = Origin { declared: None, ..self.0.origin };
+        let origin = Origin { declared: None, ..self.0.origin.clone() };
         *self = self.derive(Caller { identity, ..self.0.caller }, origin, None);
     }
 
@@ -142,13 +162,13 @@ impl Guarded {
 
     /// Has the audit log name this actor instead of the caller.
     pub(crate) fn declare_actor(&mut self, actor: AuditActor) {
-        let origin = Origin { declared: Some(Arc::new(actor)), ..self.0.origin };
+        let origin = Origin { declared: Some(Arc::new(actor)), ..self.0.origin.clone() };
         *self = self.derive(self.0.caller.clone(), origin, None);
     }
 
     /// The sender of the request, as the audit log names it.
     pub(crate) fn actor(&self) -> AuditActor {
-        let Origin { protocol, declared } = &self.0.origin;
+        let Origin { protocol, declared, .. } = &self.0.origin;
         declared.as_deref().cloned().unwrap_or_else(|| audit::actor(self.caller(), protocol))
     }
 

@@ -84,17 +84,28 @@ fn hidden_topics<'i>(
     image: &'i Image,
     request: &MetadataRequest,
 ) -> BTreeMap<String, &'i Arc<Topic>> {
-    let prefix = PagedMetadataRequest::HIDDEN_PREFIX;
-    let placeholder = |topic: &Topic| {
-        if is_internal_topic(&topic.name) {
-            Some(format!("{prefix}{}", topic.name))
-        } else {
-            request.topics.is_none().then(|| format!("{prefix}{}", topic.id))
-        }
-    };
     let asked = asked_for(image, request).into_iter();
     let hidden = asked.filter(|it| !broker.may(image, Operation::Describe, named(&it.name)));
-    hidden.filter_map(|topic| Some((placeholder(topic)?, topic))).collect()
+    let found = hidden.filter(|it| request.topics.is_none() || is_internal_topic(&it.name));
+    found.map(|topic| (placeholder(topic), topic)).collect()
+}
+
+/// The name of a topic, or its placeholder if the caller may not describe it.
+pub(crate) fn shown_name(broker: &Guarded, image: &Image, topic: &Topic) -> String {
+    if broker.may(image, Operation::Describe, named(&topic.name)) {
+        topic.name.to_string()
+    } else {
+        placeholder(topic)
+    }
+}
+
+fn placeholder(topic: &Topic) -> String {
+    let prefix = PagedMetadataRequest::HIDDEN_PREFIX;
+    if is_internal_topic(&topic.name) {
+        format!("{prefix}{}", topic.name)
+    } else {
+        format!("{prefix}{}", topic.id)
+    }
 }
 
 /// Takes a page from topics that begin at the cursor's. It has at least one partition, so that every

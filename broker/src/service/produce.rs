@@ -143,6 +143,7 @@ pub(crate) async fn begin(
     produce: Produce,
     refusals: &Arc<Refusals>,
 ) -> Producing {
+    broker.activity().needs_leaders();
     let mut queued_at = produce.received_at;
     let led = produce.partition_data.iter().map(|data| broker.partitions.led(data.partition));
     let led: PerPartition<_> = led.collect();
@@ -296,9 +297,10 @@ fn admit(
         let message = format!("broker {leader} leads {}/{}", topic.name, id.partition);
         return Err(Failure::new(ErrorCode::NotLeader, message).into());
     }
+    broker.require_unreplaced(topic, id.partition, ErrorCode::NotLeader)?;
     let view = led.map_or_else(|| broker.find_partition(image, Operation::Write, id), Ok)?;
     let batches =
-        validate(&data.batches, &topic.config, protocol, broker.clock.wall_ms(), expansion)?;
+        validate(&data.batches, &topic.config, protocol, broker.clock.append_ms(), expansion)?;
     let transactional = batches.iter().filter(|batch| batch.header.is_transactional());
     let mut producers = transactional.map(|it| (it.header.producer_id, it.header.producer_epoch));
     let first = producers.next();

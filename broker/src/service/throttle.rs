@@ -10,7 +10,10 @@ use futures_util::future::BoxFuture;
 use tidemark_controller::Image;
 use tokio::time::sleep;
 
-use super::Guarded;
+use super::{
+    Guarded,
+    produce::{Outcome, is_authorized},
+};
 use crate::{
     access::{AnonymousAccess, Identity},
     metrics::connections::Traffic,
@@ -102,9 +105,12 @@ impl ProduceCharge {
 
     /// Returns how long the connection pauses after the response. A request that may write to none of its topics is
     /// refunded, since any client can use the client id of another.
-    pub(crate) fn settle(self, broker: &Guarded, is_authorized: impl FnOnce() -> bool) -> Duration {
+    pub(crate) fn settle(self, broker: &Guarded, outcomes: &[Outcome]) -> Duration {
+        if outcomes.iter().any(|it| it.result.is_ok()) {
+            broker.activity().served();
+        }
         let Some((account, bytes)) = self.0 else { return Duration::ZERO };
-        if !is_authorized() {
+        if !is_authorized(outcomes) {
             account.correct(bytes, 0);
         }
         broker.throttled(Traffic::Produced, account.debt(broker.clock.now()).min(DELAY_MAX))
@@ -122,6 +128,7 @@ pub(crate) struct FetchThrottle {
 
 impl FetchThrottle {
     pub(crate) fn new(broker: &Guarded, client_id: &str) -> Self {
+        broker.activity().needs_leaders();
         let account = account(broker, &broker.image(), client_id, Traffic::Consumed);
         Self { account, charged_bytes: 0, delay: Duration::ZERO, is_refused: false }
     }
@@ -136,6 +143,9 @@ impl FetchThrottle {
 
     /// Charges records that were read. `false`: the client is too far over its quota, and must not get them.
     pub(crate) fn admit(&mut self, broker: &Guarded, bytes: usize) -> bool {
+        if bytes > 0 {
+            broker.activity().served();
+        }
         let Some(account) = self.account.as_ref().filter(|_| bytes > 0) else { return true };
         let Some(delay) = account.try_reserve(bytes as u64, broker.clock.now()) else {
             self.is_refused = true;

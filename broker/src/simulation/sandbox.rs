@@ -82,6 +82,8 @@ pub(super) struct State {
     ids: u64,
     pub(super) spawned: Vec<BoxFuture<'static, ()>>,
     pub(super) outputs: Vec<Output>,
+    /// The checks of the disk that have not begun.
+    pub(super) checks: Vec<oneshot::Sender<()>>,
     /// The metadata that the node has.
     pub(super) committed: Option<watch::Receiver<Arc<Image>>>,
     /// Whether the broker has stopped.
@@ -129,6 +131,12 @@ impl Sandbox for SimSandbox {
     /// A quarter of the processes have room for only a few batches.
     fn write_cache_bytes_max(&self) -> Option<usize> {
         self.limits.seed.is_multiple_of(4).then_some(4 << 10)
+    }
+
+    fn sync(&self) -> BoxFuture<'static, ()> {
+        let (done, synced) = oneshot::channel();
+        lock(&self.state).checks.push(done);
+        Box::pin(async { synced.await.unwrap_or_default() })
     }
 
     fn limits(&self) -> &Limits {

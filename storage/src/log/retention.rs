@@ -18,6 +18,10 @@ use crate::{
     segment::Segment,
 };
 
+/// Retention believes a timestamp that is at most this far ahead. The alternative is the time of the
+/// file, which rests on this node's clock alone.
+const AHEAD_MS_MAX: u64 = 3_600_000;
+
 /// What retention deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionStats {
@@ -174,7 +178,7 @@ impl<D: Disk> Log<D> {
 
     fn is_expired(&self, segment: &Segment<D>, now_ms: u64) -> bool {
         let Some(retention_ms) = self.config.retention_ms else { return false };
-        let written_ms = self.written_ms(segment, now_ms);
+        let written_ms = self.written_ms(segment, now_ms.saturating_add(AHEAD_MS_MAX));
         written_ms.is_some_and(|written_ms| now_ms.saturating_sub(written_ms) > retention_ms)
     }
 

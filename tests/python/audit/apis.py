@@ -47,12 +47,12 @@ OTHERS = {
         describe_replicas init_producer_id end_transaction list_transactions
         describe_transaction list_open_transactions describe_access authenticate act_for relay describe_history
         describe_bucket describe_mirrors verify_mirror queue_heartbeat queue_fetch queue_acknowledge describe_queue
-        list_queue_records plan_elections describe_damage describe_node declare_actor search_audit plan_balance
+        list_queue_records plan_elections describe_damage describe_health describe_node declare_actor search_audit plan_balance
 
         quorum_message quorum_hello controller_command heartbeat fetch_metadata introduce replicate replica_positions
         measure_lag join_transaction probe_address mirror_progress mirror_offsets registry_store open_queue write_queues
         measure_queues describe_logs raise_log_starts read_replica backup_progress record_trims restore_queue
-        list_mirror_offsets export_queues mirror_queues audit_store report_load""",
+        list_mirror_offsets export_queues mirror_queues audit_store report_load node_status""",
     ),
     *names(
         "kafka",

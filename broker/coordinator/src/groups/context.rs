@@ -32,6 +32,7 @@ pub(super) struct Context {
     pub(super) state: State,
     /// See [`GroupCoordinator::limit_memory`](super::GroupCoordinator::limit_memory).
     pub(super) limit_bytes: usize,
+    pub(super) is_time_trusted: bool,
     pub(super) topics: Arc<Topics>,
     pub(super) soft_state: BTreeMap<String, SoftState>,
     pub(super) deadlines: Deadlines<Timer>,
@@ -126,6 +127,7 @@ impl Context {
             config,
             state,
             limit_bytes: usize::MAX,
+            is_time_trusted: true,
             topics: Arc::default(),
             soft_state: BTreeMap::new(),
             deadlines: Deadlines::default(),

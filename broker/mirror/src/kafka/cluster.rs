@@ -223,6 +223,29 @@ fn topic(topic: &mut Reader) -> Result<Option<(Arc<str>, SourceTopic)>, Response
     Ok(is_usable.then(|| (name.into(), SourceTopic { id, is_internal, partitions })))
 }
 
+/// A request that a broker forwards to its active controller. The response is only its error code.
+#[derive(Debug)]
+pub struct DescribeQuorum;
+
+impl Call for DescribeQuorum {
+    const NAME: &'static str = "DescribeQuorum";
+    const KEY: i16 = 55;
+    const VERSIONS: RangeInclusive<i16> = 0..=1;
+    const FLEXIBLE_FROM: i16 = 0;
+    type Response = i16;
+
+    fn write(&self, out: &mut Writer) {
+        out.array(&["__cluster_metadata"], |out, topic| {
+            out.string(topic);
+            out.array(&[0], |out, partition| out.put_i32(*partition));
+        });
+    }
+
+    fn read(&self, response: &mut Reader) -> Result<i16, ResponseError> {
+        response.i16()
+    }
+}
+
 /// Asks for the settings of topics, or of the broker that it is sent to.
 #[derive(Debug)]
 #[non_exhaustive]

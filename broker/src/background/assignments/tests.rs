@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::{Assignments, AssignmentsTask};
 use crate::{
-    disk::{Disk, SegmentFiles, watch::DiskWatch},
+    disk::{Disk, SegmentFiles, waits::DiskWaits, watch::DiskWatch},
     metrics::Metrics,
     node::testing,
     partitions::{
@@ -57,7 +57,7 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
     let metrics = Metrics::new(clock.clone(), health.clone());
     let disk_watch = DiskWatch::new(ROOT.into(), 0, health.clone());
     let flusher = Flusher::default();
-    flusher.start_threads(&tasks, &clock, &metrics).unwrap();
+    flusher.start_threads(&tasks, &clock, &metrics, &DiskWaits::default()).unwrap();
     let config = ShardConfig { index: 0, queue_max: 100, flush_interval: Duration::from_secs(1) };
     let around = (clock, metrics, health, disk_watch);
     let (clock, metrics, _, disk_watch) = around.clone();

@@ -18,7 +18,10 @@ use tokio::{
 
 use super::{ControllerRequest, Registration};
 use crate::{
-    background::reachability::{self, Reachability},
+    background::{
+        monitor::judge_standing,
+        reachability::{self, Reachability},
+    },
     cluster::{controller::LOCAL_CONNECTION, peer::Peer},
     config::listeners::join_address,
     node::{Node, RegistrationState},
@@ -69,12 +72,13 @@ impl RegistrationTask {
         let mut assigned = self.node.assigned.clone();
         let mut leader = self.node.control.leader_changes();
         let mut reachability = self.reachability.subscribe();
+        let mut withdrawal = self.node.monitor.withdrawal.subscribe();
         loop {
             let is_reachable = *reachability.borrow() == Reachability::Reachable;
             let (now_ms, index) = (self.now_ms(), *assigned.borrow());
             let wanted = match *self.wanted.borrow() {
                 WantedState::Active if !is_reachable => WantedState::Fenced,
-                WantedState::Active => self.node.disk_watch.wanted(),
+                WantedState::Active => self.able_state(),
                 wanted => wanted,
             };
             match self.registration.next_request(now_ms, index, wanted) {
@@ -88,6 +92,8 @@ impl RegistrationTask {
                     let outcome = self.heartbeat(request, wait).await;
                     self.registration.answered(self.now_ms(), &outcome);
                     if let Ok(HeartbeatResponse { fenced, .. }) = outcome {
+                        self.node.monitor.evidence().lease.renew(now_ms, fenced);
+                        judge_standing(&self.node, &self.node.image());
                         self.heard(fenced);
                         if let Some(bucket) = self.node.bucket.as_ref().filter(|_| !fenced) {
                             bucket.state().unfenced_ms = sent_ms;
@@ -104,9 +110,21 @@ impl RegistrationTask {
                 Ok(()) = leader.changed() => self.registration.hurry(),
                 Ok(()) = self.wanted.changed() => self.registration.hurry(),
                 Ok(()) = reachability.changed() => self.registration.hurry(),
+                Ok(()) = withdrawal.changed() => self.registration.hurry(),
                 Ok(()) = assigned.changed() => self.registration.followed(),
                 () = sleep(Duration::from_millis(due_ms.saturating_sub(now_ms))) => {}
             }
+        }
+    }
+
+    /// The part that this broker can take, given its disk and its connections to the others.
+    fn able_state(&self) -> WantedState {
+        let is_withdrawn = self.node.monitor.withdrawal.borrow().is_some();
+        match self.node.disk_watch.wanted() {
+            _ if is_withdrawn => WantedState::Fenced,
+            // As with a full disk, leadership must not return, because it could not stay.
+            WantedState::Active if self.node.is_cut() => WantedState::Full,
+            wanted => wanted,
         }
     }
 
@@ -177,6 +195,8 @@ impl RegistrationTask {
         health.clear(Reason::Controller);
         if let Reachability::Unreachable(problem) = &*self.reachability.borrow() {
             health.raise(Reason::Fenced, problem.clone());
+        } else if let Some(withdrawal) = *self.node.monitor.withdrawal.borrow() {
+            health.raise(Reason::Fenced, withdrawal.reason());
         } else if is_fenced {
             health.raise(Reason::Fenced, "the controller has not unfenced this broker");
         } else {

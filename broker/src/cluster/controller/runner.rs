@@ -354,8 +354,7 @@ impl Runner {
                 self.step(ControllerEvent::Quorum(QuorumEvent::ChangeVoters(change)));
                 reply.send(()).ok();
             }
-            Message::TransferLeadership { reply } => {
-                let to = None;
+            Message::TransferLeadership { to, reply } => {
                 self.step(ControllerEvent::Quorum(QuorumEvent::TransferLeadership { to }));
                 reply.send(()).ok();
             }

@@ -30,7 +30,12 @@ pub(in crate::kafka) async fn describe(
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
     let asked = messages::DescribeQuorumRequest {};
-    let found = match describe_quorum_anywhere(context.broker.clone(), asked).await {
+    let finding = async {
+        // As in Kafka, not even a denial comes without a controller. Mirrors rely on that.
+        context.broker.require_connected()?;
+        describe_quorum_anywhere(context.broker.clone(), asked).await
+    };
+    let found = match finding.await {
         Ok(found) => found,
         Err(failure) => {
             let response = DescribeQuorumResponse::default().with_error_code(refused(

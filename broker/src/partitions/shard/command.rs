@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::{
     Adoption, AppendRequest, Assigned, CheckpointBatch, Closed, FollowerPosition, Import,
-    LeaderAnswer, MirrorWrite, RepairCommand, Verified, WriteMarker,
+    LeaderAnswer, Maintained, MirrorWrite, RepairCommand, Verified, WriteMarker,
 };
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log},
@@ -96,7 +96,7 @@ pub(crate) enum Command {
         reply: oneshot::Sender<Option<Vec<ActiveProducer>>>,
     },
     /// Roll segments by age and apply retention, in a few partitions.
-    Maintain { partitions: Vec<TopicPartition>, reply: oneshot::Sender<()> },
+    Maintain { partitions: Vec<Maintained>, reply: oneshot::Sender<()> },
     /// Return a compaction job, if there is something to compact.
     BeginCompaction { partition: TopicPartition, reply: oneshot::Sender<Option<CompactionJob>> },
     /// Replace the compacted segments.

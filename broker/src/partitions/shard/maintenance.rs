@@ -12,14 +12,22 @@ use crate::{
     partitions::remote,
 };
 
+/// A partition to maintain.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Maintained {
+    pub(crate) id: TopicPartition,
+    /// The latest time from which retention may count the ages of records. `None`: it deletes none.
+    pub(crate) retention_time_ms: Option<u64>,
+}
+
 impl Shard {
-    pub(super) fn maintain(&mut self, ids: &[TopicPartition]) {
+    pub(super) fn maintain(&mut self, partitions: &[Maintained]) {
         if self.context.disk_watch.state() == DiskState::Failed {
             return;
         }
-        for id in ids {
+        for Maintained { id, retention_time_ms } in partitions {
             if let Some(partition) = self.partitions.get_mut(id) {
-                partition.maintain(&mut self.context);
+                partition.maintain(*retention_time_ms, &mut self.context);
             }
         }
     }
@@ -78,7 +86,7 @@ impl Partition {
         }
     }
 
-    fn maintain(&mut self, context: &mut ShardContext) {
+    fn maintain(&mut self, retention_time_ms: Option<u64>, context: &mut ShardContext) {
         self.log.roll_if_due(context.wall_ms);
         // A trim that the disk has failed to record is in effect without an event.
         self.complete_producers(context);
@@ -94,6 +102,7 @@ impl Partition {
             }
             return;
         }
+        let Some(time_ms) = retention_time_ms.map(|ms| ms.min(context.wall_ms)) else { return };
         // Only below the last stable offset: consumers of committed transactions have not read the
         // rest (S24).
         let config = self.log.config().clone();
@@ -102,7 +111,7 @@ impl Partition {
             self.log.set_config(LogConfig { retention_ms: None, ..config.clone() });
         }
         let start_before = self.log.log_start_offset();
-        let retained = self.log.apply_retention(self.view.last_stable_offset(), context.wall_ms);
+        let retained = self.log.apply_retention(self.view.last_stable_offset(), time_ms);
         self.log.set_config(config);
         // Retention also completes a rise of the start that the disk had failed to record.
         let is_offload =

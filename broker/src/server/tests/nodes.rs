@@ -124,6 +124,7 @@ fn is_for_nodes(api: Api) -> bool {
         Api::MeasureQueues,
         Api::DescribeLogs,
         Api::RaiseLogStarts,
+        Api::NodeStatus,
         Api::ReadReplica,
         Api::BackupProgress,
         Api::RecordTrims,

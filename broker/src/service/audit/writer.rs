@@ -124,11 +124,7 @@ async fn watch_disks(broker: &Broker) {
         for known in image.brokers() {
             if directories.insert(known.id, known.directory).is_some_and(|it| it != known.directory)
             {
-                let reason = format!(
-                    "node {} has lost its disk, and may not have stored its last events",
-                    known.id
-                );
-                broker.audit_log.record(broker.audit_log.gap(&reason));
+                broker.audit_log.note_lost_disk(known.id);
             }
         }
         directories.retain(|id, _| image.broker(*id).is_some());

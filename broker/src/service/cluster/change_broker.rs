@@ -21,8 +21,8 @@ pub(crate) async fn change_broker(
     let (id, before) = (request.broker, broker.image());
     let attempt = audit::cluster::change_broker(&broker, &request);
     let outcome = attempt.run(|broker| change(broker, request)).await;
-    let has_died = before.broker(id).is_some_and(|known| !known.in_controlled_shutdown);
-    if has_died && broker.image().broker(id).is_none() {
+    // Even a broker that has stopped gracefully may have saved events on its disk.
+    if before.broker(id).is_some() && broker.image().broker(id).is_none() {
         audit::cluster::note_lost_node(&broker, id);
     }
     outcome

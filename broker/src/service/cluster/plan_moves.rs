@@ -12,7 +12,7 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
-    service::{Guarded, metadata::is_listed},
+    service::{Guarded, metadata::is_listed, pages::shown_name},
 };
 
 pub(crate) fn plan_moves(
@@ -40,7 +40,7 @@ pub(crate) fn plan_moves(
             plan::place(&image, &asked, &request.brokers, factor)?
         }
     };
-    Ok(PlanMovesResponse { moves: planned(&image, changes), stuck })
+    Ok(PlanMovesResponse { moves: planned(broker, &image, changes), stuck })
 }
 
 /// The partitions of these topics, or of all that are listed.
@@ -64,12 +64,12 @@ pub(super) fn partitions_of(
     Ok(asked)
 }
 
-fn planned(image: &Image, changes: Vec<ReassignPartition>) -> Vec<PlannedMove> {
+fn planned(broker: &Guarded, image: &Image, changes: Vec<ReassignPartition>) -> Vec<PlannedMove> {
     let one = |id: TopicPartition, to| {
         let topic = image.topic_by_id(id.topic_id)?;
         let partition = topic.partition(id.partition)?;
         let from = partition.target_replicas().collect();
-        Some(PlannedMove { topic: topic.name.to_string(), partition: id, from, to })
+        Some(PlannedMove { topic: shown_name(broker, image, topic), partition: id, from, to })
     };
     changes.into_iter().filter_map(|change| one(change.partition, change.replicas?)).collect()
 }

@@ -84,6 +84,12 @@ pub(crate) async fn describe_quorum(
 ) -> Result<DescribeQuorumResponse, Failure> {
     broker.require(Operation::Describe, CLUSTER)?;
     let status = active(&broker)?.status().await?;
+    if !status.is_leader {
+        return Err(Failure::new(
+            ErrorCode::NotController,
+            "this controller has just stepped down",
+        ));
+    }
     let (end, addresses) = (status.log_end_index, broker.control.peers().addresses().clone());
     let member = |one: &VoterStatus, is_voter| QuorumMember {
         id: one.id,

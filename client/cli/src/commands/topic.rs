@@ -118,7 +118,11 @@ async fn described(admin: &Admin, name: &str) -> Result<Described, CliError> {
     }
     let named: Vec<_> = partitions.iter().map(|it| (name, it.index)).collect();
     let seen = admin.describe_replicas(&named).await?;
-    let troubles = troubles(admin, &description.topic).await;
+    let mut troubles = troubles(admin, &description.topic).await;
+    troubles.extend(partitions.iter().zip(&seen).filter_map(|(partition, seen)| {
+        let error = seen.as_ref().err().filter(|_| !partition.is_leaderless())?;
+        Some(format!("the state of {partition} is unknown: {error}"))
+    }));
     let seen = seen.into_iter().map(Result::ok).collect();
     Ok(Described { troubles, ..Described::new(description, partitions, seen) })
 }

@@ -13,6 +13,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     moves(all);
     history(all);
     damage(all);
+    health(all);
     addresses(all);
     elections(all);
     bucket(all);
@@ -275,6 +276,16 @@ fn history(all: &mut Vec<Sample>) {
     let mut response = DescribeHistoryResponse::default();
     (response.traffic, response.lag) = (vec![traffic], vec![lag]);
     api(all, &DescribeHistoryRequest::new(Some("billing")), response);
+}
+
+fn health(all: &mut Vec<Sample>) {
+    let finding = HealthFinding::summary("fenced brokers: 1".to_owned());
+    part(all, &finding);
+    let (mut health, mut status) =
+        (DescribeHealthResponse::default(), NodeStatusResponse::default());
+    (health.findings, status.findings) = (vec![finding.clone()], vec![finding]);
+    api(all, &DescribeHealthRequest::default(), health);
+    api(all, &NodeStatusRequest::default(), status);
 }
 
 fn damage(all: &mut Vec<Sample>) {

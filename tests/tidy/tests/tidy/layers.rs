@@ -78,6 +78,7 @@ const BROKER_LAYERS: &[&str] = &[
     "cluster",
     "partitions",
     "bucket",
+    "monitor",
     "node",
     "elections",
     "background",

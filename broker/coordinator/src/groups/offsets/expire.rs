@@ -48,6 +48,9 @@ impl OffsetManager<'_> {
 
     pub(in crate::groups) fn expire(&mut self, now: Now) {
         self.schedule_expiry(now);
+        if !self.context.is_time_trusted {
+            return;
+        }
         self.expire_producers(now);
         self.drop_unused_groups(now);
         self.mark_empty_groups(now);

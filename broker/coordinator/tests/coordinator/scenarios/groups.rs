@@ -105,6 +105,7 @@ impl Runner for Groups {
         }
         let coordinator = self.coordinator.as_mut().expect("topics come first");
         if words.verb == "tick" {
+            coordinator.trust_time(words.number::<u8>("trusted") != Some(0));
             let decision = coordinator.on_timer(now);
             self.request = None;
             return self.describe_decision(decision);

@@ -200,7 +200,9 @@ impl Node {
     }
 
     pub(super) fn maintain(&mut self) {
-        self.ask(|reply| Command::Maintain { partitions: vec![ID], reply });
+        let partitions =
+            vec![super::super::Maintained { id: ID, retention_time_ms: Some(u64::MAX) }];
+        self.ask(|reply| Command::Maintain { partitions, reply });
     }
 
     /// Writes down what a checkpoint would have: the summaries.

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
-use tidemark_client::Admin;
-use tidemark_protocol::messages::MetadataResponse;
+use tidemark_client::{Admin, HealthReport};
+use tidemark_protocol::messages::{MetadataResponse, Verdict};
 
 use crate::{
     commands::topic,
@@ -25,10 +25,12 @@ const TOPICS_IN_FLIGHT: usize = 16;
 
 /// Check cluster health and list any problems
 ///
-/// Exits with 0 if the cluster is healthy and with 6 if it is degraded: a broker is fenced or not
-/// ready, a disk is full or has failed, a partition is offline or under-replicated, a replica
-/// has damage that is not repaired yet, a controller is unreachable, or the backup fails, is damaged
-/// or is far behind. Reassignments and draining brokers are listed but do not count as problems.
+/// Exits with 0 if the cluster is healthy, and with 6 if it is degraded or a node gives no evidence,
+/// which makes the verdict unknown. It is degraded if a broker is fenced, not ready or cut off from
+/// another, a disk is full, stalled or has failed, a partition is offline, under-replicated or does not
+/// commit, a coordinator does not load, a replica has damage that is not repaired yet, a controller is
+/// unreachable, or the backup fails, is damaged or is far behind. Reassignments, draining brokers and a
+/// wrong clock are listed but do not count as problems.
 ///
 /// In a rolling upgrade or restart, run this with --wait before you stop the next broker.
 #[derive(Debug, Args)]
@@ -50,6 +52,7 @@ pub(crate) struct HealthArgs {
 #[derive(Debug, Serialize)]
 struct Health {
     healthy: bool,
+    verdict: &'static str,
     problems: Vec<String>,
     /// Moves, drains and advice: no problems.
     notes: Vec<String>,
@@ -62,11 +65,7 @@ impl Report for Health {
     const SCHEMA: &'static str = "tidemark/cluster.health/1";
 
     fn page(&self, page: &mut Page) {
-        if self.healthy {
-            page.line("healthy", Tone::Good);
-        } else {
-            page.line("degraded", Tone::Bad);
-        }
+        page.line(self.verdict, if self.healthy { Tone::Good } else { Tone::Bad });
         for problem in &self.problems {
             page.line(&format!("  {problem}"), Tone::Bad);
         }
@@ -81,7 +80,7 @@ impl Report for Health {
     }
 
     fn names(&self) -> Vec<String> {
-        vec![if self.healthy { "healthy" } else { "degraded" }.to_owned()]
+        vec![self.verdict.to_owned()]
     }
 }
 
@@ -104,13 +103,17 @@ pub(super) async fn run(session: &Session, args: &HealthArgs) -> Result<Exit, Cl
 
 async fn check(session: &Session, deep: bool) -> Result<Health, CliError> {
     let admin = session.admin().await?;
-    let mut health = admin.health().await?;
+    let HealthReport { mut verdict, mut health, .. } = admin.health_report().await?;
     if deep {
         let metadata = admin.metadata(None).await?;
-        health.problems.extend(log_problems(&admin, &metadata).await);
+        for problem in log_problems(&admin, &metadata).await {
+            verdict = Verdict::Bad;
+            health.problems.push(problem);
+        }
     }
     Ok(Health {
-        healthy: health.problems.is_empty(),
+        healthy: verdict == Verdict::Good,
+        verdict: verdict.name(),
         problems: health.problems,
         notes: health.notes,
         brokers: health.brokers,

@@ -146,12 +146,13 @@ impl DescribedPartition {
             Ok(seen) => (Some(seen), None),
             Err(error) => (None, Some(error.to_string())),
         };
+        let is_unknown = error.is_some() && !partition.is_in_trouble();
         let metadata = partition.metadata.clone();
         Self {
             topic: partition.topic.clone(),
             partition: partition.index,
-            health: partition.health(),
-            troubled: partition.is_in_trouble(),
+            health: if is_unknown { "unknown" } else { partition.health() },
+            troubled: is_unknown || partition.is_in_trouble(),
             preferred_leader: partition.preferred(),
             min_isr: partition.min_isr(),
             replicas: Replica::all(partition, seen.as_ref()),

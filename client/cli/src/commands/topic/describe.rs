@@ -175,7 +175,8 @@ impl DescribedTopic {
         }
         let newest =
             self.partitions.iter().filter_map(|it| it.log.as_ref()?.max_timestamp_ms).max();
-        let undated = if self.records == 0 { "no records" } else { "unknown" };
+        let is_empty = self.records == 0 && self.partitions.iter().all(|it| it.log.is_some());
+        let undated = if is_empty { "no records" } else { "unknown" };
         let replicas = || self.partitions.iter().map(|partition| partition.replicas.len());
         let replicas = match (replicas().min().unwrap_or(0), replicas().max().unwrap_or(0)) {
             (min, max) if min == max => quantity::counted(max as u64, "replica"),
@@ -227,7 +228,9 @@ impl DescribedTopic {
     /// Compaction leaves offsets without records.
     fn record_count(&self) -> String {
         let count = quantity::count(self.records);
-        if self.compacted && self.records > 0 {
+        if self.partitions.iter().any(|it| it.log.is_none()) {
+            format!("unknown; {count} in the partitions that respond")
+        } else if self.compacted && self.records > 0 {
             format!("at most {count}; compaction removes records")
         } else {
             count

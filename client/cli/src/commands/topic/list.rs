@@ -70,6 +70,8 @@ impl Report for Topics {
                 (format!("{} without a leader", topic.leaderless_partitions), Tone::Bad)
             } else if topic.under_replicated_partitions > 0 {
                 (format!("{} under-replicated", topic.under_replicated_partitions), Tone::Bad)
+            } else if topic.records.is_none() {
+                ("unknown".to_owned(), Tone::Bad)
             } else {
                 ("ok".to_owned(), Tone::Plain)
             };

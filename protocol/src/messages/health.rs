@@ -1,0 +1,126 @@
+//! The cluster's health, and the status reports between nodes on which it rests.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeId, TimestampMs};
+
+/// Whether a cluster serves its clients. The order is from the best to the worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "u8", from = "u8")]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Every node has recently shown that it works.
+    Good = 0,
+    /// No problem is known, but some evidence is missing.
+    #[default]
+    Unknown = 1,
+    /// A problem is known.
+    Bad = 2,
+}
+
+impl Verdict {
+    /// The word that commands, the console and the metrics show.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Good => "healthy",
+            Self::Unknown => "unknown",
+            Self::Bad => "degraded",
+        }
+    }
+
+    /// The worst verdict of the findings.
+    pub fn of(findings: &[HealthFinding]) -> Self {
+        findings.iter().map(|it| it.verdict).max().unwrap_or(Self::Good)
+    }
+}
+
+impl From<Verdict> for u8 {
+    fn from(verdict: Verdict) -> Self {
+        verdict as Self
+    }
+}
+
+impl From<u8> for Verdict {
+    fn from(number: u8) -> Self {
+        match number {
+            0 => Self::Good,
+            2 => Self::Bad,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// A problem, a piece of missing evidence, or a note. It names no topic and no group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthFinding {
+    /// The best verdict that it allows: 0 for a note, 1 for missing evidence, and 2 for a problem.
+    pub verdict: Verdict,
+    pub message: String,
+    /// Whether other requests describe it in more detail.
+    pub is_summary: bool,
+}
+
+impl HealthFinding {
+    pub const fn new(verdict: Verdict, message: String) -> Self {
+        Self { verdict, message, is_summary: false }
+    }
+
+    /// A problem that other requests describe in more detail.
+    pub const fn summary(message: String) -> Self {
+        Self { verdict: Verdict::Bad, message, is_summary: true }
+    }
+}
+
+/// Asks any node for the health of the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeHealthRequest {}
+
+/// The health of a cluster. Its verdict is the worst of the findings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeHealthResponse {
+    pub findings: Vec<HealthFinding>,
+}
+
+/// Asks another node for its status, about once a second.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeStatusRequest {
+    /// The sender.
+    pub node: NodeId,
+    /// The nodes that have not responded to the sender for its `stall_timeout`.
+    pub unreachable: Vec<NodeId>,
+    /// Whether the receiver checks itself first, instead of returning its last findings.
+    pub checks_now: bool,
+}
+
+/// The status of a node. It comes from memory, so a hung disk does not delay it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
+pub struct NodeStatusResponse {
+    /// The exclusive end of the node's metadata.
+    pub metadata_index: u64,
+    /// Whether that metadata has the sender as a fenced broker, or not at all.
+    pub is_sender_fenced: bool,
+    /// From the active controller: whether the sender and another broker cannot reach each other.
+    pub is_sender_cut: bool,
+    /// From the active controller: whether the sender must ask to be fenced for that reason.
+    pub is_sender_excluded: bool,
+    /// The time on the node's system clock.
+    pub system_time_ms: TimestampMs,
+    /// Whether other clocks have agreed with it.
+    pub is_time_confirmed: bool,
+    /// The longest recent wait for its disk.
+    pub disk_wait_ms: u64,
+    /// How long ago its newest completed fsync began.
+    pub synced_ago_ms: Option<u64>,
+    /// Whether it has a `bucket_url`.
+    pub has_bucket: bool,
+    /// What it has found about itself.
+    pub findings: Vec<HealthFinding>,
+    /// How many brokers reach it, but not the sender.
+    pub cut_from_sender: u64,
+}
