@@ -49,6 +49,7 @@ pub mod registry;
 pub mod retention;
 pub mod rights;
 mod scan;
+pub mod service;
 mod single_leader;
 mod stable_offset;
 mod topic_defaults;

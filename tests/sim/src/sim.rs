@@ -28,6 +28,7 @@ pub mod heal;
 pub mod hosts;
 mod incarnations;
 mod kill_images;
+mod lasting;
 mod lost_quorum;
 pub mod message;
 mod mirroring;

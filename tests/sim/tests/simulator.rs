@@ -18,6 +18,7 @@ const OPTIONS: Options = Options {
     verbosity: tidemark_sim::sim::trace::Verbosity::Hash,
     mirror: false,
     queues: false,
+    lasting: false,
 };
 
 #[test]
@@ -33,6 +34,11 @@ fn short_runs_with_a_mirror_are_clean() {
 #[test]
 fn a_short_run_with_queues_is_clean() {
     assert_clean(1, Options { queues: true, seconds: 8, ..OPTIONS });
+}
+
+#[test]
+fn a_run_with_a_lasting_fault_is_clean() {
+    assert_clean(1, Options { lasting: true, ..OPTIONS });
 }
 
 fn assert_clean(seeds: u64, options: Options) {

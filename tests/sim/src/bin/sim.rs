@@ -57,6 +57,9 @@ struct Args {
     /// Run share groups.
     #[arg(long, conflicts_with = "mirror")]
     queues: bool,
+    /// Keep one fault, such as a hung disk or a partial network cut, and check that clients are served.
+    #[arg(long, conflicts_with_all = ["mirror", "queues", "bucket", "damage", "with", "bugs"])]
+    lasting: bool,
     /// How many simulated seconds each run injects faults before it heals them.
     #[arg(long, default_value_t = 60)]
     sim_seconds: u64,
@@ -142,8 +145,13 @@ fn main() -> ExitCode {
         });
     }
     let verbosity = if args.trace { Verbosity::Print } else { Verbosity::Hash };
-    let options =
-        Options { seconds: args.sim_seconds, verbosity, mirror: args.mirror, queues: args.queues };
+    let options = Options {
+        seconds: args.sim_seconds,
+        verbosity,
+        mirror: args.mirror,
+        queues: args.queues,
+        lasting: args.lasting,
+    };
     keep_panics();
     if args.trace {
         // The brokers' own log lines are interleaved with the trace.

@@ -11,6 +11,7 @@ pub mod member;
 mod native;
 mod numbers;
 mod pipeline;
+pub mod prober;
 pub mod producer;
 mod rack;
 pub mod reader;

@@ -117,11 +117,23 @@ const QUEUES: &[&str] = &[
     "skips",
 ];
 
+const LASTING: &[&str] = &[
+    "all disks hung",
+    "hung disk",
+    "isolated node",
+    "one-way cut",
+    "partial cut",
+    "verdicts during an outage",
+    "very slow disk",
+    "wrong clock",
+];
+
 /// The marks of this kind of run that have not occurred.
 pub fn missing(options: &Options, figures: &Figures) -> Vec<&'static str> {
     let marks = match options {
         Options { mirror: true, .. } => MIRROR,
         Options { queues: true, .. } => QUEUES,
+        Options { lasting: true, .. } => LASTING,
         _ => CLUSTER,
     };
     let counts = [&figures.faults, &figures.happened, &figures.checks];

@@ -34,11 +34,19 @@ pub struct Options {
     pub mirror: bool,
     /// Share groups, on one cluster.
     pub queues: bool,
+    /// One fault that lasts, in place of random ones.
+    pub lasting: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { seconds: 60, verbosity: Verbosity::Hash, mirror: false, queues: false }
+        Self {
+            seconds: 60,
+            verbosity: Verbosity::Hash,
+            mirror: false,
+            queues: false,
+            lasting: false,
+        }
     }
 }
 
@@ -155,8 +163,13 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     }
     let mut world = None;
     let failed = caught(|| {
-        let world =
-            world.insert(World::new(seed, options.seconds, Trace::new(options.verbosity), timers));
+        let trace = Trace::new(options.verbosity);
+        if options.lasting {
+            return world
+                .insert(World::for_lasting_faults(seed, trace, timers))
+                .run_lasting(options.seconds);
+        }
+        let world = world.insert(World::new(seed, options.seconds, trace, timers));
         world.run_scripted(options.seconds * SECOND)?;
         world.heal()?;
         if has_bucket(seed) {
@@ -208,5 +221,9 @@ pub fn replay(seed: u64, options: &Options) -> String {
     let bug = replay_prefix();
     let mirror = if options.mirror { " --mirror" } else { "" };
     let queues = if options.queues { " --queues" } else { "" };
-    format!("{bug}cargo sim{mirror}{queues} --seed {seed} --sim-seconds {}", options.seconds)
+    let lasting = if options.lasting { " --lasting" } else { "" };
+    format!(
+        "{bug}cargo sim{mirror}{queues}{lasting} --seed {seed} --sim-seconds {}",
+        options.seconds
+    )
 }

@@ -3,6 +3,7 @@
 
 mod classes;
 mod features;
+mod lasting;
 mod swarm;
 mod topics;
 
@@ -83,6 +84,7 @@ pub struct Shape {
     pub delays: Delays,
     pub replica_lag_ms: u64,
     pub session_timeout_ms: u64,
+    pub stall_timeout_ms: u64,
     /// The size limit of one partition's records in a push to a follower.
     pub push_bytes: usize,
     pub fetch_bytes: usize,
@@ -151,6 +153,7 @@ impl Shape {
         shape.has_streams =
             !shape.coordinated.is_empty() && !shape.has(FaultClass::Release) && apart.one_in(2);
         shape.has_registry = !shape.coordinated.is_empty() && apart.one_in(2);
+        shape.stall_timeout_ms = *apart.pick(&[2_000, 5_000, 5_000]);
         (shape, events)
     }
 
@@ -193,6 +196,7 @@ impl Shape {
             metadata_lag_us: random.between(MS, 2 * SECOND),
             flush_us: random.between(100, 20 * MS),
             stalls_per_mille: 0,
+            stall_timeout_ms: 5_000,
             kept: Vec::new(),
             keepers: 0,
             coordinated: Vec::new(),

@@ -16,7 +16,7 @@ use super::{
     calls::{AUDITOR, Call, OPERATOR},
     client::{
         ClientIo, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier,
-        member::Member, producer::Producer, reader::Reader, registrar::Registrar,
+        member::Member, prober::Prober, producer::Producer, reader::Reader, registrar::Registrar,
         streams::StreamsMember, transactor::Transactor,
     },
     core::{Core, Event, FaultStep, JoinFault, MS, Micros},
@@ -51,6 +51,7 @@ pub const FIRST_MEMBER: u32 = 500;
 pub const FIRST_COPIER: u32 = 600;
 pub const FIRST_CLASSIC: u32 = 700;
 pub const FIRST_STREAMS_MEMBER: u32 = 800;
+pub const FIRST_PROBER: u32 = 900;
 
 /// The whole state of a run.
 pub struct World {
@@ -66,6 +67,7 @@ pub struct World {
     pub classics: BTreeMap<u32, Classic>,
     pub streams: BTreeMap<u32, StreamsMember>,
     pub copiers: BTreeMap<u32, Copier>,
+    pub probers: BTreeMap<u32, Prober>,
     pub registrar: Option<Registrar>,
     pub admin: Admin,
     pub history: History,
@@ -100,9 +102,13 @@ impl World {
         let mut random = Random::new(seed);
         let (mut shape, events) = Shape::of_seed(seed, &mut random);
         shape.condense(seconds);
-        let mut core = Core::new(events, trace, timers);
+        let core = Core::new(events, trace, timers);
         let backup =
             shape.bucket.map(|bucket| Backup::new((bucket, &shape.skews_ms), &mut random, seconds));
+        Self::of_shape(shape, core, backup)
+    }
+
+    pub(super) fn of_shape(shape: Shape, mut core: Core, backup: Option<Backup>) -> Self {
         let net = Network::new(shape.delays);
         let mut nodes = BTreeMap::new();
         for (at, id) in shape.nodes.iter().enumerate() {
@@ -139,6 +145,7 @@ impl World {
             classics: BTreeMap::new(),
             streams: BTreeMap::new(),
             copiers: BTreeMap::new(),
+            probers: BTreeMap::new(),
             registrar: None,
             admin,
             history: History::default(),
@@ -266,6 +273,8 @@ impl World {
                     member.deliver(delivery, &mut io);
                 } else if let Some(copier) = self.copiers.get_mut(&client) {
                     copier.deliver(delivery, &mut io)?;
+                } else if let Some(prober) = self.probers.get_mut(&client) {
+                    prober.deliver(delivery, &mut io);
                 } else {
                     self.admin.deliver(delivery, &mut io);
                 }
@@ -292,6 +301,8 @@ impl World {
             member.timer(timer, &mut io);
         } else if let Some(copier) = self.copiers.get_mut(&client) {
             copier.timer(timer, &mut io)?;
+        } else if let Some(prober) = self.probers.get_mut(&client) {
+            prober.timer(timer, &mut io);
         } else {
             self.admin.timer(timer, &mut io);
         }

@@ -93,6 +93,10 @@ impl Admin {
         });
         let is_elsewhere = match reply {
             Reply::Lost => true,
+            // The brokers of a new cluster are still registering.
+            Reply::Refused(failure) if failure.code == ErrorCode::InvalidPartitions => {
+                io.core.now_us() < SECOND
+            }
             Reply::Refused(failure) => matches!(
                 failure.code,
                 ErrorCode::NotController | ErrorCode::NotReady | ErrorCode::Timeout

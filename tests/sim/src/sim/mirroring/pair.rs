@@ -72,6 +72,8 @@ impl Pair {
             nodes: side.nodes().into(),
             dead_broker_ms: 0,
             push_bytes: 64 << 10,
+            // With the longer time, a broker that is cut off keeps serving, as one of Kafka does.
+            stall_timeout_ms: if seed.is_multiple_of(3) { 5_000 } else { 3_600_000 },
             ..Shape::draw(&mut random)
         });
         let mut core = Core::new(random.fork(), trace, timers);

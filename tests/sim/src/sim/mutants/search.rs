@@ -77,6 +77,7 @@ impl Scenario {
     pub fn of(mutant: &Mutant) -> Result<Self, String> {
         let (flag, features) = match mutant.scenario.as_str() {
             "mirror" => (Some("--mirror"), "any"),
+            "lasting" => (Some("--lasting"), "any"),
             "queues" => (Some("--queues"), "any"),
             features => (None, features),
         };

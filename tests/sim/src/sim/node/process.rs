@@ -33,6 +33,26 @@ const METADATA_FLUSH_US: Micros = 20 * MS;
 /// messages.
 const STALL_US: Micros = 130 * MS;
 
+/// A period in which fsyncs take very long.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskStall {
+    pub until_us: Micros,
+    /// How long each one takes, unless the period ends before.
+    pub each_us: Micros,
+    /// Whether the controller's log is affected too.
+    pub has_metadata: bool,
+}
+
+impl DiskStall {
+    fn delay_us(self, io: &Io<'_>) -> Micros {
+        self.until_us.saturating_sub(io.core.now_us()).min(self.each_us)
+    }
+
+    fn metadata_delay_us(self, io: &Io<'_>) -> Option<Micros> {
+        Some(self.delay_us(io)).filter(|us| *us > 0 && self.has_metadata)
+    }
+}
+
 /// A running process.
 #[derive(Debug)]
 pub struct Process {
@@ -40,7 +60,8 @@ pub struct Process {
     /// The highest feature level that it supports.
     pub level: FeatureLevel,
     started_ms: u64,
-    wall_skew_ms: i64,
+    pub wall_skew_ms: i64,
+    pub disk_stall: DiskStall,
     /// When the timer for the shards and the controller expires.
     wake_at_us: Micros,
     dialling: BTreeMap<ConnectionId, Dial>,
@@ -87,6 +108,7 @@ impl Process {
             level: node.level,
             started_ms: io.core.now_ms(),
             wall_skew_ms: node.wall_skew_ms,
+            disk_stall: DiskStall::default(),
             wake_at_us: Micros::MAX,
             dialling: BTreeMap::new(),
             last_sent: BTreeMap::new(),
@@ -200,7 +222,17 @@ impl Process {
     }
 
     fn run(&mut self, io: &mut Io<'_>) {
+        let stored = |it: &SimBroker| it.quorum().map(|it| (it.term, it.log_end_index));
+        let before = self.disk_stall.metadata_delay_us(io).and_then(|_| stored(&self.broker));
         let mut outputs = self.broker.run();
+        // A follower stores entries and votes within its step, so the stall can only follow it.
+        if before.is_some()
+            && before != stored(&self.broker)
+            && !outputs.iter().any(|it| matches!(it, Output::FlushMetadata))
+        {
+            self.broker.block_controller();
+            outputs.push(Output::FlushMetadata);
+        }
         // A flush of metadata may run the broker again. It goes last, so that the new messages do
         // not overtake these.
         outputs.sort_by_key(|output| matches!(output, Output::FlushMetadata));
@@ -225,7 +257,7 @@ impl Process {
                 io.net.close(io.core, connection, io.address);
             }
             Output::Flush(flush) => {
-                let takes_us = io.flush_takes_us();
+                let takes_us = io.flush_takes_us() + self.disk_stall.delay_us(io);
                 io.timer(takes_us, NodeTimer::Flush(flush));
             }
             Output::FlushMetadata => self.flush_metadata(io),
@@ -235,7 +267,9 @@ impl Process {
     /// Most steps of a controller only send messages, so most flushes complete immediately however
     /// slow the disk is.
     fn flush_metadata(&mut self, io: &mut Io<'_>) {
-        if io.core.chance(io.shape.stalls_per_mille) {
+        if let Some(delay_us) = self.disk_stall.metadata_delay_us(io) {
+            io.timer(delay_us, NodeTimer::FlushMetadata);
+        } else if io.core.chance(io.shape.stalls_per_mille) {
             io.core.figures.fault("controller stalled");
             let takes_us = STALL_US + io.flush_takes_us();
             io.timer(takes_us, NodeTimer::FlushMetadata);

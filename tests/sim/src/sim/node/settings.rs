@@ -19,6 +19,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("controllers", &controllers.join(",")),
         ("roles", if shape.controllers.contains(&node.id) { "both" } else { "broker" }),
         ("broker_session_timeout", &format!("{}ms", shape.session_timeout_ms)),
+        ("stall_timeout", &format!("{}ms", shape.stall_timeout_ms)),
         ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
         ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
         ("dead_broker_timeout", &format!("{}ms", shape.dead_broker_ms)),
