@@ -143,7 +143,7 @@ impl CommandResult {
             .unwrap_or_else(|error| panic!("{error}\n{}", self.describe()))
     }
 
-    fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let Output { status, stdout, stderr } = &self.output;
         let mut text = format!("$ {}\n[{status}]\n", self.command);
         for (name, bytes) in [("stdout", stdout), ("stderr", stderr)] {

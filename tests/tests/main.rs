@@ -14,6 +14,7 @@ mod gateway;
 mod groups;
 mod harness;
 mod healing;
+mod health;
 mod hostile;
 mod kafka;
 mod lost_quorum;

@@ -8,3 +8,4 @@ mod hidden_topics;
 mod nodes;
 mod sasl;
 mod unauthenticated;
+mod verdicts;

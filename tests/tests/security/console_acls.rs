@@ -33,13 +33,13 @@ use tidemark_tests::{
     rigs::secured::allow,
 };
 
-const PASSWORD: &str = "a password for a test";
+pub(super) const PASSWORD: &str = "a password for a test";
 /// The address from which Istio's sidecar forwards inbound connections.
 const SIDECAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 
 /// An HTTP client that makes one connection for each request.
 #[derive(Clone)]
-struct Browser {
+pub(super) struct Browser {
     server: SocketAddr,
     source: Option<Ipv4Addr>,
     /// The CA file for HTTPS, or `None` for plain HTTP.
@@ -49,15 +49,19 @@ struct Browser {
 }
 
 impl Browser {
-    fn new(server: SocketAddr) -> Self {
+    pub(super) fn new(server: SocketAddr) -> Self {
         Self { server, source: None, ca: None, host: server.to_string(), headers: String::new() }
+    }
+
+    pub(super) fn at(&self, server: SocketAddr) -> Self {
+        Self { server, host: server.to_string(), ..self.clone() }
     }
 
     fn source(&self, source: Ipv4Addr) -> Self {
         Self { source: Some(source), ..self.clone() }
     }
 
-    fn https(&self, security_dir: &Path) -> Self {
+    pub(super) fn https(&self, security_dir: &Path) -> Self {
         Self { ca: Some(security_dir.join("cluster.pem")), ..self.clone() }
     }
 
@@ -69,7 +73,7 @@ impl Browser {
         Self { headers: format!("{}{line}\r\n", self.headers), ..self.clone() }
     }
 
-    fn user(&self, name: &str) -> Self {
+    pub(super) fn user(&self, name: &str) -> Self {
         let credentials = to_text(format!("{name}:{PASSWORD}").as_bytes());
         self.header(&format!("Authorization: Basic {credentials}"))
     }
@@ -102,7 +106,7 @@ impl Browser {
         page.send("POST", &format!("/console/api/{path}"), &body.to_string())
     }
 
-    fn send(&self, method: &str, path: &str, body: &str) -> Result<Response> {
+    pub(super) fn send(&self, method: &str, path: &str, body: &str) -> Result<Response> {
         let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
         if let Some(source) = self.source {
             rustix::net::bind(&socket, &SocketAddr::from((source, 0)))?;
