@@ -109,6 +109,27 @@ groups:
           summary: "Node {{ $labels.voter }} is listed in `controllers` but has no vote"
           description: The quorum is smaller than configured, so it tolerates fewer failures. `tidemark cluster health` names the cause.
 
+      - alert: TidemarkClusterNotHealthy
+        # A rolling restart degrades a cluster until it ends. RestartsOften covers restarts that do not end.
+        expr: >-
+          min by (job, namespace, cluster_id)
+          (tidemark_cluster_health{verdict="healthy"} * on (job, namespace, instance) group_left (cluster_id) tidemark:node) == 0
+          unless min by (job, namespace, cluster_id)
+          (tidemark_uptime_seconds * on (job, namespace, instance) group_left (cluster_id) tidemark:node) < 120
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The cluster is degraded, or its health is unknown
+          description: "`tidemark cluster health` names the problems."
+
+      - alert: TidemarkClockOffset
+        expr: abs(tidemark_clock_offset_seconds) > 30
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off"
+          description: The node uses the time of the other nodes instead. Repair its time synchronization.
+
       - alert: TidemarkBrokersFenced
         expr: >-
           max by (job, namespace, cluster_id)
@@ -196,6 +217,22 @@ groups:
         annotations:
           summary: "A data directory of {{ $labels.instance }} has failed"
           description: A write or fsync failed. The directory rejects writes until the broker restarts. Check the disk before you restart it.
+
+      - alert: TidemarkDiskStalled
+        expr: tidemark_disk_wait_seconds >= 5
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has waited {{ $value | humanizeDuration }} for its disk"
+          description: The disk hangs or is very slow. The broker gives up its partitions if the disks of the others are faster.
+
+      - alert: TidemarkRetentionPaused
+        expr: tidemark_retention_paused_partitions > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} applies no retention to {{ $value }} partitions"
+          description: Other nodes do not confirm its leadership, its metadata or its clock, so its disk can fill. Run `tidemark cluster health`.
 
       - alert: TidemarkDiskFull
         expr: tidemark_disk_state == 2

@@ -33,6 +33,11 @@ const NODE: &[(&str, &str)] = &[
     ("tidemark_replica_lag_max_seconds", "0.1"),
     ("tidemark_metadata_lag_seconds", "0"),
     ("tidemark_disk_state", "0"),
+    ("tidemark_disk_wait_seconds", "0.5"),
+    ("tidemark_clock_offset_seconds", "-2"),
+    ("tidemark_retention_paused_partitions", "0"),
+    (HEALTHY, "1"),
+    ("tidemark_cluster_health{verdict='unknown'}", "0"),
     ("tidemark_disk_free_bytes", "800"),
     ("tidemark_disk_total_bytes", "1000"),
     ("tidemark_checksum_failures_total", "0"),
@@ -67,6 +72,7 @@ const NODE: &[(&str, &str)] = &[
 ];
 const FAST_PRODUCES: &str =
     "tidemark_request_seconds_bucket{api='produce',stage='total',le='0.01'}";
+const HEALTHY: &str = "tidemark_cluster_health{verdict='healthy'}";
 const SHRINKS: &str = "tidemark_isr_shrinks_total";
 const DISCARDED: &str = "tidemark_queue_discarded_total{reason='failed'}";
 const IS_LEADER: &str = "tidemark_controller_is_leader";
@@ -101,6 +107,7 @@ const CLUSTER_FAULTS: &[Fault] = &[
     ("PartitionsOffline", "tidemark_offline_partitions", "1", 1),
     ("PartitionsBelowMinIsr", "tidemark_under_min_isr_partitions", "1", 1),
     ("NoActiveController", IS_LEADER, "0", 1),
+    ("ClusterNotHealthy", HEALTHY, "0", 5),
     ("VoterSilent", SILENT, "1", 5),
     ("VoterMissing", MISSING, "1", 10),
     ("BrokersFenced", "tidemark_cluster_brokers{state='fenced'}", "1", 5),
@@ -119,6 +126,9 @@ const NODE_FAULTS: &[Fault] = &[
     ("IsrKeepsShrinking", SHRINKS, "0+30x40", 16),
     ("MetadataBehind", "tidemark_metadata_lag_seconds", "11", 1),
     ("DiskFailed", "tidemark_disk_state", "3", 1),
+    ("DiskStalled", "tidemark_disk_wait_seconds", "5+60x9", 1),
+    ("ClockOffset", "tidemark_clock_offset_seconds", "-31", 2),
+    ("RetentionPaused", "tidemark_retention_paused_partitions", "1", 10),
     ("DiskFull", "tidemark_disk_state", "2", 1),
     ("DiskFullSoon", "tidemark_disk_free_bytes", "290-2x40", 16),
     ("DiskNearlyFull", "tidemark_disk_free_bytes", "99", 15),
@@ -241,6 +251,10 @@ fn cases() -> Vec<(&'static str, Case)> {
     };
     let mut cases = vec![
         ("a rolling restart", restart("a2")),
+        (
+            "a rolling restart degrades the cluster",
+            case(9).set("a1", &[(HEALTHY, "0"), ("tidemark_uptime_seconds", "9000+60x3 0+60x9")]),
+        ),
         ("a restart in another cluster", restart("b2").fires("IsrKeepsShrinking", node)),
         ("one node stops", case(11).set("a1", &[(SHRINKS, "0 90 180+0x20")])),
         ("records were discarded long ago", case(15).set("a1", &[(DISCARDED, "3")])),
