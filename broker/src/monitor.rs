@@ -96,6 +96,8 @@ pub(crate) struct Evidence {
     pub(crate) cuts: Cuts,
     /// Why the last test write has failed.
     pub(crate) write_error: Option<String>,
+    /// When a failed read was last noticed.
+    pub(crate) read_failed_ms: Option<u64>,
     /// How many files of the data directory this process may not read and write.
     pub(crate) denied_files: u64,
     /// The partitions with uncommitted records, by their high watermarks.

@@ -301,9 +301,19 @@ impl Admin {
         self.ask_about_itself(broker, &request).await
     }
 
-    /// What any broker finds about the whole cluster.
-    pub(crate) async fn health_findings(&self) -> Result<Vec<HealthFinding>, AdminError> {
-        Ok(self.read(&Target::Any, &DescribeHealthRequest::default()).await?.findings)
+    /// What a broker finds about the whole cluster. During an upgrade, only some can tell.
+    pub(crate) async fn health_findings(
+        &self,
+        metadata: &MetadataResponse,
+    ) -> Result<Vec<HealthFinding>, AdminError> {
+        let request = DescribeHealthRequest::default();
+        let mut outcome = self.read(&Target::Any, &request).await;
+        for broker in metadata.brokers.iter().filter(|it| !it.fenced) {
+            if outcome.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::UnsupportedApi)) {
+                outcome = self.read(&Target::Broker(broker.id), &request).await;
+            }
+        }
+        Ok(outcome?.findings)
     }
 
     /// Describes the node at `address`, which may be a controller that is no broker.

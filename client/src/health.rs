@@ -93,7 +93,7 @@ impl Admin {
         let mirrors = call.mirrors_of(&metadata);
         let (brokers, findings, backup, copies, quorum, mirrors, inactive) = tokio::join!(
             brokers,
-            call.health_findings(),
+            call.health_findings(&metadata),
             backup,
             copies,
             quorum,

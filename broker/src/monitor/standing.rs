@@ -132,7 +132,7 @@ impl Lease {
     }
 
     /// The standing for deletions, which allows no delay. `None`: the settings of any topic may have
-    /// changed, because a peer has newer metadata, or no other broker confirms this one.
+    /// changed, because a peer has newer metadata, or no majority of the brokers confirms this one.
     pub(crate) fn for_deletions(&self, known: Knowledge<'_>) -> Option<Standing> {
         let age_ms = 2 * known.timing.poll_ms();
         if known.peers.reports(known.now_ms, age_ms).any(|(_, it)| known.is_ahead(it)) {
@@ -142,7 +142,7 @@ impl Lease {
             return Some(Standing::Connected);
         }
         let rivals = known.rivals(age_ms);
-        let has_witness = rivals.is_empty() || rivals.len() + 1 < known.image.brokers().len();
-        has_witness.then(|| known.isolated(rivals))
+        let has_majority = 2 * rivals.len() < known.image.brokers().len();
+        has_majority.then(|| known.isolated(rivals))
     }
 }

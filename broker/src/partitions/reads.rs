@@ -6,7 +6,10 @@ mod barriers;
 mod fetch_set;
 pub(crate) mod in_sync;
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use tidemark_protocol::{
@@ -383,6 +386,7 @@ pub(crate) fn read_failure(
         ReadError::Disk(error) => {
             let name = view.name();
             tracing::error!(partition = %name, offset, %error, "read failed");
+            view.has_failed_read.store(true, Ordering::Relaxed);
             Failure::new(ErrorCode::StorageFailed, format!("reading {name} at {offset}: {error}"))
         }
     }

@@ -51,6 +51,8 @@ pub(crate) struct PartitionView {
     pub(crate) reader: Reader,
     pub(crate) remote: Remote,
     pub(crate) problems: Problems,
+    /// Whether the disk has failed a read since the node last checked its health.
+    pub(crate) has_failed_read: AtomicBool,
     pub(crate) candidacy: Candidacy,
     /// The shard that owns the log.
     pub(crate) shard: ShardHandle,
@@ -125,6 +127,7 @@ impl PartitionView {
             has_aborted: AtomicBool::new(false),
             aborted_version: AtomicU64::new(0),
             gaps: Mutex::default(),
+            has_failed_read: AtomicBool::new(false),
             markers: Mutex::default(),
             has_gaps: AtomicBool::new(false),
             leadership: AtomicU64::new(NOT_LEADING),

@@ -299,8 +299,9 @@ fn admit(
     }
     broker.require_unreplaced(topic, id.partition, ErrorCode::NotLeader)?;
     let view = led.map_or_else(|| broker.find_partition(image, Operation::Write, id), Ok)?;
-    let batches =
-        validate(&data.batches, &topic.config, protocol, broker.clock.append_ms(), expansion)?;
+    let is_stamped = topic.config.timestamp_type == TimestampType::LogAppend;
+    let now_ms = if is_stamped { broker.clock.append_ms() } else { broker.clock.wall_ms() };
+    let batches = validate(&data.batches, &topic.config, protocol, now_ms, expansion)?;
     let transactional = batches.iter().filter(|batch| batch.header.is_transactional());
     let mut producers = transactional.map(|it| (it.header.producer_id, it.header.producer_epoch));
     let first = producers.next();

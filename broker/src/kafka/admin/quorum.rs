@@ -31,7 +31,7 @@ pub(in crate::kafka) async fn describe(
 ) -> DescribeQuorumResponse {
     let asked = messages::DescribeQuorumRequest {};
     let finding = async {
-        // As in Kafka, not even a denial comes without a controller. Mirrors rely on that.
+        // A mirror learns from this that its source is cut off, whatever its ACLs.
         context.broker.require_connected()?;
         describe_quorum_anywhere(context.broker.clone(), asked).await
     };

@@ -86,10 +86,14 @@ pub(super) fn findings(broker: &Broker) -> Vec<HealthFinding> {
 fn disk(broker: &Broker) -> Vec<HealthFinding> {
     let (evidence, space) = (broker.monitor.evidence(), broker.disk_watch.space());
     let (wait_ms, denied) = (evidence.disk.wait_ms(), evidence.denied_files);
+    let recent_ms = INTERVALS_MAX * broker.monitor.timing.stall_ms;
+    let failed_read =
+        evidence.read_failed_ms.filter(|ms| broker.clock.monotonic_ms() - ms <= recent_ms);
     let problems = [
         (wait_ms >= broker.monitor.timing.stall_ms)
             .then(|| format!("its disk has not responded for {} s", wait_ms / 1000)),
         evidence.write_error.as_ref().map(|error| format!("a test write has failed: {error}")),
+        failed_read.map(|_| "reads of its segments fail; its log has the cause".to_owned()),
         (denied > 0).then(|| {
             format!(
                 "files that it may not read and write: {denied}; give its data directory to the \
@@ -113,6 +117,9 @@ fn partitions(broker: &Broker) -> Vec<HealthFinding> {
     });
     let (uncommitted, stall_ms) = (uncommitted.collect(), broker.monitor.timing.stall_ms);
     let now_ms = broker.clock.monotonic_ms();
+    if views.iter().filter(|view| view.has_failed_read.swap(false, Relaxed)).count() > 0 {
+        broker.monitor.evidence().read_failed_ms = Some(now_ms);
+    }
     let stalled = broker.monitor.evidence().commits.count(now_ms, stall_ms, uncommitted);
     let stalled = (stalled > 0).then(|| {
         problem(format!(
