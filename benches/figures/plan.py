@@ -107,6 +107,9 @@ def plan(quick: bool) -> dict[str, Section]:
                 "tidemark": Command(f"{pauses} {size('librdkafka-tuned,franz-go', 'librdkafka-tuned')}", JSON),
             }
         ),
+        "half-alive": Section(
+            {"both": Command(f"benches/stock/half_alive.py --seconds {size(70, 5)}", PLACES)}, standalone=True
+        ),
         "faults": Section(
             {
                 "namespaces": Command(f"TIDEMARK_TEST_FAULTS={faults} {RUST_TEST} interop -- random_faults_between_nodes"),

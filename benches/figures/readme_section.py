@@ -6,14 +6,14 @@ from comparison import KAFKA, NOT_COMPARABLE, TIDEMARK
 from documents import QUICK_WARNING, UNMEASURED, Page, unwrapped
 from one_broker_text import OVERLAP
 from saved import FiguresError
-from section_texts import MEMORY_ROW
+from section_texts import HALF_ALIVE_COLUMNS, MEMORY_ROW
 from stock_clients import NO_LATENCY, STARVED
 from typeset import blocks, listed, paragraph, table, table_rows
 
 PERFORMANCE = re.compile(r"(?<=^## Performance\n).*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 ORIGIN = re.compile(r"figures are of Tidemark (\S+) \(commit \S+\), measured .*? with (\d+ CPUs)")
 # The sections that the README quotes.
-QUOTED = ("one-broker", "throughput", "scale", "failover")
+QUOTED = ("one-broker", "throughput", "scale", "failover", "half-alive")
 
 
 def found(pattern: str, text: str) -> str:
@@ -99,8 +99,7 @@ def failover(section: str) -> str:
     ]
     return (
         f"- **Failover.** When a leader among three nodes is killed, the median [pause](docs/figures.md#failover) of a producer "
-        f"is {listed(pauses)}. This covers only `kill -9` of the leader's process, whose connections close at once. It does not "
-        "cover a silent machine failure, a hung disk or a partial network failure; see the [known issues](docs/known-issues.md)."
+        f"is {listed(pauses)}. A leader that is [half alive](docs/figures.md#half-alive-leaders) takes longer to replace:"
     )
 
 
@@ -115,6 +114,7 @@ def updated_readme(readme: str, figures: str) -> str:
             introduction(page),
             one_broker(page.sections["one-broker"]),
             "\n".join(paragraph(item, indent="  ") for item in items),
+            table(HALF_ALIVE_COLUMNS, table_rows(page.sections["half-alive"])),
         )
     except (LookupError, ValueError) as error:
         raise FiguresError(f"the page of figures lacks a result that the README quotes: {error!r}") from error

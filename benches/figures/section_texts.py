@@ -18,6 +18,7 @@ PRODUCERS = {
     "librdkafka-tuned": "librdkafka with shorter backoffs",
     "franz-go": "franz-go",
 }
+HALF_ALIVE_COLUMNS = ["Tidemark / Kafka, s", "New leader", "Java writes again", "librdkafka writes again"]
 MEMORY_ROW = "Memory per broker, MiB"
 # The load and unit of a row of `versus`, and its label.
 LARGE_BATCHES = {
@@ -93,9 +94,30 @@ def failover(runs: Runs) -> str:
             "whereas Kafka waits for a session timeout. franz-go pauses for up to 5 s if it has just fetched metadata, so the "
             "benchmark waits that long before a kill."
         ),
+    )
+
+
+def half_alive(runs: Runs) -> str:
+    trials = [json.loads(line) for line in runs["both"].output.splitlines() if line.startswith("{")]
+    by_case = {(each["fault"], each["system"]): each for each in trials}
+    limit = runs["both"].count("--seconds")
+
+    def cell(fault: str, figure: str) -> str:
+        seconds = (by_case[fault, system][figure] for system in ("tidemark", "kafka"))
+        return " / ".join(f"over {limit}" if each is None else f"{each:.1f}" for each in seconds)
+
+    faults = {"hung-disk": "Hung disk", "partial-cut": "Partial network cut", "silent-machine": "Silent machine"}
+    rows = [[name, *(cell(fault, each) for each in ("leader", "java", "librdkafka"))] for fault, name in faults.items()]
+    return blocks(
         paragraph(
-            "No other failure is measured here. After a silent machine failure, Tidemark waits for `broker_session_timeout`. "
-            "The figures do not apply to a hung disk or a partial network failure either; see [Known issues](known-issues.md)."
+            f"A partition leader among three nodes has a fault for {limit} s. The table has the seconds until another broker "
+            "names a new leader, and the longest pause of a producer with `acks=all`, from one trial each."
+        ),
+        table(HALF_ALIVE_COLUMNS, rows),
+        paragraph(
+            "The hung disk is a frozen file system. The partial cut drops the packets between the leader and the other nodes, "
+            "while clients reach all. The silent machine loses all its packets, so clients wait for their own request "
+            "timeouts. Brokers and clients have their default settings, but `min.insync.replicas` is 2."
         ),
     )
 
@@ -233,6 +255,7 @@ TEXTS: dict[str, tuple[str, Callable[[Runs], str]]] = {
     "stock": ("Stock clients", stock),
     "throughput": ("Large batches", throughput),
     "failover": ("Failover", failover),
+    "half-alive": ("Half-alive leaders", half_alive),
     "recovery": ("Recovery time", recovery),
     "start-up": ("Start-up", start_up),
     "scale": ("Scale and memory", scale),
