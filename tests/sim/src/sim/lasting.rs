@@ -24,6 +24,8 @@ const CHECK_INTERVAL_US: Micros = 250 * MS;
 const SETTLE_US: Micros = 30 * SECOND;
 /// The retention of the probed topic until it is raised, a few seconds into the fault.
 const FIRST_RETENTION_MS: u64 = 22_000;
+/// Enough for a closed segment whose records are all committed, so that retention could delete it.
+const WARM_UP_US: Micros = 2 * SECOND;
 const RAISE_AFTER_US: Micros = 3 * SECOND;
 /// A fault can depose the leader, leave the partition without one, and let it return once.
 const LEADER_CHANGES_MAX: LeaderEpoch = 3;
@@ -79,6 +81,7 @@ impl World {
             self.raise_retention();
             self.wait(RAISE_AFTER_US)?;
         }
+        self.wait(WARM_UP_US)?;
         let (began_us, epochs) = (self.core.now_us(), service::leader_epochs(self));
         let until_us = began_us + (seconds * SECOND).max(service::OUTAGE_US + SECOND);
         let (fault, name) = *self.core.random.pick(&FAULTS);
