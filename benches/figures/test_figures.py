@@ -69,6 +69,11 @@ restore: done 8.0 s after the nodes started; 1000 partitions served a record by 
     "mirror": """mirror: 138 MiB/s, 6.5 µs of CPU per record; lag 1 ms (p99 10 ms)
 MirrorMaker 2: 10 MiB/s, 104.0 µs of CPU per record; lag 7 ms (p99 23 ms)
 """,
+    "both": "".join(
+        f'{{"system": "{system}", "fault": "{fault}", "leader": 1, "java": 2, "librdkafka": {pause}}}\n'
+        for system, pause in (("tidemark", "3"), ("kafka", "null"))
+        for fault in ("hung-disk", "partial-cut", "silent-machine")
+    ),
     "namespaces": RANDOM_FAULTS,
     "proxies": RANDOM_FAULTS,
     "transactions": "KillBroker: 3\nStopWorker: 4\n500 records in the source; 9 records\ntest result: ok. 1 passed; 0 failed\n",
@@ -187,6 +192,7 @@ class Rendering(unittest.TestCase):
 
     def test_the_readme_quotes_memory_and_failover(self) -> None:
         self.assertRegex(published({})[1], r"2\.0 MiB when empty, and 9\.0 MiB .* 900 MiB.* 140 ms with Java \(Kafka: 140 ms\)")
+        self.assertIn("| Hung disk | 1.0 / 1.0 | 2.0 / 2.0 | 3.0 / over 70 |", published({})[1])
 
     def test_losses_are_named_and_shown_in_bold(self) -> None:
         def lose(each: Round) -> None:
