@@ -64,7 +64,7 @@ pub fn check_stable(world: &World, before: &[LeaderEpoch], changes_max: LeaderEp
     require(is_stable, "S53", || format!("the leader epochs went from {before:?} to {after:?}"))
 }
 
-/// For a time at which the retention that is in force covers all records of the probers.
+/// Assumes that no record of the probers is older than the current retention.
 pub fn check_kept(world: &World) -> Verdict {
     let topic = world.model.metadata.image.topic(PROBED).expect("it is never deleted");
     world.model.replicas.iter().try_for_each(|((node, id), replica)| {
