@@ -475,8 +475,8 @@ fn mark_deleted<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
     disk.sync_dir(dir).or_else(unless_missing)
 }
 
-/// Deletes `partition.meta` durably, so that the directory belongs to no partition
-/// ([`crate::is_unowned_log_dir`]), and then the rest.
+/// Deletes `partition.meta` durably, and then the rest. A full disk may have refused the mark, and an
+/// earlier release ignores it.
 fn delete_marked<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
     if !disk.exists(dir)? {
         return Ok(());
@@ -504,12 +504,8 @@ fn delete_marked<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
 
 /// The entries of a log's directory, after completing an interrupted deletion. `None`: there is none.
 fn list_log_dir<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Vec<DirEntry>>, DiskError> {
-    let has = |names: &[DirEntry], name| names.iter().any(|entry| entry.name == name);
     match disk.list(dir) {
-        // An earlier release ignores the mark, and may have used the log since.
-        Ok(names) if has(&names, DELETED_FILE) && !has(&names, EPOCHS_FILE) => {
-            delete_log_dir(disk, dir).map(|()| None)
-        }
+        Ok(_) if crate::meta::is_deleted(disk, dir)? => delete_log_dir(disk, dir).map(|()| None),
         Err(error) if error.is_not_found() => Ok(None),
         listed => listed.map(Some),
     }

@@ -3,7 +3,7 @@
 //! The file is written before the first batch, so that after a crash of the process every batch has
 //! a known partition. It becomes durable with the first flush. A power loss before that may leave
 //! batches without it. No flush has acknowledged them, so the directory then belongs to no
-//! partition ([`is_unowned_log_dir`]).
+//! partition ([`is_unowned_log_dir`]). Nor does a directory whose deletion has begun.
 
 use std::path::Path;
 
@@ -14,14 +14,14 @@ use crate::{
     config::LogIdentity,
     disk::{Disk, DiskError, DiskFile},
     error::OpenError,
-    file_names::{EPOCHS_FILE, META_FILE},
+    file_names::{DELETED_FILE, EPOCHS_FILE, META_FILE},
     state_file::{self, Kind},
 };
 
 pub(crate) const META_BYTES_MAX: usize = 4096;
 
 /// The partition that a log's directory belongs to. `None`: the directory has no valid
-/// `partition.meta`.
+/// `partition.meta`, or its deletion has begun.
 pub fn log_dir_owner<D: Disk>(disk: &D, dir: &Path) -> Result<Option<TopicPartition>, OpenError> {
     Ok(PartitionMeta::read_any(disk, dir)?.map(|meta| meta.partition))
 }
@@ -32,6 +32,12 @@ pub fn log_dir_owner<D: Disk>(disk: &D, dir: &Path) -> Result<Option<TopicPartit
 /// ever acknowledged as durable. This is also true of a missing or empty directory.
 pub fn is_unowned_log_dir<D: Disk>(disk: &D, dir: &Path) -> Result<bool, OpenError> {
     Ok(PartitionMeta::read_any(disk, dir)?.is_none() && !was_flushed(disk, dir)?)
+}
+
+/// Whether the deletion of a log has begun. An earlier release ignores the mark, and may have used the
+/// log since.
+pub(crate) fn is_deleted<D: Disk>(disk: &D, dir: &Path) -> Result<bool, DiskError> {
+    Ok(disk.exists(&dir.join(DELETED_FILE))? && !was_flushed(disk, dir)?)
 }
 
 fn was_flushed<D: Disk>(disk: &D, dir: &Path) -> Result<bool, DiskError> {
@@ -86,6 +92,7 @@ impl PartitionMeta {
         match state_file::read(disk, &path, Kind::PartitionMeta, META_BYTES_MAX) {
             // Written but never flushed: a power loss may have left only a part of it.
             Err(OpenError::Damaged { .. }) if !was_flushed(disk, dir)? => Ok(None),
+            Ok(Some(_)) if is_deleted(disk, dir)? => Ok(None),
             other => other,
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! | Since the entry, the log was | Shown by |
 //! |---|---|
-//! | deleted, or deleted and created again | `partition.meta` is missing, or has another incarnation |
+//! | deleted, or deleted and created again | the directory belongs to no partition, or to another incarnation |
 //! | truncated or restarted, which syncs it first | `truncations` has another count |
 //! | compacted, which takes only synced segments | `compacted` covers the entry's offsets |
 //! | trimmed by retention | the segment is missing |

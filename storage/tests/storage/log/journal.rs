@@ -255,9 +255,30 @@ fn a_power_loss_during_a_deletion_leaves_the_whole_log_or_none_of_it() {
         if !tidemark_storage::is_unowned_log_dir(&disk, &dir).unwrap() {
             let owner = tidemark_storage::log_dir_owner(&disk, &dir).unwrap();
             assert_eq!(owner, Some(node::id(0)), "seed {seed}, after {operations} operations");
-            let kept =
-                if disk.exists(&dir.join("deleted")).unwrap() { Vec::new() } else { written };
-            assert_eq!(records(&Node::start(&disk, 1).unwrap().logs[0]), kept);
+            assert_eq!(records(&Node::start(&disk, 1).unwrap().logs[0]), written);
         }
+    }
+}
+
+#[test]
+fn the_journal_proves_nothing_of_a_log_whose_deletion_has_begun() {
+    for operations in 0..8 {
+        let disk = SimDisk::new(1);
+        let mut node = Node::warm(&disk, 1);
+        node.commit([0], 1);
+        // The journal then has an entry for a missing segment, as it does after a loss.
+        while node.logs[0].segment_count() == 1 {
+            node.append(0, (0, 2), 1000).unwrap();
+        }
+        flush(&mut node.logs[0]).unwrap();
+        let end = node.logs[0].log_end_offset();
+        node.logs[0].trim(end).unwrap();
+        disk.stop_at(disk.operations() + operations);
+        drop(node.logs.remove(0).delete());
+        drop(node);
+        disk.crash();
+        let log = &Node::start(&disk, 1).unwrap().logs[0];
+        assert_eq!(*log.reader().quarantined(), [], "after {operations} operations");
+        assert_eq!(log.log_start_offset(), log.log_end_offset());
     }
 }
