@@ -28,8 +28,11 @@ const FIRST_CHUNK_SLOTS: usize = 16;
 /// Together about 2^17 times the first chunk: more entries than a 2 GiB segment with one entry per
 /// KiB needs.
 const CHUNKS: usize = 17;
-/// The chunks that an index gets however short memory is: 496 entries in 12 KiB.
-const CHUNKS_GRANTED: usize = 5;
+/// The chunks of a small index: 496 entries in 12 KiB.
+const SMALL_CHUNKS: usize = 5;
+/// A small index grows however short memory is if its entries are this far apart on average, because a
+/// read may have to verify all batches between two entries.
+const SPARSE_GAP_BYTES: u64 = 256 << 10;
 
 /// A boundary between two batches of a segment, and a digest of the batches before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +126,7 @@ impl SparseIndex {
     pub(crate) fn push(&self, entry: IndexEntry) {
         let batches = self.batches.load(Ordering::Relaxed);
         let slots = match self.slots.load().as_ref() {
-            Some(slots) if self.has_room(slots) => return slots.push(entry, batches),
+            Some(slots) if self.has_room(slots, entry.position) => return slots.push(entry, batches),
             Some(slots) => slots.thinned(),
             None => Slots::new(self.base, Arc::clone(&self.memory)),
         };
@@ -131,12 +134,17 @@ impl SparseIndex {
         self.slots.store(Some(Arc::new(slots)));
     }
 
-    fn has_room(&self, slots: &Slots) -> bool {
-        let (chunk, slot) = locate(slots.len());
-        slot > 0
-            || chunk < CHUNKS_GRANTED
-            || self.memory.may_grow(chunk_bytes(chunk))
-            || self.keeps_all.load(Ordering::Relaxed)
+    fn has_room(&self, slots: &Slots, segment_bytes: u64) -> bool {
+        let len = slots.len();
+        let (chunk, slot) = locate(len);
+        if slot > 0 || len == 0 || self.keeps_all.load(Ordering::Relaxed) {
+            return true;
+        }
+        if chunk >= SMALL_CHUNKS {
+            return self.memory.may_grow_large(chunk_bytes(chunk));
+        }
+        self.memory.may_grow_small(chunk_bytes(chunk))
+            || segment_bytes / len as u64 >= SPARSE_GAP_BYTES
     }
 
     /// Drops no more entries, because readers need them to get past damage.
@@ -333,6 +341,23 @@ mod tests {
         assert!(index.to_vec().starts_with(&kept));
         drop(index);
         assert_eq!(memory.used_bytes(), 0);
+    }
+
+    #[test]
+    fn many_short_segments_stay_within_the_limit_and_a_long_one_leaves_them_room() {
+        const LIMIT_BYTES: usize = 1 << 20;
+        let memory = Arc::<IndexMemory>::default();
+        memory.set_limit(LIMIT_BYTES);
+        let filled = |entries| {
+            let index = SparseIndex::new(1000, Arc::clone(&memory));
+            (0..entries).for_each(|i| index.push(entry(i)));
+            index
+        };
+        let _long = filled(65_536);
+        let short: Vec<_> = (0..1000).map(|_| filled(400)).collect();
+        assert!(memory.used_bytes() <= LIMIT_BYTES, "{}", memory.used_bytes());
+        assert!(short[..20].iter().all(|index| index.to_vec().len() == 400));
+        assert!(short[999].to_vec().ends_with(&(396..400).map(entry).collect::<Vec<_>>()));
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! Half of the limit is for indexes that were loaded from their files. Beyond it the least recently used
 //! ones are evicted. The other half is for the indexes of segments that are being written. Beyond it
-//! they get sparser instead of larger, so that an append never waits for a disk.
+//! they get sparser instead of larger, so that an append never waits for a disk. Large ones stop growing
+//! when half of that is in use, which leaves room for the indexes of new segments.
 
 use std::{
     collections::VecDeque,
@@ -73,8 +74,12 @@ impl IndexMemory {
         self.evictions.load(Relaxed)
     }
 
-    pub(super) fn may_grow(&self, bytes: usize) -> bool {
+    pub(super) fn may_grow_small(&self, bytes: usize) -> bool {
         self.growing_bytes.load(Relaxed) + bytes <= self.half_limit_bytes.load(Relaxed)
+    }
+
+    pub(super) fn may_grow_large(&self, bytes: usize) -> bool {
+        self.growing_bytes.load(Relaxed) + bytes <= self.half_limit_bytes.load(Relaxed) / 2
     }
 
     pub(super) fn grown(&self, bytes: usize) {

@@ -13,8 +13,6 @@ use tidemark_storage::{
 use super::model::{Place, batch, flush, identity, small_config};
 
 const LIMIT_BYTES: usize = 16 << 10;
-/// What the index of the last segment may have besides.
-const GRANTED_BYTES: usize = 12 << 10;
 
 /// A log with one record and one index entry for each batch.
 fn written(segment_bytes: u64, batches: u64) -> (SegmentFiles<SimDisk>, Log<SimDisk>, PathBuf) {
@@ -63,7 +61,7 @@ fn evicted_indexes_are_loaded_or_rebuilt() {
 #[test]
 fn the_index_of_a_long_last_segment_is_bounded_and_serves_the_tail() {
     let (files, log, _) = written(1 << 30, 3000);
-    assert!(files.index_memory_bytes() <= GRANTED_BYTES);
+    assert!(files.index_memory_bytes() <= LIMIT_BYTES / 2);
     (2900..3000).for_each(|offset| assert_read(&log, offset, Residency::Hot));
     (0..2900).step_by(37).for_each(|offset| assert_read(&log, offset, Residency::Any));
 }
