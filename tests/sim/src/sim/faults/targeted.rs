@@ -253,7 +253,7 @@ impl World {
     /// Delays a leader's ISR change on its way to the controller. The leader retries on a new
     /// connection. Either the replica is then admitted and falls behind again, or it is briefly
     /// fenced and refused. The original request arrives after the leader has continued without the
-    /// replica.
+    /// replica. Or it arrives first, and the retry is refused before the leader has the new metadata.
     pub(super) fn hold_change(&mut self, leader: NodeId, joiner: NodeId) -> Verdict {
         let controller = self.leading_controller().map(|(id, _)| id);
         let Some(controller) = controller.filter(|id| *id != leader) else {
@@ -268,6 +268,9 @@ impl World {
         if is_to_be_fenced {
             let silent_us = held_us + self.core.draw(50 * MS, 200 * MS);
             self.fence(joiner, silent_us);
+        } else if self.core.chance(300) {
+            self.hold_metadata(leader, held_us + late_us + SECOND);
+            late_us = 0;
         } else {
             late_us += self.shape.replica_lag_ms * MS + self.core.draw(0, SECOND);
         }
