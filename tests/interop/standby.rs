@@ -36,6 +36,11 @@ fn users_are_copied_for_an_administrator_and_local_ones_stay() -> Result<()> {
     run("users")
 }
 
+#[test]
+fn a_source_that_denies_the_check_of_its_controller_is_unconfirmed() -> Result<()> {
+    run("restricted_users")
+}
+
 fn fail_back(scenario: &str) -> Result<()> {
     let mut script = python("mirror/fail_back.py", &["confluent-kafka==2.16.2"])?;
     let installed = script.get_envs().filter_map(|(_, path)| path.map(PathBuf::from));

@@ -90,8 +90,7 @@ pub(super) struct Client {
     /// The size of requests and responses since [`Self::take_traffic`], and of the last metadata.
     traffic_bytes: u64,
     metadata_bytes: u64,
-    /// When to check again that the source's brokers reach their controller.
-    controller_due: Instant,
+    controller_check: Option<controller::ControllerCheck>,
 }
 
 impl Client {
@@ -109,7 +108,7 @@ impl Client {
             pace: None,
             traffic_bytes: 0,
             metadata_bytes: 0,
-            controller_due: Instant::now(),
+            controller_check: None,
         }
     }
 

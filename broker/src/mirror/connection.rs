@@ -110,6 +110,10 @@ impl Connection {
         self.versions.of(call).ok_or_else(lack)
     }
 
+    pub(super) fn is_tidemark(&self) -> bool {
+        self.versions.is_tidemark()
+    }
+
     /// Asks which versions the broker supports.
     async fn negotiate(&mut self) -> Result<(), String> {
         let mut next = Some(*ApiVersions::VERSIONS.end());

@@ -191,7 +191,10 @@ impl Promotion<'_> {
         let (origin, former) = (&client.origin, &client.seen_addresses());
         let assumed = Assumed { origin, cluster: &cluster, partitions: wanted, former };
         blockers.extend(assumed.confirm(&mirrors.node).await.err());
-        blockers.extend(client.confirm_controller().await.err());
+        match client.confirm_controller().await {
+            Ok(warning) => self.response.warnings.extend(warning),
+            Err(blocker) => blockers.push(blocker),
+        }
         let gathered = gather(mirrors, name).await;
         blockers.extend(undrained(&partitions, (&starts, &ends, &later), &gathered));
         self.response.warnings.extend(shorter(&partitions, &starts, &gathered));

@@ -168,7 +168,7 @@ async fn round(
     client.refresh().await?;
     let mut findings = topics::follow(mirrors, name, client, false).await?;
     access::copy(mirrors, name, client, &mut findings).await?;
-    client.watch_controller().await?;
+    findings.warnings.extend(client.watch_controller().await?);
     Ok(findings)
 }
 

@@ -14,6 +14,7 @@ from processes import HOST, PATIENCE_S, await_output, environment, reserve_port,
 from relay import API_VERSIONS, FETCH, Relay
 
 LIST_OFFSETS, METADATA, OFFSET_FETCH, LIST_GROUPS, DESCRIBE_CONFIGS, DESCRIBE_LOG_DIRS, DESCRIBE_QUOTAS = 2, 3, 9, 16, 32, 35, 48
+DESCRIBE_QUORUM = 55
 
 
 class Node:
@@ -66,7 +67,7 @@ def oldest(pair: Pair) -> None:
     source.cli("topic", "trim", "orders", "--before", "1", "--yes")
     source.cli("consume", "orders", "--group", "billing", "-n", "1")
     highest |= {API_VERSIONS: 0, METADATA: 4, FETCH: 4, LIST_OFFSETS: 1, OFFSET_FETCH: 2, LIST_GROUPS: 0, DESCRIBE_CONFIGS: 0}
-    highest |= {DESCRIBE_LOG_DIRS: -1, DESCRIBE_QUOTAS: -1}
+    highest |= {DESCRIBE_LOG_DIRS: -1, DESCRIBE_QUOTAS: -1, DESCRIBE_QUORUM: -1}
     assert "to 1 of the request ListOffsets" in copy.cli("mirror", "check", "old", code=4)
     highest[LIST_OFFSETS] = 2
     assert "sizes are unknown" in copy.cli("mirror", "start", "old")
@@ -75,7 +76,7 @@ def oldest(pair: Pair) -> None:
     pair.entrance.close()
     copy.cli("mirror", "check", "old")
     copy.cli("mirror", "verify", "old")
-    copy.cli("mirror", "promote", "old")
+    assert "too old to confirm" in copy.cli("mirror", "promote", "old")
     assert copy.cli("consume", "orders", "--group", "billing", "-n", "2").startswith("three\nfour\n")
 
 

@@ -238,6 +238,19 @@ def users(east: Cluster, west: Cluster) -> None:
     assert not logs_in("shop", "password-of-the-east") and not logs_in("former", "password-of-the-east")
 
 
+def restricted_users(east: Cluster, west: Cluster) -> None:
+    """A source that denies the check of its controller could be cut off."""
+    east.run("topic create orders")
+    east.run("user create mirror --password", "password-of-the-mirror")
+    east.run("user grant mirror --consume '*' --group '*' --allow 'describe-configs topic *' --allow 'describe-configs group *'")
+    east.describe_with_login()
+    west.run("mirror start east")
+    wait_until("the warning", lambda: "the lag is unconfirmed" in west.call("mirror status -o json").stdout)
+    west.says("mirror promote east --dry-run", "the lag is unconfirmed", code=4)
+    east.run("user grant mirror --allow 'describe cluster'")
+    west.run("mirror promote east")
+
+
 def main(*scenarios: Callable[[Cluster, Cluster], None]) -> None:
     """The clusters of a scenario whose name ends in `users` are secured."""
     programs, scenario = Path(sys.argv[1]).resolve(), sys.argv[2]
@@ -256,4 +269,4 @@ def main(*scenarios: Callable[[Cluster, Cluster], None]) -> None:
 
 
 if __name__ == "__main__":
-    main(schemas, registry, queues, users)
+    main(schemas, registry, queues, users, restricted_users)

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 use bytes::{BufMut as _, Bytes};
 use tidemark_protocol::{PartitionIndex, TopicId};
 
-use super::{CLIENT_ID, Call, Reader, ResponseError, Writer};
+use super::{CLIENT_ID, Call, Fetch, Reader, ResponseError, Writer};
 
 #[derive(Debug)]
 pub struct ApiVersions;
@@ -44,6 +44,13 @@ impl Versions {
         let served = self.served.get(&C::KEY).map(|it| range(*it.start(), *it.end()));
         let served = served.unwrap_or_else(|| "no version".to_owned());
         format!("supports {served} of the request {}, and a mirror uses {needed}", C::NAME)
+    }
+
+    /// Whether the broker is Tidemark 0.2.0 or later. No Kafka has both of these versions of `Fetch`:
+    /// 4.0 removed the first (KIP-896), and 4.1 added the second.
+    #[doc(hidden)]
+    pub fn is_tidemark(&self) -> bool {
+        self.served.get(&Fetch::KEY).is_some_and(|it| it.contains(&0) && it.contains(&18))
     }
 
     /// Whether the client has to wait for the throttle time. Before Kafka 2.0, which added version 2 of
