@@ -126,7 +126,9 @@ impl SparseIndex {
     pub(crate) fn push(&self, entry: IndexEntry) {
         let batches = self.batches.load(Ordering::Relaxed);
         let slots = match self.slots.load().as_ref() {
-            Some(slots) if self.has_room(slots, entry.position) => return slots.push(entry, batches),
+            Some(slots) if self.has_room(slots, entry.position) => {
+                return slots.push(entry, batches);
+            }
             Some(slots) => slots.thinned(),
             None => Slots::new(self.base, Arc::clone(&self.memory)),
         };

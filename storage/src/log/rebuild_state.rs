@@ -1,7 +1,7 @@
 //! Replaces the state files of a log that cannot be trusted, before it is opened.
 //!
-//! A state file is trusted if its checksum is valid and the checkpoint does not contradict it. Each
-//! other one is derived again where that is certain. Otherwise the log opens as damaged, or not at all.
+//! A state file is trusted if its checksum is valid and no other file contradicts it. Each other one
+//! is derived again where that is certain. Otherwise the log opens as damaged, or not at all.
 //!
 //! | File | After a clean shutdown | After a crash |
 //! |---|---|---|
@@ -103,7 +103,7 @@ impl<T> Probe<T> {
     fn fault(&self, path: &Path) -> String {
         match self {
             Self::Corrupt(fault) => fault.clone(),
-            Self::Intact(_) => format!("{} is older than the checkpoint", path.display()),
+            Self::Intact(_) => format!("{} is outdated", path.display()),
             Self::Missing => format!("{} is missing", path.display()),
         }
     }
@@ -303,11 +303,10 @@ impl<D: Disk> Rebuild<'_, D> {
     fn rebuild_log_start(&mut self, meta: PartitionMeta) -> Result<(), OpenError> {
         let path = self.dir.join(LOG_START_FILE);
         let found = Probe::of(start::stored(self.disk, self.dir))?;
-        if let Probe::Intact(_) = found {
-            return Ok(());
-        }
+        let stored = if let Probe::Intact(stored) = found { Some(stored) } else { None };
         let marked = start::marked(&self.names, meta.incarnation).map_or(0, |it| it.0);
-        let lowest = self.checkpoint.map_or(0, |it| it.log_start).max(marked);
+        let lowest =
+            self.checkpoint.map_or(0, |it| it.log_start).max(marked).max(stored.unwrap_or(0));
         let (mut highest, mut is_bounded) = (lowest, self.is_clean());
         if !is_bounded
             && let Probe::Intact(epochs) =
@@ -316,8 +315,12 @@ impl<D: Disk> Rebuild<'_, D> {
             highest = epochs.first().map_or(0, |first| first.start).max(lowest);
             is_bounded = true;
         }
-        let is_missing = matches!(found, Probe::Missing);
-        if is_missing && highest == marked {
+        // A history that began there at the checkpoint shows no later trim.
+        let checkpointed = self.checkpoint.and_then(|it| it.epochs.first());
+        if stored.is_some() && highest <= checkpointed.map_or(0, |it| it.start).max(lowest) {
+            return Ok(());
+        }
+        if matches!(found, Probe::Missing) && highest == marked {
             // The log was never trimmed, or only on a full disk.
             return Ok(());
         }
@@ -339,7 +342,7 @@ impl<D: Disk> Rebuild<'_, D> {
             self.note(fault);
         }
         let written = state_file::write(self.disk, &path, Kind::LogStart, &lowest);
-        Ok(if is_missing { unless_full(written) } else { written }?)
+        Ok(if matches!(found, Probe::Corrupt(_)) { written } else { unless_full(written) }?)
     }
 
     /// Fails unless an operator has accepted a loss. With peers, the caller replaces the whole log.

@@ -180,3 +180,26 @@ fn trimmed_batches_do_not_make_the_first_batch_of_a_new_epoch_a_torn_write() {
         assert_eq!((log.log_end_offset(), log.epochs().latest()), (6, Some(2)));
     }
 }
+
+#[test]
+fn no_earlier_version_of_a_state_file_undoes_a_trim() {
+    for name in ["log-start", "epochs"] {
+        for has_checkpoint in [false, true] {
+            let (place, mut log, model, _) = filled();
+            log.trim(1).unwrap();
+            let path = place.dir.join(name);
+            let (earlier, checkpoint) = (place.disk.content(&path), log.checkpoint());
+            log.trim(3).unwrap();
+            let identity = (log.identity(), small_config());
+            drop(log);
+            place.disk.overwrite(&path, &earlier);
+            let (files, policy) =
+                (SegmentFiles::new(place.disk.clone(), 2), RebuildPolicy::new(false, true));
+            let checkpoint = Some(&checkpoint).filter(|_| has_checkpoint);
+            let (log, _) =
+                Log::open_rebuilding(&files, &place.dir, identity, checkpoint, policy).unwrap();
+            let undeleted: Vec<_> = (log.log_start_offset()..3).collect();
+            assert_eq!(refused(&log, &model), undeleted, "{name}, checkpoint: {has_checkpoint}");
+        }
+    }
+}
