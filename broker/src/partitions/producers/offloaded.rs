@@ -1,9 +1,9 @@
-//! Keeps the idempotent producers whose batches are only in the bucket. Those batches can still be
-//! read, so every replica must recognize a retry of one.
+//! Keeps the idempotent producers whose batches have left the disk. The retry of an offloaded batch
+//! would otherwise be stored twice, and that of a deleted one would bring its records back.
 //!
 //! Before its log start rises, a replica stores a *partial summary* with the producers below the new
-//! start. A follower that has to start over gets them from the leader. A partial summary says nothing
-//! about transactions, so the whole local log is replayed after it.
+//! start. A follower that has to start over gets them from the leader, if records are offloaded. A partial
+//! summary says nothing about transactions, so the whole local log is replayed after it.
 
 use bytes::Bytes;
 use tidemark_coordinator::ProducerStates;

@@ -131,6 +131,7 @@ impl Partition {
                 metrics.deleted(Deletion::Size, deleted.oversize_bytes);
                 metrics.deleted(Deletion::Time, deleted.bytes - deleted.oversize_bytes);
                 let (start, at_ms) = (deleted.log_start, context.wall_ms.cast_signed());
+                self.keep_producers_below(start);
                 self.view.remote.delete(remote::Deletion { start, at_ms, is_trim: false });
                 self.view.wake_readers();
                 self.step(Event::LogStartMoved { offset: deleted.log_start }, context);

@@ -114,11 +114,16 @@ impl Partition {
         Ok(size_before.saturating_sub(self.log.size_bytes()))
     }
 
-    /// Stores the producers below a log start. A follower cannot tell whether their records are
-    /// offloaded or deleted, because its metadata may be behind.
+    /// Whether the producers below the log start are stored. A state that was built across damage may
+    /// refuse a producer's next batch, which is worth the risk only if records may be offloaded.
+    fn keeps_producers(&self) -> bool {
+        self.producers.gaps().is_empty() || self.view.remote.has_bucket()
+    }
+
+    /// Stores the producers below a log start.
     pub(super) fn keep_producers_below(&mut self, start: Offset) {
         // An error must not prevent the trim, which may be what frees a full disk.
-        if self.view.remote.has_bucket()
+        if self.keeps_producers()
             && let Err(error) = self.producers.store_below(&self.log, start)
         {
             self.warn_of_unstored_producers(&error);
@@ -127,7 +132,7 @@ impl Partition {
 
     /// Stores the producers below the log start, so that a crash in a truncation cannot lose them.
     pub(super) fn keep_producers_through_truncation(&mut self, offset: Offset) {
-        if self.view.remote.has_bucket()
+        if self.keeps_producers()
             && let Err(error) = self.producers.store_before_truncation(&self.log, offset)
         {
             self.warn_of_unstored_producers(&error);

@@ -246,12 +246,9 @@ fn a_producer_whose_batches_have_left_a_busy_log_is_known_after_a_loss_of_power(
 }
 
 #[test]
-fn offloaded_producers_survive_a_loss_of_power_before_the_next_checkpoint() {
+fn trimmed_producers_survive_a_loss_of_power_before_the_next_checkpoint() {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1, 2]);
-    for node in [1, 2] {
-        pair[node].view.remote.set_has_bucket();
-    }
     for sequence in 0..3 {
         pair.try_numbered(1, numbered(0, sequence, 1)).unwrap();
     }
@@ -269,11 +266,10 @@ fn offloaded_producers_survive_a_loss_of_power_before_the_next_checkpoint() {
     }
 }
 
-/// Node 1 has offloaded a producer's batch, and is about to truncate below the end of its summary.
+/// Node 1 has trimmed a producer's batch, and is about to truncate below the end of its summary.
 fn before_a_truncation_below_the_summary() -> Pair {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1, 2]);
-    pair[1].view.remote.set_has_bucket();
     pair.try_numbered(1, numbered(0, 0, 1)).unwrap();
     pair.try_numbered(1, batch(1, 1)).unwrap();
     pair[1].trim(Some(1)).unwrap();
@@ -290,7 +286,7 @@ fn before_a_truncation_below_the_summary() -> Pair {
 }
 
 #[test]
-fn offloaded_producers_survive_a_truncation_below_the_summary() {
+fn trimmed_producers_survive_a_truncation_below_the_summary() {
     let mut pair = before_a_truncation_below_the_summary();
     pair.pump();
     assert_eq!(pair.ends(1).log_end_offset, 2);
@@ -300,7 +296,7 @@ fn offloaded_producers_survive_a_truncation_below_the_summary() {
 }
 
 #[test]
-fn offloaded_producers_survive_a_loss_of_power_during_a_truncation() {
+fn trimmed_producers_survive_a_loss_of_power_during_a_truncation() {
     for operations in 0.. {
         let mut pair = before_a_truncation_below_the_summary();
         let disk = pair[1].disk.clone();
