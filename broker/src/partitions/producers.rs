@@ -7,6 +7,7 @@
 mod gaps;
 mod limit;
 mod offloaded;
+mod unconfirmed;
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
@@ -27,7 +28,7 @@ use tidemark_storage::{
 };
 
 pub(crate) use self::offloaded::summary_from_leader;
-use self::{gaps::Gaps, limit::Limit};
+use self::{gaps::Gaps, limit::Limit, unconfirmed::Unconfirmed};
 use crate::{
     disk::{Log, SummaryJob},
     memory::state::ProducerMemory,
@@ -92,6 +93,7 @@ pub(crate) struct Producers {
     /// A time in the past, and where the log ended then.
     mark: Option<(u64, Offset)>,
     gaps: Gaps,
+    unconfirmed: Unconfirmed,
     /// Every batch from this offset on was seen here, and none is a barrier.
     barriers_end: Offset,
 }
@@ -109,6 +111,7 @@ impl Producers {
             is_quiet: true,
             mark: None,
             gaps: Gaps::default(),
+            unconfirmed: Unconfirmed::default(),
             barriers_end: 0,
         }
     }
@@ -121,6 +124,7 @@ impl Producers {
     ) -> Result<Self, OpenError> {
         let mut producers = Self::new(memory, wall_ms);
         producers.read(log).map_err(OpenError::Disk)?;
+        producers.unconfirmed = Unconfirmed::of(log, &producers.states);
         Ok(producers)
     }
 
@@ -332,6 +336,9 @@ impl Producers {
         match (admission, needed) {
             (Ok(Admission::Duplicate { base_offset, last_offset, .. }), _) => {
                 Ok(Admitted::Repeated(base_offset..last_offset + 1))
+            }
+            _ if headers().any(|it| self.unconfirmed.is_continued(it, &self.states)) => {
+                Err(unconfirmed::refusal(id))
             }
             // What looks wrong now may be right once the last transaction has ended here, and the
             // coordinator waits for that.

@@ -1,6 +1,8 @@
 //! Transactions on one partition across two shards: verification, markers, and visibility once they
 //! are decided.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use tidemark_coordinator::producer_state::{Guard, Marker, MarkerOrigin};
 use tidemark_protocol::{
@@ -8,9 +10,10 @@ use tidemark_protocol::{
     batch::BatchBuilder,
     messages::{Acks, ProducerIdentity},
 };
+use tidemark_storage::Disk as _;
 use tokio::sync::oneshot;
 
-use super::pair::{ID, Pair};
+use super::pair::{ID, LOG_DIR, Pair};
 use crate::partitions::shard::{Command, ProduceOutcome, Verification, Verified, WriteMarker};
 
 const COORDINATOR_EPOCH: i32 = 3;
@@ -348,4 +351,26 @@ fn a_log_that_starts_over_stores_no_summary_of_its_former_transactions() {
     pair.lead(1, 3, &[1]);
     pair.pump();
     assert_eq!(pair.stable(1), 1);
+}
+
+#[test]
+fn a_transaction_that_may_have_lost_its_marker_is_not_continued() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1]);
+    let asked = pair.unverified(part(0, 0));
+    pair.verified(asked).unwrap();
+    pair[1].disk.write_file(&Path::new(LOG_DIR).join("incomplete"), &[]).unwrap();
+    pair[1].disk.sync_dir(Path::new(LOG_DIR)).unwrap();
+    pair.lose_power(1);
+    pair.lead(1, 2, &[1]);
+    pair.pump();
+    assert_eq!(pair.send(part(0, 0)).try_recv().unwrap().unwrap().base_offset, 0, "a retry");
+    let refused = pair.send(part(0, 1)).try_recv().unwrap().unwrap_err();
+    assert_eq!(refused.code, ErrorCode::InvalidTransactionState);
+
+    pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
+    assert_eq!(pair.aborted(1), [(0, 1)]);
+    let asked = pair.unverified(part(1, 0));
+    pair.verified(asked).unwrap();
+    assert_eq!(pair.send(part(1, 1)).try_recv().unwrap().unwrap().base_offset, 3);
 }
