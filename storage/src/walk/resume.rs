@@ -37,7 +37,7 @@ impl<D: Disk> Walk<D> {
         log_start: Offset,
         epochs: &EpochHistory,
     ) -> Result<Option<IndexEntry>, DiskError> {
-        let end = until.map_or(self.end, |until| until.position.min(self.end));
+        let end = self.end_before(until);
         let fits = |next: &IndexEntry| {
             until.is_none_or(|until| {
                 next.offset <= until.offset
@@ -46,7 +46,7 @@ impl<D: Disk> Walk<D> {
         };
         // The log may start inside this batch, and so may the history.
         let epoch = epochs.epoch_at(at.offset.max(log_start)).unwrap_or(0);
-        let mut found = self.end_of_damaged(at, end, epoch)?.filter(fits);
+        let mut found = self.end_of_damaged(at, until, epoch)?.filter(fits);
         if found.is_none() && at.offset < log_start {
             let search = at.position + 1..end;
             found =
@@ -58,12 +58,17 @@ impl<D: Disk> Walk<D> {
         Ok(found)
     }
 
+    fn end_before(&self, until: Option<IndexEntry>) -> u64 {
+        until.map_or(self.end, |until| until.position.min(self.end))
+    }
+
     /// Where a batch ends whose header is still readable: where its length field leads, if the next
-    /// offset is there or its CRC is valid, and otherwise where both of these hold.
+    /// offset is there, its CRC is valid, or the later batches fill the space up to `until`. Otherwise
+    /// where both of the first two hold.
     fn end_of_damaged(
         &mut self,
         at: IndexEntry,
-        end: u64,
+        until: Option<IndexEntry>,
         epoch: LeaderEpoch,
     ) -> Result<Option<IndexEntry>, DiskError> {
         self.seek(at.position);
@@ -91,18 +96,38 @@ impl<D: Disk> Walk<D> {
             let bytes = absent_if_damaged(walk.bytes(length))?;
             Ok(bytes.is_some_and(|it| crc32c(&it[BatchHeader::CRC_FROM..]) == header.crc))
         };
+        let end = self.end_before(until);
         let ends = at.position + HEADER_BYTES..end.min(at.position + BATCH_BYTES_MAX as u64) + 1;
         let stated = at.position + u64::from(LENGTH_EXCLUDES) + u64::from(length);
         if ends.contains(&stated) {
             self.seek(stated);
             let next = absent_if_damaged(self.bytes(size_of::<Offset>()))?;
-            if next.is_some_and(|next| *next == offset.to_be_bytes()) || has_crc(self, stated)? {
+            if next.is_some_and(|next| *next == offset.to_be_bytes())
+                || has_crc(self, stated)?
+                || self.fills(boundary(stated), until)?
+            {
                 return Ok(Some(boundary(stated)));
             }
         }
         self.search(ends, offset..offset + 1, |walk, position, _| {
             Ok(has_crc(walk, position)?.then(|| boundary(position)))
         })
+    }
+
+    /// Whether the batches from `at` on have exactly the bytes and the number of offsets up to `until`.
+    /// Their base offsets may be damaged.
+    fn fills(&mut self, at: IndexEntry, until: Option<IndexEntry>) -> Result<bool, DiskError> {
+        let Some(until) = until.filter(|until| at.position < until.position) else {
+            return Ok(false);
+        };
+        let mut offset = at.offset;
+        self.seek(at.position);
+        while self.position < until.position {
+            let Some(header) = absent_if_damaged(self.peek())?.flatten() else { break };
+            offset += u64::from(header.last_offset_delta) + 1;
+            self.skip(&header);
+        }
+        Ok((offset, self.position) == (until.offset, until.position))
     }
 
     /// Whether headers follow each other from `at` up to `until`, or else up to the unused space.

@@ -301,9 +301,8 @@ fn check(case: &Case) {
         assert_eq!(log.reader().ranges_to_repair(), []);
     }
     let has_hit = |field| live.clone().any(|flip| flip.field == field);
-    let keeps_boundaries = !has_hit(Field::Length) && !has_hit(Field::Records);
     // Without a header, the quarantine reaches to the next index entry.
-    let is_exact = !has_hit(Field::Zeroed) && (hit.len() == 1 || keeps_boundaries);
+    let is_exact = !has_hit(Field::Zeroed) && (hit.len() == 1 || !has_hit(Field::Length));
     if checkpointed_end == model.log_end && is_exact {
         let is_alone = hit.len() == case.flips.len();
         assert!(refused == hit || !is_alone, "{refused:?} are refused, {hit:?} are damaged");
@@ -335,6 +334,14 @@ fn a_corrupt_batch_costs_no_other_although_the_checkpoint_is_lost() {
     let log = stopped.open(&case).unwrap();
     assert_eq!(log.log_end_offset(), stopped.model.log_end);
     assert_eq!(log.reader().quarantined()[..], [Range { start: 10, end: 12 }]);
+}
+
+#[test]
+fn a_corrupt_batch_before_a_corrupt_base_offset_costs_no_later_batch() {
+    let flips = vec![flip(5, Field::Records, 0), flip(6, Field::BaseOffset, 22)];
+    let config =
+        LogConfig { segment_bytes: 1 << 20, index_interval_bytes: 1 << 20, ..small_config() };
+    check(&Case { config, has_indexes: true, ..unindexed(0, Ending::Clean, flips) });
 }
 
 #[test]
