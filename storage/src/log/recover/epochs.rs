@@ -76,12 +76,16 @@ impl<D: Disk> Opening<D> {
             let mut gap_ends = self.report.corrupt.iter().map(|range| range.end);
             let has_gap = gap_ends.any(|end| end > lost_from)
                 || self.plan.durable_end > self.expected.max(lost_from);
-            if has_gap && self.policy.has_peers && self.log.segment_count() > 0 {
-                // A history without their epochs would make intact replicas truncate.
-                let reason = format!("{fault}, and so are batches whose epochs only it had");
-                return Err(OpenError::Damaged { path: shared.dir.clone(), reason });
+            // A log claims no offset without its epoch. That would make intact replicas truncate, and
+            // no repair could check their batches.
+            if has_gap && self.policy.has_peers {
+                if self.log.segment_count() > 0 {
+                    let reason = format!("{fault}, and so are batches whose epochs only it had");
+                    return Err(OpenError::Damaged { path: shared.dir.clone(), reason });
+                }
+                (self.plan.durable_end, self.is_incomplete) = (lost_from, true);
             }
-            if self.is_doubtful() {
+            if self.is_doubtful() || self.is_incomplete {
                 incomplete::mark(shared.disk(), &shared.dir)?;
             }
             tracing::error!(

@@ -203,3 +203,19 @@ fn no_earlier_version_of_a_state_file_undoes_a_trim() {
         }
     }
 }
+
+#[test]
+fn a_replica_without_its_files_claims_only_the_offsets_whose_epochs_it_knows() {
+    let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+    let log = place.create(&small_config());
+    let (identity, mut checkpoint) = ((log.identity(), small_config()), log.checkpoint());
+    log.delete().unwrap();
+    // The journal proves an end, but no epochs.
+    checkpoint.flushed_offset = END;
+    let (files, policy) =
+        (SegmentFiles::new(place.disk.clone(), 2), RebuildPolicy::new(true, true));
+    let (log, _) =
+        Log::open_rebuilding(&files, &place.dir, identity, Some(&checkpoint), policy).unwrap();
+    assert_eq!((log.log_end_offset(), log.reader().ranges_to_repair()), (0, Vec::new()));
+    assert!(log.reader().is_incomplete());
+}
