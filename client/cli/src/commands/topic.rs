@@ -130,14 +130,22 @@ async fn described(admin: &Admin, name: &str) -> Result<Described, CliError> {
 /// Asks all brokers with replicas of a topic for problems with their logs: damage to one replica
 /// shows nowhere else.
 pub(crate) async fn troubles(admin: &Admin, topic: &TopicMetadata) -> Vec<String> {
-    let admin = &admin.clone().with_timeout(LOGS_TIMEOUT);
     let holders = topic.partitions.iter().flat_map(|it| &it.replicas);
-    let holders: BTreeSet<BrokerId> = holders.copied().collect();
-    let asked = holders.into_iter().map(|broker| async move {
-        let described = admin.describe_topic_on(broker, &topic.name).await;
-        described.map_or_else(|_silent| Vec::new(), |it| log_problems(&it, Some(broker)))
+    let described = described_by(admin, &topic.name, holders.copied().collect()).await;
+    described.iter().flat_map(|(broker, it)| log_problems(it, Some(*broker))).collect()
+}
+
+/// A topic with the logs of each of these brokers that responds.
+pub(crate) async fn described_by(
+    admin: &Admin,
+    name: &str,
+    brokers: BTreeSet<BrokerId>,
+) -> Vec<(BrokerId, DescribeTopicResponse)> {
+    let admin = &admin.clone().with_timeout(LOGS_TIMEOUT);
+    let asked = brokers.into_iter().map(|broker| async move {
+        Some((broker, admin.describe_topic_on(broker, name).await.ok()?))
     });
-    join_all(asked).await.concat()
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// The problems in one broker's answer.

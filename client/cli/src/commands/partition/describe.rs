@@ -1,16 +1,17 @@
 //! `tidemark partition describe`: partitions in detail, with the progress of each replica.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_client::AdminError;
+use tidemark_client::{Admin, AdminError};
 use tidemark_protocol::{
     BrokerId, Offset, PartitionIndex,
     messages::{PartitionReplicas, ReplicaProgress},
 };
 
 use crate::{
+    commands::topic,
     exit::{CliError, Exit},
     format::{
         output::{Page, Report, Rows, Tone},
@@ -59,6 +60,8 @@ struct DescribedPartition {
     replicas: Vec<Replica>,
     /// Why the leader did not answer.
     error: Option<String>,
+    /// What brokers report of their copies, such as corruption.
+    problems: Vec<String>,
     #[serde(skip)]
     troubled: bool,
 }
@@ -163,6 +166,7 @@ impl DescribedPartition {
                 size_bytes: seen.size_bytes,
             }),
             error,
+            problems: Vec::new(),
             leader: metadata.leader,
             leader_epoch: metadata.leader_epoch,
             partition_epoch: metadata.partition_epoch,
@@ -173,12 +177,19 @@ impl DescribedPartition {
         }
     }
 
+    fn with_problems(mut self, problems: Vec<String>) -> Self {
+        if !self.troubled && !problems.is_empty() {
+            (self.health, self.troubled) = ("damaged", true);
+        }
+        Self { problems, ..self }
+    }
+
     fn page(&self, page: &mut Page) {
         page.title(&format!("{}/{}", self.topic, self.partition));
         let tone = if self.troubled { Tone::Bad } else { Tone::Good };
         page.line(&format!("  {}", self.health), tone);
-        if let Some(error) = &self.error {
-            page.line(&format!("  {error}"), Tone::Bad);
+        for problem in self.error.iter().chain(&self.problems) {
+            page.line(&format!("  {problem}"), Tone::Bad);
         }
         let leader = |id: Option<BrokerId>| id.map_or("none".to_owned(), |id| id.to_string());
         let mut fields = vec![
@@ -233,10 +244,36 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
     let partitions = super::selected(&admin, &args.partitions).await?;
     let named: Vec<_> = partitions.iter().map(|it| (it.topic.as_str(), it.index)).collect();
     let seen = admin.describe_replicas(&named).await?;
-    let described = partitions.iter().zip(seen);
-    let described = described.map(|(it, seen)| DescribedPartition::new(it, seen));
+    let mut problems = log_problems(&admin, &partitions).await;
+    let described = partitions.iter().zip(seen).map(|(it, seen)| {
+        let problems = problems.remove(&(it.topic.as_str(), it.index)).unwrap_or_default();
+        DescribedPartition::new(it, seen).with_problems(problems)
+    });
     session.output.print(&Described { partitions: described.collect() })?;
     Ok(Exit::Success)
+}
+
+/// Asks the replicas for problems with their logs, which neither the metadata nor the lag shows.
+async fn log_problems<'a>(
+    admin: &Admin,
+    partitions: &'a [Partition],
+) -> BTreeMap<(&'a str, PartitionIndex), Vec<String>> {
+    let mut problems = BTreeMap::<_, Vec<_>>::new();
+    for of_topic in partitions.chunk_by(|one, next| one.topic == next.topic) {
+        let name = of_topic[0].topic.as_str();
+        let holders = of_topic.iter().flat_map(|it| &it.metadata.replicas);
+        for (broker, described) in
+            topic::described_by(admin, name, holders.copied().collect()).await
+        {
+            for log in described.logs {
+                if let Some(trouble) = log.trouble {
+                    let problem = format!("on broker {broker}: {trouble}");
+                    problems.entry((name, log.partition)).or_default().push(problem);
+                }
+            }
+        }
+    }
+    problems
 }
 
 #[cfg(test)]
@@ -286,6 +323,15 @@ mod tests {
                 "4 follower no - - - - -",
             ]
         );
+    }
+
+    #[test]
+    fn a_partition_that_is_in_sync_is_not_ok_if_a_log_is_corrupt() {
+        let partition = &partitions_of(&topic(&[(Some(1), &[1], &[1])], "1"))[0];
+        let health = |problems| {
+            DescribedPartition::new(partition, Ok(seen())).with_problems(problems).health
+        };
+        assert_eq!([health(Vec::new()), health(vec!["corrupt".into()])], ["ok", "damaged"]);
     }
 
     #[test]
