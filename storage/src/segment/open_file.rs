@@ -137,12 +137,16 @@ impl<D: Disk> OpenFile<D> {
         self.read_error.get().map(String::as_str)
     }
 
-    /// Forgets what a read of `range` may bring back from the disk.
-    fn before_read(&self, range: &Range<u64>) {
+    /// The kernel reads whole pages, and a page fault reads around its page.
+    fn forget_unless_resident(&self, range: &Range<u64>) {
         if !self.file.is_resident(range.clone()) {
-            // A page fault reads around the page.
             self.forget(range.start.saturating_sub(READAHEAD_BYTES_MAX)..range.end);
         }
+    }
+
+    /// Forgets what a read of `range` may bring back from the disk.
+    fn before_read(&self, range: &Range<u64>) {
+        self.forget_unless_resident(range);
         // Readahead also starts when a sequential reader finds its pages in memory.
         let end = self.file.len().min(range.end + READAHEAD_BYTES_MAX);
         let mut position = range.end;
@@ -162,7 +166,7 @@ impl<D: Disk> OpenFile<D> {
     /// batches in that page from disk.
     pub(crate) fn check_page_before(&self, position: u64) {
         if position > 0 {
-            self.is_resident(position - 1..position);
+            self.forget_unless_resident(&(position - 1..position));
         }
     }
 

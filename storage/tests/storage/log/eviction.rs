@@ -135,6 +135,17 @@ fn an_append_brings_back_its_first_page() {
     written.assert_refused(1);
 }
 
+#[test]
+fn an_append_brings_back_batches_that_were_verified_at_another_time() {
+    let mut written = Written::new(1);
+    written.files.set_time(1000);
+    written.append();
+    flush(&mut written.log).unwrap();
+    written.corrupt_and_evict(0, VALUE_AT);
+    written.append();
+    written.assert_refused(0);
+}
+
 /// The log takes the page for resident, because it has just written it and has not synced it.
 #[test]
 fn an_append_does_not_hide_the_simulated_rot_of_a_dirty_page() {
