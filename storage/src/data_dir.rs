@@ -243,7 +243,14 @@ impl<D: Disk> LockedDataDir<D> {
                 self.write_identity(&unused)?;
                 Ok(unused)
             }
-            Some(found) if found.node_id == unused.node_id => Ok(found),
+            Some(found) if found.node_id == unused.node_id => {
+                if !self.disk.exists(&self.root.join(TOPICS_DIR))? {
+                    // The first start may have ended before the identity was durable, and no other
+                    // file may outlive it in a power loss.
+                    self.disk.sync_dir(&self.root)?;
+                }
+                Ok(found)
+            }
             Some(found) => Err(OpenError::Foreign {
                 path: self.root.clone(),
                 found: describe(&found),

@@ -170,3 +170,31 @@ fn a_new_checkpoint_file_does_not_hide_the_loss_of_the_last_one() {
     let (log, _) = crate::Log::open(&files, &log_dir, identity, config, None).unwrap();
     assert!(log.reader().is_incomplete());
 }
+
+#[test]
+fn an_identity_is_durable_before_a_second_start_builds_on_it() {
+    for operations in 0..20 {
+        let (disk, root) = (crate::disk::SimDisk::new(operations), Path::new("/data"));
+        let unused =
+            DataDirIdentity { cluster_id: String::new(), node_id: 1, directory_id: [1; 16] };
+        let start = || LockedDataDir::lock(disk.clone(), root, "pid 1")?.claim(unused.clone());
+        disk.create_dir(root).unwrap();
+        disk.sync_dir(Path::new("/")).unwrap();
+        disk.stop_at(disk.operations() + operations);
+        drop(start());
+        disk.crash();
+        // Nothing else may sync the directory, so the name of the holder is not written.
+        let locked = LockedDataDir {
+            disk: disk.clone(),
+            root: root.to_owned(),
+            lock: take_lock(&disk, root).unwrap(),
+        };
+        locked.claim(unused.clone()).unwrap();
+        drop(locked);
+        for seed in 0..20 {
+            let copy = disk.fork(seed);
+            copy.power_loss();
+            assert!(copy.exists(&root.join(FORMAT_FILE)).unwrap(), "after {operations} operations");
+        }
+    }
+}
