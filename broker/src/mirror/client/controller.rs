@@ -27,7 +27,7 @@ enum Contact {
     Confirmed,
     /// The broker has denied the request without forwarding it.
     Denied,
-    /// The source forwards nothing, as with ZooKeeper.
+    /// The source forwards nothing, because it is older than that request.
     Unsupported,
 }
 
