@@ -64,7 +64,7 @@ impl<D: Disk> Walk<D> {
 
     /// Where a batch ends whose header is still readable: where its length field leads, if the next
     /// offset is there, its CRC is valid, or the later batches fill the space up to `until`. Otherwise
-    /// where both of the first two hold.
+    /// at a position that has the next offset and makes its CRC valid.
     fn end_of_damaged(
         &mut self,
         at: IndexEntry,

@@ -6,7 +6,7 @@
 //! - The state stays marked until it is rebuilt. Deleting the gap does not undo what it has missed.
 //! - The batches of a gap may be aborted. So a repair alone neither serves them as committed, nor lets
 //!   compaction take them for the newest values of their keys.
-//! - A marked state is never stored as a summary.
+//! - A marked state is never stored as a complete summary.
 
 use std::ops::Range;
 

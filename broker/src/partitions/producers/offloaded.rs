@@ -2,8 +2,9 @@
 //! would otherwise be stored twice, and that of a deleted one would bring its records back.
 //!
 //! Before its log start rises, a replica stores a *partial summary* with the producers below the new
-//! start. A follower that has to start over gets them from the leader, if records are offloaded. A partial
-//! summary says nothing about transactions, so the whole local log is replayed after it.
+//! start. In a leader's retention it does so just afterwards, because only then is that start known. A
+//! follower that has to start over gets them from the leader, if records are offloaded. A partial summary
+//! says nothing about transactions, so the whole local log is replayed after it.
 
 use bytes::Bytes;
 use tidemark_coordinator::ProducerStates;
