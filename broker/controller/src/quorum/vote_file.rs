@@ -12,6 +12,9 @@
 //! confirm its own end, because lost entries can read as zeros. The mark is written before an entry is
 //! acknowledged, without an fsync. A power loss or an earlier release can leave it too high or too
 //! low, so a log that ends before it is doubtful, and not known to be corrupt.
+//!
+//! Nor can a file confirm that it is current: a lost write leaves its earlier, valid content. So each
+//! vote is also fsynced to `vote.copy` before a message depends on it, and the newer of the two counts.
 
 use std::path::{Path, PathBuf};
 
@@ -21,6 +24,7 @@ use tidemark_storage::{Disk, DiskError, DiskFile};
 use super::membership::is_same_directory;
 
 const FILE: &str = "vote";
+const COPY_FILE: &str = "vote.copy";
 const PAGE_BYTES: usize = 4096;
 const PAGES: usize = 5;
 /// Position of the fifth page.
@@ -61,6 +65,8 @@ pub(super) enum VoteFileError {
 #[derive(Debug)]
 pub(super) struct VoteFile<D: Disk> {
     file: D::File,
+    /// `None` if the disk was too full to create it.
+    copy_file: Option<D::File>,
     me: VoterId,
     sequence: u64,
     vote: Vote,
@@ -144,7 +150,44 @@ impl<D: Disk> VoteFile<D> {
         file.sync(0..file.len())?;
         let Copy { sequence, vote, me, .. } = *newest;
         let log_end = decode_end_mark(&bytes[END_MARK_AT..]).unwrap_or(0);
-        Ok(Self { file, me, sequence, vote, commit, log_end, pair: page / 2 })
+        let pair = page / 2;
+        let mut votes = Self { file, copy_file: None, me, sequence, vote, commit, log_end, pair };
+        votes.open_copy(disk, &dir.join(COPY_FILE))?;
+        Ok(votes)
+    }
+
+    /// Restores a vote that only `vote.copy` has, and brings that file up to date. It may be missing or
+    /// outdated, because earlier releases ignore it.
+    fn open_copy(&mut self, disk: &D, path: &Path) -> Result<(), VoteFileError> {
+        let bytes = match disk.read_file(path, PAGE_BYTES) {
+            Err(DiskError::TooLarge { .. }) => None,
+            Err(error) if error.is_unreadable() => None,
+            other => other?,
+        };
+        let bytes = bytes.filter(|bytes| bytes.len() == PAGE_BYTES);
+        if let Some(copy) = Copy::decode(bytes.as_deref().unwrap_or_default(), path)?
+            && copy.me == self.me
+            && copy.sequence > self.sequence
+            && copy.vote.term >= self.vote.term
+        {
+            tracing::warn!(
+                path = %path.display(), term = copy.vote.term,
+                "restoring the last vote from its copy, because the disk has lost a write; check the disk"
+            );
+            (self.sequence, self.commit) = (copy.sequence, self.commit.max(copy.commit));
+            self.store(copy.vote)?;
+        }
+        if bytes.is_none() {
+            match disk.write_file(path, &[0; PAGE_BYTES]) {
+                Err(error) if error.is_full() => {
+                    tracing::warn!(%error, "votes have no second copy until the next start");
+                    return Ok(());
+                }
+                other => other?,
+            }
+        }
+        self.copy_file = Some(disk.open(path, 0)?);
+        Ok(self.store_copy()?)
     }
 
     pub(super) fn owner(&self) -> VoterId {
@@ -183,7 +226,14 @@ impl<D: Disk> VoteFile<D> {
         let page = PAGE_BYTES as u64;
         self.file.write_at(at, &copy)?;
         self.file.write_at(at + page, &copy)?;
-        self.file.sync(at..at + 2 * page)
+        self.file.sync(at..at + 2 * page)?;
+        self.store_copy()
+    }
+
+    fn store_copy(&self) -> Result<(), DiskError> {
+        let Some(file) = &self.copy_file else { return Ok(()) };
+        file.write_at(0, &self.copy().encode())?;
+        file.sync(0..RECORD_BYTES as u64)
     }
 
     /// Stores the commit index. The entries up to it must be durable. Does not sync.
@@ -312,6 +362,39 @@ mod tests {
             corrupt[at] ^= 1;
             assert_eq!(decode_end_mark(&corrupt), None, "byte {at}");
         }
+    }
+
+    #[test]
+    fn no_vote_is_forgotten_if_one_file_goes_back_to_any_earlier_content() {
+        let votes = [(2, 0), (2, 7), (5, 0), (5, 8)].map(|(term, for_id)| Vote { term, for_id });
+        for name in [FILE, COPY_FILE] {
+            let (disk, path) = (disk_with_vote_file(1), Path::new(DIR).join(name));
+            let mut file = VoteFile::open(&disk, Path::new(DIR), ME).unwrap();
+            let earlier = votes.map(|vote| {
+                let content = disk.content(&path);
+                file.store(vote).unwrap();
+                content
+            });
+            drop(file);
+            for content in earlier {
+                let disk = disk.fork(2);
+                disk.power_loss();
+                disk.overwrite(&path, &content);
+                let open = || VoteFile::open(&disk, Path::new(DIR), ME).unwrap().vote();
+                assert_eq!(open(), votes[3], "{name}");
+                disk.unlink(&Path::new(DIR).join(COPY_FILE)).unwrap();
+                assert_eq!(open(), votes[3], "`vote` is current again");
+            }
+        }
+    }
+
+    #[test]
+    fn the_copy_keeps_its_format() {
+        let fixture = include_bytes!("../../../../tests/data/vote-copy-1.bin");
+        let disk = disk_with_vote_file(1);
+        disk.write_file(&Path::new(DIR).join(COPY_FILE), fixture).unwrap();
+        let votes = VoteFile::open(&disk, Path::new(DIR), ME).unwrap();
+        assert_eq!((votes.vote(), votes.commit()), (Vote { term: 9, for_id: 2 }, 258));
     }
 
     /// The next process reads such a vote from the page cache, and acts on it.
