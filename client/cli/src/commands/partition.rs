@@ -4,6 +4,7 @@
 mod describe;
 mod lead;
 mod list;
+mod logs;
 mod relocate;
 
 use clap::{Args, Subcommand};

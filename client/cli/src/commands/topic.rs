@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// Time limit for a broker to describe its logs. A silent broker is reported elsewhere.
-const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 
 const LEADER_RACKS: &str = "leader_racks";
 
@@ -136,7 +136,7 @@ pub(crate) async fn troubles(admin: &Admin, topic: &TopicMetadata) -> Vec<String
 }
 
 /// A topic with the logs of each of these brokers that responds.
-pub(crate) async fn described_by(
+async fn described_by(
     admin: &Admin,
     name: &str,
     brokers: BTreeSet<BrokerId>,

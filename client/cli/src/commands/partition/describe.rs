@@ -1,17 +1,17 @@
 //! `tidemark partition describe`: partitions in detail, with the progress of each replica.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_client::{Admin, AdminError};
+use tidemark_client::AdminError;
 use tidemark_protocol::{
     BrokerId, Offset, PartitionIndex,
     messages::{PartitionReplicas, ReplicaProgress},
 };
 
+use super::logs::Logs;
 use crate::{
-    commands::topic,
     exit::{CliError, Exit},
     format::{
         output::{Page, Report, Rows, Tone},
@@ -177,11 +177,11 @@ impl DescribedPartition {
         }
     }
 
-    fn with_problems(mut self, problems: Vec<String>) -> Self {
-        if !self.troubled && !problems.is_empty() {
-            (self.health, self.troubled) = ("damaged", true);
+    fn with_logs(mut self, partition: &Partition, logs: &Logs) -> Self {
+        if let Some(health) = logs.objection(partition) {
+            (self.health, self.troubled) = (health, true);
         }
-        Self { problems, ..self }
+        Self { problems: logs.problems(partition).to_vec(), ..self }
     }
 
     fn page(&self, page: &mut Page) {
@@ -244,36 +244,12 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
     let partitions = super::selected(&admin, &args.partitions).await?;
     let named: Vec<_> = partitions.iter().map(|it| (it.topic.as_str(), it.index)).collect();
     let seen = admin.describe_replicas(&named).await?;
-    let mut problems = log_problems(&admin, &partitions).await;
-    let described = partitions.iter().zip(seen).map(|(it, seen)| {
-        let problems = problems.remove(&(it.topic.as_str(), it.index)).unwrap_or_default();
-        DescribedPartition::new(it, seen).with_problems(problems)
-    });
+    let logs = Logs::of(&admin, &partitions).await;
+    let described = partitions.iter().zip(seen);
+    let described =
+        described.map(|(it, seen)| DescribedPartition::new(it, seen).with_logs(it, &logs));
     session.output.print(&Described { partitions: described.collect() })?;
     Ok(Exit::Success)
-}
-
-/// Asks the replicas for problems with their logs, which neither the metadata nor the lag shows.
-async fn log_problems<'a>(
-    admin: &Admin,
-    partitions: &'a [Partition],
-) -> BTreeMap<(&'a str, PartitionIndex), Vec<String>> {
-    let mut problems = BTreeMap::<_, Vec<_>>::new();
-    for of_topic in partitions.chunk_by(|one, next| one.topic == next.topic) {
-        let name = of_topic[0].topic.as_str();
-        let holders = of_topic.iter().flat_map(|it| &it.metadata.replicas);
-        for (broker, described) in
-            topic::described_by(admin, name, holders.copied().collect()).await
-        {
-            for log in described.logs {
-                if let Some(trouble) = log.trouble {
-                    let problem = format!("on broker {broker}: {trouble}");
-                    problems.entry((name, log.partition)).or_default().push(problem);
-                }
-            }
-        }
-    }
-    problems
 }
 
 #[cfg(test)]
@@ -328,10 +304,13 @@ mod tests {
     #[test]
     fn a_partition_that_is_in_sync_is_not_ok_if_a_log_is_corrupt() {
         let partition = &partitions_of(&topic(&[(Some(1), &[1], &[1])], "1"))[0];
-        let health = |problems| {
-            DescribedPartition::new(partition, Ok(seen())).with_problems(problems).health
+        let health = |logs: &Logs| {
+            DescribedPartition::new(partition, Ok(seen())).with_logs(partition, logs).health
         };
-        assert_eq!([health(Vec::new()), health(vec!["corrupt".into()])], ["ok", "damaged"]);
+        let mut logs = Logs::default();
+        assert_eq!(health(&logs), "ok");
+        logs.lines("orders", 0).push("corrupt".into());
+        assert_eq!(health(&logs), "damaged");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use tidemark_protocol::{BrokerId, LeaderEpoch, PartitionIndex};
 
+use super::logs::Logs;
 use crate::{
     exit::{CliError, Exit},
     format::output::{Page, Report, Rows, Tone},
@@ -109,16 +110,16 @@ struct Row {
     troubled: bool,
 }
 
-impl From<&Partition> for Row {
-    fn from(it: &Partition) -> Self {
-        let metadata = it.metadata.clone();
+impl Row {
+    fn new(it: &Partition, logs: &Logs) -> Self {
+        let (metadata, objection) = (it.metadata.clone(), logs.objection(it));
         Self {
             topic: it.topic.clone(),
             partition: it.index,
             preferred_leader: it.preferred(),
             min_isr: it.min_isr(),
-            health: it.health(),
-            troubled: it.is_in_trouble(),
+            health: objection.unwrap_or_else(|| it.health()),
+            troubled: objection.is_some() || it.is_in_trouble(),
             leader: metadata.leader,
             leader_epoch: metadata.leader_epoch,
             replicas: metadata.replicas,
@@ -178,8 +179,12 @@ fn change(adding: &[BrokerId], removing: &[BrokerId]) -> String {
 
 pub(super) async fn run(session: &Session, args: &ListArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let partitions = super::selected(&admin, &args.partitions).await?;
-    let listed = partitions.iter().filter(|it| args.filter.is_about(it)).map(Row::from);
+    let mut partitions = super::selected(&admin, &args.partitions).await?;
+    partitions.retain(|it| args.filter.is_about(it));
+    // A partition in trouble is shown as such anyway, and one of its brokers may hang.
+    let sound: Vec<_> = partitions.iter().filter(|it| !it.is_in_trouble()).cloned().collect();
+    let logs = Logs::of(&admin, &sound).await;
+    let listed = partitions.iter().map(|it| Row::new(it, &logs));
     session.output.print(&Listed { partitions: listed.collect() })?;
     Ok(Exit::Success)
 }
@@ -225,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_line_describes_a_partition() {
-        let listed = Listed { partitions: partitions().iter().map(Row::from).collect() };
+        let rows = partitions().iter().map(|it| Row::new(it, &Logs::default())).collect();
+        let listed = Listed { partitions: rows };
         let output = Output::new(Format::Table, true, Color::Never);
         let text = String::from_utf8(output.render(&listed).unwrap()).unwrap();
         let lines: Vec<Vec<&str>> = text
