@@ -37,7 +37,9 @@ use tidemark_coordinator::{
     memory::MemoryUse,
     record::{LoadError, Record},
 };
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex};
+use tidemark_protocol::{
+    ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, messages::ProducerIdentity,
+};
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::{held_heartbeats::HeldHeartbeats, task::HostTask};
@@ -72,6 +74,11 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
         loader: Self::Loader,
         start: Start<'_, Self>,
     ) -> Result<(Self, DecisionOf<Self>), LoadError>;
+
+    /// The producers that have a transaction open in this log.
+    fn open_transactions(&self) -> impl Iterator<Item = ProducerIdentity> {
+        std::iter::empty()
+    }
 
     /// Whether the request waits for a coordinator that is loading, instead of being refused at once.
     fn waits_until_ready(_request: &Self::Request) -> bool {

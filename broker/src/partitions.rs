@@ -22,4 +22,5 @@ pub(crate) mod remote;
 pub(crate) mod shard;
 pub(crate) mod stable_offsets;
 mod traffic;
+mod unconfirmed;
 pub(crate) mod view;

@@ -1,7 +1,8 @@
-//! Brokers and commands on file systems that the tests mount: full, read-only and unusual ones.
+//! Brokers and commands on full, read-only, damaged and unusual file systems.
 
 mod disk_full;
 mod file_systems;
 mod full_cluster;
 mod full_file_system;
+mod lost_marker;
 mod read_only;

@@ -128,6 +128,7 @@ impl Assignments {
                     if view.reader.is_incomplete()
                         && is_only_source(&placed.partition, self.broker_id)
                     {
+                        view.unconfirmed.set_only_source();
                         changes.report_loss.push(placed.id);
                     }
                     let assignment = roles::assignment(image, &placed.partition);

@@ -16,6 +16,7 @@ use tidemark_coordinator::{
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
     kafka::{decode_assignment, streams::DescribedGroup},
+    messages::ProducerIdentity,
     quantity::millis,
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -147,6 +148,11 @@ impl Coordinator for GroupCoordinator {
             Arc::clone(start.metadata_view),
             start.now,
         )
+    }
+
+    fn open_transactions(&self) -> impl Iterator<Item = ProducerIdentity> {
+        let open = self.state().producers().filter(|(_, fence)| fence.is_open);
+        open.map(|(producer_id, fence)| ProducerIdentity { producer_id, epoch: fence.epoch })
     }
 
     /// Sarama repeats a failed commit only with its next one, and a program that exits has none.

@@ -373,7 +373,7 @@ metrics! {
     CHECKSUM_FAILURES = Kind::Counter, "tidemark_checksum_failures_total" []
         "Number of times that corrupt data was detected on disk.";
     DAMAGED_REPLICAS = Kind::Gauge, "tidemark_damaged_replicas" ["kind"]
-        "Replicas on this broker with damage that is not repaired yet, by kind: corrupt, incomplete, unopened, no_intact_copy, leader_lacks_committed.";
+        "Replicas on this broker with damage that is not repaired yet, by kind: corrupt, incomplete, unconfirmed_transaction, unopened, no_intact_copy, leader_lacks_committed.";
     SEGMENTS_REPAIRED = Kind::Counter, "tidemark_segments_repaired_total" []
         "Number of corrupt or missing segments that were rewritten with intact records.";
     RETENTION_DELETED = Kind::Counter, "tidemark_retention_deleted_bytes_total" ["reason"]

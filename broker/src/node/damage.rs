@@ -43,6 +43,8 @@ impl Node {
                 if view.reader.is_incomplete() {
                     let is_led = image.partition(view.id).is_some_and(|it| it.leader.is_some());
                     found.insert(ProblemKind::Incomplete, incompleteness(view, has_peers, is_led));
+                    let waiting = undecided(view).filter(|_| view.leader_epoch(None).is_ok());
+                    found.extend(waiting.map(|it| (ProblemKind::UnconfirmedTransaction, it)));
                 }
             }
             problems.extend(found.into_iter().map(|(kind, message)| Problem {
@@ -104,11 +106,14 @@ fn corruption(view: &PartitionView, has_peers: bool) -> Option<String> {
 }
 
 fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String {
-    let action = if has_peers && is_led {
+    let is_confirmable = has_peers && !view.unconfirmed.is_only_source();
+    let action = if is_confirmable && is_led {
         "the broker copies them from the leader; check the disk".to_owned()
     } else {
-        let why = if has_peers {
+        let why = if is_confirmable {
             "there is no leader, so start every replica that is down. If none is complete"
+        } else if has_peers {
+            "the other replicas are new"
         } else {
             "there is no other replica"
         };
@@ -120,6 +125,20 @@ fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String
     let cause = view.reader.damage_cause();
     let cause = cause.as_deref().map_or("the journal or a state file was damaged", String::as_str);
     format!("the log may lack its newest records ({cause}); {action}")
+}
+
+fn undecided(view: &PartitionView) -> Option<String> {
+    let producers = view.undecided_producers();
+    let (first, others) = producers.split_first()?;
+    let others = (!others.is_empty()).then(|| format!(" (and of {} more)", others.len()));
+    Some(format!(
+        "the log is incomplete, and the open transaction of producer {first}{} may have lost its abort \
+         marker, so its commit and any move of the partition wait: abort it with `tidemark txn hanging \
+         --producer {first} --abort`, or let it commit by deleting the file `topics/{}/incomplete` in \
+         the data directory",
+        others.unwrap_or_default(),
+        view.name()
+    ))
 }
 
 fn cause(view: &PartitionView) -> String {

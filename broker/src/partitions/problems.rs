@@ -20,16 +20,19 @@ pub(crate) enum ProblemKind {
     Unopened,
     /// Offsets are corrupt, unreadable or missing on disk.
     Corrupt,
+    /// The markers of open transactions may be among the records that an incomplete log lacks.
+    UnconfirmedTransaction,
     /// The log may lack its newest records.
     Incomplete,
 }
 
 impl ProblemKind {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::NoIntactCopy,
         Self::LeaderLacksCommitted,
         Self::Unopened,
         Self::Corrupt,
+        Self::UnconfirmedTransaction,
         Self::Incomplete,
     ];
 
@@ -40,6 +43,7 @@ impl ProblemKind {
             Self::LeaderLacksCommitted => "leader_lacks_committed",
             Self::Unopened => "unopened",
             Self::Corrupt => "corrupt",
+            Self::UnconfirmedTransaction => "unconfirmed_transaction",
             Self::Incomplete => "incomplete",
         }
     }

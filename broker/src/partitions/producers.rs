@@ -7,7 +7,6 @@
 mod gaps;
 mod limit;
 mod offloaded;
-mod unconfirmed;
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
@@ -28,7 +27,7 @@ use tidemark_storage::{
 };
 
 pub(crate) use self::offloaded::summary_from_leader;
-use self::{gaps::Gaps, limit::Limit, unconfirmed::Unconfirmed};
+use self::{gaps::Gaps, limit::Limit};
 use crate::{
     disk::{Log, SummaryJob},
     memory::state::ProducerMemory,
@@ -93,7 +92,6 @@ pub(crate) struct Producers {
     /// A time in the past, and where the log ended then.
     mark: Option<(u64, Offset)>,
     gaps: Gaps,
-    unconfirmed: Unconfirmed,
     /// Every batch from this offset on was seen here, and none is a barrier.
     barriers_end: Offset,
 }
@@ -111,7 +109,6 @@ impl Producers {
             is_quiet: true,
             mark: None,
             gaps: Gaps::default(),
-            unconfirmed: Unconfirmed::default(),
             barriers_end: 0,
         }
     }
@@ -124,7 +121,6 @@ impl Producers {
     ) -> Result<Self, OpenError> {
         let mut producers = Self::new(memory, wall_ms);
         producers.read(log).map_err(OpenError::Disk)?;
-        producers.unconfirmed = Unconfirmed::of(log, &producers.states);
         Ok(producers)
     }
 
@@ -171,14 +167,16 @@ impl Producers {
         let summary = log.summary().filter(|it| it.end_offset >= log.log_start_offset());
         if let Some(Summary { end_offset, content }) = summary {
             let partial = offloaded::partial_snapshot(&content);
+            // Compaction may have removed the marker of an open transaction since.
+            let may_lack_markers = end_offset < log.removals_end();
             match ProducerStates::from_snapshot(partial.unwrap_or(&content)) {
-                Ok(states) if partial.is_some() => {
+                Ok(states) if partial.is_some() && may_lack_markers => {
                     self.states = states.idempotent_below(log.log_start_offset());
                 }
-                // Compaction may have removed the marker of such a transaction since.
-                Ok(states)
-                    if end_offset < log.removals_end()
-                        && states.open_transactions().next().is_some() => {}
+                Ok(states) if partial.is_some() => {
+                    self.states = states.below(log.log_start_offset());
+                }
+                Ok(states) if may_lack_markers && states.open_transactions().next().is_some() => {}
                 Ok(states) if states.next_offset() <= end_offset => {
                     self.states = states;
                     self.forget_aborted_without_marker(log)?;
@@ -336,9 +334,6 @@ impl Producers {
         match (admission, needed) {
             (Ok(Admission::Duplicate { base_offset, last_offset, .. }), _) => {
                 Ok(Admitted::Repeated(base_offset..last_offset + 1))
-            }
-            _ if headers().any(|it| self.unconfirmed.is_continued(it, &self.states)) => {
-                Err(unconfirmed::refusal(id))
             }
             // What looks wrong now may be right once the last transaction has ended here, and the
             // coordinator waits for that.

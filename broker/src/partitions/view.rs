@@ -30,6 +30,7 @@ use crate::{
         remote::Remote,
         shard::ShardHandle,
         traffic::TrafficMeter,
+        unconfirmed::Unconfirmed,
     },
 };
 
@@ -54,6 +55,7 @@ pub(crate) struct PartitionView {
     /// Whether the disk has failed a read since the node last checked its health.
     pub(crate) has_failed_read: AtomicBool,
     pub(crate) candidacy: Candidacy,
+    pub(crate) unconfirmed: Unconfirmed,
     /// The shard that owns the log.
     pub(crate) shard: ShardHandle,
     high_watermark: AtomicU64,
@@ -114,6 +116,7 @@ impl PartitionView {
             topic,
             metrics,
             traffic: TrafficMeter::default(),
+            unconfirmed: Unconfirmed::new(reader.is_incomplete()),
             reader,
             remote: Remote::default(),
             problems: Problems::default(),

@@ -40,6 +40,13 @@ struct TrimOutcome {
     recorded: Result<(), DiskError>,
 }
 
+/// What retention is about to delete.
+struct Expiry {
+    start: Offset,
+    /// Of the segments that go only because the log is too large.
+    oversize_bytes: u64,
+}
+
 impl<D: Disk> Log<D> {
     /// Rolls the segment that is being written if it is old enough.
     pub fn roll_if_due(&mut self, now_ms: u64) {
@@ -136,9 +143,35 @@ impl<D: Disk> Log<D> {
         if !self.config.cleanup.delete {
             return Ok(deleted);
         }
+        let Expiry { start, oversize_bytes } = self.expiry(last_stable_offset, now_ms);
+        if start > before || self.unrecorded_start == Some(start) {
+            let trimmed = self.trim_front(start)?;
+            (deleted.segments, deleted.bytes) = (trimmed.segments, trimmed.bytes);
+            // On a full disk some segments may not be deleted yet.
+            deleted.oversize_bytes = oversize_bytes.min(deleted.bytes);
+            match trimmed.recorded {
+                // On a full disk the next run deletes the rest.
+                Err(error) if !error.is_full() => return Err(error.into()),
+                _ => {}
+            }
+            deleted.log_start = start;
+        }
+        Ok(deleted)
+    }
+
+    /// The log start that [`Self::apply_retention`] would set.
+    #[doc(hidden)]
+    pub fn retained_start(&self, last_stable_offset: Offset, now_ms: u64) -> Offset {
+        if !self.config.cleanup.delete {
+            return self.log_start_offset();
+        }
+        self.expiry(last_stable_offset, now_ms).start
+    }
+
+    fn expiry(&self, last_stable_offset: Offset, now_ms: u64) -> Expiry {
         let segments = self.shared.segments.load_full();
         let mut total: u64 = segments.iter().map(|segment| segment.end()).sum();
-        let mut start = before;
+        let mut expiry = Expiry { start: self.log_start_offset(), oversize_bytes: 0 };
         for (index, segment) in segments.iter().enumerate() {
             // Not the base of the next segment: missing offsets in between may be younger.
             let end = segment.last().offset;
@@ -157,23 +190,11 @@ impl<D: Disk> Log<D> {
             total -= segment.end();
             // An empty segment may have lost its records, so it alone does not raise the start.
             if expired || oversize {
-                start = start.max(end);
+                expiry.start = expiry.start.max(end);
             }
-            deleted.oversize_bytes += if expired { 0 } else { segment.end() };
+            expiry.oversize_bytes += if expired { 0 } else { segment.end() };
         }
-        if start > before || self.unrecorded_start == Some(start) {
-            let trimmed = self.trim_front(start)?;
-            (deleted.segments, deleted.bytes) = (trimmed.segments, trimmed.bytes);
-            // On a full disk some segments may not be deleted yet.
-            deleted.oversize_bytes = deleted.oversize_bytes.min(deleted.bytes);
-            match trimmed.recorded {
-                // On a full disk the next run deletes the rest.
-                Err(error) if !error.is_full() => return Err(error.into()),
-                _ => {}
-            }
-            deleted.log_start = start;
-        }
-        Ok(deleted)
+        expiry
     }
 
     fn is_expired(&self, segment: &Segment<D>, now_ms: u64) -> bool {

@@ -49,14 +49,27 @@ impl ProducerStates {
     #[doc(hidden)]
     #[must_use]
     pub fn idempotent_below(&self, offset: Offset) -> Self {
+        let mut earlier = self.below(offset);
+        for id in std::mem::take(&mut earlier.log.open).into_values() {
+            earlier.log.producers.remove(&id);
+        }
+        earlier
+    }
+
+    /// Like [`Self::idempotent_below`], with the transactions that began below `offset` and are still
+    /// open. Their batches may be retried too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn below(&self, offset: Offset) -> Self {
         let mut earlier = Self::new();
         for (&id, known) in &self.log.producers {
-            if known.coordinator_epoch >= 0 || known.transaction_start.is_some() {
-                continue;
-            }
             let batches = known.batches.iter().copied().filter(|it| it.last_offset < offset);
             let batches: VecDeque<_> = batches.collect();
             let Some(last) = batches.back() else { continue };
+            let is_idempotent = known.coordinator_epoch < 0;
+            if !known.transaction_start.map_or(is_idempotent, |start| start <= last.last_offset) {
+                continue;
+            }
             // It has skipped sequence numbers after a barrier, which an unknown producer may do too.
             let next = known.batches.get(batches.len());
             if next.is_some_and(|next| next.first_sequence != next_sequence(last.last_sequence)) {
@@ -71,7 +84,7 @@ impl ProducerStates {
         earlier
     }
 
-    /// The snapshot of a state from [`Self::idempotent_below`], or `None` if that is empty. If it would
+    /// The snapshot of a state from [`Self::below`], or `None` if that is empty. If it would
     /// exceed `bytes_max`, the producers that have been idle the longest are left out.
     #[doc(hidden)]
     pub fn into_snapshot_within(mut self, bytes_max: usize) -> Option<Vec<u8>> {
@@ -80,7 +93,11 @@ impl ProducerStates {
             if snapshot.len() <= bytes_max {
                 return Some(snapshot);
             }
-            self.producers_max = self.log.keyed.len().max(self.log.idle.len()) * 3 / 4;
+            let evictable = self.log.keyed.len().max(self.log.idle.len());
+            if evictable == 0 {
+                return None;
+            }
+            self.producers_max = evictable * 3 / 4;
             self.remove_surplus();
         }
         None

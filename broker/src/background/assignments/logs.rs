@@ -152,16 +152,17 @@ impl Logs<'_> {
             tiering,
             accepted_loss,
         } = opening;
-        if assignment.is_some()
-            && log.reader().is_incomplete()
-            && is_only_source(&partition, self.broker_id)
-        {
-            self.report_loss(id).await;
-        }
         let shard = owner(self.shards, id);
         let metrics = self.metrics.topic(&topic.name);
         let view =
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
+        if assignment.is_some()
+            && log.reader().is_incomplete()
+            && is_only_source(&partition, self.broker_id)
+        {
+            view.unconfirmed.set_only_source();
+            self.report_loss(id).await;
+        }
         view.remote.set_tiering(tiering.0, tiering.1);
         if self.has_bucket && !is_internal_topic(&topic.name) {
             view.remote.set_has_bucket();

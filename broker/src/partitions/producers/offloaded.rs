@@ -1,10 +1,10 @@
-//! Keeps the idempotent producers whose batches have left the disk. The retry of an offloaded batch
+//! Keeps the producers whose batches have left the disk. The retry of an offloaded batch
 //! would otherwise be stored twice, and that of a deleted one would bring its records back.
 //!
 //! Before its log start rises, a replica stores a *partial summary* with the producers below the new
-//! start. In a leader's retention it does so just afterwards, because only then is that start known. A
-//! follower that has to start over gets them from the leader, if records are offloaded. A partial summary
-//! says nothing about transactions, so the whole local log is replayed after it.
+//! start. A follower that has to start over gets them from the leader, if records are offloaded. A partial
+//! summary has no transactions but those that are open across the start, so the whole local log is
+//! replayed after it.
 
 use bytes::Bytes;
 use tidemark_coordinator::ProducerStates;
@@ -33,7 +33,7 @@ impl Producers {
         {
             return Ok(());
         }
-        let Some(summary) = partial_summary(&self.states, start) else { return Ok(()) };
+        let Some(summary) = self.summary_below(start) else { return Ok(()) };
         // It replaces the complete summary, so the next checkpoint has to store one again.
         self.stored_end = 0;
         log.summary_job(summary).run()
@@ -52,9 +52,16 @@ impl Producers {
         {
             return Ok(());
         }
-        let Some(summary) = partial_summary(&self.states, start) else { return Ok(()) };
+        let Some(summary) = self.summary_below(start) else { return Ok(()) };
         self.stored_end = 0;
         log.replace_summary(summary)
+    }
+
+    fn summary_below(&self, start: Offset) -> Option<Summary> {
+        // The marker of a transaction that seems open may be in a gap.
+        let is_whole = self.gaps().is_empty();
+        let below = if is_whole { ProducerStates::below } else { ProducerStates::idempotent_below };
+        partial_summary(below(&self.states, start), start)
     }
 
     /// The producers below `start`, for a follower: a batch whose only record is their snapshot.
@@ -76,7 +83,7 @@ pub(crate) fn summary_from_leader(
     let record = batch.iter_records().ok().and_then(|mut records| records.next()?.ok());
     let snapshot = record.and_then(|it| it.value).ok_or("the producer snapshot is missing")?;
     let states = ProducerStates::from_snapshot(&snapshot).map_err(|error| error.to_string())?;
-    Ok(partial_summary(&states, start))
+    Ok(partial_summary(states.idempotent_below(start), start))
 }
 
 /// The snapshot in a summary's content, if the summary is partial.
@@ -84,8 +91,8 @@ pub(super) fn partial_snapshot(content: &[u8]) -> Option<&[u8]> {
     content.strip_prefix(&[PARTIAL_VERSION])
 }
 
-fn partial_summary(states: &ProducerStates, start: Offset) -> Option<Summary> {
-    let content = [&[PARTIAL_VERSION], &*snapshot_below(states, start)?].concat();
+fn partial_summary(below: ProducerStates, start: Offset) -> Option<Summary> {
+    let content = [&[PARTIAL_VERSION], &*below.into_snapshot_within(SNAPSHOT_BYTES_MAX)?].concat();
     Some(Summary { end_offset: start, content })
 }
 
@@ -118,7 +125,7 @@ mod tests {
     fn a_partial_summary_has_the_bytes_of_its_fixture() {
         let states = after([(7, 0), (7, 1), (7, 2), (8, 0)]);
         let fixture = include_bytes!("../../../../tests/data/partial-producers.summary");
-        assert_eq!(partial_summary(&states, 2).unwrap().content, fixture);
+        assert_eq!(partial_summary(states.below(2), 2).unwrap().content, fixture);
         assert!(ProducerStates::from_snapshot(fixture).is_err(), "it is no complete snapshot");
     }
 

@@ -88,7 +88,7 @@ impl Partition {
         if !self.producers.has_room(&batches, context.now_ms) {
             return;
         }
-        let Ok(Admitted::New) = self.producers.admit(self.view.id, &batches, None, false) else {
+        let Ok(Admitted::New) = self.admit(&batches, None, false) else {
             return;
         };
         match self.write(&batches, (acks, epoch), context) {

@@ -111,7 +111,12 @@ impl Partition {
             self.log.set_config(LogConfig { retention_ms: None, ..config.clone() });
         }
         let start_before = self.log.log_start_offset();
-        let retained = self.log.apply_retention(self.view.last_stable_offset(), time_ms);
+        let last_stable = self.view.last_stable_offset();
+        let start = self.log.retained_start(last_stable, time_ms);
+        if start > start_before {
+            self.keep_producers_below(start);
+        }
+        let retained = self.log.apply_retention(last_stable, time_ms);
         self.log.set_config(config);
         // Retention also completes a rise of the start that the disk had failed to record.
         let is_offload =
@@ -131,7 +136,6 @@ impl Partition {
                 metrics.deleted(Deletion::Size, deleted.oversize_bytes);
                 metrics.deleted(Deletion::Time, deleted.bytes - deleted.oversize_bytes);
                 let (start, at_ms) = (deleted.log_start, context.wall_ms.cast_signed());
-                self.keep_producers_below(start);
                 self.view.remote.delete(remote::Deletion { start, at_ms, is_trim: false });
                 self.view.wake_readers();
                 self.step(Event::LogStartMoved { offset: deleted.log_start }, context);

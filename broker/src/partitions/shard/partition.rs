@@ -83,6 +83,10 @@ impl Partition {
         let replica = Replica::new(replica).repaired_by_caller();
         view.set_aborted(producers.aborted());
         view.set_gaps(producers.gaps());
+        // A coordinator's log has no markers, so the coordinator lists its open transactions.
+        if !is_internal_topic(&view.topic) || &*view.topic == AUDIT_TOPIC {
+            view.unconfirmed.examine(producers.open_transactions(view.id).map(|it| it.producer));
+        }
         Self {
             log,
             producers,

@@ -275,7 +275,7 @@ impl Partition {
             return Ok(Taken::Deferred);
         }
         self.producers.require_room(self.view.id, &produce.batches, context.now_ms)?;
-        match self.producers.admit(self.view.id, &produce.batches, guard, produce.keeps_epoch)? {
+        match self.admit(&produce.batches, guard, produce.keeps_epoch)? {
             Admitted::New if self.would_overtake(produce, context) => {
                 return Err(refusal(ErrorCode::OutOfOrderSequence, self.view.id));
             }
@@ -291,6 +291,22 @@ impl Partition {
             Admitted::Unverified(guard) => return Ok(Taken::Unverified(guard)),
         }
         self.write(&produce.batches, (produce.acks, epoch), context).map(Taken::Appended)
+    }
+
+    /// See [`Producers::admit`](crate::partitions::producers::Producers::admit).
+    pub(super) fn admit(
+        &mut self,
+        batches: &[Batch],
+        guard: Option<Guard>,
+        keeps_epoch: bool,
+    ) -> Result<Admitted, Failure> {
+        let admitted = self.producers.admit(self.view.id, batches, guard, keeps_epoch);
+        if !matches!(admitted, Ok(Admitted::Repeated(_))) {
+            for batch in batches.iter().filter(|batch| batch.header.is_transactional()) {
+                self.view.admit_to_transaction(batch.header.producer_id)?;
+            }
+        }
+        admitted
     }
 
     /// Whether only a retry can show that the request does not overtake its producer's first batch.

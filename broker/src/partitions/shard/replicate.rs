@@ -113,6 +113,11 @@ impl Shard {
             self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
             return;
         };
+        if partition.view.delays_copies() {
+            let refusal = ReplicaRefusal::Error { code: ErrorCode::NotReady };
+            self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
+            return;
+        }
         // No record is newer than the leader. A follower that claims one diverges before it.
         let last = position.last_fetched_epoch.map(|epoch| epoch.min(position.leader_epoch));
         let epoch_end = last.and_then(|epoch| partition.epoch_end(epoch));
@@ -167,10 +172,14 @@ impl Partition {
         if is_to_lead && self.replica.leader_epoch().is_none() {
             self.reach_floor(context);
         }
+        if self.is_in_isr && assignment.leader.is_some() && !is_to_lead {
+            self.view.unconfirmed.confirm();
+        }
         // The leader or the controller has compared this log with another, so it lacks nothing. If the
         // others only copy it, its report has gone to `loss_reports`.
         if self.is_in_isr
             && assignment.replicas.len() > 1
+            && !self.view.delays_copies()
             && let Err(error) = self.log.mark_complete()
         {
             drop(self.storage_failure("marking a log as complete", &error.into(), context));

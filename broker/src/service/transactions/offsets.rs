@@ -68,14 +68,18 @@ async fn commit(
     let begin = move |groups: &mut tidemark_coordinator::GroupCoordinator| {
         groups.begin_verification(producer.producer_id, producer.epoch)
     };
-    let guard = match broker.coordinators.groups.visit(partition, begin).await? {
+    let verification = broker.coordinators.groups.visit(partition, begin).await?;
+    let topic_id = broker.image().topic(GROUPS).map(|topic| topic.id);
+    let topic_id = topic_id.ok_or_else(|| {
+        Failure::new(ErrorCode::NotCoordinator, "there are no groups in this cluster yet")
+    })?;
+    let id = TopicPartition { topic_id, partition };
+    if let Some(view) = broker.partitions.get(id) {
+        view.admit_to_transaction(producer.producer_id)?;
+    }
+    let guard = match verification {
         Verification::NotNeeded => None,
         Verification::Needed { guard } => {
-            let topic_id = broker.image().topic(GROUPS).map(|topic| topic.id);
-            let topic_id = topic_id.ok_or_else(|| {
-                Failure::new(ErrorCode::NotCoordinator, "there are no groups in this cluster yet")
-            })?;
-            let id = TopicPartition { topic_id, partition };
             join(broker, &request.transactional_id, producer, id, deadline).await?;
             Some(guard)
         }

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tidemark_protocol::{TimestampMs, messages::TransactionStatus};
 
+use self::hanging::Scope;
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
@@ -68,6 +69,10 @@ Examples:
         #[arg(long, value_name = "TIME", default_value = "20m")]
         #[arg(value_parser = crate::format::quantity::parse_duration)]
         open_for: Duration,
+        /// Only this producer's transactions, of any age, and also if a partition delays their end
+        /// because its log is incomplete
+        #[arg(long, value_name = "ID", conflicts_with = "open_for")]
+        producer: Option<i64>,
         #[command(flatten)]
         consent: Consent,
     },
@@ -168,8 +173,9 @@ pub(crate) async fn run(session: &Session, args: TxnArgs) -> Result<Exit, CliErr
         Verb::List => list(session).await,
         Verb::Describe { id } => describe(session, id).await,
         Verb::Abort { id, consent } => abort(session, id, consent).await,
-        Verb::Hanging { abort, open_for, consent } => {
-            hanging::run(session, open_for, abort, consent).await
+        Verb::Hanging { abort, open_for, producer, consent } => {
+            let scope = producer.map_or(Scope::OpenFor(open_for), Scope::Producer);
+            hanging::run(session, scope, abort, consent).await
         }
     }
 }

@@ -8,7 +8,7 @@ use tidemark_coordinator::producer_state::{Guard, Marker, MarkerOrigin};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
     batch::BatchBuilder,
-    messages::{Acks, ProducerIdentity},
+    messages::{Acks, ProducerIdentity, WriteMarkersRequest},
 };
 use tidemark_storage::Disk as _;
 use tokio::sync::oneshot;
@@ -353,24 +353,93 @@ fn a_log_that_starts_over_stores_no_summary_of_its_former_transactions() {
     assert_eq!(pair.stable(1), 1);
 }
 
-#[test]
-fn a_transaction_that_may_have_lost_its_marker_is_not_continued() {
+/// Node 1 leads an incomplete log that ends in a transaction of epoch 0.
+fn with_unconfirmed_transaction() -> Pair {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1]);
     let asked = pair.unverified(part(0, 0));
     pair.verified(asked).unwrap();
     pair[1].disk.write_file(&Path::new(LOG_DIR).join("incomplete"), &[]).unwrap();
     pair[1].disk.sync_dir(Path::new(LOG_DIR)).unwrap();
+    pair.drop_effects();
     pair.lose_power(1);
+    pair[1].view.unconfirmed.set_only_source();
     pair.lead(1, 2, &[1]);
     pair.pump();
+    pair
+}
+
+#[test]
+fn a_transaction_that_may_have_lost_its_marker_is_not_continued() {
+    let mut pair = with_unconfirmed_transaction();
     assert_eq!(pair.send(part(0, 0)).try_recv().unwrap().unwrap().base_offset, 0, "a retry");
     let refused = pair.send(part(0, 1)).try_recv().unwrap().unwrap_err();
     assert_eq!(refused.code, ErrorCode::InvalidTransactionState);
 
     pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
+    pair[1].view.unconfirmed.end(7);
     assert_eq!(pair.aborted(1), [(0, 1)]);
     let asked = pair.unverified(part(1, 0));
     pair.verified(asked).unwrap();
     assert_eq!(pair.send(part(1, 1)).try_recv().unwrap().unwrap().base_offset, 3);
+}
+
+#[test]
+fn an_unconfirmed_transaction_commits_only_by_its_own_marker_or_once_the_log_is_accepted() {
+    let pair = with_unconfirmed_transaction();
+    let admitted = || {
+        let markers = [
+            (0, false, true),
+            (1, true, false),
+            (0, true, true),
+            (1, true, true),
+            (2, true, false),
+        ];
+        markers.map(|(epoch, commit, keeps_epoch)| {
+            let marker = WriteMarkersRequest {
+                producer: ProducerIdentity { producer_id: 7, epoch },
+                coordinator_epoch: COORDINATOR_EPOCH,
+                commit,
+                partitions: vec![ID],
+                timeout_ms: 1_000,
+                keeps_epoch,
+            };
+            pair[1].view.admit_marker(&marker).is_ok()
+        })
+    };
+    assert_eq!(admitted(), [true, true, false, false, false]);
+    pair[1].disk.unlink(&Path::new(LOG_DIR).join("incomplete")).unwrap();
+    pair[1].view.reader.check_incomplete_marker();
+    assert_eq!(admitted(), [true; 5]);
+}
+
+#[test]
+fn no_new_replica_copies_an_unconfirmed_transaction() {
+    let mut pair = with_unconfirmed_transaction();
+    assert!(pair[1].view.reader.is_incomplete());
+    let copied = pair.ends(2).log_end_offset;
+    pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
+    pair.wait_ms(5_000);
+    pair.pump();
+    assert_eq!(pair.ends(2).log_end_offset, copied);
+    pair[1].view.unconfirmed.end(7);
+    pair.wait_ms(5_000);
+    pair.pump();
+    assert_eq!(pair.ends(2).log_end_offset, 2);
+}
+
+#[test]
+fn the_retry_of_a_trimmed_batch_of_an_open_transaction_is_recognized_after_a_loss_of_power() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1]);
+    let asked = pair.unverified(part(0, 0));
+    pair.verified(asked).unwrap();
+    pair[1].trim(Some(1)).unwrap();
+    pair.lose_power(1);
+    pair.lead(1, 2, &[1]);
+    pair.pump();
+    assert_eq!(pair.send(part(0, 0)).try_recv().unwrap().unwrap().base_offset, 0);
+    assert_eq!(pair.send(part(0, 1)).try_recv().unwrap().unwrap().base_offset, 1);
+    pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
+    assert_eq!(pair.aborted(1), [(0, 2)]);
 }

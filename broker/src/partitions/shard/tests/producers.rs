@@ -266,6 +266,29 @@ fn trimmed_producers_survive_a_loss_of_power_before_the_next_checkpoint() {
     }
 }
 
+#[test]
+fn producers_survive_a_loss_of_power_during_retention() {
+    for operations in 0.. {
+        let mut pair = Pair::new();
+        pair.config.retention_ms = Some(1);
+        pair.lead(1, 1, &[1]);
+        pair.try_numbered(1, numbered(0, 0, 1)).unwrap();
+        pair.wall_ms += 1_000;
+        pair.wait_ms(1_000);
+        let disk = pair[1].disk.clone();
+        disk.stop_at(disk.operations() + operations);
+        pair[1].maintain();
+        if !disk.is_stopped() {
+            return assert!(pair.ends(1).log_start_offset == 1 && operations > 0);
+        }
+        pair.lose_power(1);
+        pair.lead(1, 2, &[1]);
+        pair.pump();
+        let receipt = pair.try_numbered(1, numbered(0, 0, 1)).unwrap();
+        assert_eq!(offsets(&receipt), (0, 1), "after {operations} operations");
+    }
+}
+
 /// Node 1 has trimmed a producer's batch, and is about to truncate below the end of its summary.
 fn before_a_truncation_below_the_summary() -> Pair {
     let mut pair = Pair::new();

@@ -1,5 +1,5 @@
 //! `tidemark txn hanging`: transactions that are open in partitions but unknown to every
-//! coordinator, because a coordinator's log was lost.
+//! coordinator, because a coordinator's log or a marker was lost.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,7 +7,10 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
     PartitionIndex, TimestampMs,
-    messages::{OpenTransaction, TransactionStatus},
+    messages::{
+        OpenTransaction,
+        TransactionStatus::{Aborting, Committing, Ongoing},
+    },
 };
 
 use crate::{
@@ -20,6 +23,15 @@ use crate::{
     names::Names,
     session::{self, Session},
 };
+
+/// Which of the open transactions count as hanging.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scope {
+    /// Those that are older, and that no coordinator has.
+    OpenFor(Duration),
+    /// Those of this producer, unless it is still writing them.
+    Producer(i64),
+}
 
 #[derive(Serialize)]
 struct Hanging {
@@ -73,12 +85,12 @@ fn table(transactions: &[Row]) -> Rows {
 
 pub(super) async fn run(
     session: &Session,
-    open_for: Duration,
+    scope: Scope,
     abort: bool,
     consent: Consent,
 ) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let (found, mut exit) = find(&admin, open_for).await?;
+    let (found, mut exit) = find(&admin, scope).await?;
     let names = Names::of(&admin, found.iter().map(|it| &it.partition)).await?;
     let row = |it: &OpenTransaction| Row {
         topic: names.get(it.partition),
@@ -112,7 +124,7 @@ pub(super) async fn run(
 /// Finds transactions that are open both before and after the coordinators were asked, and that no
 /// coordinator has. This leaves out those that start or end meanwhile. The exit code says whether
 /// all partitions could be checked.
-async fn find(admin: &Admin, open_for: Duration) -> Result<(Vec<OpenTransaction>, Exit), CliError> {
+async fn find(admin: &Admin, scope: Scope) -> Result<(Vec<OpenTransaction>, Exit), CliError> {
     let before = admin.open_transactions().await?;
     let known = admin.list_transactions().await?;
     if !known.unavailable.is_empty() || !known.unreachable.is_empty() {
@@ -134,16 +146,31 @@ async fn find(admin: &Admin, open_for: Duration) -> Result<(Vec<OpenTransaction>
         output::note(format_args!("incomplete: committed offsets in {of} are missing: {why}"));
         exit = Exit::Partial;
     }
-    let has_one = |status| {
-        use TransactionStatus::{Aborting, Committing, Ongoing};
-        matches!(status, Ongoing | Committing | Aborting)
+    let has_one = |status| match scope {
+        Scope::OpenFor(_) => matches!(status, Ongoing | Committing | Aborting),
+        Scope::Producer(_) => status == Ongoing,
     };
     let theirs = known.transactions.iter().filter(|it| has_one(it.status));
+    if let Scope::Producer(id) = scope
+        && theirs.clone().any(|it| it.producer.producer_id == id)
+    {
+        // Its producer must learn of the abort, or its commit would succeed without those records.
+        let message =
+            format!("producer {id} is still in a transaction, which its coordinator must abort");
+        let hint = "`tidemark txn list` shows its transactional id, for `tidemark txn abort`";
+        return Err(CliError::new(Exit::Conflict, message).with_hint(hint));
+    }
     let theirs: BTreeSet<_> = theirs.map(|it| it.producer.producer_id).collect();
-    let open_for_ms = i64::try_from(open_for.as_millis()).unwrap_or(i64::MAX);
-    let begun_before_ms = session::now_ms().saturating_sub(open_for_ms);
+    let now_ms = session::now_ms();
+    let is_in_scope = |it: &OpenTransaction| match scope {
+        Scope::OpenFor(age) => {
+            it.started_ms
+                <= now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))
+        }
+        Scope::Producer(id) => it.producer.producer_id == id,
+    };
     let hangs = |it: &OpenTransaction| {
-        it.started_ms <= begun_before_ms
+        is_in_scope(it)
             && before.transactions.binary_search(it).is_ok()
             && !theirs.contains(&it.producer.producer_id)
     };

@@ -1,0 +1,19 @@
+//! Transactions of librdkafka in a log that has lost its end.
+
+use std::env;
+
+use anyhow::{Context, Result};
+use tidemark_tests::{
+    process::program,
+    repository::root,
+    tools::{check_script, python},
+};
+
+#[test]
+fn a_lost_abort_marker_commits_nothing_that_was_aborted() -> Result<()> {
+    let mut script = python("faults/lost_marker.py", &["confluent-kafka==2.16.2"])?;
+    let installed = script.get_envs().find_map(|(_, path)| path).context("the packages' path")?;
+    let path = env::join_paths([installed.into(), root().join("tests/python/bucket")])?;
+    script.env("PYTHONPATH", path);
+    check_script(&script.arg(program("tidemarkd").parent().context("in a folder")?).output()?)
+}

@@ -1,0 +1,184 @@
+"""The only copy of a log loses an abort marker, and nothing aborted may be committed: `lost_marker.py PROGRAMS`.
+
+It needs root and `confluent-kafka`, and `tests/python/bucket` in `PYTHONPATH`."""
+
+import re
+import struct
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from local_cluster import Cluster, enter_namespaces
+from processes import PATIENCE_S, scenario_directory
+
+
+def done(cluster: Cluster, *arguments: str) -> str:
+    result = cluster.cli(*arguments)
+    assert result.returncode == 0, (arguments, result.stdout, result.stderr)
+    return result.stdout
+
+
+def report(cluster: Cluster, pattern: str) -> re.Match[str]:
+    """Waits until `cluster health` says this."""
+    deadline = time.monotonic() + PATIENCE_S
+    while True:
+        text = " ".join(cluster.cli("cluster", "health", "--wait=1s").stdout.split())
+        if found := re.search(pattern, text):
+            return found
+        assert time.monotonic() < deadline, text
+
+
+def batch_positions(segment: Path) -> list[int]:
+    data, at, found = segment.read_bytes(), 0, []
+    while at + 12 <= len(data) and (length := struct.unpack_from(">I", data, at + 8)[0]):
+        found.append(at)
+        at += 12 + length
+    return found
+
+
+def lose_last_batches(cluster: Cluster, topic: str, count: int) -> None:
+    """Restarts node 1 without its checkpoint, and without the end of the topic's longest log."""
+    node = cluster.nodes[0]
+    node.stop()
+    (node.data / "checkpoint").unlink()
+    segment = max(node.data.glob(f"topics/{topic}/*/*.log"), key=lambda it: len(batch_positions(it)))
+    data, at = segment.read_bytes(), batch_positions(segment)[-count]
+    segment.write_bytes(data[:at] + bytes(len(data) - at))
+    node.start()
+    report(cluster, "may have lost its abort marker")
+
+
+def producer(cluster: Cluster) -> Producer:
+    made = Producer({**cluster.client, "transactional.id": "bank"})
+    made.init_transactions(PATIENCE_S)
+    return made
+
+
+def begin(writer: Producer, value: str) -> None:
+    writer.begin_transaction()
+    writer.produce("orders", value, partition=0)
+    writer.flush(PATIENCE_S)
+
+
+def write_and_abort(cluster: Cluster) -> Producer:
+    writer = producer(cluster)
+    begin(writer, "first")
+    writer.commit_transaction(PATIENCE_S)
+    begin(writer, "aborted")
+    writer.abort_transaction(PATIENCE_S)
+    assert committed(cluster) == ["first"]
+    return writer
+
+
+def committed(cluster: Cluster) -> list[str]:
+    """Waits until all records are decided."""
+    return done(cluster, "consume", "orders", "--read-committed", "--exit-at-end").split()
+
+
+def commit_after_refusals(writer: Producer, value: str) -> None:
+    for _ in range(3):
+        try:
+            begin(writer, value)
+            writer.commit_transaction(PATIENCE_S)
+            return
+        except KafkaException as error:
+            assert error.args[0].txn_requires_abort(), error
+            writer.abort_transaction(PATIENCE_S)
+    raise AssertionError("the producer is still refused")
+
+
+def a_restarted_producer_ends_it(cluster: Cluster) -> None:
+    write_and_abort(cluster)
+    lose_last_batches(cluster, "orders", 1)
+    commit_after_refusals(producer(cluster), "next")
+    assert committed(cluster) == ["first", "next"]
+
+
+def the_commit_of_a_lost_transaction_waits(cluster: Cluster) -> None:
+    writer = write_and_abort(cluster)
+    begin(writer, "lost")
+    lose_last_batches(cluster, "orders", 2)
+    writer.commit_transaction(PATIENCE_S)
+    done(cluster, *report(cluster, "`tidemark (txn hanging .*?)`")[1].split(), "--yes")
+    # The sequence numbers of the old producer are ahead of the log.
+    commit_after_refusals(producer(cluster), "next")
+    assert committed(cluster) == ["first", "next"]
+
+
+def an_intact_transaction_commits_once_the_log_is_accepted(cluster: Cluster) -> None:
+    writer = write_and_abort(cluster)
+    begin(writer, "intact")
+    done(cluster, "produce", "orders", "--value=lost")
+    lose_last_batches(cluster, "orders", 1)
+    writer.commit_transaction(PATIENCE_S)
+    (cluster.nodes[0].data / "topics/orders/0/incomplete").unlink()
+    assert committed(cluster) == ["first", "intact"]
+
+
+def a_move_waits(cluster: Cluster) -> None:
+    writer = write_and_abort(cluster)
+    lose_last_batches(cluster, "orders", 1)
+    done(cluster, "partition", "move", "orders", "--to=2", "--yes", "--no-wait")
+    report(cluster, "the other replicas are new")
+    commit_after_refusals(writer, "next")
+    done(cluster, "partition", "move", "orders", "--to=2", "--yes")
+    assert committed(cluster) == ["first", "next"]
+
+
+def aborted_offsets_stay_aborted(cluster: Cluster) -> None:
+    done(cluster, "topic", "create", "input", "--partitions=2")
+    group = Consumer({**cluster.client, "group.id": "billing"})
+
+    def send(writer: Producer, partition: int, offset: int) -> None:
+        writer.begin_transaction()
+        offsets = [TopicPartition("input", partition, offset)]
+        writer.send_offsets_to_transaction(offsets, group.consumer_group_metadata(), PATIENCE_S)
+
+    def stable() -> list[int]:
+        return [it.offset for it in group.committed([TopicPartition("input", 0), TopicPartition("input", 1)], PATIENCE_S)]
+
+    writer = producer(cluster)
+    send(writer, 0, 10)
+    writer.commit_transaction(PATIENCE_S)
+    send(writer, 0, 90)
+    writer.abort_transaction(PATIENCE_S)
+    # A fetch of offsets would append a record after the abort.
+    while "aborted" not in done(cluster, "txn", "list"):
+        cluster.check_running()
+    lose_last_batches(cluster, "__groups", 1)
+    try:
+        send(writer, 1, 5)
+    except KafkaException:
+        writer = producer(cluster)
+        send(writer, 1, 5)
+    writer.commit_transaction(PATIENCE_S)
+    assert stable() == [10, 5]
+    group.close()
+
+
+SCENARIOS: dict[Callable[[Cluster], None], int] = {
+    a_restarted_producer_ends_it: 1,
+    the_commit_of_a_lost_transaction_waits: 1,
+    an_intact_transaction_commits_once_the_log_is_accepted: 1,
+    aborted_offsets_stay_aborted: 1,
+    a_move_waits: 3,
+}
+
+
+def main() -> None:
+    enter_namespaces()
+    for scenario, size in SCENARIOS.items():
+        with scenario_directory() as directory, Cluster(Path(sys.argv[1]).resolve(), directory, directory, size) as cluster:
+            for node in cluster.nodes:
+                node.start()
+            cluster.await_health()
+            done(cluster, "topic", "create", "orders", "--partitions=1", "--replication-factor=1")
+            done(cluster, "partition", "move", "orders", "--to=1", "--yes")
+            scenario(cluster)
+    print("ok")
+
+
+if __name__ == "__main__":
+    main()
