@@ -15,6 +15,7 @@ pub(crate) mod progress;
 mod purge;
 mod reconcile;
 pub(crate) mod restore;
+mod retries;
 mod space;
 mod upload;
 mod verify;

@@ -7,12 +7,15 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tidemark_bucket::{BucketError, Intact, Manifest, Moment, Sweeper, Writer, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
-use tidemark_protocol::{
-    ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, backoff::Schedule, is_internal_topic,
-};
+use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, is_internal_topic};
 use tokio::time::Instant;
 
-use super::{Context, compacted::Jobs, progress::digest};
+use super::{
+    Context,
+    compacted::Jobs,
+    progress::digest,
+    retries::{Retries, Work},
+};
 use crate::{
     bucket::millis,
     partitions::{
@@ -25,8 +28,6 @@ use crate::{
 const DAMAGED_MAX: usize = 64;
 /// History outlives `bucket_keep_deleted` by at most this many grace periods if the cut needs it.
 const CUT_GRACES: u32 = 4;
-/// The pause after the first failure in a row. It doubles, up to the commit interval.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Copier {
@@ -38,8 +39,8 @@ pub(super) struct Copier {
     pub(super) is_reconciled: bool,
     pub(super) sweeper: Sweeper,
     pub(super) jobs: Jobs,
-    /// Failed steps in a row, and when the last one before them ended.
-    failures: u32,
+    retries: Retries,
+    /// When a step last ended without a failing manifest or upload.
     succeeded_at: Instant,
     /// Whether the last step left work that is due.
     pub(super) has_more: bool,
@@ -67,6 +68,8 @@ pub(super) enum Stop {
     Other(Failure),
     /// The log has changed under the step, which is no failure.
     Outdated,
+    /// A later step continues, so nothing has succeeded or failed yet.
+    Postponed,
 }
 
 impl From<BucketError> for Stop {
@@ -90,6 +93,8 @@ pub(super) struct Step<'a> {
     pub(super) topic: &'a Topic,
     pub(super) config: BucketConfig,
     pub(super) is_housekeeping: bool,
+    /// Whether a request has failed, so that the writer may be out of date.
+    has_failed_request: bool,
     /// It starts no further upload or download after this.
     pub(super) deadline: Instant,
     /// The base offsets of damaged objects that the next manifest does without. They are reported as
@@ -103,13 +108,13 @@ impl Copier {
         let phase = u32::from(view.id.topic_id.0[0]).wrapping_add(view.id.partition) % 256;
         let now = Instant::now();
         Self {
+            retries: Retries::new(context.handle.timing.commit, digest(view.id, epoch)),
             view,
             epoch,
             writer: None,
             is_reconciled: false,
             sweeper: Sweeper::default(),
             jobs: Jobs::default(),
-            failures: 0,
             succeeded_at: now,
             awaits_check: false,
             has_more: true,
@@ -134,7 +139,7 @@ impl Copier {
 
     /// Whether the next step should follow at once.
     pub(super) fn has_backlog(&self) -> bool {
-        self.has_more && self.failures == 0 && self.leads()
+        self.has_more && self.retries.problem().is_none() && self.leads()
     }
 
     /// Whether a client may be waiting: for the manifest, or for a deletion.
@@ -149,10 +154,6 @@ impl Copier {
     pub(super) fn is_due(&self, context: Context<'_>) -> bool {
         let handle = context.handle;
         let (waited, interval) = (self.stepped_at.elapsed(), handle.timing.commit);
-        if self.failures > 0 {
-            let retry = Schedule::doubling(RETRY_PAUSE, interval.max(RETRY_PAUSE * 10));
-            return waited >= retry.pause(self.failures, digest(self.view.id, self.epoch));
-        }
         if self.awaits_check {
             return waited >= interval || handle.state().is_writable;
         }
@@ -160,11 +161,12 @@ impl Copier {
             let since = self.lead(|it| it.progress.uncopied_since()).flatten();
             since.is_some() && since <= handle.state().copy_asked
         };
-        waited >= interval
+        let is_wanted = waited >= interval
             || self.has_more
             || self.is_awaited()
             || is_asked()
-            || self.is_check_due(context)
+            || self.is_check_due(context);
+        self.retries.is_step_due(is_wanted, Instant::now())
     }
 
     /// Whether an operator waits for a sweep.
@@ -180,21 +182,17 @@ impl Copier {
         if std::mem::replace(&mut self.lost_at, lost_at) != lost_at {
             self.housekeeping_at = Instant::now();
         }
-        let problem = match Box::pin(self.try_step(context)).await {
-            Ok(()) | Err(Stop::Outdated) => None,
-            Err(Stop::Bucket(error)) => {
-                self.writer = None;
-                Some(error.to_string())
-            }
-            Err(Stop::Other(failure)) => Some(failure.message),
-        };
-        let problem = problem.filter(|_| self.leads());
-        self.stepped_at = Instant::now();
-        if problem.is_some() {
-            self.failures = self.failures.saturating_add(1);
-        } else if !self.awaits_check {
-            (self.failures, self.succeeded_at) = (0, self.stepped_at);
+        let outcome = Box::pin(self.try_step(context)).await;
+        if matches!(outcome, Err(Stop::Bucket(_))) {
+            self.writer = None;
         }
+        self.note(Work::Manifest, outcome);
+        self.stepped_at = Instant::now();
+        let is_failing = [Work::Manifest, Work::Upload].map(|work| self.retries.is_failing(work));
+        if is_failing == [false; 2] && !self.awaits_check {
+            self.succeeded_at = self.stepped_at;
+        }
+        let problem = self.retries.problem().filter(|_| self.leads()).map(str::to_owned);
         let is_stuck = self.succeeded_at.elapsed() > context.handle.timing.grace;
         if is_stuck || context.node.image().short_of_space().contains(&context.node.id) {
             // They keep the space of deleted files in use.
@@ -203,6 +201,21 @@ impl Copier {
         }
         self.lead(|it| it.problem.clone_from(&problem));
         problem.map_or(Ok(()), Err)
+    }
+
+    /// Returns whether the work has succeeded.
+    fn note(&mut self, work: Work, outcome: Result<(), Stop>) -> bool {
+        let problem = match outcome {
+            Ok(()) => {
+                self.retries.succeeded(work);
+                return true;
+            }
+            Err(Stop::Outdated | Stop::Postponed) => return false,
+            Err(Stop::Bucket(error)) => error.to_string(),
+            Err(Stop::Other(failure)) => failure.message,
+        };
+        self.retries.failed(work, problem, Instant::now());
+        false
     }
 
     async fn try_step(&mut self, context: Context<'_>) -> Result<(), Stop> {
@@ -229,11 +242,12 @@ impl Copier {
             topic,
             config,
             is_housekeeping: false,
+            has_failed_request: false,
             deadline,
             repaired: BTreeSet::new(),
         };
         let outcome = step.run().await;
-        self.writer = Some(writer);
+        self.writer = (!step.has_failed_request).then_some(writer);
         outcome
     }
 
@@ -317,6 +331,9 @@ impl Step<'_> {
             self.recover_floor().await?;
             self.view().remote.set_floor_checked(self.copier.epoch);
         }
+        if !self.config.is_copied {
+            self.copier.retries.stop_copying();
+        }
         if !self.config.is_copied && self.writer.manifest().number == 0 {
             self.confirm_start();
             return Ok(());
@@ -334,11 +351,13 @@ impl Step<'_> {
         }
         handle.observe(self.view(), &node.clock);
         if !self.writer.has_taken_over() {
-            return self.take_over().await;
+            self.take_over().await?;
+            return Err(Stop::Postponed);
         }
         let mut next = Manifest::clone(self.writer.manifest());
         if !self.config.is_copied {
-            self.is_housekeeping = Instant::now() >= self.copier.housekeeping_at;
+            self.is_housekeeping =
+                self.is_due(Work::Sweep, Instant::now() >= self.copier.housekeeping_at);
             // The backup expires like deleted records. Copying begins again at the log start.
             next.start_over_at(0, self.now());
             next.complete_ms = 0;
@@ -349,26 +368,64 @@ impl Step<'_> {
             });
             return self.finish(next).await;
         }
+        self.bring_up_to_date(next).await
+    }
+
+    /// The step of a partition that is copied, once this leader has taken over its manifest.
+    async fn bring_up_to_date(&mut self, mut next: Manifest) -> Result<(), Stop> {
+        let handle = self.context.handle;
         self.reconcile(&mut next).await?;
         let is_due = self.is_upload_due(&next);
         // Where an upload is coming, both share its commit.
         let is_idle = self.copier.lead(|it| it.progress.uncopied_since().is_none()) == Some(true);
         let delay = if is_due || is_idle { Duration::ZERO } else { handle.timing.lag };
-        self.is_housekeeping = Instant::now() >= self.copier.housekeeping_at + delay
+        let is_sweep_wanted = Instant::now() >= self.copier.housekeeping_at + delay
             || self.copier.is_check_due(self.context);
+        self.is_housekeeping = self.is_due(Work::Sweep, is_sweep_wanted);
         // What was uploaded before a failure is committed. Deletions and offloading must go on too.
-        let mut outcome = self.upload(&mut next, is_due).await;
-        if outcome.is_ok() {
-            outcome = self.repair(&mut next).await;
+        let mut is_whole = false;
+        if self.is_due(Work::Upload, true) {
+            let is_due = is_due || self.copier.retries.is_failing(Work::Upload);
+            let outcome = self.upload(&mut next, is_due).await;
+            is_whole = self.note(Work::Upload, outcome);
+        }
+        is_whole &= self.is_due(Work::Repair, true);
+        if is_whole {
+            let outcome = self.repair(&mut next).await;
+            is_whole = self.note(Work::Repair, outcome);
         }
         self.apply_deletions(&mut next).await?;
         self.finish(next).await?;
-        if outcome.is_ok() {
+        if self.is_due(Work::Offload, true) {
+            let outcome = self.change_tiering(is_whole).await;
+            self.note(Work::Offload, outcome);
+        }
+        if is_whole && !self.has_failed_request && self.is_due(Work::ReadBack, true) {
+            let outcome = self.read_back().await;
+            self.note(Work::ReadBack, outcome);
+        }
+        Ok(())
+    }
+
+    /// `is_whole`: the uploads and repairs of this step have succeeded.
+    async fn change_tiering(&mut self, is_whole: bool) -> Result<(), Stop> {
+        if self.copier.retries.is_failing(Work::Offload) {
+            (self.copier.retained_at, self.copier.relieved_at) = (None, None);
+        }
+        if is_whole {
             self.end_tiering().await?;
         }
-        let offloaded = self.offload().await;
-        outcome.and(offloaded)?;
-        self.read_back().await
+        self.offload().await
+    }
+
+    fn is_due(&self, work: Work, is_wanted: bool) -> bool {
+        self.copier.retries.is_due(work, is_wanted, Instant::now())
+    }
+
+    /// Returns whether the work has succeeded.
+    fn note(&mut self, work: Work, outcome: Result<(), Stop>) -> bool {
+        self.has_failed_request |= matches!(outcome, Err(Stop::Bucket(_)));
+        self.copier.note(work, outcome)
     }
 
     async fn take_over(&mut self) -> Result<(), Stop> {
@@ -432,9 +489,14 @@ impl Step<'_> {
             self.writer.confirm().await?;
             self.confirm_start();
         }
+        self.copier.retries.succeeded(Work::Manifest);
         if self.is_housekeeping {
-            let began = node.clock.now();
-            self.sweep().await?;
+            let (began, outcome) = (node.clock.now(), self.sweep().await);
+            if !self.note(Work::Sweep, outcome) {
+                // The rest of the step must not wait for a sweep that succeeds.
+                self.copier.has_more = true;
+                return Err(Stop::Postponed);
+            }
             self.copier.lead(|it| it.swept_at = Some(began));
             self.copier.housekeeping_at = Instant::now() + handle.timing.grace;
         }

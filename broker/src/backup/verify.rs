@@ -191,10 +191,11 @@ impl Step<'_> {
         let interval = self.context.node.config.scrub_interval;
         let interval_ms = millis(interval.max(handle.timing.grace));
         let is_due = self.verified_ms().is_some_and(|ms| now_ms - ms >= interval_ms);
-        if !is_due || interval.is_zero() || self.copier.has_more {
+        if !is_due || interval.is_zero() {
             return Ok(());
         }
-        let Ok(_turn) = handle.verifying.try_lock() else { return Ok(()) };
+        let turn = handle.verifying.try_lock().ok().filter(|_| !self.copier.has_more);
+        let Some(_turn) = turn else { return Err(Stop::Postponed) };
         let (began_ms, mut from) = *self.copier.verifying.get_or_insert((now_ms, 0));
         let until = Instant::now() + handle.timing.commit / 2;
         let mut next = Manifest::clone(self.writer.manifest());
