@@ -1,6 +1,10 @@
 //! On the active controller's node: copies the metadata to the catalog, and then advances the cut.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter};
 use tidemark_controller::{DefaultSource, Image, Topic};
@@ -164,6 +168,14 @@ impl Keeper {
         let (before, now_ms) = (self.writer.catalog(), self.writer.now_ms().unwrap_or(0));
         let mut next =
             long_scan(image.topic_count(), || catalog_of(context, image, before, now_ms));
+        let live = before.topics.iter().filter(|it| it.deleted_ms.is_none());
+        let live: BTreeSet<_> = live.map(|it| it.id).collect();
+        let cut_ms = self.cutter.effective_ms().max(context.handle.state().cut_ms);
+        for topic in
+            next.topics.iter_mut().filter(|it| it.deleted_ms.is_some() && live.contains(&it.id))
+        {
+            topic.set_deletion(cut_ms, context.node.clock.wall_ms());
+        }
         let is_purged = |id| expired.borrow().as_ref().and_then(|it| it.get(&id).copied());
         next.topics.retain(|topic| !topic.is_expired || is_purged(topic.id) != Some(true));
         if (next != *before || is_stale) && image.metadata_index() >= before.metadata_index {

@@ -73,6 +73,11 @@ impl Cutter {
         self.is_outdated
     }
 
+    /// The cut, or a later time if nothing has changed since.
+    pub(super) fn effective_ms(&self) -> TimestampMs {
+        self.effective_ms
+    }
+
     /// Makes the next round write a cut, even if nothing has changed.
     pub(super) fn renew(&mut self) {
         self.written_at = None;

@@ -6,6 +6,7 @@
 //! be repeated, but none is skipped.
 
 mod access;
+mod coverage;
 mod groups;
 mod internal;
 mod leader_racks;
@@ -98,10 +99,7 @@ async fn restore_step(
     let (wait, shutdown) = (timeout(request.timeout_ms), broker.tasks.shutdown());
     let outcome = shutdown.or_stop(tokio::time::timeout(wait, Box::pin(restoring))).await;
     outcome.and_then(Result::ok).unwrap_or_else(|| {
-        Err(Failure::new(
-            ErrorCode::Timeout,
-            "the restore has not finished; run it again to resume",
-        ))
+        Err(Failure::new(ErrorCode::Timeout, "a step of the restore has not finished in time"))
     })
 }
 

@@ -85,6 +85,10 @@ pub struct CatalogTopic {
     pub inherited: BTreeSet<String>,
     /// By the store's clock.
     pub deleted_ms: Option<TimestampMs>,
+    /// `None` if it is not deleted, or an earlier release has written a catalog since.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub deletion: Option<Deletion>,
     /// Whether it has been deleted for so long that its objects are being deleted.
     pub is_expired: bool,
     /// When it was first seen with these partitions and settings, by a broker's clock; 0 if unknown.
@@ -93,6 +97,17 @@ pub struct CatalogTopic {
     /// What it had before, oldest first.
     #[serde(default, skip_serializing_if = "is_default")]
     earlier: Vec<Version>,
+}
+
+/// How far the backup of a topic was when it was deleted, by a broker's clock. Later cuts do not cover it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Deletion {
+    /// The last cut that covered the topic, or 0.
+    pub copied_ms: TimestampMs,
+    /// The topic was deleted at this time or earlier.
+    pub seen_ms: TimestampMs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,10 +132,17 @@ impl CatalogTopic {
             settings,
             inherited: BTreeSet::new(),
             deleted_ms: None,
+            deletion: None,
             is_expired: false,
             since_ms: 0,
             earlier: Vec::new(),
         }
+    }
+
+    /// Records its [`Deletion`].
+    #[doc(hidden)]
+    pub fn set_deletion(&mut self, copied_ms: TimestampMs, seen_ms: TimestampMs) {
+        self.deletion = Some(Deletion { copied_ms, seen_ms });
     }
 
     /// Continues the history of `before`, without the versions that ended before `expiry_ms`.

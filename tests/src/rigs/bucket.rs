@@ -51,6 +51,24 @@ impl Store {
         cluster::with(self.nodes(nodes), test)
     }
 
+    /// Makes all requests for the cluster's partitions fail, until the result is called. Its
+    /// only node must then be paused or stopped.
+    pub fn refuse_partitions(
+        &self,
+        cluster: &mut Cluster,
+    ) -> Result<impl FnOnce() -> Result<()> + use<>> {
+        let topics = self.dir.path().join(cluster_id(&cluster.cli())?).join("topics");
+        let away = tempfile::tempdir()?;
+        cluster.pause(1)?;
+        fs::rename(&topics, away.path().join("topics"))?;
+        fs::write(&topics, "")?;
+        cluster.resume(1)?;
+        Ok(move || {
+            fs::remove_file(&topics)?;
+            Ok(fs::rename(away.path().join("topics"), &topics)?)
+        })
+    }
+
     /// The directories of a topic's partitions, in the order of their names.
     pub fn partitions(&self, cli: &Cli, topic: &str) -> Result<Vec<PathBuf>> {
         let backup = self.dir.path().join(cluster_id(cli)?);

@@ -7,7 +7,7 @@ use tidemark_tests::{
     cli::Cli,
     process::{Broker, BrokerConfig},
     repository,
-    rigs::bucket::{Store, done},
+    rigs::bucket::{PARTIAL, Store, done, run},
 };
 
 /// Unpacks an archive of `tests/data`, and starts an empty broker on its bucket.
@@ -76,6 +76,9 @@ fn a_bucket_with_marks_and_a_cut_is_verified_and_restored() -> Result<()> {
         assert!(!report["warnings"].to_string().contains("approximate"), "{report}");
         assert_eq!(read(&cli, &format!("earlier-{topic}")), records);
     }
+    let later =
+        format!("topic restore orders --from {source} --at {} --as later", EARLIER_MS + 7_200_000);
+    assert!(run(&cli, &later).exits(PARTIAL).text().contains("before that time"));
     assert!(!done(&cli, "topic describe earlier-orders").text().contains("segment_bytes"));
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::json;
 use tidemark_client::OffsetSpec;
 use tidemark_tests::{
-    cli::Cli,
+    cli::{Cli, CommandResult},
     cluster::{self, Cluster},
     rigs::bucket::{PARTIAL, Store, assert_holds, cluster_id, done, moment, produce, run, sync},
     wait::eventually,
@@ -123,4 +123,46 @@ fn with_false_timestamps(cluster: &Cluster) -> Result<()> {
     })?;
     assert_eq!((newest.offset, newest.timestamp_ms), (2, now_ms - 60_000));
     Ok(())
+}
+
+#[test]
+fn a_restore_reports_a_backup_that_was_behind_at_that_time_or_at_the_deletion() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        for topic in ["orders", "kept"] {
+            done(&cli, &format!("topic create {topic}"));
+            produce(&cli, topic, 0..10);
+        }
+        let early_ms = moment(&cli)?;
+        let end_outage = store.refuse_partitions(cluster)?;
+        produce(&cli, "orders", 10..100);
+        let age = || cluster.broker(1)?.metric("tidemark_bucket_cut_lag_seconds");
+        eventually("an old cut", || Ok(age()? > Some(11.0)))?;
+        let late_ms = UNIX_EPOCH.elapsed()?.as_millis();
+        done(&cli, "topic delete orders --yes");
+        cluster.pause(1)?;
+        end_outage()?;
+        cluster.resume(1)?;
+        sync(&cli);
+
+        lacks(&run(&cli, "topic restore orders --as all"), "before its deletion");
+        let restore = |topic, at_ms| {
+            run(&cli, &format!("topic restore {topic} --at {at_ms} --as {topic}-{at_ms}"))
+        };
+        lacks(&restore("orders", late_ms), "before that time");
+        restore("orders", early_ms).exits(0);
+        restore("kept", late_ms).exits(0);
+
+        // The history of a restored topic begins with its restore.
+        sync(&cli);
+        lacks(&restore("all", early_ms), "it was restored later");
+        restore("all", moment(&cli)?).exits(0);
+        Ok(())
+    })
+}
+
+#[track_caller]
+fn lacks(restore: &CommandResult, words: &str) {
+    assert!(restore.exits(PARTIAL).text().contains(words), "{}", restore.describe());
 }

@@ -19,6 +19,10 @@ pub(super) struct Outline {
     pub(super) untrimmed: u64,
     /// See [`Plan::complete_ms`].
     pub(super) complete_ms: Option<TimestampMs>,
+    /// If the backup has no later records: the time until which its manifest is complete, or 0.
+    pub(super) exhausted_ms: Option<TimestampMs>,
+    /// Whether the source is itself the result of a restore.
+    pub(super) was_restored: bool,
 }
 
 /// Examines the backup of a partition. With `to`, also writes the first manifest of the new topic's
@@ -47,6 +51,8 @@ pub(super) async fn outline(
         max_timestamp: plan.state.max_timestamp().min(request.at_ms.unwrap_or(TimestampMs::MAX)),
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
         complete_ms: plan.complete_ms,
+        exhausted_ms: plan.complete_ms.is_none().then_some(plan.state.complete_ms),
+        was_restored: plan.state.restored.is_some(),
     };
     if let Some(topic_id) = to {
         let to = layout::partition(&broker.cluster_id, TopicPartition { topic_id, partition });

@@ -67,6 +67,12 @@ impl Report {
         Ok(())
     }
 
+    /// Notes that something may be missing. A client that would not report that still gets its restore.
+    pub(super) fn doubt(&self, text: String) {
+        let (shortfalls, warnings) = &mut *self.lists();
+        if self.accepts_shortfalls { shortfalls } else { warnings }.add(text);
+    }
+
     pub(super) fn warn(&self, text: impl Into<String>) {
         self.lists().1.add(text.into());
     }

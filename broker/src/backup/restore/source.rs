@@ -64,10 +64,14 @@ pub(super) async fn find(
 /// deletion. The restore would then take them for deletions by the groups, and restore no offsets.
 fn add_recent_deletions(node: &Node, catalog: &mut Catalog) {
     let (image, now_ms) = (node.image(), node.clock.wall_ms());
+    let cut_ms = node.bucket.as_ref().map_or(0, |handle| handle.state().cut_ms);
     // A newer catalog has all deletions that this node knows, and may have topics that it does not know.
     if catalog.metadata_index < image.metadata_index() {
         for topic in catalog.topics.iter_mut().filter(|it| image.topic_by_id(it.id).is_none()) {
-            topic.deleted_ms.get_or_insert(now_ms);
+            if topic.deleted_ms.is_none() {
+                topic.deleted_ms = Some(now_ms);
+                topic.set_deletion(cut_ms, now_ms);
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, leader_racks,
+    PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, coverage, leader_racks,
     partition::{self, Outline},
     topic_defaults,
 };
@@ -156,6 +156,8 @@ async fn one(
              since that was set",
             quote(&source.name)
         ));
+    } else {
+        coverage::check(restore, source, &outlines);
     }
     // Records from before copying was turned off need the bucket.
     given.extend(not_copied.filter(|_| shown.records == 0));

@@ -120,6 +120,8 @@ struct Restore {
     downloads: Vec<(String, PartitionIndex)>,
     group_partitions: u32,
     can_survey: bool,
+    /// Whether a step may have changed the cluster.
+    has_begun: bool,
     /// The hint if a topic exists already.
     name_taken_hint: &'static str,
 }
@@ -139,17 +141,20 @@ impl Restore {
             downloads: Vec::new(),
             group_partitions: 0,
             can_survey: false,
+            has_begun: false,
             name_taken_hint,
         })
     }
 
     async fn step(&mut self, step: RestoreStep) -> Result<RestoreResponse, CliError> {
+        use RestoreStep::{Plan, PlanTopic, Survey};
+        self.has_begun |= !matches!(step, Plan { .. } | PlanTopic { .. } | Survey { .. });
         let (source, at_ms) = (self.source.as_deref(), self.report.at_ms);
         let response = self.admin.restore_with_cut(source, at_ms, self.cut_ms, step).await;
         let response = response.map_err(|error| {
             // The report is not printed after an error.
             self.report.note_findings();
-            explain(error, self.name_taken_hint)
+            explain(error, self.name_taken_hint, self.has_begun)
         })?;
         self.source = Some(response.cluster_id.clone());
         self.group_partitions = response.group_partitions;
@@ -224,11 +229,14 @@ fn pages(planned: &[BackupTopic]) -> Vec<Vec<(TopicId, String)>> {
 }
 
 /// The usual hints are about a broker's disk and topics, not about a bucket.
-fn explain(error: AdminError, name_taken_hint: &str) -> CliError {
+fn explain(error: AdminError, name_taken_hint: &str, has_begun: bool) -> CliError {
     let hint = match error.code() {
         Some(ErrorCode::TopicExists) => Some(name_taken_hint),
-        Some(ErrorCode::NotReady | ErrorCode::Timeout) | None => {
+        Some(ErrorCode::NotReady | ErrorCode::Timeout) | None if has_begun => {
             Some("run the command again to resume")
+        }
+        Some(ErrorCode::NotReady | ErrorCode::Timeout) | None => {
+            Some("nothing was restored; run the command again")
         }
         Some(ErrorCode::CorruptData) => Some("`tidemark bucket verify URL` lists the damage"),
         Some(ErrorCode::UnsupportedApi) => Some("upgrade the brokers"),

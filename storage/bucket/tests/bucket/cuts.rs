@@ -125,3 +125,10 @@ fn a_partition_that_was_copied_at_the_cut_must_have_a_manifest() {
     cut.topics.insert(ID.topic_id.to_string(), numbers);
     assert_eq!(expected(&cut), [7, 3]);
 }
+
+#[test]
+fn the_times_of_a_deletion_keep_their_format() {
+    let fixture = include_bytes!("../../../../tests/data/catalog-deletion.json");
+    let deletion = Catalog::decode("catalog", fixture).unwrap().topics[0].deletion.unwrap();
+    assert_eq!((deletion.copied_ms, deletion.seen_ms), (1_000, 31_000));
+}

@@ -11,37 +11,43 @@ use crate::format::progress;
 const WAIT_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Waits until the bucket has every offset that was committed before this call, or else adds a warning.
+/// Waits until the bucket has every offset that was committed before this call, or else adds a shortfall.
 pub(super) async fn await_offsets(admin: &Admin, report: &mut Restored) {
-    let consequence = "offsets and queue progress from after its recovery point may be missing";
-    await_backup(admin, report, "the newest group offsets", consequence).await;
+    if let Err(why) = await_backup(admin, "the newest group offsets").await {
+        report
+            .shortfalls
+            .push(format!("group offsets and queue progress may be older ones: {why}"));
+    }
 }
 
 /// Waits until the bucket has the schema ids that the restore has reserved, or else adds a warning. A
 /// later restore of this cluster must know them, to reserve other ones.
 pub(super) async fn await_schema_ids(admin: &Admin, report: &mut Restored) {
-    let consequence = "it may lack the reserved schema ids, and no schema should be registered yet";
-    await_backup(admin, report, "the reserved schema ids", consequence).await;
+    if let Err(why) = await_backup(admin, "the reserved schema ids").await {
+        let consequence = "register no schema yet, because the backup may lack the reserved ids";
+        report.warnings.push(format!("{consequence}: {why}"));
+    }
 }
 
-async fn await_backup(admin: &Admin, report: &mut Restored, what: &str, consequence: &str) {
-    let (began, waiting) = (Instant::now(), progress::Status::new());
+async fn await_backup(admin: &Admin, what: &str) -> Result<(), String> {
+    let (began, waiting, mut last_error) = (Instant::now(), progress::Status::new(), None);
     waiting.show(format!("copying {what} to the bucket"));
     let copying = async {
         loop {
             let waited = began.elapsed();
-            // An error can pass, such as that of a broker that has just stopped.
-            let backup = admin.describe_backup(true).await;
-            if backup.is_ok_and(|it| it.unprotected == 0 && it.lag <= waited) {
-                return;
+            match admin.describe_backup(true).await {
+                Ok(backup) if backup.unprotected == 0 && backup.lag <= waited => return,
+                Ok(backup) => last_error = backup.problems.into_iter().next(),
+                // An error can pass, such as that of a broker that has just stopped.
+                Err(error) => last_error = Some(error.to_string()),
             }
             // Polls, because no event tells when the bucket has caught up.
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    if tokio::time::timeout(WAIT_MAX, copying).await.is_err() {
-        let warning =
-            format!("the backup has not caught up, so {consequence}; see `tidemark bucket status`");
-        report.warnings.push(warning);
-    }
+    let outcome = tokio::time::timeout(WAIT_MAX, copying).await;
+    outcome.map_err(|_elapsed| {
+        let cause = last_error.map_or_else(String::new, |error| format!(" ({error})"));
+        format!("the backup has not caught up{cause}; see `tidemark bucket status`")
+    })
 }

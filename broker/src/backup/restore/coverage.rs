@@ -1,0 +1,109 @@
+//! Reports a backup that does not reach the time that a restore asks for.
+//!
+//! Invariant: a restore is called complete only if a stored time shows that the backup had the topic's
+//! records until about that time, or until the topic's deletion.
+
+use std::time::Duration;
+
+use tidemark_bucket::CatalogTopic;
+use tidemark_controller::names::quote;
+use tidemark_protocol::TimestampMs;
+
+use super::{Restore, partition::Outline};
+
+/// Beyond a quarter of `bucket_lag`, this is left for a cut that is late, as during an election.
+const SLACK_MS: i64 = 10_000;
+
+/// The times of one topic's restore, by the brokers' clocks.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
+struct Times {
+    /// The backup is known to have all records from before this.
+    copied_ms: TimestampMs,
+    wanted_ms: TimestampMs,
+    lag_ms: i64,
+    /// How long the source may have stored no newer time, because nothing had changed.
+    idle_ms: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Complete,
+    /// The source was idle, or else its backup was behind.
+    Unknown,
+    Behind,
+}
+
+impl Times {
+    fn verdict(self) -> Verdict {
+        let allowed_ms = self.lag_ms.saturating_add(self.lag_ms / 4).saturating_add(SLACK_MS);
+        match self.wanted_ms.saturating_sub(self.copied_ms).saturating_sub(allowed_ms) {
+            ..=0 => Verdict::Complete,
+            late_ms if late_ms <= self.idle_ms => Verdict::Unknown,
+            _ => Verdict::Behind,
+        }
+    }
+}
+
+pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) {
+    let (at_ms, name) = (restore.request.at_ms, quote(&topic.name));
+    if at_ms.is_some_and(|at_ms| topic.version_at(at_ms).is_none())
+        && outlines.iter().any(|it| it.was_restored)
+    {
+        restore.report.doubt(format!(
+            "topic {name} may lack records and group offsets of that time: it was restored later, and \
+             its history begins there; restore from the backup that it came from, with that \
+             cluster's id or that topic's id"
+        ));
+    }
+    let Some(times) = times(restore, topic, outlines) else { return };
+    let event = if Some(times.wanted_ms) == at_ms { "that time" } else { "its deletion" };
+    let behind = Duration::from_secs(times.wanted_ms.abs_diff(times.copied_ms) / 1_000);
+    let text = format!("topic {name} may lack the records of the last {behind:?} before {event}");
+    match times.verdict() {
+        Verdict::Complete => {}
+        Verdict::Unknown => restore.report.warn(format!(
+            "{text}: the backup has no later cut, because the cluster was idle, lost or unable to copy"
+        )),
+        Verdict::Behind => restore.report.doubt(format!("{text}: the backup had not caught up")),
+    }
+}
+
+/// `None`: no time is asked for, the backup has later records of all partitions, or an earlier release
+/// has stored no times.
+fn times(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) -> Option<Times> {
+    let Restore { broker, catalog, cut, request, .. } = restore;
+    let lag_ms = catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
+    let (copied_ms, wanted_ms, idle_ms) = match (topic.deletion, &broker.bucket) {
+        (Some(deletion), _) => {
+            (deletion.copied_ms, deletion.seen_ms.min(request.at_ms.unwrap_or(i64::MAX)), 0)
+        }
+        _ if topic.deleted_ms.is_some_and(|it| Some(it) <= request.at_ms) => return None,
+        (None, Some(handle)) if restore.is_own_backup() => {
+            (cut.at_ms?.max(handle.state().cut_ms), request.at_ms?, 0)
+        }
+        _ => (cut.at_ms?, request.at_ms?, catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
+    };
+    let of_manifests = outlines.iter().filter_map(|it| it.exhausted_ms).min()?;
+    let copied_ms = Some(copied_ms.max(of_manifests)).filter(|ms| *ms > 0)?;
+    Some(Times { copied_ms, wanted_ms, lag_ms, idle_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_behind_once_neither_its_lag_nor_an_idle_source_explains_its_age() {
+        let verdict = |age_ms: i64, idle_ms| {
+            Times { copied_ms: 1_000, wanted_ms: 1_000 + age_ms, lag_ms: 4_000, idle_ms }.verdict()
+        };
+        let ages = [-500, 15_000, 15_001, 63_000, 63_001];
+        let (complete, unknown, behind) = (Verdict::Complete, Verdict::Unknown, Verdict::Behind);
+        assert_eq!(ages.map(|it| verdict(it, 0)), [complete, complete, behind, behind, behind]);
+        assert_eq!(
+            ages.map(|it| verdict(it, 48_000)),
+            [complete, complete, unknown, unknown, behind]
+        );
+    }
+}
