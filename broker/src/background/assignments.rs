@@ -125,10 +125,9 @@ impl Assignments {
                 Some(view) => {
                     view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
                     view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
-                    if view.reader.is_incomplete()
-                        && is_only_source(&placed.partition, self.broker_id)
-                    {
-                        view.unconfirmed.set_only_source();
+                    let is_only_source = is_only_source(&placed.partition, self.broker_id);
+                    view.unconfirmed.set_only_source(is_only_source);
+                    if view.reader.is_incomplete() && is_only_source {
                         changes.report_loss.push(placed.id);
                     }
                     let assignment = roles::assignment(image, &placed.partition);

@@ -2,10 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tidemark_protocol::TopicPartition;
 use tokio::time::sleep;
 
 use crate::{
     node::Node,
+    partitions::problems::ProblemKind,
     process::{long_scan::long_scan, tasks::Shutdown},
 };
 
@@ -42,6 +44,8 @@ async fn refresh(node: &Node) {
     node.health.set_damage(summary);
     let views = problems.iter().filter_map(|problem| node.partitions.get(problem.id));
     let marked: Vec<_> = views.filter(|view| view.reader.is_incomplete()).collect();
+    let unconfirmed = problems.iter().filter(|it| it.kind == ProblemKind::UnconfirmedTransaction);
+    refresh_transactions(node, unconfirmed.map(|it| it.id).collect()).await;
     let reports = node.partitions.loss_reports.clone();
     if !marked.is_empty() || !reports.partitions().is_empty() {
         let check = move || {
@@ -53,4 +57,31 @@ async fn refresh(node: &Node) {
         // An error means that the broker is stopping.
         drop(node.cold_reads.run(check).await);
     }
+}
+
+/// Keeps a report on disk for each partition with unconfirmed transactions, and releases those whose
+/// report an operator has deleted.
+async fn refresh_transactions(node: &Node, mut unconfirmed: Vec<TopicPartition>) {
+    let reports = node.partitions.transaction_reports.clone();
+    unconfirmed.retain(|id| !reports.contains(*id));
+    let reported = reports.partitions().into_iter().filter_map(|id| node.partitions.get(id));
+    let reported: Vec<_> = reported.collect();
+    if unconfirmed.is_empty() && reported.is_empty() {
+        return;
+    }
+    let refresh = move || {
+        let released = reports.refresh();
+        for view in reported {
+            if released.contains(&view.id) {
+                view.unconfirmed.confirm();
+            } else if view.unconfirmed.is_settled() {
+                reports.remove(view.id);
+            }
+        }
+        for id in unconfirmed {
+            reports.add(id);
+        }
+    };
+    // An error means that the broker is stopping.
+    drop(node.cold_reads.run(refresh).await);
 }

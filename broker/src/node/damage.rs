@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidemark_protocol::{TopicPartition, ids::AUDIT_TOPIC};
 
 use super::Node;
-use crate::partitions::{loss_reports, problems::ProblemKind, view::PartitionView};
+use crate::partitions::{loss_reports::Loss, problems::ProblemKind, view::PartitionView};
 
 /// Most quarantined ranges that a message lists.
 const RANGES_MAX: usize = 3;
@@ -43,10 +43,9 @@ impl Node {
                 if view.reader.is_incomplete() {
                     let is_led = image.partition(view.id).is_some_and(|it| it.leader.is_some());
                     found.insert(ProblemKind::Incomplete, incompleteness(view, has_peers, is_led));
-                    let waiting = undecided(view).filter(|_| view.leader_epoch(None).is_ok());
-                    found.extend(waiting.map(|it| (ProblemKind::UnconfirmedTransaction, it)));
                 }
             }
+            found.extend(undecided(view).map(|it| (ProblemKind::UnconfirmedTransaction, it)));
             problems.extend(found.into_iter().map(|(kind, message)| Problem {
                 kind,
                 topic: Arc::clone(&view.topic),
@@ -66,7 +65,7 @@ impl Node {
             let message = format!(
                 "the partition may lack records, because its only replica was incomplete when it was \
                  moved or copied: to accept the loss, delete the file `{}` in the data directory",
-                loss_reports::file_of(id)
+                Loss::Records.file_of(id)
             );
             let (kind, topic) = (ProblemKind::Incomplete, Arc::clone(&topic.name));
             problems.push(Problem { kind, topic, id, message });
@@ -106,14 +105,11 @@ fn corruption(view: &PartitionView, has_peers: bool) -> Option<String> {
 }
 
 fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String {
-    let is_confirmable = has_peers && !view.unconfirmed.is_only_source();
-    let action = if is_confirmable && is_led {
+    let action = if has_peers && is_led {
         "the broker copies them from the leader; check the disk".to_owned()
     } else {
-        let why = if is_confirmable {
+        let why = if has_peers {
             "there is no leader, so start every replica that is down. If none is complete"
-        } else if has_peers {
-            "the other replicas are new"
         } else {
             "there is no other replica"
         };
@@ -127,17 +123,17 @@ fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String
     format!("the log may lack its newest records ({cause}); {action}")
 }
 
+/// Only on a leader: any other replica may yet be confirmed, and cannot end a transaction.
 fn undecided(view: &PartitionView) -> Option<String> {
-    let producers = view.undecided_producers();
-    let (first, others) = producers.split_first()?;
+    let producers = view.unconfirmed.producers();
+    let (first, others) = producers.split_first().filter(|_| view.leader_epoch(None).is_ok())?;
     let others = (!others.is_empty()).then(|| format!(" (and of {} more)", others.len()));
     Some(format!(
-        "the log is incomplete, and the open transaction of producer {first}{} may have lost its abort \
-         marker, so its commit and any move of the partition wait: abort it with `tidemark txn hanging \
-         --producer {first} --abort`, or let it commit by deleting the file `topics/{}/incomplete` in \
-         the data directory",
+        "the open transaction of producer {first}{} may have lost its abort marker with the end of the \
+         log, so its commit and all other replicas wait: abort it with `tidemark txn hanging \
+         --producer {first} --abort`, or let it commit by deleting the file `{}` in the data directory",
         others.unwrap_or_default(),
-        view.name()
+        Loss::Markers.file_of(view.id)
     ))
 }
 

@@ -4,6 +4,8 @@
 //! are copies of it, as after a move of a partition's only replica. Such a move must not wait, because a
 //! drain or the growth of an internal topic depends on it. So the report goes to an empty file in
 //! `damaged/` first, and only an operator ends it, by deleting that file.
+//!
+//! [Unconfirmed transactions](super::unconfirmed) have such a file too, which also ends when they do.
 
 use std::{
     collections::BTreeMap,
@@ -18,17 +20,27 @@ use tidemark_storage::{DataDir, Disk as _, DiskError};
 use super::orphans::DAMAGED_DIR;
 use crate::disk::Disk;
 
-const SUFFIX: &str = ".incomplete";
+/// What a partition may have lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Loss {
+    Records,
+    Markers,
+}
 
-/// The reports of one broker. Clones share them.
+/// The reports of one broker about one kind of loss. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LossReports(Arc<Mutex<BTreeMap<TopicPartition, Report>>>);
+pub(crate) struct LossReports {
+    /// `None` in a registry without a data directory, which stores nothing.
+    files: Option<Files>,
+    /// Whether each is stored.
+    reports: Arc<Mutex<BTreeMap<TopicPartition, bool>>>,
+}
 
 #[derive(Clone, Debug)]
-struct Report {
+struct Files {
     disk: Disk,
-    path: PathBuf,
-    is_stored: bool,
+    root: PathBuf,
+    loss: Loss,
 }
 
 /// Whether all other replicas of a partition are new, and copy the one on `broker`.
@@ -39,77 +51,98 @@ pub(crate) fn is_only_source(partition: &Partition, broker: BrokerId) -> bool {
         && partition.replicas.iter().all(|id| *id == broker || is_new(id))
 }
 
-/// The file of a report, below the data directory.
-pub(crate) fn file_of(id: TopicPartition) -> String {
-    format!("{DAMAGED_DIR}/{}-{}{SUFFIX}", id.topic_id, id.partition)
-}
+impl Loss {
+    /// The file of a report, below the data directory.
+    pub(crate) fn file_of(self, id: TopicPartition) -> String {
+        format!("{DAMAGED_DIR}/{}-{}{}", id.topic_id, id.partition, self.suffix())
+    }
 
-fn partition_of(name: &str) -> Option<TopicPartition> {
-    let (topic_id, partition) = name.strip_suffix(SUFFIX)?.rsplit_once('-')?;
-    let topic_id = TopicId(uuid::Uuid::try_parse(topic_id).ok()?.into_bytes());
-    Some(TopicPartition { topic_id, partition: partition.parse().ok()? })
+    fn partition_of(self, name: &str) -> Option<TopicPartition> {
+        let (topic_id, partition) = name.strip_suffix(self.suffix())?.rsplit_once('-')?;
+        let topic_id = TopicId(uuid::Uuid::try_parse(topic_id).ok()?.into_bytes());
+        Some(TopicPartition { topic_id, partition: partition.parse().ok()? })
+    }
+
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Records => ".incomplete",
+            Self::Markers => ".transactions",
+        }
+    }
 }
 
 impl LossReports {
     /// Finds the reports of earlier processes.
-    pub(crate) fn load(data_dir: &DataDir<Disk>) -> Result<Self, DiskError> {
-        let entries = match data_dir.disk().list(&data_dir.root().join(DAMAGED_DIR)) {
+    pub(crate) fn load(data_dir: &DataDir<Disk>, loss: Loss) -> Result<Self, DiskError> {
+        let files = Files { disk: data_dir.disk().clone(), root: data_dir.root().to_owned(), loss };
+        let entries = match files.disk.list(&files.root.join(DAMAGED_DIR)) {
             Err(error) if error.is_not_found() => Vec::new(),
             listed => listed?,
         };
-        let ids = entries.iter().filter_map(|entry| partition_of(&entry.name));
-        let stored = |id| (id, Report { is_stored: true, ..Report::new(data_dir, id) });
-        Ok(Self(Arc::new(Mutex::new(ids.map(stored).collect()))))
+        let stored = entries.iter().filter_map(|it| Some((loss.partition_of(&it.name)?, true)));
+        Ok(Self { reports: Arc::new(Mutex::new(stored.collect())), files: Some(files) })
     }
 
     pub(crate) fn partitions(&self) -> Vec<TopicPartition> {
         self.lock().keys().copied().collect()
     }
 
+    pub(crate) fn contains(&self, id: TopicPartition) -> bool {
+        self.lock().contains_key(&id)
+    }
+
     /// Blocks on the disk. If that refuses the file, [`Self::refresh`] tries again.
-    pub(crate) fn add(&self, data_dir: &DataDir<Disk>, id: TopicPartition) {
-        let mut report = Report::new(data_dir, id);
-        match report.store() {
-            Ok(()) => report.is_stored = true,
-            Err(error) => {
-                tracing::error!(%error, "cannot store the report of an incomplete log yet");
-            }
+    pub(crate) fn add(&self, id: TopicPartition) {
+        let stored = self.files.as_ref().map_or(Ok(()), |files| files.store(id));
+        if let Err(error) = &stored {
+            tracing::error!(%error, "cannot store the report of an incomplete log yet");
         }
-        self.lock().insert(id, report);
+        self.lock().insert(id, stored.is_ok());
     }
 
-    /// Ends the reports whose files an operator has deleted. Blocks on the disk.
-    pub(crate) fn refresh(&self) {
-        let reports = self.lock().clone();
-        for (id, report) in reports {
-            if !report.is_stored {
-                let is_stored = report.store().is_ok();
-                self.lock().insert(id, Report { is_stored, ..report });
-            } else if report.disk.exists(&report.path).is_ok_and(|exists| !exists) {
+    /// Ends a report, unless the disk refuses that. Blocks on the disk.
+    pub(crate) fn remove(&self, id: TopicPartition) {
+        let Some(files) = &self.files else { return };
+        if files.disk.unlink(&files.path(id)).err().is_none_or(|error| error.is_not_found()) {
+            self.lock().remove(&id);
+        }
+    }
+
+    /// Ends the reports whose files an operator has deleted, and returns them. Blocks on the disk.
+    pub(crate) fn refresh(&self) -> Vec<TopicPartition> {
+        let (reports, mut ended) = (self.lock().clone(), Vec::new());
+        let Some(files) = &self.files else { return ended };
+        for (id, is_stored) in reports {
+            if !is_stored {
+                let is_stored = files.store(id).is_ok();
+                self.lock().insert(id, is_stored);
+            } else if files.disk.exists(&files.path(id)).is_ok_and(|exists| !exists) {
                 self.lock().remove(&id);
+                ended.push(id);
             }
         }
+        ended
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Report>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, bool>> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Report {
-    fn new(data_dir: &DataDir<Disk>, id: TopicPartition) -> Self {
-        let path = data_dir.root().join(file_of(id));
-        Self { disk: data_dir.disk().clone(), path, is_stored: false }
+impl Files {
+    fn path(&self, id: TopicPartition) -> PathBuf {
+        self.root.join(self.loss.file_of(id))
     }
 
-    fn store(&self) -> Result<(), DiskError> {
+    fn store(&self, id: TopicPartition) -> Result<(), DiskError> {
         let unless_exists = |created| match created {
             Err(DiskError::Exists { .. }) => Ok(()),
             other => other,
         };
-        let dirs: Vec<&Path> = self.path.ancestors().skip(1).take(2).collect();
+        let path = self.path(id);
+        let dirs: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
         unless_exists(self.disk.create_dir(dirs[0]))?;
-        unless_exists(self.disk.create(&self.path, 0, 0).map(drop))?;
+        unless_exists(self.disk.create(&path, 0, 0).map(drop))?;
         dirs.into_iter().try_for_each(|dir| self.disk.sync_dir(dir))
     }
 }

@@ -11,7 +11,10 @@ use tidemark_storage::{Checkpoint, DataDir, DiskError};
 
 use crate::{
     disk::Disk,
-    partitions::{loss_reports::LossReports, view::PartitionView},
+    partitions::{
+        loss_reports::{Loss, LossReports},
+        view::PartitionView,
+    },
 };
 
 /// All partitions of this broker. A lookup takes a read lock for a few nanoseconds.
@@ -22,6 +25,7 @@ pub(crate) struct PartitionRegistry {
     /// its checkpoint.
     not_open: Mutex<BTreeMap<TopicPartition, NotOpen>>,
     pub(crate) loss_reports: LossReports,
+    pub(crate) transaction_reports: LossReports,
 }
 
 /// A log of the last process that the metadata does not name yet, or a log that could not be
@@ -42,8 +46,12 @@ impl PartitionRegistry {
     ) -> Result<Self, DiskError> {
         let log = |known| NotOpen { known: Some(known), failure: None };
         let not_open = known.into_iter().map(|(id, known)| (id, log(known))).collect();
-        let loss_reports = LossReports::load(data_dir)?;
-        Ok(Self { views: RwLock::default(), not_open: Mutex::new(not_open), loss_reports })
+        Ok(Self {
+            views: RwLock::default(),
+            not_open: Mutex::new(not_open),
+            loss_reports: LossReports::load(data_dir, Loss::Records)?,
+            transaction_reports: LossReports::load(data_dir, Loss::Markers)?,
+        })
     }
 
     pub(crate) fn get(&self, id: TopicPartition) -> Option<Arc<PartitionView>> {

@@ -3,13 +3,14 @@
 //! The producer's next transaction would pass for a part of such a transaction, and its commit would
 //! expose records or group offsets that were aborted. Invariants:
 //! - An unconfirmed transaction gets no new batch and no new offsets, which makes its producer abort.
-//! - It commits only if the marker's epoch identifies it, or an operator has accepted the log.
-//! - While it waits for that, the log keeps its `incomplete` file and no other replica copies it. So
-//!   neither a restart nor a move can forget it.
+//! - It commits only if the marker's epoch identifies it, or an operator has released it. Accepting
+//!   the log's loss does not, because that can be a condition for ending the transaction.
+//! - It has a [report](super::loss_reports) on disk, and no other replica catches up until its marker
+//!   is admitted. So no restart, move or failover forgets it.
 //! - Nothing decides its outcome on a guess, because an abort would hide records that may be intact.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -32,11 +33,18 @@ struct State {
     /// Whether all other replicas are new, so that none can confirm the log.
     is_only_source: bool,
     open: BTreeMap<ProducerId, ProducerEpoch>,
+    /// Those whose marker was admitted. Writing it may need the other replicas to be in sync.
+    ending: BTreeSet<ProducerId>,
 }
 
 impl Unconfirmed {
     pub(super) fn new(is_incomplete: bool) -> Self {
         Self(Mutex::new(State { is_unexamined: is_incomplete, ..State::default() }))
+    }
+
+    /// An earlier process has left a report. Must precede [`Self::examine`].
+    pub(crate) fn resume(&self) {
+        self.lock().is_unexamined = true;
     }
 
     /// Takes the open transactions from the first state that is built from the log. Later calls do nothing.
@@ -51,18 +59,39 @@ impl Unconfirmed {
         self.lock().is_unexamined
     }
 
-    /// Must precede the assignment that adds the other replicas.
-    pub(crate) fn set_only_source(&self) {
-        self.lock().is_only_source = true;
+    /// Must precede the assignment from the same metadata.
+    pub(crate) fn set_only_source(&self, is_only_source: bool) {
+        self.lock().is_only_source = is_only_source;
     }
 
-    pub(crate) fn is_only_source(&self) -> bool {
+    pub(super) fn is_only_source(&self) -> bool {
         self.lock().is_only_source
     }
 
-    /// The replica is in sync with a leader, so it has all markers.
-    pub(super) fn confirm(&self) {
-        *self.lock() = State::default();
+    /// Another replica has confirmed the log, or an operator has released its transactions.
+    pub(crate) fn confirm(&self) {
+        let mut state = self.lock();
+        *state = State { is_only_source: state.is_only_source, ..State::default() };
+    }
+
+    /// Those that wait for a decision come first.
+    pub(crate) fn producers(&self) -> Vec<ProducerId> {
+        let state = self.lock();
+        let mut producers: Vec<_> = state.open.keys().copied().collect();
+        producers.sort_by_key(|id| state.ending.contains(id));
+        producers
+    }
+
+    /// Whether the log is known to have no unconfirmed transaction.
+    pub(crate) fn is_settled(&self) -> bool {
+        let state = self.lock();
+        !state.is_unexamined && state.open.is_empty()
+    }
+
+    /// Whether other replicas must not copy the log yet.
+    pub(super) fn delays_copies(&self) -> bool {
+        let state = self.lock();
+        state.is_unexamined || state.open.keys().any(|id| !state.ending.contains(id))
     }
 
     /// A marker of the producer is committed.
@@ -104,7 +133,8 @@ impl PartitionView {
         let Some(open_epoch) = self.unconfirmed.epoch_of(producer_id) else { return Ok(()) };
         // KIP-890: an epoch has one transaction, which ends in the next epoch.
         let is_its_own = !marker.keeps_epoch && open_epoch.checked_add(1) == Some(epoch);
-        if !marker.commit || is_its_own || !self.reader.is_incomplete() {
+        if !marker.commit || is_its_own {
+            self.unconfirmed.lock().ending.insert(producer_id);
             return Ok(());
         }
         let message = format!(
@@ -113,19 +143,5 @@ impl PartitionView {
             self.name()
         );
         Err(Failure::new(ErrorCode::NotReady, message))
-    }
-
-    /// The producers whose transactions keep the log from being accepted without an operator.
-    pub(crate) fn undecided_producers(&self) -> Vec<ProducerId> {
-        let ids = self.unconfirmed.lock().open.keys().copied().collect();
-        if self.reader.is_incomplete() { ids } else { Vec::new() }
-    }
-
-    /// Whether new replicas must not copy the log yet.
-    pub(crate) fn delays_copies(&self) -> bool {
-        self.reader.is_incomplete() && {
-            let state = self.unconfirmed.lock();
-            state.is_only_source && (state.is_unexamined || !state.open.is_empty())
-        }
     }
 }

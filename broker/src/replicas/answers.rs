@@ -137,7 +137,7 @@ impl ReplicaAnswer {
     }
 }
 
-/// A follower that starts over after offloaded records also gets their producers.
+/// A follower that starts over after deleted or offloaded records also gets their producers.
 async fn with_payload(
     why: ReplicaRefusal,
     view: Option<&Arc<PartitionView>>,
@@ -146,9 +146,6 @@ async fn with_payload(
     else {
         return (why, Bytes::new());
     };
-    if view.remote_end().is_none() {
-        return (why, Bytes::new());
-    }
     let partition = view.id;
     match view.shard.ask(|reply| Command::ProducersBelow { partition, start, reply }).await {
         Ok(Some(producers)) => (why, producers),

@@ -30,6 +30,13 @@ def report(cluster: Cluster, pattern: str) -> re.Match[str]:
         assert time.monotonic() < deadline, text
 
 
+def stored_report(cluster: Cluster) -> Path:
+    path = cluster.nodes[0].data / report(cluster, "let it commit by deleting the file `(.*?)`")[1]
+    while not path.exists():
+        report(cluster, "may have lost its abort marker")
+    return path
+
+
 def batch_positions(segment: Path) -> list[int]:
     data, at, found = segment.read_bytes(), 0, []
     while at + 12 <= len(data) and (length := struct.unpack_from(">I", data, at + 8)[0]):
@@ -101,19 +108,26 @@ def the_commit_of_a_lost_transaction_waits(cluster: Cluster) -> None:
     begin(writer, "lost")
     lose_last_batches(cluster, "orders", 2)
     writer.commit_transaction(PATIENCE_S)
+    # Neither accepting the loss nor a restart lets the commit pass.
+    stored_report(cluster)
+    node = cluster.nodes[0]
+    node.stop()
+    for marker in list(node.data.rglob("*incomplete")):
+        marker.unlink()
+    node.start()
     done(cluster, *report(cluster, "`tidemark (txn hanging .*?)`")[1].split(), "--yes")
     # The sequence numbers of the old producer are ahead of the log.
     commit_after_refusals(producer(cluster), "next")
     assert committed(cluster) == ["first", "next"]
 
 
-def an_intact_transaction_commits_once_the_log_is_accepted(cluster: Cluster) -> None:
+def an_intact_transaction_commits_once_it_is_released(cluster: Cluster) -> None:
     writer = write_and_abort(cluster)
     begin(writer, "intact")
     done(cluster, "produce", "orders", "--value=lost")
     lose_last_batches(cluster, "orders", 1)
     writer.commit_transaction(PATIENCE_S)
-    (cluster.nodes[0].data / "topics/orders/0/incomplete").unlink()
+    stored_report(cluster).unlink()
     assert committed(cluster) == ["first", "intact"]
 
 
@@ -121,7 +135,11 @@ def a_move_waits(cluster: Cluster) -> None:
     writer = write_and_abort(cluster)
     lose_last_batches(cluster, "orders", 1)
     done(cluster, "partition", "move", "orders", "--to=2", "--yes", "--no-wait")
-    report(cluster, "the other replicas are new")
+    report(cluster, "was incomplete when it was moved")
+    stored_report(cluster)
+    cluster.nodes[0].stop()
+    cluster.nodes[0].start()
+    report(cluster, "broker 1: orders/0: the open transaction")
     commit_after_refusals(writer, "next")
     done(cluster, "partition", "move", "orders", "--to=2", "--yes")
     assert committed(cluster) == ["first", "next"]
@@ -161,7 +179,7 @@ def aborted_offsets_stay_aborted(cluster: Cluster) -> None:
 SCENARIOS: dict[Callable[[Cluster], None], int] = {
     a_restarted_producer_ends_it: 1,
     the_commit_of_a_lost_transaction_waits: 1,
-    an_intact_transaction_commits_once_the_log_is_accepted: 1,
+    an_intact_transaction_commits_once_it_is_released: 1,
     aborted_offsets_stay_aborted: 1,
     a_move_waits: 3,
 }

@@ -133,8 +133,8 @@ impl Logs<'_> {
 
     /// Must precede the assignment that marks the log as complete.
     async fn report_loss(self, id: TopicPartition) {
-        let (reports, data_dir) = (self.partitions.loss_reports.clone(), Arc::clone(self.data_dir));
-        self.blocking.run("report an incomplete log", move || reports.add(&data_dir, id)).await;
+        let reports = self.partitions.loss_reports.clone();
+        self.blocking.run("report an incomplete log", move || reports.add(id)).await;
     }
 
     /// Hands a log to its shard; the receiver completes when the shard serves it.
@@ -156,12 +156,13 @@ impl Logs<'_> {
         let metrics = self.metrics.topic(&topic.name);
         let view =
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
-        if assignment.is_some()
-            && log.reader().is_incomplete()
-            && is_only_source(&partition, self.broker_id)
-        {
-            view.unconfirmed.set_only_source();
+        let is_only_source = is_only_source(&partition, self.broker_id);
+        if assignment.is_some() && log.reader().is_incomplete() && is_only_source {
             self.report_loss(id).await;
+        }
+        view.unconfirmed.set_only_source(is_only_source);
+        if self.partitions.transaction_reports.contains(id) {
+            view.unconfirmed.resume();
         }
         view.remote.set_tiering(tiering.0, tiering.1);
         if self.has_bucket && !is_internal_topic(&topic.name) {

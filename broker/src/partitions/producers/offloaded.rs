@@ -2,9 +2,8 @@
 //! would otherwise be stored twice, and that of a deleted one would bring its records back.
 //!
 //! Before its log start rises, a replica stores a *partial summary* with the producers below the new
-//! start. A follower that has to start over gets them from the leader, if records are offloaded. A partial
-//! summary has no transactions but those that are open across the start, so the whole local log is
-//! replayed after it.
+//! start. A follower that has to start over gets them from the leader. A partial summary has no
+//! transactions but those that are open across the start, so the whole local log is replayed after it.
 
 use bytes::Bytes;
 use tidemark_coordinator::ProducerStates;
@@ -33,7 +32,7 @@ impl Producers {
         {
             return Ok(());
         }
-        let Some(summary) = self.summary_below(start) else { return Ok(()) };
+        let Some(summary) = partial_summary(self.below(start), start) else { return Ok(()) };
         // It replaces the complete summary, so the next checkpoint has to store one again.
         self.stored_end = 0;
         log.summary_job(summary).run()
@@ -52,22 +51,26 @@ impl Producers {
         {
             return Ok(());
         }
-        let Some(summary) = self.summary_below(start) else { return Ok(()) };
+        let Some(summary) = partial_summary(self.below(start), start) else { return Ok(()) };
         self.stored_end = 0;
         log.replace_summary(summary)
     }
 
-    fn summary_below(&self, start: Offset) -> Option<Summary> {
+    fn below(&self, start: Offset) -> ProducerStates {
         // The marker of a transaction that seems open may be in a gap.
-        let is_whole = self.gaps().is_empty();
-        let below = if is_whole { ProducerStates::below } else { ProducerStates::idempotent_below };
-        partial_summary(below(&self.states, start), start)
+        if self.gaps().is_empty() {
+            self.states.below(start)
+        } else {
+            self.states.idempotent_below(start)
+        }
     }
 
     /// The producers below `start`, for a follower: a batch whose only record is their snapshot.
     /// Empty if there are none.
     pub(crate) fn batch_below(&self, start: Offset) -> Bytes {
-        let Some(snapshot) = snapshot_below(&self.states, start) else { return Bytes::new() };
+        let Some(snapshot) = self.below(start).into_snapshot_within(SNAPSHOT_BYTES_MAX) else {
+            return Bytes::new();
+        };
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(0, None, Some(&snapshot), &[]);
         builder.build().expect("a snapshot fits into a batch")
@@ -83,7 +86,7 @@ pub(crate) fn summary_from_leader(
     let record = batch.iter_records().ok().and_then(|mut records| records.next()?.ok());
     let snapshot = record.and_then(|it| it.value).ok_or("the producer snapshot is missing")?;
     let states = ProducerStates::from_snapshot(&snapshot).map_err(|error| error.to_string())?;
-    Ok(partial_summary(states.idempotent_below(start), start))
+    Ok(partial_summary(states.below(start), start))
 }
 
 /// The snapshot in a summary's content, if the summary is partial.
@@ -96,16 +99,16 @@ fn partial_summary(below: ProducerStates, start: Offset) -> Option<Summary> {
     Some(Summary { end_offset: start, content })
 }
 
-fn snapshot_below(states: &ProducerStates, start: Offset) -> Option<Vec<u8>> {
-    states.idempotent_below(start).into_snapshot_within(SNAPSHOT_BYTES_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use tidemark_coordinator::producer_state::Content;
     use tidemark_protocol::batch::{BatchHeader, with_producer};
 
     use super::*;
+
+    fn snapshot_below(states: &ProducerStates, start: Offset) -> Option<Vec<u8>> {
+        states.below(start).into_snapshot_within(SNAPSHOT_BYTES_MAX)
+    }
 
     /// The state after one batch for each producer id and sequence number, from offset 0 on.
     fn after(written: impl IntoIterator<Item = (i64, i32)>) -> ProducerStates {

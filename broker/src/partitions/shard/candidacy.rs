@@ -66,6 +66,18 @@ impl Partition {
         }
     }
 
+    /// Whether the assignment shows that the log has all markers. A leader's does only if the election has
+    /// compared it with another: not if an operator has accepted it, or has chosen it uncleanly.
+    pub(super) fn is_confirmed_by(&self, assignment: &Assignment) -> bool {
+        let Some(leader) = assignment.leader.filter(|_| self.is_in_isr) else { return false };
+        let unclean = AcceptedLoss::Recorded(Some(assignment.leader_epoch));
+        leader != self.replica.config().broker_id
+            || (assignment.replicas.len() > 1
+                && self.view.reader.is_incomplete()
+                && !self.view.unconfirmed.is_only_source()
+                && self.view.candidacy.accepted_loss() != unclean)
+    }
+
     /// Raises or clears the alarm of a follower that has committed records which its leader lacks.
     pub(super) fn publish_refusal(&self) {
         let refused = self.replica.refused_truncation();

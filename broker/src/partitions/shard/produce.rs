@@ -301,7 +301,8 @@ impl Partition {
         keeps_epoch: bool,
     ) -> Result<Admitted, Failure> {
         let admitted = self.producers.admit(self.view.id, batches, guard, keeps_epoch);
-        if !matches!(admitted, Ok(Admitted::Repeated(_))) {
+        // Verification adds the partition to the transaction. Without that, no abort marker would come.
+        if !matches!(admitted, Ok(Admitted::Repeated(_) | Admitted::Unverified(_))) {
             for batch in batches.iter().filter(|batch| batch.header.is_transactional()) {
                 self.view.admit_to_transaction(batch.header.producer_id)?;
             }

@@ -113,7 +113,7 @@ impl Shard {
             self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
             return;
         };
-        if partition.view.delays_copies() {
+        if partition.view.unconfirmed.delays_copies() {
             let refusal = ReplicaRefusal::Error { code: ErrorCode::NotReady };
             self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
             return;
@@ -172,14 +172,13 @@ impl Partition {
         if is_to_lead && self.replica.leader_epoch().is_none() {
             self.reach_floor(context);
         }
-        if self.is_in_isr && assignment.leader.is_some() && !is_to_lead {
+        if self.is_confirmed_by(&assignment) {
             self.view.unconfirmed.confirm();
         }
         // The leader or the controller has compared this log with another, so it lacks nothing. If the
         // others only copy it, its report has gone to `loss_reports`.
         if self.is_in_isr
             && assignment.replicas.len() > 1
-            && !self.view.delays_copies()
             && let Err(error) = self.log.mark_complete()
         {
             drop(self.storage_failure("marking a log as complete", &error.into(), context));

@@ -43,7 +43,11 @@ impl Shard {
     pub(super) fn producers_below(&self, id: TopicPartition, start: Offset) -> Option<Bytes> {
         let partition =
             self.partitions.get(&id).filter(|it| it.replica.leader_epoch().is_some())?;
-        Some(partition.producers.batch_below(start))
+        Some(if partition.keeps_producers() {
+            partition.producers.batch_below(start)
+        } else {
+            Bytes::new()
+        })
     }
 
     /// Rolls the segments of at least `bytes` that are being written, so that they can be offloaded.

@@ -74,9 +74,6 @@ async fn commit(
         Failure::new(ErrorCode::NotCoordinator, "there are no groups in this cluster yet")
     })?;
     let id = TopicPartition { topic_id, partition };
-    if let Some(view) = broker.partitions.get(id) {
-        view.admit_to_transaction(producer.producer_id)?;
-    }
     let guard = match verification {
         Verification::NotNeeded => None,
         Verification::Needed { guard } => {
@@ -84,6 +81,10 @@ async fn commit(
             Some(guard)
         }
     };
+    // After the join, so that the abort marker comes here.
+    if let Some(view) = broker.partitions.get(id) {
+        view.admit_to_transaction(producer.producer_id)?;
+    }
     let partitions: Vec<_> = request.offsets.iter().map(|one| one.partition).collect();
     let commit = CommitTransactionalOffsets {
         group: request.group,

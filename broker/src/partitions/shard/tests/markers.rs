@@ -363,7 +363,7 @@ fn with_unconfirmed_transaction() -> Pair {
     pair[1].disk.sync_dir(Path::new(LOG_DIR)).unwrap();
     pair.drop_effects();
     pair.lose_power(1);
-    pair[1].view.unconfirmed.set_only_source();
+    pair[1].view.unconfirmed.set_only_source(true);
     pair.lead(1, 2, &[1]);
     pair.pump();
     pair
@@ -385,7 +385,14 @@ fn a_transaction_that_may_have_lost_its_marker_is_not_continued() {
 }
 
 #[test]
-fn an_unconfirmed_transaction_commits_only_by_its_own_marker_or_once_the_log_is_accepted() {
+fn a_later_transaction_joins_before_it_is_refused_so_that_its_abort_ends_the_unconfirmed_one() {
+    let mut pair = with_unconfirmed_transaction();
+    let asked = pair.unverified(part(1, 0));
+    assert_eq!(pair.verified(asked).unwrap_err().code, ErrorCode::InvalidTransactionState);
+}
+
+#[test]
+fn an_unconfirmed_transaction_commits_only_by_its_own_marker_or_once_it_is_released() {
     let pair = with_unconfirmed_transaction();
     let admitted = || {
         let markers = [
@@ -408,15 +415,13 @@ fn an_unconfirmed_transaction_commits_only_by_its_own_marker_or_once_the_log_is_
         })
     };
     assert_eq!(admitted(), [true, true, false, false, false]);
-    pair[1].disk.unlink(&Path::new(LOG_DIR).join("incomplete")).unwrap();
-    pair[1].view.reader.check_incomplete_marker();
+    pair[1].view.unconfirmed.confirm();
     assert_eq!(admitted(), [true; 5]);
 }
 
 #[test]
-fn no_new_replica_copies_an_unconfirmed_transaction() {
+fn no_replica_copies_an_unconfirmed_transaction() {
     let mut pair = with_unconfirmed_transaction();
-    assert!(pair[1].view.reader.is_incomplete());
     let copied = pair.ends(2).log_end_offset;
     pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
     pair.wait_ms(5_000);

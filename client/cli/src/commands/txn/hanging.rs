@@ -21,6 +21,7 @@ use crate::{
         quantity,
     },
     names::Names,
+    placement::{self, Partition},
     session::{self, Session},
 };
 
@@ -139,6 +140,14 @@ async fn find(admin: &Admin, scope: Scope) -> Result<(Vec<OpenTransaction>, Exit
         output::note(format_args!(
             "incomplete: partitions led by broker {broker} are missing: {error}"
         ));
+        exit = Exit::Partial;
+    }
+    let topics = admin.whole_cluster().await?.topics;
+    let offline =
+        placement::partitions(&topics).into_iter().filter(Partition::is_leaderless).count();
+    if offline > 0 {
+        let counted = quantity::counted(offline as u64, "partition");
+        output::note(format_args!("incomplete: this leaves out {counted} without a leader"));
         exit = Exit::Partial;
     }
     for missing in before.unavailable.iter().chain(&after.unavailable) {
