@@ -6,7 +6,7 @@
 //! - It commits only if the marker's epoch identifies it, or an operator has released it. Accepting
 //!   the log's loss does not, because that can be a condition for ending the transaction.
 //! - It has a [report](super::loss_reports) on disk, and no other replica catches up until its marker
-//!   is admitted. So no restart, move or failover forgets it.
+//!   is admitted. Only a leader stores that report, so a follower that restarts forgets its own doubt.
 //! - Nothing decides its outcome on a guess, because an abort would hide records that may be intact.
 
 use std::{
