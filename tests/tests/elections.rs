@@ -45,15 +45,19 @@ fn start(cluster: &mut Cluster, ids: &[NodeId]) -> Result<()> {
     ids.iter().try_for_each(|id| cluster.await_ready(*id))
 }
 
-/// Makes the log of a crashed node end before record 12, and removes all proof that it was longer.
-fn lose_records(cluster: &Cluster, id: NodeId) -> Result<()> {
-    let files = cluster.files(id)?;
-    let segment = files.join(format!("topics/{TOPIC}/0/{:020}.log", 0));
+/// Corrupts the batch of record 12. Without a checkpoint after it, that passes for a torn write.
+fn corrupt_records(cluster: &Cluster, id: NodeId) -> Result<()> {
+    let segment = cluster.files(id)?.join(format!("topics/{TOPIC}/0/{:020}.log", 0));
     let mut bytes = fs::read(&segment)?;
     let at = bytes.windows(6).position(|it| it == b"<0012>").context("no such record")?;
     bytes[at] ^= 1;
-    fs::write(segment, bytes)?;
-    Ok(fs::remove_file(files.join("checkpoint"))?)
+    Ok(fs::write(segment, bytes)?)
+}
+
+/// Makes the log of a crashed node end before record 12, and removes all proof that it was longer.
+fn lose_records(cluster: &Cluster, id: NodeId) -> Result<()> {
+    corrupt_records(cluster, id)?;
+    Ok(fs::remove_file(cluster.files(id)?.join("checkpoint"))?)
 }
 
 fn without_journal() -> ClusterConfig {
@@ -69,6 +73,27 @@ fn two_of_three_nodes_continue_after_a_blackout_although_one_has_lost_records() 
         start(cluster, &[1, 2])?;
         produce(cluster, 40..50);
         assert_eq!(records(cluster), lines(0..50));
+        Ok(())
+    })
+}
+
+#[test]
+fn logs_that_have_all_lost_their_checkpoints_do_not_confirm_each_other() -> Result<()> {
+    cluster::with(without_journal(), |cluster| {
+        begin(cluster)?;
+        crash(cluster, &[1, 2, 3])?;
+        [1, 2, 3].into_iter().try_for_each(|id| lose_records(cluster, id))?;
+        start(cluster, &[1, 2, 3])?;
+        cluster.await_damage(1)?;
+        let health = cluster.cli().run(&["cluster", "health"]);
+        let report = "orders/0: the log may lack its newest records";
+        ensure!(health.exits(6).text().contains(report), "{}", health.text());
+
+        for id in [1, 2, 3] {
+            fs::remove_file(cluster.files(id)?.join(format!("topics/{TOPIC}/0/incomplete")))?;
+        }
+        cluster.await_in_sync(TOPIC)?;
+        assert_eq!(records(cluster), lines(0..12));
         Ok(())
     })
 }
@@ -110,14 +135,14 @@ fn an_unclean_election_shows_the_replicas_and_takes_the_most_complete() -> Resul
 
 #[test]
 fn a_follower_keeps_committed_records_that_two_other_disks_have_lost() -> Result<()> {
-    cluster::with(without_journal(), |cluster| {
+    cluster::with(without_journal().flag("checkpoint-interval", "1h"), |cluster| {
         begin(cluster)?;
         // After a clean stop, node 3's checkpoint has the committed offset, and it has left the
         // ISR.
         cluster.terminate(3)?;
         crash(cluster, &[1, 2])?;
         for id in [1, 2] {
-            lose_records(cluster, id)?;
+            corrupt_records(cluster, id)?;
         }
         start(cluster, &[1, 2])?;
         cluster.await_leader(TOPIC, 0, None)?;

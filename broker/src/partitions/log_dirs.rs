@@ -60,8 +60,7 @@ impl LogDirs {
         let config = log_config(&topic.config);
         let policy = self.rebuild_policy(topic, id, stray);
         // Without the checkpoint, a lost directory looks like a partition that never had a record.
-        let may_be_lost =
-            self.has_lost_checkpoint && stray == Stray::Keep && !policy.has_second_copy();
+        let may_be_lost = self.has_lost_checkpoint && stray == Stray::Keep;
         let open = || {
             self.clear_nobodys(&dir, checkpoint, now_ms)?;
             if checkpoint.is_none() && self.is_free(&dir)? {
@@ -133,7 +132,7 @@ impl LogDirs {
         let mut policy =
             RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
         // The metadata may be outdated, and with a minimum of 1 the ISR may have shrunk since.
-        policy.may_be_only_copy = topic.config.min_insync_replicas < 2 || candidates.len() < 2;
+        let may_be_only_copy = topic.config.min_insync_replicas < 2 || candidates.len() < 2;
         let epoch = partition.leader_epoch;
         policy.known_epoch = epoch;
         policy.epoch_limit = match stray {
@@ -142,8 +141,9 @@ impl LogDirs {
             }
             Stray::Keep if !has_peers => Some(EpochLimit::AtLeast(epoch)),
             // Only current metadata shows whether a peer has the batches of an unconfirmed epoch.
-            Stray::Keep => (policy.may_be_only_copy && policy.is_flushed_first)
-                .then_some(EpochLimit::AtLeast(0)),
+            Stray::Keep => {
+                (may_be_only_copy && policy.is_flushed_first).then_some(EpochLimit::AtLeast(0))
+            }
         };
         policy
     }

@@ -55,8 +55,6 @@ pub struct RebuildPolicy {
     /// Records are now committed only after their flush. The log records whether that was so when it
     /// was written, unless an earlier release wrote it.
     pub is_flushed_first: bool,
-    /// Its peers may lack records that it has acknowledged.
-    pub may_be_only_copy: bool,
     /// Set if no other replica can be elected. The log then keeps batches that only this confirms.
     pub epoch_limit: Option<EpochLimit>,
     /// The partition's leader epoch, according to metadata that may be outdated.
@@ -75,11 +73,6 @@ pub enum EpochLimit {
 impl RebuildPolicy {
     pub fn new(has_peers: bool, is_flushed_first: bool) -> Self {
         Self { has_peers, is_flushed_first, ..Self::default() }
-    }
-
-    /// Whether another replica can confirm the end of the log.
-    pub fn has_second_copy(self) -> bool {
-        self.has_peers && !self.may_be_only_copy
     }
 }
 

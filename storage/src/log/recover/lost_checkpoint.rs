@@ -1,9 +1,9 @@
 //! What recovery concludes about a log whose checkpoint is lost.
 //!
 //! Invariant: a log claims its end only if a second source confirms it. Lost batches can read as zeros,
-//! like unused space, so a log never confirms its own end. A second copy does, because an election
-//! after such a start compares the logs. Without one, the log is incomplete, and recovery destroys none
-//! of its bytes.
+//! like unused space, so a log never confirms its own end. Nor is it enough to have peers, because
+//! they may have lost their checkpoints too. So the log is incomplete until it is compared with one that is
+//! not, and recovery destroys none of its bytes.
 
 use tidemark_protocol::Offset;
 
@@ -17,7 +17,7 @@ use crate::{
 impl<D: Disk> Opening<D> {
     /// Whether nothing shows how far the log was durable.
     pub(super) fn is_end_unknown(&self) -> bool {
-        self.plan.has_lost_checkpoint && !self.policy.has_second_copy()
+        self.plan.has_lost_checkpoint
     }
 
     /// Whether an invalid or missing batch at `offset` counts as corruption instead of a torn write.
@@ -30,21 +30,19 @@ impl<D: Disk> Opening<D> {
 
     /// Replaces the marker of the loss by its consequence.
     pub(super) fn conclude_lost_checkpoint(&mut self) -> Result<(), DiskError> {
-        if !self.plan.has_lost_checkpoint {
+        if !self.is_end_unknown() {
             return Ok(());
         }
         let (shared, disk) = (&self.log.shared, self.log.shared.disk());
-        if self.is_end_unknown() {
-            incomplete::mark(disk, &shared.dir)?;
-            self.is_incomplete = true;
-            if shared.damage_cause.load().is_none() {
-                let cause = if self.report.torn_bytes > 0 {
-                    "the `checkpoint` file was lost, and an invalid end was moved to `torn/`"
-                } else {
-                    "the `checkpoint` file was lost, so nothing confirms the end of the log"
-                };
-                shared.set_damage_cause(cause.to_owned());
-            }
+        incomplete::mark(disk, &shared.dir)?;
+        self.is_incomplete = true;
+        if shared.damage_cause.load().is_none() {
+            let cause = if self.report.torn_bytes > 0 {
+                "the `checkpoint` file was lost, and an invalid end was moved to `torn/`"
+            } else {
+                "the `checkpoint` file was lost, so nothing confirms the end of the log"
+            };
+            shared.set_damage_cause(cause.to_owned());
         }
         disk.unlink(&shared.path(LOST_CHECKPOINT_FILE))?;
         disk.sync_dir(&shared.dir)

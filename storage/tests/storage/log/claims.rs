@@ -204,7 +204,6 @@ impl Stopped {
         let files = SegmentFiles::new(self.place.disk.clone(), 2);
         let (log, mut policy) =
             ((identity(), case.config.clone()), RebuildPolicy::new(case.has_peers, true));
-        policy.may_be_only_copy = case.is_only_candidate;
         policy.known_epoch = self.model.latest_epoch();
         policy.epoch_limit =
             case.is_only_candidate.then_some(EpochLimit::Current(self.model.latest_epoch()));
@@ -281,7 +280,7 @@ fn check(case: &Case) {
         assert!(log.epochs().latest() <= Some(model.latest_epoch()), "{:?}", log.epochs());
     }
     assert!(log.log_end_offset() >= checkpointed_end);
-    if case.ending == Ending::CrashWithoutCheckpoint && case.is_only_candidate {
+    if case.ending == Ending::CrashWithoutCheckpoint {
         let is_whole = log.log_end_offset() == model.log_end;
         assert!(is_whole || log.reader().is_incomplete(), "the loss of the end is silent");
     }
