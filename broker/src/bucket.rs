@@ -37,7 +37,7 @@ const TRIMS_WAITING_MAX: usize = 100_000;
 const KEY_BYTES_MAX: u64 = 64 << 10;
 
 /// The only internal topic that is copied. A restore begins without open transactions.
-pub(crate) const GROUPS_TOPIC: &str = "__groups";
+pub(crate) const GROUPS_TOPIC: &str = crate::partitions::GROUPS_TOPIC;
 /// An operator who has not asked again for this long is no longer waiting for a check.
 const CHECK_PATIENCE: Duration = Duration::from_secs(5);
 

@@ -38,7 +38,8 @@ use tidemark_coordinator::{
     record::{LoadError, Record},
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, messages::ProducerIdentity,
+    ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, TopicPartition,
+    messages::OpenTransaction,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -75,8 +76,8 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
         start: Start<'_, Self>,
     ) -> Result<(Self, DecisionOf<Self>), LoadError>;
 
-    /// The producers that have a transaction open in this log.
-    fn open_transactions(&self) -> impl Iterator<Item = ProducerIdentity> {
+    /// The transactions that are open in this log.
+    fn open_transactions(&self, _log: TopicPartition) -> impl Iterator<Item = OpenTransaction> {
         std::iter::empty()
     }
 

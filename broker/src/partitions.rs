@@ -22,5 +22,8 @@ pub(crate) mod remote;
 pub(crate) mod shard;
 pub(crate) mod stable_offsets;
 mod traffic;
-mod unconfirmed;
+pub(crate) mod unconfirmed;
 pub(crate) mod view;
+
+/// The internal topic of groups, their members and their offsets.
+pub(crate) const GROUPS_TOPIC: &str = "__groups";

@@ -21,7 +21,7 @@ use crate::{
     background::roles,
     partitions::{
         candidacy::AcceptedLoss, loss_reports::is_only_source, registry::PartitionRegistry,
-        shard::Assigned, view::PartitionView,
+        shard::Assigned, unconfirmed::SecondSource, view::PartitionView,
     },
 };
 
@@ -65,6 +65,7 @@ pub(crate) struct Opening {
     /// With the index of its metadata.
     pub(crate) tiering: (u64, Tiering),
     pub(crate) accepted_loss: AcceptedLoss,
+    pub(crate) is_mirrored: bool,
 }
 
 impl Opening {
@@ -72,7 +73,8 @@ impl Opening {
         let assignment = Some(roles::assignment(image, &placed.partition));
         let tiering = (image.metadata_index(), image.tiering(placed.id));
         let accepted_loss = roles::accepted_loss(image, placed.id);
-        Self { placed, assignment, tiering, accepted_loss }
+        let is_mirrored = image.mirrored(placed.id.topic_id).is_some();
+        Self { placed, assignment, tiering, accepted_loss, is_mirrored }
     }
 }
 
@@ -126,7 +128,9 @@ impl Assignments {
                     view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
                     view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
                     let is_only_source = is_only_source(&placed.partition, self.broker_id);
-                    view.unconfirmed.set_only_source(is_only_source);
+                    let is_mirrored = image.mirrored(placed.id.topic_id).is_some();
+                    view.unconfirmed
+                        .set_second_source(SecondSource::new(is_mirrored, is_only_source));
                     if view.reader.is_incomplete() && is_only_source {
                         changes.report_loss.push(placed.id);
                     }

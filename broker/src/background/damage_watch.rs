@@ -1,24 +1,28 @@
-//! Follows up on read errors, and keeps the damage that `/health/ready` lists up to date.
+//! Follows up on read errors and unconfirmed transactions, and keeps the damage that `/health/ready` lists up to date.
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_protocol::TopicPartition;
+use futures_util::future::join_all;
+use tidemark_protocol::messages::WriteMarkersRequest;
 use tokio::time::sleep;
 
 use crate::{
+    coordinators::{Coordinators, markers::write_markers},
     node::Node,
-    partitions::problems::ProblemKind,
     process::{long_scan::long_scan, tasks::Shutdown},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const ABORT_TIMEOUT_MS: u32 = 1_000;
 
 /// Runs until `shutdown`.
-pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
+pub(crate) async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
+    let node = &coordinators.node;
     let watching = async {
         loop {
-            examine_failed_reads(&node).await;
-            refresh(&node).await;
+            examine_failed_reads(node).await;
+            repeat_aborts(&coordinators).await;
+            refresh(node).await;
             sleep(INTERVAL).await;
         }
     };
@@ -34,6 +38,19 @@ async fn examine_failed_reads(node: &Node) {
     }
 }
 
+/// Writes the aborts of unconfirmed transactions that an operator has sent while too few replicas were in sync.
+async fn repeat_aborts(coordinators: &Arc<Coordinators>) {
+    let partitions = &coordinators.node.partitions;
+    let reported = partitions.transaction_reports.partitions();
+    let led = reported.into_iter().filter_map(|id| partitions.led(id));
+    let writes = led.flat_map(|view| view.unconfirmed.kept_markers()).map(|marker| {
+        let marker = WriteMarkersRequest { timeout_ms: ABORT_TIMEOUT_MS, ..marker };
+        write_markers(Arc::clone(coordinators), marker)
+    });
+    // A marker that fails is still kept, and its transaction is still reported.
+    join_all(writes).await;
+}
+
 async fn refresh(node: &Node) {
     let problems = long_scan(node.partitions.count(), || node.damage());
     // Without topic names or paths: anyone may read the health endpoints.
@@ -44,8 +61,7 @@ async fn refresh(node: &Node) {
     node.health.set_damage(summary);
     let views = problems.iter().filter_map(|problem| node.partitions.get(problem.id));
     let marked: Vec<_> = views.filter(|view| view.reader.is_incomplete()).collect();
-    let unconfirmed = problems.iter().filter(|it| it.kind == ProblemKind::UnconfirmedTransaction);
-    refresh_transactions(node, unconfirmed.map(|it| it.id).collect()).await;
+    refresh_transactions(node).await;
     let reports = node.partitions.loss_reports.clone();
     if !marked.is_empty() || !reports.partitions().is_empty() {
         let check = move || {
@@ -59,27 +75,21 @@ async fn refresh(node: &Node) {
     }
 }
 
-/// Keeps a report on disk for each partition with unconfirmed transactions, and releases those whose
-/// report an operator has deleted.
-async fn refresh_transactions(node: &Node, mut unconfirmed: Vec<TopicPartition>) {
+/// Releases the unconfirmed transactions whose report an operator has deleted, and deletes the
+/// reports of those that have ended.
+async fn refresh_transactions(node: &Node) {
     let reports = node.partitions.transaction_reports.clone();
-    unconfirmed.retain(|id| !reports.contains(*id));
     let reported = reports.partitions().into_iter().filter_map(|id| node.partitions.get(id));
     let reported: Vec<_> = reported.collect();
-    if unconfirmed.is_empty() && reported.is_empty() {
+    if reported.is_empty() {
         return;
     }
     let refresh = move || {
-        let released = reports.refresh();
+        reports.refresh();
         for view in reported {
-            if released.contains(&view.id) {
+            if !reports.contains(view.id) || view.unconfirmed.is_settled() {
                 view.unconfirmed.confirm();
-            } else if view.unconfirmed.is_settled() {
-                reports.remove(view.id);
             }
-        }
-        for id in unconfirmed {
-            reports.add(id);
         }
     };
     // An error means that the broker is stopping.

@@ -16,7 +16,7 @@ use tidemark_coordinator::{
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
     kafka::{decode_assignment, streams::DescribedGroup},
-    messages::ProducerIdentity,
+    messages::{OpenTransaction, ProducerIdentity},
     quantity::millis,
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -150,9 +150,17 @@ impl Coordinator for GroupCoordinator {
         )
     }
 
-    fn open_transactions(&self) -> impl Iterator<Item = ProducerIdentity> {
+    fn open_transactions(
+        &self,
+        partition: TopicPartition,
+    ) -> impl Iterator<Item = OpenTransaction> {
         let open = self.state().producers().filter(|(_, fence)| fence.is_open);
-        open.map(|(producer_id, fence)| ProducerIdentity { producer_id, epoch: fence.epoch })
+        open.map(move |(producer_id, fence)| OpenTransaction {
+            partition,
+            producer: ProducerIdentity { producer_id, epoch: fence.epoch },
+            coordinator_epoch: fence.coordinator_epoch,
+            started_ms: fence.updated_ms,
+        })
     }
 
     /// Sarama repeats a failed commit only with its next one, and a program that exits has none.

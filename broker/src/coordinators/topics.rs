@@ -12,7 +12,7 @@ use tidemark_protocol::{
 use crate::node::{self, Node, formation::possible_replicas};
 
 /// Groups, their members and their offsets.
-pub(crate) const GROUPS: &str = "__groups";
+pub(crate) const GROUPS: &str = crate::partitions::GROUPS_TOPIC;
 /// Transactional ids and their transactions.
 pub(crate) const TRANSACTIONS: &str = "__transactions";
 

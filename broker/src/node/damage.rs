@@ -9,6 +9,8 @@ use crate::partitions::{loss_reports::Loss, problems::ProblemKind, view::Partiti
 
 /// Most quarantined ranges that a message lists.
 const RANGES_MAX: usize = 3;
+/// Most producers that a message lists.
+const PRODUCERS_MAX: usize = 32;
 
 /// One problem of one replica. The order is that of reports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,13 +128,20 @@ fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String
 /// Only on a leader: any other replica may yet be confirmed, and cannot end a transaction.
 fn undecided(view: &PartitionView) -> Option<String> {
     let producers = view.unconfirmed.producers();
-    let (first, others) = producers.split_first().filter(|_| view.leader_epoch(None).is_ok())?;
-    let others = (!others.is_empty()).then(|| format!(" (and of {} more)", others.len()));
+    if producers.is_empty() || view.leader_epoch(None).is_err() {
+        return None;
+    }
+    let listed: Vec<_> = producers.iter().take(PRODUCERS_MAX).map(ToString::to_string).collect();
+    let (listed, count) = (listed.join(","), producers.len());
+    let which = if count == 1 {
+        format!("producer {listed}")
+    } else {
+        format!("each of {count} producers")
+    };
     Some(format!(
-        "the open transaction of producer {first}{} may have lost its abort marker with the end of the \
-         log, so its commit and all other replicas wait: abort it with `tidemark txn hanging \
-         --producer {first} --abort`, or let it commit by deleting the file `{}` in the data directory",
-        others.unwrap_or_default(),
+        "the open transaction of {which} may have lost its abort marker with the end of the log, so its \
+         commit and all other replicas wait: abort it with `tidemark txn hanging --producer {listed} \
+         --abort`, or let it commit by deleting the file `{}` in the data directory",
         Loss::Markers.file_of(view.id)
     ))
 }

@@ -102,26 +102,24 @@ impl LossReports {
 
     /// Ends a report, unless the disk refuses that. Blocks on the disk.
     pub(crate) fn remove(&self, id: TopicPartition) {
-        let Some(files) = &self.files else { return };
-        if files.disk.unlink(&files.path(id)).err().is_none_or(|error| error.is_not_found()) {
+        if self.contains(id) && self.files.as_ref().is_none_or(|files| files.delete(id).is_ok()) {
             self.lock().remove(&id);
         }
     }
 
-    /// Ends the reports whose files an operator has deleted, and returns them. Blocks on the disk.
-    pub(crate) fn refresh(&self) -> Vec<TopicPartition> {
-        let (reports, mut ended) = (self.lock().clone(), Vec::new());
-        let Some(files) = &self.files else { return ended };
+    /// Ends the reports whose files an operator has deleted. Blocks on the disk.
+    pub(crate) fn refresh(&self) {
+        let Some(files) = &self.files else { return };
+        let reports = self.lock().clone();
         for (id, is_stored) in reports {
             if !is_stored {
                 let is_stored = files.store(id).is_ok();
+                // Also if it has just ended, so that its file is deleted again.
                 self.lock().insert(id, is_stored);
             } else if files.disk.exists(&files.path(id)).is_ok_and(|exists| !exists) {
                 self.lock().remove(&id);
-                ended.push(id);
             }
         }
-        ended
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, bool>> {
@@ -132,6 +130,13 @@ impl LossReports {
 impl Files {
     fn path(&self, id: TopicPartition) -> PathBuf {
         self.root.join(self.loss.file_of(id))
+    }
+
+    fn delete(&self, id: TopicPartition) -> Result<(), DiskError> {
+        match self.disk.unlink(&self.path(id)) {
+            Err(error) if error.is_not_found() => Ok(()),
+            unlinked => unlinked.and_then(|()| self.disk.sync_dir(&self.root.join(DAMAGED_DIR))),
+        }
     }
 
     fn store(&self, id: TopicPartition) -> Result<(), DiskError> {

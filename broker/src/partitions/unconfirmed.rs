@@ -5,8 +5,10 @@
 //! - An unconfirmed transaction gets no new batch and no new offsets, which makes its producer abort.
 //! - It commits only if the marker's epoch identifies it, or an operator has released it. Accepting
 //!   the log's loss does not, because that can be a condition for ending the transaction.
-//! - It has a [report](super::loss_reports) on disk, and no other replica catches up until its marker
-//!   is admitted. Only a leader stores that report, so a follower that restarts forgets its own doubt.
+//! - Every replica that may have one stores a [report](super::loss_reports) before it gets a role, so
+//!   whichever of them leads knows of the doubt. No other replica catches up until its marker is admitted.
+//! - The replicas that catch up then do not know of the doubt, so an admitted marker is repeated until it
+//!   is written: by its coordinator, or by the leader if an operator has sent it.
 //! - Nothing decides its outcome on a guess, because an abort would hide records that may be intact.
 
 use std::{
@@ -16,42 +18,64 @@ use std::{
 
 use tidemark_coordinator::{ProducerEpoch, ProducerId};
 use tidemark_protocol::{
-    ErrorCode, Failure,
-    messages::{ProducerIdentity, WriteMarkersRequest},
+    ErrorCode, Failure, TopicPartition,
+    messages::{OpenTransaction, ProducerIdentity, WriteMarkersRequest},
 };
 
-use super::view::PartitionView;
+use super::{loss_reports::LossReports, view::PartitionView};
 
 /// The part of a [`PartitionView`] that has the unconfirmed transactions.
-#[derive(Debug, Default)]
-pub(crate) struct Unconfirmed(Mutex<State>);
+#[derive(Debug)]
+pub(crate) struct Unconfirmed {
+    id: TopicPartition,
+    reports: LossReports,
+    state: Mutex<State>,
+}
+
+/// What could confirm a log, according to the metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SecondSource {
+    #[default]
+    Peers,
+    /// All other replicas are new, and only copy this one.
+    Nothing,
+    /// A mirror copies the lost markers again, or aborts the transactions when it is promoted.
+    Mirror,
+}
 
 #[derive(Debug, Default)]
 struct State {
     /// Whether the log's open transactions have yet to be listed.
     is_unexamined: bool,
-    /// Whether all other replicas are new, so that none can confirm the log.
-    is_only_source: bool,
-    open: BTreeMap<ProducerId, ProducerEpoch>,
+    second_source: SecondSource,
+    open: BTreeMap<ProducerId, OpenTransaction>,
     /// Those whose marker was admitted. Writing it may need the other replicas to be in sync.
     ending: BTreeSet<ProducerId>,
+    /// The aborts that an operator has sent, and that the leader repeats.
+    kept: BTreeMap<ProducerId, WriteMarkersRequest>,
+}
+
+impl SecondSource {
+    pub(crate) fn new(is_mirrored: bool, is_only_source: bool) -> Self {
+        match (is_mirrored, is_only_source) {
+            (true, _) => Self::Mirror,
+            (false, true) => Self::Nothing,
+            (false, false) => Self::Peers,
+        }
+    }
 }
 
 impl Unconfirmed {
-    pub(super) fn new(is_incomplete: bool) -> Self {
-        Self(Mutex::new(State { is_unexamined: is_incomplete, ..State::default() }))
-    }
-
-    /// An earlier process has left a report. Must precede [`Self::examine`].
-    pub(crate) fn resume(&self) {
-        self.lock().is_unexamined = true;
+    pub(crate) fn new(id: TopicPartition, is_incomplete: bool, reports: LossReports) -> Self {
+        let is_unexamined = is_incomplete || reports.contains(id);
+        Self { id, reports, state: Mutex::new(State { is_unexamined, ..State::default() }) }
     }
 
     /// Takes the open transactions from the first state that is built from the log. Later calls do nothing.
-    pub(crate) fn examine(&self, open: impl IntoIterator<Item = ProducerIdentity>) {
+    pub(crate) fn examine(&self, open: impl IntoIterator<Item = OpenTransaction>) {
         let mut state = self.lock();
         if std::mem::take(&mut state.is_unexamined) {
-            state.open = open.into_iter().map(|it| (it.producer_id, it.epoch)).collect();
+            state.open = open.into_iter().map(|it| (it.producer.producer_id, it)).collect();
         }
     }
 
@@ -60,18 +84,26 @@ impl Unconfirmed {
     }
 
     /// Must precede the assignment from the same metadata.
-    pub(crate) fn set_only_source(&self, is_only_source: bool) {
-        self.lock().is_only_source = is_only_source;
+    pub(crate) fn set_second_source(&self, second_source: SecondSource) {
+        self.lock().second_source = second_source;
     }
 
-    pub(super) fn is_only_source(&self) -> bool {
-        self.lock().is_only_source
+    pub(super) fn second_source(&self) -> SecondSource {
+        self.lock().second_source
     }
 
-    /// Another replica has confirmed the log, or an operator has released its transactions.
+    /// A second source has confirmed the log, or an operator has released its transactions. Blocks on
+    /// the disk if there is a report, which after a restart would put later transactions in doubt.
     pub(crate) fn confirm(&self) {
         let mut state = self.lock();
-        *state = State { is_only_source: state.is_only_source, ..State::default() };
+        *state = State { second_source: state.second_source, ..State::default() };
+        drop(state);
+        self.reports.remove(self.id);
+    }
+
+    /// In the order of their producers.
+    pub(crate) fn transactions(&self) -> Vec<OpenTransaction> {
+        self.lock().open.values().copied().collect()
     }
 
     /// Those that wait for a decision come first.
@@ -94,9 +126,25 @@ impl Unconfirmed {
         state.is_unexamined || state.open.keys().any(|id| !state.ending.contains(id))
     }
 
+    /// Keeps an operator's abort marker that was admitted, but could not be written.
+    pub(crate) fn keep_marker(&self, marker: &WriteMarkersRequest) {
+        let (mut state, producer_id) = (self.lock(), marker.producer.producer_id);
+        if state.ending.contains(&producer_id) && !marker.commit {
+            let marker = WriteMarkersRequest { partitions: vec![self.id], ..marker.clone() };
+            state.kept.insert(producer_id, marker);
+        }
+    }
+
+    pub(crate) fn kept_markers(&self) -> Vec<WriteMarkersRequest> {
+        self.lock().kept.values().cloned().collect()
+    }
+
     /// A marker of the producer is committed.
     pub(crate) fn end(&self, producer_id: ProducerId) {
-        self.lock().open.remove(&producer_id);
+        let mut state = self.lock();
+        state.open.remove(&producer_id);
+        state.ending.remove(&producer_id);
+        state.kept.remove(&producer_id);
     }
 
     /// Whether the producer's unconfirmed transaction is of an earlier epoch.
@@ -105,11 +153,11 @@ impl Unconfirmed {
     }
 
     fn epoch_of(&self, producer_id: ProducerId) -> Option<ProducerEpoch> {
-        self.lock().open.get(&producer_id).copied()
+        self.lock().open.get(&producer_id).map(|it| it.producer.epoch)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

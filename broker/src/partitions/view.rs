@@ -26,6 +26,7 @@ use crate::{
     metrics::TopicMetrics,
     partitions::{
         candidacy::Candidacy,
+        loss_reports::LossReports,
         problems::{ProblemKind, Problems},
         remote::Remote,
         shard::ShardHandle,
@@ -116,7 +117,7 @@ impl PartitionView {
             topic,
             metrics,
             traffic: TrafficMeter::default(),
-            unconfirmed: Unconfirmed::new(reader.is_incomplete()),
+            unconfirmed: Unconfirmed::new(id, reader.is_incomplete(), LossReports::default()),
             reader,
             remote: Remote::default(),
             problems: Problems::default(),

@@ -1,4 +1,4 @@
-"""The only copy of a log loses an abort marker, and nothing aborted may be committed: `lost_marker.py PROGRAMS`.
+"""Every copy of a log loses an abort marker, and nothing aborted may be committed: `lost_marker.py PROGRAMS [SCENARIO...]`.
 
 It needs root and `confluent-kafka`, and `tests/python/bucket` in `PYTHONPATH`."""
 
@@ -51,14 +51,40 @@ def lose_last_batches(cluster: Cluster, topic: str, count: int) -> None:
     node.stop()
     (node.data / "checkpoint").unlink()
     segment = max(node.data.glob(f"topics/{topic}/*/*.log"), key=lambda it: len(batch_positions(it)))
-    data, at = segment.read_bytes(), batch_positions(segment)[-count]
-    segment.write_bytes(data[:at] + bytes(len(data) - at))
+    cut(segment, -count)
     node.start()
     report(cluster, "may have lost its abort marker")
 
 
-def producer(cluster: Cluster) -> Producer:
-    made = Producer({**cluster.client, "transactional.id": "bank"})
+def cut(segment: Path, batch: int) -> None:
+    data, at = segment.read_bytes(), batch_positions(segment)[batch]
+    segment.write_bytes(data[:at] + bytes(len(data) - at))
+
+
+def restart_all_without_checkpoints(cluster: Cluster, orders_cut_at: int | None = None) -> None:
+    """Accepts the incomplete logs, which decides no transaction."""
+    for node in cluster.nodes:
+        node.stop()
+    for node in cluster.nodes:
+        (node.data / "checkpoint").unlink()
+        if orders_cut_at is not None:
+            cut(next(node.data.glob("topics/orders/0/*.log")), orders_cut_at)
+        node.start()
+    report(cluster, "may lack its newest records")
+    deadline = time.monotonic() + PATIENCE_S
+    while any(any(node.data.rglob("checkpoint-lost")) or not any(node.data.rglob("incomplete")) for node in cluster.nodes):
+        assert time.monotonic() < deadline
+    for node in cluster.nodes:
+        for marker in list(node.data.rglob("incomplete")):
+            marker.unlink(missing_ok=True)
+
+
+def abort_as_reported(cluster: Cluster, partition: str) -> None:
+    done(cluster, *report(cluster, f"{partition}: the open transaction .*?`tidemark (txn hanging .*?)`")[1].split(), "--yes")
+
+
+def producer(cluster: Cluster, name: str = "bank") -> Producer:
+    made = Producer({**cluster.client, "transactional.id": name, "transaction.timeout.ms": 600_000, "reconnect.backoff.max.ms": 500})
     made.init_transactions(PATIENCE_S)
     return made
 
@@ -115,7 +141,7 @@ def the_commit_of_a_lost_transaction_waits(cluster: Cluster) -> None:
     for marker in list(node.data.rglob("*incomplete")):
         marker.unlink()
     node.start()
-    done(cluster, *report(cluster, "`tidemark (txn hanging .*?)`")[1].split(), "--yes")
+    abort_as_reported(cluster, "orders/0")
     # The sequence numbers of the old producer are ahead of the log.
     commit_after_refusals(producer(cluster), "next")
     assert committed(cluster) == ["first", "next"]
@@ -176,18 +202,85 @@ def aborted_offsets_stay_aborted(cluster: Cluster) -> None:
     group.close()
 
 
+def replicate(cluster: Cluster) -> None:
+    done(cluster, "partition", "move", "orders", "--to=1,2,3", "--yes")
+    done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=2", "--yes")
+
+
+def a_restarted_follower_knows_of_the_doubt(cluster: Cluster) -> None:
+    replicate(cluster)
+    writer = write_and_abort(cluster)
+    begin(writer, "lost")
+    restart_all_without_checkpoints(cluster, orders_cut_at=3)
+    leader = cluster.nodes[int(report(cluster, r"broker (\d): orders/0: the open transaction")[1]) - 1]
+    others = [node for node in cluster.nodes if node is not leader]
+    for node in cluster.nodes:
+        node.stop()
+    for node in others:
+        node.start()
+    deadline = time.monotonic() + PATIENCE_S
+    while cluster.cli("partition", "elect", "orders", "--unclean", "--yes", "--timeout=3s").returncode:
+        assert time.monotonic() < deadline
+    leader.start()
+    report(cluster, "orders/0: the open transaction")
+    writer.commit_transaction(PATIENCE_S)
+    abort_as_reported(cluster, "orders/0")
+    commit_after_refusals(producer(cluster), "next")
+    assert committed(cluster) == ["first", "next"]
+
+
+def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster) -> None:
+    replicate(cluster)
+    done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=3", "--yes")
+    writer = write_and_abort(cluster)
+    begin(writer, "lost")
+    restart_all_without_checkpoints(cluster, orders_cut_at=3)
+    found = report(cluster, r"broker (\d): orders/0: the open transaction .*?`tidemark (txn hanging .*?)`")
+    writer.commit_transaction(PATIENCE_S)
+    follower = cluster.nodes[int(found[1]) % 3]
+    follower.stop()
+    deadline = time.monotonic() + PATIENCE_S
+    while "is not aborted in orders/0" not in (result := cluster.cli(*found[2].split(), "--yes", "--timeout=3s")).stderr:
+        assert time.monotonic() < deadline, result
+    follower.start()
+    cluster.await_health()
+    assert committed(cluster) == ["first"]
+
+
+def commits_of_offsets_are_aborted_below_the_minimum_isr(cluster: Cluster) -> None:
+    group = Consumer({**cluster.client, "group.id": "billing", "reconnect.backoff.max.ms": 500})
+    group.commit(offsets=[TopicPartition("orders", 0, 10)], asynchronous=False)
+    writers = [producer(cluster, name) for name in ("bank", "shop")]
+    for writer in writers:
+        writer.begin_transaction()
+        writer.send_offsets_to_transaction([TopicPartition("orders", 0, 90)], group.consumer_group_metadata(), PATIENCE_S)
+    cluster.await_health()
+    restart_all_without_checkpoints(cluster)
+    for writer in writers:
+        writer.commit_transaction(PATIENCE_S)
+    abort_as_reported(cluster, r"__groups/\d+")
+    cluster.await_health()
+    assert [it.offset for it in group.committed([TopicPartition("orders", 0)], PATIENCE_S)] == [10]
+    group.close()
+
+
 SCENARIOS: dict[Callable[[Cluster], None], int] = {
     a_restarted_producer_ends_it: 1,
     the_commit_of_a_lost_transaction_waits: 1,
     an_intact_transaction_commits_once_it_is_released: 1,
     aborted_offsets_stay_aborted: 1,
     a_move_waits: 3,
+    a_restarted_follower_knows_of_the_doubt: 3,
+    the_leader_completes_an_abort_that_has_timed_out: 3,
+    commits_of_offsets_are_aborted_below_the_minimum_isr: 3,
 }
 
 
 def main() -> None:
     enter_namespaces()
-    for scenario, size in SCENARIOS.items():
+    by_name = {scenario.__name__: scenario for scenario in SCENARIOS}
+    for scenario in [by_name[name] for name in sys.argv[2:] or by_name]:
+        size = SCENARIOS[scenario]
         with scenario_directory() as directory, Cluster(Path(sys.argv[1]).resolve(), directory, directory, size) as cluster:
             for node in cluster.nodes:
                 node.start()

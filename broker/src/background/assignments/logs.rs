@@ -19,11 +19,13 @@ use crate::{
     disk::{Disk, Log},
     metrics::Metrics,
     partitions::{
+        GROUPS_TOPIC,
         log_dirs::{LogDirs, Stray},
         loss_reports::is_only_source,
         producers::Producers,
         registry::PartitionRegistry,
         shard::{Adoption, Command, ShardHandle, owner},
+        unconfirmed::{SecondSource, Unconfirmed},
         view::PartitionView,
     },
     process::{
@@ -123,9 +125,17 @@ impl Logs<'_> {
         let now_ms = u64::try_from(self.clock.wall_ms()).unwrap_or(0);
         // Metadata that gives a role is that of this run: newer than everything before it.
         let stray = if opening.assignment.is_some() { Stray::MoveAside } else { Stray::Keep };
+        let reports = self.partitions.transaction_reports.clone();
         let open = move || {
             let topic = &opening.placed.topic;
             let log = dirs.open(topic, id, checkpoint.as_ref(), (stray, now_ms));
+            if let Ok((log, producers)) = &log
+                && log.reader().is_incomplete()
+                // Only a leader finds out which transactions are open in the groups' log.
+                && (&*topic.name == GROUPS_TOPIC || producers.open_transactions(id).next().is_some())
+            {
+                reports.add(id);
+            }
             (opening, log)
         };
         self.blocking.run("open a log", open).await
@@ -151,19 +161,19 @@ impl Logs<'_> {
             assignment,
             tiering,
             accepted_loss,
+            is_mirrored,
         } = opening;
         let shard = owner(self.shards, id);
         let metrics = self.metrics.topic(&topic.name);
-        let view =
+        let mut view =
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
         let is_only_source = is_only_source(&partition, self.broker_id);
         if assignment.is_some() && log.reader().is_incomplete() && is_only_source {
             self.report_loss(id).await;
         }
-        view.unconfirmed.set_only_source(is_only_source);
-        if self.partitions.transaction_reports.contains(id) {
-            view.unconfirmed.resume();
-        }
+        let reports = self.partitions.transaction_reports.clone();
+        view.unconfirmed = Unconfirmed::new(id, log.reader().is_incomplete(), reports);
+        view.unconfirmed.set_second_source(SecondSource::new(is_mirrored, is_only_source));
         view.remote.set_tiering(tiering.0, tiering.1);
         if self.has_bucket && !is_internal_topic(&topic.name) {
             view.remote.set_has_bucket();
@@ -214,6 +224,10 @@ impl Logs<'_> {
         let mut deleted = stream::iter(jobs).buffer_unordered(DISK_JOBS_MAX);
         while let Some(outcome) = deleted.next().await {
             report(outcome);
+        }
+        for &id in ids.iter().filter(|id| self.partitions.transaction_reports.contains(**id)) {
+            let reports = self.partitions.transaction_reports.clone();
+            self.blocking.run("delete a report", move || reports.remove(id)).await;
         }
         if !are_forgotten {
             // The disk was full, and needs the space of the deleted files now.

@@ -4,7 +4,9 @@ use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition, messages::ReplicaLo
 use tidemark_replication::Assignment;
 
 use super::{Shard, partition::Partition};
-use crate::partitions::{candidacy::AcceptedLoss, problems::ProblemKind};
+use crate::partitions::{
+    candidacy::AcceptedLoss, problems::ProblemKind, unconfirmed::SecondSource,
+};
 
 impl Shard {
     /// The logs without their broker epoch. `None`: the partition is not here, or has no role yet.
@@ -71,10 +73,12 @@ impl Partition {
     pub(super) fn is_confirmed_by(&self, assignment: &Assignment) -> bool {
         let Some(leader) = assignment.leader.filter(|_| self.is_in_isr) else { return false };
         let unclean = AcceptedLoss::Recorded(Some(assignment.leader_epoch));
+        let source = self.view.unconfirmed.second_source();
         leader != self.replica.config().broker_id
-            || (assignment.replicas.len() > 1
+            || source == SecondSource::Mirror
+            || (source == SecondSource::Peers
+                && assignment.replicas.len() > 1
                 && self.view.reader.is_incomplete()
-                && !self.view.unconfirmed.is_only_source()
                 && self.view.candidacy.accepted_loss() != unclean)
     }
 

@@ -16,10 +16,11 @@ use super::{
 use crate::{
     disk::{Log, SummaryJob, watch::DiskState},
     metrics::disk::Deletion,
-    partitions::remote,
     partitions::{
+        GROUPS_TOPIC,
         flusher::{Flush, LogToken},
         producers::Producers,
+        remote,
         view::PartitionView,
     },
 };
@@ -83,9 +84,9 @@ impl Partition {
         let replica = Replica::new(replica).repaired_by_caller();
         view.set_aborted(producers.aborted());
         view.set_gaps(producers.gaps());
-        // A coordinator's log has no markers, so the coordinator lists its open transactions.
-        if !is_internal_topic(&view.topic) || &*view.topic == AUDIT_TOPIC {
-            view.unconfirmed.examine(producers.open_transactions(view.id).map(|it| it.producer));
+        // The groups' log has no markers, so its coordinator lists its open transactions.
+        if &*view.topic != GROUPS_TOPIC {
+            view.unconfirmed.examine(producers.open_transactions(view.id));
         }
         Self {
             log,

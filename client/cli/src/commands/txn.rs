@@ -69,10 +69,10 @@ Examples:
         #[arg(long, value_name = "TIME", default_value = "20m")]
         #[arg(value_parser = crate::format::quantity::parse_duration)]
         open_for: Duration,
-        /// Only this producer's transactions, of any age, and also if a partition delays their end
+        /// Only these producers' transactions, of any age, and also if a partition delays their end
         /// because its log is incomplete
-        #[arg(long, value_name = "ID", conflicts_with = "open_for")]
-        producer: Option<i64>,
+        #[arg(long, value_name = "ID,...", value_delimiter = ',', conflicts_with = "open_for")]
+        producer: Vec<i64>,
         #[command(flatten)]
         consent: Consent,
     },
@@ -174,7 +174,11 @@ pub(crate) async fn run(session: &Session, args: TxnArgs) -> Result<Exit, CliErr
         Verb::Describe { id } => describe(session, id).await,
         Verb::Abort { id, consent } => abort(session, id, consent).await,
         Verb::Hanging { abort, open_for, producer, consent } => {
-            let scope = producer.map_or(Scope::OpenFor(open_for), Scope::Producer);
+            let scope = if producer.is_empty() {
+                Scope::OpenFor(open_for)
+            } else {
+                Scope::Producers(producer)
+            };
             hanging::run(session, scope, abort, consent).await
         }
     }

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
@@ -25,13 +26,17 @@ use crate::{
     session::{self, Session},
 };
 
+/// Most aborts that wait at the same time. They must overlap, because an incomplete log that is below its
+/// minimum ISR can commit none of its aborts until it has received all.
+const ABORTS_MAX: usize = 256;
+
 /// Which of the open transactions count as hanging.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Scope {
     /// Those that are older, and that no coordinator has.
     OpenFor(Duration),
-    /// Those of this producer, unless it is still writing them.
-    Producer(i64),
+    /// Those of these producers, unless one is still writing them.
+    Producers(Vec<i64>),
 }
 
 #[derive(Serialize)]
@@ -91,7 +96,7 @@ pub(super) async fn run(
     consent: Consent,
 ) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let (found, mut exit) = find(&admin, scope).await?;
+    let (found, mut exit) = find(&admin, &scope).await?;
     let names = Names::of(&admin, found.iter().map(|it| &it.partition)).await?;
     let row = |it: &OpenTransaction| Row {
         topic: names.get(it.partition),
@@ -107,12 +112,15 @@ pub(super) async fn run(
         }
         consent.obtain("Abort them and discard their records?")?;
         report.aborted = true;
-        for it in &found {
-            let topic = names.get(it.partition);
-            if let Err(error) = admin.abort_open_transaction(&topic, it).await {
+        let aborts = found
+            .iter()
+            .zip(&report.transactions)
+            .map(async |(open, row)| (row, admin.abort_open_transaction(&row.topic, open).await));
+        let outcomes: Vec<_> = stream::iter(aborts).buffer_unordered(ABORTS_MAX).collect().await;
+        for (Row { topic, partition, producer_id, .. }, outcome) in outcomes {
+            if let Err(error) = outcome {
                 output::note(format_args!(
-                    "not aborted in {topic}/{}: {error}",
-                    it.partition.partition
+                    "producer {producer_id} is not aborted in {topic}/{partition}: {error}"
                 ));
                 (report.aborted, exit) = (false, Exit::Partial);
             }
@@ -125,7 +133,7 @@ pub(super) async fn run(
 /// Finds transactions that are open both before and after the coordinators were asked, and that no
 /// coordinator has. This leaves out those that start or end meanwhile. The exit code says whether
 /// all partitions could be checked.
-async fn find(admin: &Admin, scope: Scope) -> Result<(Vec<OpenTransaction>, Exit), CliError> {
+async fn find(admin: &Admin, scope: &Scope) -> Result<(Vec<OpenTransaction>, Exit), CliError> {
     let before = admin.open_transactions().await?;
     let known = admin.list_transactions().await?;
     if !known.unavailable.is_empty() || !known.unreachable.is_empty() {
@@ -157,11 +165,12 @@ async fn find(admin: &Admin, scope: Scope) -> Result<(Vec<OpenTransaction>, Exit
     }
     let has_one = |status| match scope {
         Scope::OpenFor(_) => matches!(status, Ongoing | Committing | Aborting),
-        Scope::Producer(_) => status == Ongoing,
+        Scope::Producers(_) => status == Ongoing,
     };
     let theirs = known.transactions.iter().filter(|it| has_one(it.status));
-    if let Scope::Producer(id) = scope
-        && theirs.clone().any(|it| it.producer.producer_id == id)
+    let theirs: BTreeSet<_> = theirs.map(|it| it.producer.producer_id).collect();
+    if let Scope::Producers(ids) = scope
+        && let Some(id) = ids.iter().find(|id| theirs.contains(id))
     {
         // Its producer must learn of the abort, or its commit would succeed without those records.
         let message =
@@ -169,14 +178,13 @@ async fn find(admin: &Admin, scope: Scope) -> Result<(Vec<OpenTransaction>, Exit
         let hint = "`tidemark txn list` shows its transactional id, for `tidemark txn abort`";
         return Err(CliError::new(Exit::Conflict, message).with_hint(hint));
     }
-    let theirs: BTreeSet<_> = theirs.map(|it| it.producer.producer_id).collect();
     let now_ms = session::now_ms();
     let is_in_scope = |it: &OpenTransaction| match scope {
         Scope::OpenFor(age) => {
             it.started_ms
                 <= now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))
         }
-        Scope::Producer(id) => it.producer.producer_id == id,
+        Scope::Producers(ids) => ids.contains(&it.producer.producer_id),
     };
     let hangs = |it: &OpenTransaction| {
         is_in_scope(it)
