@@ -84,7 +84,8 @@ def abort_as_reported(cluster: Cluster, partition: str) -> None:
 
 
 def producer(cluster: Cluster, name: str = "bank") -> Producer:
-    made = Producer({**cluster.client, "transactional.id": name, "transaction.timeout.ms": 600_000, "reconnect.backoff.max.ms": 500})
+    settings = {"transactional.id": name, "transaction.timeout.ms": 600_000, "reconnect.backoff.max.ms": 500}
+    made = Producer({**cluster.client, **settings})
     made.init_transactions(PATIENCE_S)
     return made
 
