@@ -12,6 +12,7 @@ pub(crate) mod group_settings;
 pub(crate) mod groups;
 mod held_heartbeats;
 pub(crate) mod host;
+pub(crate) mod kept_aborts;
 pub(crate) mod load;
 pub(crate) mod markers;
 pub(crate) mod producer_ids;

@@ -2,27 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-use tidemark_protocol::messages::WriteMarkersRequest;
 use tokio::time::sleep;
 
 use crate::{
-    coordinators::{Coordinators, markers::write_markers},
     node::Node,
     process::{long_scan::long_scan, tasks::Shutdown},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const ABORT_TIMEOUT_MS: u32 = 1_000;
 
 /// Runs until `shutdown`.
-pub(crate) async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
-    let node = &coordinators.node;
+pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
     let watching = async {
         loop {
-            examine_failed_reads(node).await;
-            repeat_aborts(&coordinators).await;
-            refresh(node).await;
+            examine_failed_reads(&node).await;
+            refresh(&node).await;
             sleep(INTERVAL).await;
         }
     };
@@ -36,19 +30,6 @@ async fn examine_failed_reads(node: &Node) {
             tracing::warn!(%error, "cannot examine a log after a read error; the scrubber will");
         }
     }
-}
-
-/// Writes the aborts of unconfirmed transactions that an operator has sent while too few replicas were in sync.
-async fn repeat_aborts(coordinators: &Arc<Coordinators>) {
-    let partitions = &coordinators.node.partitions;
-    let reported = partitions.transaction_reports.partitions();
-    let led = reported.into_iter().filter_map(|id| partitions.led(id));
-    let writes = led.flat_map(|view| view.unconfirmed.kept_markers()).map(|marker| {
-        let marker = WriteMarkersRequest { timeout_ms: ABORT_TIMEOUT_MS, ..marker };
-        write_markers(Arc::clone(coordinators), marker)
-    });
-    // A marker that fails is still kept, and its transaction is still reported.
-    join_all(writes).await;
 }
 
 async fn refresh(node: &Node) {
