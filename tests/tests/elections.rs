@@ -7,6 +7,7 @@ use tidemark_protocol::NodeId;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig},
+    rigs::bucket::files,
 };
 
 const TOPIC: &str = "orders";
@@ -45,18 +46,23 @@ fn start(cluster: &mut Cluster, ids: &[NodeId]) -> Result<()> {
     ids.iter().try_for_each(|id| cluster.await_ready(*id))
 }
 
-/// Corrupts the batch of record 12. Without a checkpoint after it, that passes for a torn write.
-fn corrupt_records(cluster: &Cluster, id: NodeId) -> Result<()> {
+/// Changes the bytes of a log from record 12 on.
+fn damage(cluster: &Cluster, id: NodeId, change: fn(&mut [u8])) -> Result<()> {
     let segment = cluster.files(id)?.join(format!("topics/{TOPIC}/0/{:020}.log", 0));
     let mut bytes = fs::read(&segment)?;
     let at = bytes.windows(6).position(|it| it == b"<0012>").context("no such record")?;
-    bytes[at] ^= 1;
+    change(&mut bytes[at..]);
     Ok(fs::write(segment, bytes)?)
+}
+
+/// Corrupts the batch of record 12. Without a checkpoint after it, that passes for a torn write.
+fn corrupt_records(cluster: &Cluster, id: NodeId) -> Result<()> {
+    damage(cluster, id, |bytes| bytes[0] ^= 1)
 }
 
 /// Makes the log of a crashed node end before record 12, and removes all proof that it was longer.
 fn lose_records(cluster: &Cluster, id: NodeId) -> Result<()> {
-    corrupt_records(cluster, id)?;
+    damage(cluster, id, |bytes| bytes.fill(0))?;
     Ok(fs::remove_file(cluster.files(id)?.join("checkpoint"))?)
 }
 
@@ -94,6 +100,31 @@ fn logs_that_have_all_lost_their_checkpoints_do_not_confirm_each_other() -> Resu
         }
         cluster.await_in_sync(TOPIC)?;
         assert_eq!(records(cluster), lines(0..12));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_log_with_outdated_epochs_and_no_checkpoint_is_repaired_and_can_lead() -> Result<()> {
+    cluster::with(without_journal(), |cluster| {
+        begin(cluster)?;
+        let (cli, epochs) = (cluster.cli(), format!("topics/{TOPIC}/0/epochs"));
+        cli.done(&["topic", "alter", TOPIC, "--set", "segment_bytes=1MiB", "--yes"]);
+        let outdated = fs::read(cluster.files(3)?.join(&epochs))?;
+        cli.done(&["partition", "transfer-leader", TOPIC, "--to", "2"]);
+        let large = format!("{}\n", "x".repeat(100_000)).repeat(40);
+        cli.pipe(&["produce", TOPIC], large.as_bytes()).exits(0);
+        crash(cluster, &[3])?;
+        fs::write(cluster.files(3)?.join(&epochs), outdated)?;
+        // An index would confirm the newer epoch.
+        let dir = cluster.files(3)?.join(format!("topics/{TOPIC}/0"));
+        files(&dir, Some("index"))?.iter().try_for_each(fs::remove_file)?;
+        fs::remove_file(cluster.files(3)?.join("checkpoint"))?;
+        start(cluster, &[3])?;
+        ensure!(cluster.broker(3)?.log().contains("quarantined="), "nothing was quarantined");
+        cli.done(&["cluster", "health", "--wait", "1m"]);
+        cli.done(&["partition", "transfer-leader", TOPIC, "--to", "3"]);
+        ensure!(records(cluster) == lines(0..40) + &large, "the records differ");
         Ok(())
     })
 }

@@ -293,7 +293,13 @@ fn check(case: &Case) {
     let may_be_short = !case.is_only_candidate
         && case.epochs_file == EpochsFile::Outdated
         && checkpointed_end <= model.epochs.last().unwrap().1;
-    if hit.is_empty() {
+    // Without a checkpoint, nothing that a segment follows is removed, so those batches are refused.
+    let is_refused_instead =
+        may_be_short && case.ending == Ending::CrashWithoutCheckpoint && !refused.is_empty();
+    if hit.is_empty() && is_refused_instead {
+        assert!(refused.first() >= Some(&model.epochs.last().unwrap().1), "{refused:?}");
+        assert!(log.reader().is_incomplete());
+    } else if hit.is_empty() {
         assert_eq!(refused, hit, "no live batch is damaged");
         assert!(may_be_short || log.log_end_offset() == model.log_end);
         check_sound(&log.reader());
