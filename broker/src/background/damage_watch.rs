@@ -57,7 +57,7 @@ async fn refresh(node: &Node) {
 }
 
 /// Releases the unconfirmed transactions whose report an operator has deleted, and deletes the
-/// reports of those that have ended.
+/// reports of those that their leader has ended.
 async fn refresh_transactions(node: &Node) {
     let reports = node.partitions.transaction_reports.clone();
     let reported = reports.partitions().into_iter().filter_map(|id| node.partitions.get(id));
@@ -68,7 +68,8 @@ async fn refresh_transactions(node: &Node) {
     let refresh = move || {
         reports.refresh();
         for view in reported {
-            if !reports.contains(view.id) || view.unconfirmed.is_settled() {
+            let has_ended = view.leader_epoch(None).is_ok() && view.unconfirmed.is_settled();
+            if has_ended || !reports.contains(view.id) {
                 view.unconfirmed.confirm();
             }
         }

@@ -5,8 +5,9 @@
 //! - An unconfirmed transaction gets no new batch and no new offsets, which makes its producer abort.
 //! - It commits only if the marker's epoch identifies it, or an operator has released it. Accepting
 //!   the log's loss does not, because that can be a condition for ending the transaction.
-//! - Every replica that may have one stores a [report](super::loss_reports) before it gets a role, so
-//!   whichever of them leads knows of the doubt. No other replica catches up until its marker is admitted.
+//! - Every incomplete replica stores a [report](super::loss_reports) before it gets a role, so whichever
+//!   of them leads knows of the doubt. No other replica catches up until its marker is admitted.
+//! - A log with a report confirms no other, even if it has no open transaction: it may have lost that too.
 //! - The replicas that catch up then do not know of the doubt, so an admitted marker is repeated until it
 //!   is written: by its coordinator, or by the leader if an operator has sent it.
 //! - Nothing decides its outcome on a guess, because an abort would hide records that may be intact.
@@ -77,6 +78,20 @@ impl Unconfirmed {
         if std::mem::take(&mut state.is_unexamined) {
             state.open = open.into_iter().map(|it| (it.producer.producer_id, it)).collect();
         }
+    }
+
+    /// A follower copies markers, which do not pass [`Self::end`]. `open` is what its log has open now.
+    pub(super) fn forget_ended(&self, open: impl Iterator<Item = OpenTransaction>) {
+        let mut state = self.lock();
+        if !state.open.is_empty() {
+            let open: BTreeSet<_> = open.map(|it| it.producer.producer_id).collect();
+            state.open.retain(|id, _| open.contains(id));
+        }
+    }
+
+    /// Whether the log was incomplete, and nothing has confirmed it since.
+    pub(super) fn is_reported(&self) -> bool {
+        self.reports.contains(self.id)
     }
 
     pub(crate) fn is_unexamined(&self) -> bool {

@@ -49,6 +49,9 @@ pub struct ReplicaLog {
     pub is_clean: bool,
     /// The replica has committed records that its leader lacks, and refuses to truncate them.
     pub refuses_truncation: bool,
+    /// The log was incomplete, and no other has confirmed it since. An operator may have accepted it.
+    #[serde(default)]
+    pub is_unconfirmed: bool,
 }
 
 /// Makes replicas of partitions without a leader apply deletions that another replica has applied.

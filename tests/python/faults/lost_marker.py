@@ -6,11 +6,11 @@ import re
 import struct
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from local_cluster import Cluster, enter_namespaces
+from local_cluster import Cluster, Node, enter_namespaces
 from processes import PATIENCE_S, scenario_directory
 
 
@@ -61,20 +61,24 @@ def cut(segment: Path, batch: int) -> None:
     segment.write_bytes(data[:at] + bytes(len(data) - at))
 
 
-def restart_all_without_checkpoints(cluster: Cluster, orders_cut_at: int | None = None) -> None:
-    """Accepts the incomplete logs, which decides no transaction."""
+def lose_checkpoints(cluster: Cluster, orders_cut_at: Sequence[int] = ()) -> None:
+    """Restarts all nodes without their checkpoints, and each without the batches from its number on."""
     for node in cluster.nodes:
         node.stop()
+    for node, batch in zip(cluster.nodes, orders_cut_at, strict=False):
+        cut(next(node.data.glob("topics/orders/0/*.log")), batch)
     for node in cluster.nodes:
         (node.data / "checkpoint").unlink()
-        if orders_cut_at is not None:
-            cut(next(node.data.glob("topics/orders/0/*.log")), orders_cut_at)
         node.start()
     report(cluster, "may lack its newest records")
     deadline = time.monotonic() + PATIENCE_S
     while any(any(node.data.rglob("checkpoint-lost")) or not any(node.data.rglob("incomplete")) for node in cluster.nodes):
         assert time.monotonic() < deadline
-    for node in cluster.nodes:
+
+
+def accept(nodes: Sequence[Node]) -> None:
+    """Accepts their incomplete logs, which decides no transaction."""
+    for node in nodes:
         for marker in list(node.data.rglob("incomplete")):
             marker.unlink(missing_ok=True)
 
@@ -212,7 +216,8 @@ def a_restarted_follower_knows_of_the_doubt(cluster: Cluster) -> None:
     replicate(cluster)
     writer = write_and_abort(cluster)
     begin(writer, "lost")
-    restart_all_without_checkpoints(cluster, orders_cut_at=3)
+    lose_checkpoints(cluster, orders_cut_at=(3, 3, 3))
+    accept(cluster.nodes)
     leader = cluster.nodes[int(report(cluster, r"broker (\d): orders/0: the open transaction")[1]) - 1]
     others = [node for node in cluster.nodes if node is not leader]
     for node in cluster.nodes:
@@ -235,7 +240,8 @@ def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster) -> None:
     done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=3", "--yes")
     writer = write_and_abort(cluster)
     begin(writer, "lost")
-    restart_all_without_checkpoints(cluster, orders_cut_at=3)
+    lose_checkpoints(cluster, orders_cut_at=(3, 3, 3))
+    accept(cluster.nodes)
     found = report(cluster, r"broker (\d): orders/0: the open transaction .*?`tidemark (txn hanging .*?)`")
     writer.commit_transaction(PATIENCE_S)
     follower = cluster.nodes[int(found[1]) % 3]
@@ -248,6 +254,40 @@ def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster) -> None:
     assert committed(cluster) == ["first"]
 
 
+def an_accepted_log_confirms_no_longer_one(cluster: Cluster) -> None:
+    replicate(cluster)
+    done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=3", "--yes")
+    writer = write_and_abort(cluster)
+    begin(writer, "lost")
+    # The first log lacks the aborted transaction as a whole, and the others only its marker.
+    lose_checkpoints(cluster, orders_cut_at=(2, 3, 3))
+    accept(cluster.nodes[:1])
+    report(cluster, "is the longest, but it is incomplete")
+    accept(cluster.nodes[1:])
+    report(cluster, "orders/0: the open transaction")
+    writer.commit_transaction(PATIENCE_S)
+    abort_as_reported(cluster, "orders/0")
+    assert committed(cluster) == ["first"]
+
+
+def the_target_of_a_move_is_confirmed_by_its_source(cluster: Cluster) -> None:
+    writer, target = producer(cluster), cluster.nodes[1]
+    writer.begin_transaction()
+    for _ in range(40):
+        writer.produce("orders", "x" * 100_000, partition=0)
+        writer.flush(PATIENCE_S)
+    done(cluster, "partition", "move", "orders", "--to=2", "--throttle=1MiB", "--yes", "--no-wait")
+    while not any(batch_positions(it) for it in target.data.glob("topics/orders/0/*.log")):
+        cluster.check_running()
+    target.stop()
+    (target.data / "checkpoint").unlink()
+    target.start()
+    done(cluster, "partition", "move", "orders", "--to=2", "--yes")
+    cluster.await_health()
+    writer.commit_transaction(PATIENCE_S)
+    assert len(committed(cluster)) == 40
+
+
 def commits_of_offsets_are_aborted_below_the_minimum_isr(cluster: Cluster) -> None:
     group = Consumer({**cluster.client, "group.id": "billing", "reconnect.backoff.max.ms": 500})
     group.commit(offsets=[TopicPartition("orders", 0, 10)], asynchronous=False)
@@ -256,7 +296,8 @@ def commits_of_offsets_are_aborted_below_the_minimum_isr(cluster: Cluster) -> No
         writer.begin_transaction()
         writer.send_offsets_to_transaction([TopicPartition("orders", 0, 90)], group.consumer_group_metadata(), PATIENCE_S)
     cluster.await_health()
-    restart_all_without_checkpoints(cluster)
+    lose_checkpoints(cluster)
+    accept(cluster.nodes)
     for writer in writers:
         writer.commit_transaction(PATIENCE_S)
     abort_as_reported(cluster, r"__groups/\d+")
@@ -273,6 +314,8 @@ SCENARIOS: dict[Callable[[Cluster], None], int] = {
     a_move_waits: 3,
     a_restarted_follower_knows_of_the_doubt: 3,
     the_leader_completes_an_abort_that_has_timed_out: 3,
+    an_accepted_log_confirms_no_longer_one: 3,
+    the_target_of_a_move_is_confirmed_by_its_source: 3,
     commits_of_offsets_are_aborted_below_the_minimum_isr: 3,
 }
 

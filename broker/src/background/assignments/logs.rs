@@ -19,7 +19,6 @@ use crate::{
     disk::{Disk, Log},
     metrics::Metrics,
     partitions::{
-        GROUPS_TOPIC,
         log_dirs::{LogDirs, Stray},
         loss_reports::is_only_source,
         producers::Producers,
@@ -129,11 +128,7 @@ impl Logs<'_> {
         let open = move || {
             let topic = &opening.placed.topic;
             let log = dirs.open(topic, id, checkpoint.as_ref(), (stray, now_ms));
-            if let Ok((log, producers)) = &log
-                && log.reader().is_incomplete()
-                // Only a leader finds out which transactions are open in the groups' log.
-                && (&*topic.name == GROUPS_TOPIC || producers.open_transactions(id).next().is_some())
-            {
+            if log.as_ref().is_ok_and(|(log, _)| log.reader().is_incomplete()) {
                 reports.add(id);
             }
             (opening, log)

@@ -5,7 +5,7 @@ use tidemark_replication::Assignment;
 
 use super::{Shard, partition::Partition};
 use crate::partitions::{
-    candidacy::AcceptedLoss, problems::ProblemKind, unconfirmed::SecondSource,
+    GROUPS_TOPIC, candidacy::AcceptedLoss, problems::ProblemKind, unconfirmed::SecondSource,
 };
 
 impl Shard {
@@ -52,6 +52,7 @@ impl Partition {
         } else {
             first.zip(quarantined.iter().map(|range| range.end).max())
         };
+        log.is_unconfirmed = self.view.unconfirmed.is_reported();
         log.is_clean = self.view.candidacy.is_clean();
         log.refuses_truncation = self.replica.refused_truncation().is_some();
         Some(log)
@@ -68,8 +69,14 @@ impl Partition {
         }
     }
 
-    /// Whether the assignment shows that the log has all markers. A leader's does only if the election has
-    /// compared it with another: not if an operator has accepted it, or has chosen it uncleanly.
+    /// Whether the log is in the ISR because the leader or the controller has compared it with another. The
+    /// assignment that ends a move may have no other replica left.
+    pub(super) fn is_compared_by(&self, assignment: &Assignment) -> bool {
+        self.is_in_isr && (assignment.replicas.len() > 1 || self.kept_up_in.is_some())
+    }
+
+    /// Whether the assignment shows that the log has all markers. A leader's does only if it was compared
+    /// with a confirmed one: not if an operator has accepted it, or has chosen it uncleanly.
     pub(super) fn is_confirmed_by(&self, assignment: &Assignment) -> bool {
         let Some(leader) = assignment.leader.filter(|_| self.is_in_isr) else { return false };
         let unclean = AcceptedLoss::Recorded(Some(assignment.leader_epoch));
@@ -77,9 +84,16 @@ impl Partition {
         leader != self.replica.config().broker_id
             || source == SecondSource::Mirror
             || (source == SecondSource::Peers
-                && assignment.replicas.len() > 1
+                && self.is_compared_by(assignment)
                 && self.view.reader.is_incomplete()
                 && self.view.candidacy.accepted_loss() != unclean)
+    }
+
+    /// Called before a follower begins to lead. The groups' log has no markers.
+    pub(super) fn forget_ended_transactions(&self) {
+        if &*self.view.topic != GROUPS_TOPIC {
+            self.view.unconfirmed.forget_ended(self.open_transactions());
+        }
     }
 
     /// Raises or clears the alarm of a follower that has committed records which its leader lacks.

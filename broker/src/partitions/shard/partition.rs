@@ -68,6 +68,8 @@ pub(super) struct Partition {
     /// The epoch of the leader's last answer on the current stream, if that was no refusal and this
     /// log reaches its high watermark.
     pub(super) keeps_up_in: Option<LeaderEpoch>,
+    /// The last value of `keeps_up_in`, even if that has ended.
+    pub(super) kept_up_in: Option<LeaderEpoch>,
     /// Answers of a leader with damaged batches, since the last with sound ones.
     pub(super) damaged_answers: u64,
     /// Exclusive end of the records in the log that consumers may have been given. It is above the
@@ -107,6 +109,7 @@ impl Partition {
             assigned_epoch: None,
             is_in_isr: false,
             keeps_up_in: None,
+            kept_up_in: None,
             damaged_answers: 0,
             exposed_end: 0,
         }

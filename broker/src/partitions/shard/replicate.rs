@@ -171,14 +171,14 @@ impl Partition {
         self.publish_follower_epoch();
         if is_to_lead && self.replica.leader_epoch().is_none() {
             self.reach_floor(context);
+            self.forget_ended_transactions();
         }
-        if self.is_confirmed_by(&assignment) {
-            self.view.unconfirmed.confirm();
+        let unconfirmed = &self.view.unconfirmed;
+        if self.is_confirmed_by(&assignment) || (is_to_lead && unconfirmed.is_settled()) {
+            unconfirmed.confirm();
         }
-        // The leader or the controller has compared this log with another, so it lacks nothing. If the
-        // others only copy it, its report has gone to `loss_reports`.
-        if self.is_in_isr
-            && assignment.replicas.len() > 1
+        // If the other replicas only copy this one, its report has gone to `loss_reports`.
+        if self.is_compared_by(&assignment)
             && let Err(error) = self.log.mark_complete()
         {
             drop(self.storage_failure("marking a log as complete", &error.into(), context));
@@ -289,6 +289,7 @@ impl Partition {
         if is_of_epoch && !is_refusal {
             // The high watermark waits for the ISR, so a log that ends below it has left the ISR.
             self.keeps_up_in = (push.high_watermark <= self.log.log_end_offset()).then_some(epoch);
+            self.kept_up_in = self.keeps_up_in.or(self.kept_up_in);
             self.publish_follower_epoch();
         }
     }

@@ -39,6 +39,8 @@ enum Event {
     /// It has lost its end without knowing it.
     Lost,
     LostKnowingly,
+    /// The same, and an operator has accepted that.
+    LostAndAccepted,
     /// It has also lost its epoch history, and has taken a wrong but possible epoch from a header.
     LostWithHistory,
     CorruptFirst,
@@ -49,11 +51,12 @@ enum Event {
     Flipped,
 }
 
-const EVENTS: [Event; 10] = [
+const EVENTS: [Event; 11] = [
     Event::Nothing,
     Event::Deleted,
     Event::Lost,
     Event::LostKnowingly,
+    Event::LostAndAccepted,
     Event::LostWithHistory,
     Event::CorruptFirst,
     Event::CorruptLastButOne,
@@ -89,7 +92,11 @@ impl Replica {
     fn has_lost_end(&self) -> bool {
         matches!(
             self.event,
-            Event::Lost | Event::LostKnowingly | Event::LostWithHistory | Event::LostAndFlipped
+            Event::Lost
+                | Event::LostKnowingly
+                | Event::LostAndAccepted
+                | Event::LostWithHistory
+                | Event::LostAndFlipped
         )
     }
 
@@ -130,6 +137,7 @@ impl Replica {
                 log.last_epoch = log.last_epoch.filter(|_| log.log_start_offset < end);
             }
             Event::LostKnowingly | Event::LostWithHistory => log.corrupt = Some((end, end)),
+            Event::LostAndAccepted => log.is_unconfirmed = true,
             Event::CorruptFirst => log.corrupt = Some((0, 1)),
             Event::CorruptLastButOne => log.corrupt = Some((end.max(2) - 2, end.max(2) - 1)),
             Event::CorruptLast => log.corrupt = Some((end - 1, end)),
@@ -193,7 +201,14 @@ impl Case {
             return;
         }
         let has_other_copy = self.replicas.iter().any(|it| it.is_candidate && it.id != leader.id);
-        let is_promised = self.faults() <= 1 && (has_other_copy || leader.event != Event::Lost);
+        let is_promised = self.faults() <= 1
+            && (has_other_copy || !matches!(leader.event, Event::Lost | Event::LostAndAccepted));
+        if matches!(leader.event, Event::LostKnowingly | Event::LostWithHistory) {
+            let claims_its_end = |it: &Replica| it.is_sound() || it.event == Event::Lost;
+            let confirms =
+                |it: &Replica| it.is_candidate && it.fate.reports() && claims_its_end(it);
+            assert!(self.replicas.iter().any(confirms), "{choice:?} is unconfirmed in {self:#?}");
+        }
         assert!(leader.is_candidate, "{choice:?} in {self:#?}");
         assert!(leader.has_committed() || !is_promised, "{choice:?} in {self:#?}");
     }
