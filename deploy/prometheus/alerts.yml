@@ -308,6 +308,17 @@ groups:
           summary: "The backup has a problem on {{ $labels.instance }}"
           description: The node cannot write to the bucket, does not share it with the others, or has the wrong key. `tidemark bucket status` names the cause.
 
+      # Such a node exports no metric of the backup, so no other alert notices it.
+      - alert: TidemarkBackupNotConfigured
+        expr: >-
+          (tidemark:node and on (job, namespace, instance) tidemark_node_info unless on (job, namespace, instance) tidemark_bucket_target_lag_seconds)
+          and on (job, namespace, cluster_id) (tidemark:node and on (job, namespace, instance) tidemark_bucket_target_lag_seconds)
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has no bucket, although other nodes of its cluster have one"
+          description: Its partitions are not backed up, and neither is the metadata while it is the active controller. Give it the same bucket_url.
+
       - alert: TidemarkBackupCutBehind
         expr: tidemark_bucket_cut_lag_seconds > 2 * tidemark_bucket_target_lag_seconds + 30
         for: 15m
