@@ -190,7 +190,8 @@ fn scan(
     let idle = copiers.values().flatten();
     let mut due: Vec<_> = idle.filter(|copier| copier.is_due(context)).collect();
     due.sort_by_key(|copier| std::cmp::Reverse(copier.stepped_at));
-    let (urgent, regular): (Vec<_>, Vec<_>) = due.into_iter().partition(|it| it.is_awaited());
+    let (urgent, regular): (Vec<_>, Vec<_>) =
+        due.into_iter().partition(|it| it.is_awaited() || it.is_of_registry());
     let ids = |copiers: Vec<&Copier>| copiers.into_iter().map(|it| it.view.id).collect();
     (ids(urgent), ids(regular))
 }

@@ -7,7 +7,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tidemark_bucket::{BucketError, Intact, Manifest, Moment, Sweeper, Writer, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, is_internal_topic};
+use tidemark_protocol::{
+    ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -151,20 +153,27 @@ impl Copier {
         self.view.remote.is_floor_unchecked() || self.lead(awaits).unwrap_or(false)
     }
 
+    /// Whether it copies the schemas, without which the records of other topics cannot be decoded.
+    pub(super) fn is_of_registry(&self) -> bool {
+        &*self.view.topic == REGISTRY_TOPIC
+    }
+
+    /// Whether it has records that must not wait for the regular upload.
+    pub(super) fn is_upload_wanted(&self, context: Context<'_>) -> bool {
+        let since = self.lead(|it| it.progress.uncopied_since()).flatten();
+        since.is_some() && (self.is_of_registry() || since <= context.handle.state().copy_asked)
+    }
+
     pub(super) fn is_due(&self, context: Context<'_>) -> bool {
         let handle = context.handle;
         let (waited, interval) = (self.stepped_at.elapsed(), handle.timing.commit);
         if self.awaits_check {
             return waited >= interval || handle.state().is_writable;
         }
-        let is_asked = || {
-            let since = self.lead(|it| it.progress.uncopied_since()).flatten();
-            since.is_some() && since <= handle.state().copy_asked
-        };
         let is_wanted = waited >= interval
             || self.has_more
             || self.is_awaited()
-            || is_asked()
+            || self.is_upload_wanted(context)
             || self.is_check_due(context);
         self.retries.is_step_due(is_wanted, Instant::now())
     }

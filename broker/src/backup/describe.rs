@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_controller::Image;
 use tidemark_protocol::{
-    Failure,
+    Failure, TopicId, TopicPartition,
     messages::{DescribeBucketRequest, DescribeBucketResponse, Operation},
 };
 
@@ -21,6 +21,9 @@ pub(crate) async fn describe_bucket(
     broker: Guarded,
     request: DescribeBucketRequest,
 ) -> Result<DescribeBucketResponse, Failure> {
+    if let Some(topic_id) = request.topic {
+        return Ok(describe_topic(&broker, topic_id));
+    }
     broker
         .require(if request.copy_now { Operation::Alter } else { Operation::Describe }, CLUSTER)?;
     let mut response = describe(&broker, request);
@@ -28,6 +31,21 @@ pub(crate) async fn describe_bucket(
         add_dedicated_controller(&broker, &broker.image(), request, &mut response).await;
     }
     Ok(response)
+}
+
+/// A topic that the caller may not describe is like one that is not copied.
+fn describe_topic(broker: &Guarded, topic_id: TopicId) -> DescribeBucketResponse {
+    let (image, mut response) = (broker.image(), DescribeBucketResponse::default());
+    let found =
+        image.topic_by_id(topic_id).filter(|it| broker.may_describe_named(&image, &it.name));
+    let (Some(bucket), Some(found)) = (&broker.bucket, found) else { return response };
+    let ids = (0..found.partition_count()).map(|partition| TopicPartition { topic_id, partition });
+    let views: Vec<_> = ids.filter_map(|id| broker.partitions.led(id)).collect();
+    let status = long_scan(views.len(), || Status::of(bucket, &image, &views, &broker.clock));
+    response.target_lag_ms = millis(bucket.timing.lag).cast_unsigned();
+    (response.lag_ms, response.unprotected) =
+        (millis(status.lag).cast_unsigned(), status.unprotected);
+    response
 }
 
 /// Clients ask only brokers, so the first of them speaks for an active controller that is none.

@@ -1,5 +1,5 @@
-//! Restores a backup. The client asks for one step after the other, so a broker keeps no state of a
-//! restore, and an interrupted one is simply repeated.
+//! Restores a backup. The client asks for one step after the other, and an interrupted restore is simply
+//! repeated. Its only state is the [`receipts`] in the bucket.
 //!
 //! Each partition gets all the records that its backup has. Group offsets, queue progress and log starts
 //! are restored as of the cut, which is no later than any partition's recovery point. Work may therefore
@@ -11,7 +11,9 @@ mod groups;
 mod internal;
 mod leader_racks;
 mod partition;
+mod positions;
 pub(crate) mod queues;
+mod receipts;
 mod report;
 mod schemas;
 mod source;
@@ -27,7 +29,7 @@ use tidemark_protocol::{
 };
 use tokio::sync::Semaphore;
 
-use self::{report::Report, source::Source};
+use self::{receipts::Items, report::Report, source::Source};
 use crate::{
     access::CLUSTER,
     background::readiness::reach_active_controller,
@@ -131,7 +133,7 @@ impl Restore<'_> {
                 if after.is_empty() {
                     Box::pin(schemas::survey(self)).await?;
                 }
-                response.topics = topics::page(self, after);
+                response.topics = Box::pin(topics::page(self, after)).await?;
             }
             RestoreStep::PlanTopic { name } => response.topics.push(topics::find(self, name)?),
             RestoreStep::Survey { topics } if topics.len() <= TOPICS_MAX => {
@@ -143,8 +145,11 @@ impl Restore<'_> {
             RestoreStep::Access => Box::pin(self.metadata(&mut response)).await?,
             RestoreStep::Schemas => {
                 // This is the step before the topics, and only a cluster's restore has it.
-                Box::pin(topic_defaults::restore(self)).await?;
-                response.restored = Box::pin(schemas::restore(self)).await?;
+                let mut items = Items::load(self, "schemas-and-defaults").await?;
+                Box::pin(topic_defaults::restore(self, &mut items)).await?;
+                response.restored = Box::pin(schemas::restore(self, &mut items)).await?;
+                items.store().await?;
+                Box::pin(topics::begin_cluster(self)).await?;
             }
             RestoreStep::Groups { partition, topic } => {
                 Box::pin(groups::restore(self, *partition, *topic, &mut response)).await?;
@@ -159,6 +164,7 @@ impl Restore<'_> {
 
     /// Restores every kind of state that no other step does.
     async fn metadata(&self, response: &mut RestoreResponse) -> Result<(), Failure> {
+        let mut items = Items::load(self, "access").await?;
         for state in State::ALL {
             match state {
                 // The steps `Schemas`, `Topics` and `Groups` restore these.
@@ -172,19 +178,23 @@ impl Restore<'_> {
                 | State::QueueProgress => {}
                 State::GroupSettings => {
                     for group in self.catalog.group_settings.keys() {
-                        queues::restore_settings(self, group).await?;
+                        if items.take(format!("group {group}")) {
+                            queues::restore_settings(self, group).await?;
+                        }
                     }
                 }
-                State::Quotas => response.restored += access::quotas(self).await?,
+                State::Quotas => response.restored += access::quotas(self, &mut items).await?,
                 State::Users => {
-                    (response.users, response.missing_users) = access::users(self).await?;
+                    (response.users, response.missing_users) =
+                        access::users(self, &mut items).await?;
                 }
                 State::Acls => {
-                    response.restored += access::acls(self, &response.missing_users).await?;
+                    response.restored +=
+                        access::acls(self, &mut items, &response.missing_users).await?;
                 }
             }
         }
-        Ok(())
+        items.store().await
     }
 
     fn is_own_backup(&self) -> bool {

@@ -128,6 +128,10 @@ impl Step<'_> {
             entry.set_marks(&marks);
             next.push(entry);
         }
+        // A restore by time needs each schema as soon as the records that use it.
+        if self.copier.is_of_registry() {
+            return;
+        }
         // Otherwise marks would fill many manifest pages, and every sweep downloads those.
         let timing = self.context.handle.timing;
         let before_ms = self.now().wall_ms - millis(timing.grace);
@@ -149,7 +153,8 @@ impl Step<'_> {
         is_pressing
             || estimate(self.view(), manifest, self.decided())
                 >= context.handle.bucket.object_bytes()
-            || since.is_some_and(|it| is_old(it) || Some(it) <= context.handle.state().copy_asked)
+            || since.is_some_and(is_old)
+            || copier.is_upload_wanted(*context)
             || (deletes_uncopied && self.is_deletion_due())
             || self.is_short_of_space()
     }

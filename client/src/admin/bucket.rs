@@ -10,12 +10,15 @@ use tidemark_protocol::{
     BrokerId, ErrorCode, TimestampMs,
     messages::{
         DescribeBucketRequest, DescribeBucketResponse, MetadataResponse, RestoreRequest,
-        RestoreResponse, RestoreStep,
+        RestoreResponse, RestoreStep, TopicMetadata,
     },
 };
 
 use super::Admin;
-use crate::error::{AdminError, ConnectError, RequestError};
+use crate::{
+    cluster::Target,
+    error::{AdminError, ConnectError, RequestError},
+};
 
 /// The state of a cluster's backup. See [`Admin::describe_backup`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,6 +71,18 @@ impl Admin {
         call.backup_of(&metadata, request).await
     }
 
+    /// The `target_lag`, `lag` and `unprotected` of one topic, from those of its leaders that respond.
+    #[doc(hidden)]
+    pub async fn describe_topic_backup(&self, topic: &TopicMetadata) -> Backup {
+        let (call, mut request) = (&self.begin_call(), DescribeBucketRequest::new(false));
+        request.topic = Some(topic.id);
+        let leaders: BTreeSet<_> = topic.partitions.iter().filter_map(|it| it.leader).collect();
+        let ask =
+            |id| async move { Some((id, call.read(&Target::Broker(id), &request).await.ok()?)) };
+        let responses = join_all(leaders.into_iter().map(ask)).await;
+        Backup::of(&responses.into_iter().flatten().collect::<Vec<_>>(), 0)
+    }
+
     pub(crate) async fn backup_of(
         &self,
         metadata: &MetadataResponse,
@@ -105,9 +120,7 @@ impl Admin {
         at_ms: Option<TimestampMs>,
         step: RestoreStep,
     ) -> Result<RestoreResponse, AdminError> {
-        let request =
-            RestoreRequest::new(source.map(str::to_owned), at_ms, step, self.timeout_ms());
-        self.send_restore(&request).await
+        self.send_restore(RestoreRequest::new(source.map(str::to_owned), at_ms, step, 0)).await
     }
 
     /// Like [`Self::restore`], but the step continues after damage in the backup. The caller must
@@ -121,15 +134,20 @@ impl Admin {
         cut_ms: Option<TimestampMs>,
         step: RestoreStep,
     ) -> Result<RestoreResponse, AdminError> {
-        let mut request =
-            RestoreRequest::new(source.map(str::to_owned), at_ms, step, self.timeout_ms());
+        let mut request = RestoreRequest::new(source.map(str::to_owned), at_ms, step, 0);
         (request.cut_ms, request.accepts_shortfalls) = (cut_ms, true);
-        self.send_restore(&request).await
+        self.send_restore(request).await
     }
 
-    async fn send_restore(&self, request: &RestoreRequest) -> Result<RestoreResponse, AdminError> {
+    /// Sends the request with this `Admin`'s timeout.
+    #[doc(hidden)]
+    pub async fn send_restore(
+        &self,
+        mut request: RestoreRequest,
+    ) -> Result<RestoreResponse, AdminError> {
+        request.timeout_ms = self.timeout_ms();
         let controller = self.newest_metadata(Some(Vec::new())).await?.broker_id;
-        self.ask_alone(controller, request).await
+        self.ask_alone(controller, &request).await
     }
 }
 

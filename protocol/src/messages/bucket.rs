@@ -14,11 +14,15 @@ pub struct DescribeBucketRequest {
     /// looked for in the bucket within this time.
     #[serde(default)]
     pub checked_within_ms: Option<u64>,
+    /// Asks only for `target_lag_ms`, `lag_ms` and `unprotected` of this topic, which the caller must be
+    /// allowed to describe.
+    #[serde(default)]
+    pub topic: Option<TopicId>,
 }
 
 impl DescribeBucketRequest {
     pub fn new(copy_now: bool) -> Self {
-        Self { copy_now, checked_within_ms: None }
+        Self { copy_now, checked_within_ms: None, topic: None }
     }
 }
 
@@ -75,6 +79,10 @@ pub struct RestoreRequest {
     /// Whether a step continues after damage, and lists it in `shortfalls`. Otherwise it fails.
     #[serde(default)]
     pub accepts_shortfalls: bool,
+    /// Whether to restore what an earlier restore from this source has restored, even if that undoes a
+    /// later change.
+    #[serde(default)]
+    pub ignores_receipts: bool,
 }
 
 impl RestoreRequest {
@@ -84,7 +92,8 @@ impl RestoreRequest {
         step: RestoreStep,
         timeout_ms: u32,
     ) -> Self {
-        Self { source, at_ms, step, timeout_ms, cut_ms: None, accepts_shortfalls: false }
+        let (cut_ms, accepts_shortfalls, ignores_receipts) = (None, false, false);
+        Self { source, at_ms, step, timeout_ms, cut_ms, accepts_shortfalls, ignores_receipts }
     }
 }
 
@@ -95,7 +104,8 @@ pub enum RestoreStep {
     Plan { after: String },
     /// Finds one topic by its name or its id. It may be deleted. Changes nothing.
     PlanTopic { name: String },
-    /// Creates these topics of the backup under these names.
+    /// Creates these topics of the backup under these names, with their schemas if the backup is another
+    /// cluster's.
     Topics { topics: Vec<(TopicId, String)> },
     /// Adds the ACLs and quotas, and the users if the backup has their credentials.
     Access,

@@ -4,6 +4,7 @@
 //! CLUSTER/in-use
 //! CLUSTER/catalog/NUMBER.json
 //! CLUSTER/cuts/NUMBER.json
+//! CLUSTER/restored/SOURCE_CLUSTER/PART/RANDOM.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/manifests/NUMBER.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/chapters/BASE-RANDOM.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/claims/CLUSTER+TOPIC_ID
@@ -40,6 +41,10 @@ pub fn in_use(cluster_id: &str) -> String {
 
 pub(crate) fn cuts(cluster_id: &str) -> String {
     format!("{cluster_id}/cuts")
+}
+
+pub(crate) fn receipts(cluster_id: &str, source_id: &str, part: &str) -> String {
+    format!("{cluster_id}/restored/{source_id}/{part}")
 }
 
 #[doc(hidden)]

@@ -21,6 +21,8 @@ pub mod layout;
 mod manifest;
 mod marks;
 mod object;
+#[doc(hidden)]
+pub mod receipts;
 pub mod restore;
 mod retention;
 mod store;

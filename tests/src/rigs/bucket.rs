@@ -57,16 +57,7 @@ impl Store {
         &self,
         cluster: &mut Cluster,
     ) -> Result<impl FnOnce() -> Result<()> + use<>> {
-        let topics = self.dir.path().join(cluster_id(&cluster.cli())?).join("topics");
-        let away = tempfile::tempdir()?;
-        cluster.pause(1)?;
-        fs::rename(&topics, away.path().join("topics"))?;
-        fs::write(&topics, "")?;
-        cluster.resume(1)?;
-        Ok(move || {
-            fs::remove_file(&topics)?;
-            Ok(fs::rename(away.path().join("topics"), &topics)?)
-        })
+        refuse(&self.dir.path().join(cluster_id(&cluster.cli())?).join("topics"), cluster)
     }
 
     /// The directories of a topic's partitions, in the order of their names.
@@ -83,6 +74,19 @@ impl Store {
         let all = self.partitions(cli, topic)?.into_iter().map(|dir| files(&dir, Some("log")));
         Ok(all.collect::<Result<Vec<_>>>()?.concat())
     }
+}
+
+/// Like [`Store::refuse_partitions`], for any directory of a bucket. A file takes its place.
+pub fn refuse(dir: &Path, cluster: &mut Cluster) -> Result<impl FnOnce() -> Result<()> + use<>> {
+    let (dir, away) = (dir.to_owned(), tempfile::tempdir()?);
+    cluster.pause(1)?;
+    fs::rename(&dir, away.path().join("dir"))?;
+    fs::write(&dir, "")?;
+    cluster.resume(1)?;
+    Ok(move || {
+        fs::remove_file(&dir)?;
+        Ok(fs::rename(away.path().join("dir"), &dir)?)
+    })
 }
 
 /// The files in a directory with this extension, sorted by name.

@@ -6,7 +6,9 @@ use anyhow::Result;
 use tidemark_tests::{
     cli::Cli,
     process::BrokerConfig,
-    rigs::bucket::{PARTIAL, Store, assert_holds, cluster_id, done, produce, records, run, sync},
+    rigs::bucket::{
+        PARTIAL, Store, assert_holds, cluster_id, done, produce, records, refuse, run, sync,
+    },
     wait::eventually,
 };
 
@@ -31,20 +33,14 @@ fn progress_and_trims_are_restored_as_of_the_partition_that_is_furthest_behind()
         work(&cli, 0);
         sync(&cli);
 
-        // A file in place of its directory stops the backup of the results.
-        let (results, away) = (store.partitions(&cli, "out")?.remove(0), tempfile::tempdir()?);
-        cluster.pause(1)?;
-        fs::rename(&results, away.path().join("0"))?;
-        fs::write(&results, "")?;
-        cluster.resume(1)?;
+        let end_outage = refuse(&store.partitions(&cli, "out")?[0], cluster)?;
         produce(&cli, "out", 0..1);
         work(&cli, 100);
         produce(&cli, "in", 300..301);
         let backup = format!("consume in --from {} -f %o,", store.url);
         eventually("the rest copied", || Ok(run(&cli, &backup).text().ends_with("300,")))?;
         cluster.kill(1)?;
-        fs::remove_file(&results)?;
-        Ok(fs::rename(away.path().join("0"), &results)?)
+        end_outage()
     })?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
@@ -56,6 +52,61 @@ fn progress_and_trims_are_restored_as_of_the_partition_that_is_furthest_behind()
         assert_eq!(done(&cli, "consume jobs --queue mailer -e").text(), records(30..100));
         let altered = done(&cli, "group alter mailer --attempts 8 -o json").json();
         assert_eq!(altered["changes"][0]["before"], "7");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_group_reads_all_of_a_partition_whose_commits_were_not_copied() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        done(&cli, "topic create settings --set cleanup_policy=compact");
+        cli.pipe(&["produce", "settings", "-K", "="], b"colour=red\n").exits(0);
+        produce(&cli, "orders", 0..10);
+        done(&cli, "consume orders --group billing -n 4");
+        done(&cli, "topic add-partitions orders --total 2 --yes");
+        cli.pipe(&["produce", "orders", "--partition", "1"], b"new\n").exits(0);
+        sync(&cli);
+        Ok(())
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        let report = done(&cli, "cluster restore --yes -o json").json();
+        let warnings = report["warnings"].as_array().map(Vec::len);
+        assert!(report["group_offsets"] == 2 && warnings == Some(1), "{report}");
+        let read = done(&cli, "consume orders --group billing --offset end -n 7 -f %p:%o,");
+        assert!(read.text().contains("1:0,") && !read.text().contains("0:3,"), "{}", read.text());
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_warns_of_a_compacted_topic_that_is_ahead_of_the_cut() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create rows");
+        done(&cli, "topic create progress --set cleanup_policy=compact");
+        produce(&cli, "rows", 0..1);
+        sync(&cli);
+        let end_outage = refuse(&store.partitions(&cli, "rows")?[0], cluster)?;
+        produce(&cli, "rows", 1..10);
+        let age = || cluster.broker(1)?.metric("tidemark_bucket_cut_lag_seconds");
+        eventually("an old cut", || Ok(age()? > Some(0.5)))?;
+        cli.pipe(&["produce", "progress", "-K", "="], b"rows=10\n").exits(0);
+        let backup = format!("consume progress --from {}", store.url);
+        eventually("the progress copied", || Ok(run(&cli, &backup).text() == "10\n"))?;
+
+        run(&cli, "topic delete rows --dry-run").says(&["the backup of rows is", "behind"]);
+        run(&cli, "topic delete progress --dry-run").exits(0).says_nothing();
+        cluster.kill(1)?;
+        end_outage()
+    })?;
+    store.with(1, |cluster| {
+        let report = done(&cluster.cli(), "cluster restore --dry-run -o json").json();
+        assert!(report["warnings"].to_string().contains("can skip input"), "{report}");
         Ok(())
     })
 }
@@ -122,5 +173,12 @@ fn an_acknowledged_trim_survives_and_users_return_only_with_the_key() -> Result<
     let (login, address) = (path("shop/tidemark.toml"), broker.address());
     let read = ["--login", &login, "--brokers", &address, "consume", "orders", "-e"];
     assert_eq!(Cli::new(&broker).done(&read).text(), records(60..100));
+
+    let before = done(&admin, "user list -o name").text().to_owned();
+    done(&admin, "user delete shop --yes");
+    let after = done(&admin, "user list -o json").json();
+    let report = done(&admin, "cluster restore --yes -o json").json();
+    assert!(before.contains("shop") && report["acls_and_quotas"] == 0, "{report}");
+    assert_eq!(done(&admin, "user list -o json").json(), after);
     Ok(())
 }

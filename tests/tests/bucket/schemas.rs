@@ -1,4 +1,4 @@
-//! A restored cluster gives no schema an id that its source may have used.
+//! Restored records are decoded with the schemas that they were written with, or not at all.
 
 use std::fs;
 
@@ -7,8 +7,11 @@ use tidemark_protocol::ids::REGISTRY_TOPIC;
 use tidemark_tests::{
     cli::Cli,
     cluster,
-    rigs::bucket::{PARTIAL, Store, cluster_id, done, moment, run, sync},
+    rigs::bucket::{PARTIAL, Store, cluster_id, done, files, moment, run, sync},
+    wait::eventually,
 };
+
+const ORDER: &str = "{\"price\":{\"cents\":5}}\n";
 
 /// Registers a schema that no other subject has, and returns its id.
 fn register(cli: &Cli, subject: &str) -> Result<u64> {
@@ -33,11 +36,12 @@ fn schemas_that_the_backup_lacks_keep_their_ids_and_can_be_imported() -> Result<
         let cli = cluster.cli();
         assert_eq!(register(&cli, "copied")?, 1);
         sync(&cli);
+        let end_outage = store.refuse_partitions(cluster)?;
         assert_eq!(register(&cli, "lost")?, 2);
         fs::write(&export, done(&cli, "schema export").bytes())?;
         let source = cluster_id(&cli)?;
         cluster.kill(1)?;
-        Ok(source)
+        end_outage().map(|()| source)
     })?;
     let restore = format!("cluster restore {source} --yes");
     store.with(1, |cluster| {
@@ -110,4 +114,81 @@ fn a_cluster_that_is_lost_just_after_its_restore_has_backed_up_its_reservation()
     }
     assert_eq!(ids, [2, 2_000_001, 4_000_001]);
     Ok(())
+}
+
+#[test]
+fn a_schema_is_copied_without_waiting_for_the_lag() -> Result<()> {
+    let store = Store::new()?;
+    cluster::with(store.copying_on_demand(), |cluster| {
+        let cli = cluster.cli();
+        register(&cli, "first")?;
+        sync(&cli);
+        let manifests = store.partitions(&cli, REGISTRY_TOPIC)?[0].join("manifests");
+        let newest = || Ok::<_, anyhow::Error>(files(&manifests, Some("json"))?.pop());
+        let before = newest()?;
+        register(&cli, "second")?;
+        eventually("the upload", || Ok(newest()? != before))?;
+        cluster.kill(1)
+    })?;
+    store.with(1, |cluster| {
+        done(&cluster.cli(), "cluster restore --yes");
+        assert_eq!(id_of(&cluster.cli(), "second")?, 2);
+        Ok(())
+    })
+}
+
+/// The source has the subjects `other` (id 1), `money` (2) and `orders-value` (3), which refers to `money`.
+fn source_with_orders(store: &Store) -> Result<String> {
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        register(&cli, "other")?;
+        let money = r#"{"type":"record","name":"Money","fields":[{"name":"cents","type":"long"}]}"#;
+        cli.pipe(&["schema", "register", "money", "-", "--type", "avro"], money.as_bytes())
+            .exits(0);
+        let order =
+            r#"{"type":"record","name":"Order","fields":[{"name":"price","type":"Money"}]}"#;
+        let words = "schema register orders-value - --type avro --reference Money=money";
+        cli.pipe(&words.split(' ').collect::<Vec<_>>(), order.as_bytes()).exits(0);
+        done(&cli, "topic create orders plain");
+        cli.pipe(&["produce", "orders", "--schema", "latest"], ORDER.as_bytes()).exits(0);
+        sync(&cli);
+        cluster_id(&cli)
+    })
+}
+
+#[test]
+fn a_topic_of_another_cluster_brings_its_schemas() -> Result<()> {
+    let store = Store::new()?;
+    let source = source_with_orders(&store)?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        assert_eq!(register(&cli, "unrelated")?, 1);
+        let report = done(&cli, &format!("topic restore orders --from {source} --as copy -o json"));
+        assert_eq!(report.json()["warnings"], serde_json::json!([]));
+        assert_eq!(done(&cli, "consume copy --decode -e").text(), ORDER);
+        assert_eq!(done(&cli, "schema list -o name").text(), "copy-value\nmoney\nunrelated\n");
+        let report = done(&cli, &format!("topic restore plain --from {source}"));
+        assert!(report.text().contains("has no subject"), "{}", report.describe());
+        Ok(())
+    })
+}
+
+#[test]
+fn a_topic_whose_schema_ids_are_taken_is_restored_with_a_shortfall() -> Result<()> {
+    let store = Store::new()?;
+    let restore = format!("topic restore orders --from {}", source_with_orders(&store)?);
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        assert_eq!([register(&cli, "one")?, register(&cli, "two")?], [1, 2]);
+        for _ in ["the first run", "its repetition"] {
+            let report = run(&cli, &restore);
+            let text = report.exits(PARTIAL).text();
+            assert!(
+                text.contains("id 2 belongs to another") && text.contains("schema id 3"),
+                "{text}"
+            );
+        }
+        assert_eq!(register(&cli, "later")?, 4, "the records' id must stay unused");
+        Ok(())
+    })
 }

@@ -19,7 +19,36 @@ use super::{
 impl RegistryState {
     /// All subjects and versions in stages. A stage has references only to earlier ones.
     pub fn imports(&self) -> Vec<Vec<&(String, u32)>> {
-        let (mut left, mut stages): (BTreeSet<_>, _) = (self.versions.keys().collect(), Vec::new());
+        self.stages(self.versions.keys().collect())
+    }
+
+    /// The versions of the subjects `TOPIC-key` and `TOPIC-value` in all contexts, as those of topic `name`,
+    /// each with the call that imports it. The versions that they refer to come first, and keep their subjects.
+    #[doc(hidden)]
+    pub fn imports_of_topic(&self, topic: &str, name: &str) -> Vec<(SchemaVersion, StoreCall)> {
+        let mut own = Vec::new();
+        for context in self.max_ids.keys() {
+            for suffix in ["key", "value"] {
+                let [old, new] = [topic, name].map(|it| format!("{context}{it}-{suffix}"));
+                let versions = self.versions_of(&old);
+                own.extend(versions.map(|(version, _)| ((old.clone(), version), new.clone())));
+            }
+        }
+        let mut unvisited: Vec<_> = own.iter().map(|it| &it.0).collect();
+        let mut referenced = BTreeSet::new();
+        while let Some(key) = unvisited.pop() {
+            let id = self.schema_of(key);
+            let keys = references(&id, &self.schemas[&id]);
+            let keys = keys.filter_map(|it| Some(self.versions.get_key_value(&it)?.0));
+            unvisited.extend(keys.filter(|key| referenced.insert(*key)));
+        }
+        let referenced = self.stages(referenced).concat().into_iter().map(|key| (key, &key.0));
+        let all = referenced.chain(own.iter().map(|(key, subject)| (key, subject)));
+        all.map(|(key, subject)| self.import_as(key, subject)).collect()
+    }
+
+    fn stages<'a>(&self, mut left: BTreeSet<&'a VersionKey>) -> Vec<Vec<&'a VersionKey>> {
+        let mut stages = Vec::new();
         loop {
             let is_ready = |key: &&VersionKey| {
                 let id = self.schema_of(key);
@@ -56,12 +85,16 @@ impl RegistryState {
 
     /// The call that imports one of [`Self::imports`].
     pub fn import_of(&self, key: &(String, u32)) -> StoreCall {
+        self.import_as(key, &key.0).1
+    }
+
+    fn import_as(&self, key: &VersionKey, subject: &str) -> (SchemaVersion, StoreCall) {
         let id = self.schema_of(key);
         let content = self.content(&id).expect("the schema of a version has content").clone();
         let Content { definition, dependencies } = content;
-        let version = SchemaVersion::new(&key.0, key.1, id.id, self.versions[key].is_deleted);
+        let version = SchemaVersion::new(subject, key.1, id.id, self.versions[key].is_deleted);
         let basis = AddBasis::Imported(SchemaImport::of(&version));
-        let (subject, digests) = (version.subject, self.schemas[&id].digests);
-        StoreCall::Add { subject, definition, digests, dependencies, basis }
+        let (subject, digests) = (subject.to_owned(), self.schemas[&id].digests);
+        (version, StoreCall::Add { subject, definition, digests, dependencies, basis })
     }
 }

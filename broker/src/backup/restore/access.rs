@@ -2,14 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
 use tidemark_controller::{
     AccessChange, Command,
     access::{CHANGES_MAX, User},
 };
 use tidemark_protocol::{Failure, messagepack, messages::Operation};
 
-use super::Restore;
+use super::{Restore, receipts::Items};
 use crate::access::CLUSTER;
+
+const ENFORCEMENT: &str = "enforcement";
+
+fn item(kind: &str, name: &impl Serialize) -> String {
+    format!("{kind} {}", serde_json::to_string(name).expect("plain data encodes as JSON"))
+}
 
 async fn apply(restore: &Restore<'_>, changes: Vec<AccessChange>) -> Result<u64, Failure> {
     for some in changes.chunks(CHANGES_MAX) {
@@ -19,17 +26,22 @@ async fn apply(restore: &Restore<'_>, changes: Vec<AccessChange>) -> Result<u64,
     Ok(changes.len() as u64)
 }
 
-pub(super) async fn quotas(restore: &Restore<'_>) -> Result<u64, Failure> {
-    let quotas = restore.catalog.quotas.iter().cloned();
+pub(super) async fn quotas(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<u64, Failure> {
+    let quotas =
+        restore.catalog.quotas.iter().filter(|it| items.take(item("quota", &it.0))).cloned();
     let changes = quotas.map(|(entity, quota)| AccessChange::SetQuota { entity, quota }).collect();
     apply(restore, changes).await
 }
 
 /// Returns the number of users that were created, and the names of those that could not be.
-pub(super) async fn users(restore: &Restore<'_>) -> Result<(u64, Vec<String>), Failure> {
+pub(super) async fn users(
+    restore: &Restore<'_>,
+    items: &mut Items<'_>,
+) -> Result<(u64, Vec<String>), Failure> {
     let image = restore.broker.image();
-    let absent = restore.catalog.users.iter().filter(|it| !image.access().users.contains_key(*it));
-    let absent: Vec<_> = absent.collect();
+    let due = restore.catalog.users.iter().filter(|name| items.is_due(&item("user", name)));
+    let (mut done, absent): (Vec<_>, Vec<_>) =
+        due.partition(|it| image.access().users.contains_key(*it));
     let mut saved = if absent.is_empty() { BTreeMap::new() } else { credentials(restore)? };
     let (mut changes, mut count, mut missing) = (Vec::new(), 0, Vec::new());
     for name in absent {
@@ -39,9 +51,13 @@ pub(super) async fn users(restore: &Restore<'_>) -> Result<(u64, Vec<String>), F
         };
         let set = |verifier| AccessChange::SetVerifier { user: name.clone(), verifier };
         changes.extend(verifiers.into_iter().map(set));
+        done.push(name);
         count += 1;
     }
     apply(restore, changes).await?;
+    for name in done {
+        items.add(item("user", name));
+    }
     Ok((count, missing))
 }
 
@@ -68,12 +84,19 @@ fn credentials(restore: &Restore<'_>) -> Result<BTreeMap<String, User>, Failure>
 }
 
 /// Enforces them if the source did, all its users can log in, and the caller is not locked out.
-pub(super) async fn acls(restore: &Restore<'_>, missing_users: &[String]) -> Result<u64, Failure> {
+pub(super) async fn acls(
+    restore: &Restore<'_>,
+    items: &mut Items<'_>,
+    missing_users: &[String],
+) -> Result<u64, Failure> {
     let Restore { broker, catalog, report, .. } = restore;
-    let rules = catalog.acls.iter().cloned().map(AccessChange::AddRule);
-    let count = apply(restore, rules.collect()).await?;
+    let rules = catalog.acls.iter().filter(|rule| items.take(item("acl", rule)));
+    let count = apply(restore, rules.cloned().map(AccessChange::AddRule).collect()).await?;
     let image = broker.image();
-    if !catalog.are_acls_enforced || image.access().enforced {
+    if image.access().enforced {
+        items.add(ENFORCEMENT.to_owned());
+    }
+    if !catalog.are_acls_enforced || image.access().enforced || !items.is_due(ENFORCEMENT) {
         return Ok(count);
     }
     let obstacle = if catalog.credentials.is_none() || !missing_users.is_empty() {
@@ -81,6 +104,7 @@ pub(super) async fn acls(restore: &Restore<'_>, missing_users: &[String]) -> Res
     } else if !broker.caller().may(image.access(), Operation::Alter, CLUSTER) {
         "they would lock you out"
     } else {
+        items.add(ENFORCEMENT.to_owned());
         return apply(restore, vec![AccessChange::Enforce(true)]).await.map(|_| count);
     };
     report.warn(format!(

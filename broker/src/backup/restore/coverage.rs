@@ -56,6 +56,19 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
              cluster's id or that topic's id"
         ));
     }
+    let newest_ms = outlines.iter().filter_map(|it| it.newest_ms).max();
+    let is_ahead =
+        newest_ms.zip(restore.cut_ms()).is_some_and(|(newest_ms, cut_ms)| newest_ms > cut_ms);
+    if is_ahead
+        && topic.settings.get("cleanup_policy").is_some_and(|it| it.contains("compact"))
+        && at_ms.is_none()
+    {
+        restore.report.warn(format!(
+            "compacted topic {name} has records from after the cut, so an application that keeps its \
+             progress there, as Kafka Connect and Kafka Streams do, can skip input or count it twice; see \
+             \"The cut\" in the manual"
+        ));
+    }
     let Some(times) = times(restore, topic, outlines) else { return };
     let event = if Some(times.wanted_ms) == at_ms { "that time" } else { "its deletion" };
     let behind = Duration::from_secs(times.wanted_ms.abs_diff(times.copied_ms) / 1_000);

@@ -2,7 +2,7 @@
 //! again for the restored topics. The same log has the progress of share groups.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     time::Duration,
 };
@@ -15,7 +15,6 @@ use tidemark_coordinator::{
     groups::{
         SavedQueues,
         record::{Key, OffsetValue},
-        signed_offset,
     },
 };
 use tidemark_protocol::{
@@ -27,7 +26,14 @@ use tidemark_protocol::{
     },
 };
 
-use super::{Restore, internal::Reader, partition, queues, topics::restored_as};
+use super::{
+    Restore,
+    internal::Reader,
+    positions::{self, Offsets, Starts},
+    queues,
+    receipts::Items,
+    topics::restored_as,
+};
 use crate::{
     access::Identity,
     cluster::peers::pause,
@@ -54,13 +60,18 @@ pub(super) struct Target {
     is_deleted: bool,
 }
 
+/// Names the offsets or the queue progress of a group in a restored topic, for the receipts.
+pub(super) fn item(topic_id: TopicId, group: &str) -> String {
+    format!("{topic_id} {group}")
+}
+
 /// By the id in the source.
 pub(super) type Targets = BTreeMap<TopicId, Target>;
 
 /// The groups of one partition of the source's log at some time.
 #[derive(Clone, Default)]
 struct Saved {
-    offsets: BTreeMap<String, BTreeMap<TopicPartition, OffsetValue>>,
+    offsets: Offsets,
     queues: SavedQueues,
 }
 
@@ -81,111 +92,65 @@ pub(super) async fn restore(
     let deleted_ms = only.and_then(|_| wanted.clone().next()?.deleted_ms);
     let as_of_ms = restore.cut_ms().into_iter().chain(deleted_ms).min();
     let mut saved = Box::pin(read(restore, partition, &targets, as_of_ms)).await?;
-    let later = if as_of_ms == at_ms {
+    let mut later = if as_of_ms == at_ms {
         Saved::default()
     } else {
         Box::pin(read(restore, partition, &targets, at_ms)).await?
     };
-    if at_ms.is_none() && deleted_ms.is_some() && as_of_ms == deleted_ms {
+    let is_final = at_ms.is_none() && deleted_ms.is_some() && as_of_ms == deleted_ms;
+    if is_final {
         // Nothing has happened in the topic after the cut, so the last state counts.
         for (group, offsets) in &later.offsets {
             saved.offsets.entry(group.clone()).or_default().extend(offsets.clone());
         }
         saved.queues.update_from(&later.queues);
     }
-    let mut starts = Starts { restore, known: BTreeMap::new() };
-    let offsets = Box::pin(translate(&mut starts, &targets, &saved, &later)).await?;
+    let mut items = Items::load(restore, &format!("groups-{partition}")).await?;
+    for (group, offsets) in saved.offsets.iter_mut().chain(&mut later.offsets) {
+        offsets.retain(|id, _| items.is_due(&item(targets[&id.topic_id].id, group)));
+    }
+    let mut starts = Starts::new(restore);
+    let commits = positions::Commits { at_cut: &saved.offsets, last: &later.offsets, is_final };
+    let offsets = Box::pin(positions::translate(&mut starts, &targets, commits)).await?;
+    Box::pin(commit_all(restore, offsets, &mut items, response)).await?;
+    let saved = (&saved.queues, &later.queues);
+    Box::pin(queues::restore(&mut starts, &targets, &mut items, saved, response)).await?;
+    response.active_groups.truncate(NAMED_MAX);
+    items.store().await
+}
+
+async fn commit_all(
+    restore: &Restore<'_>,
+    offsets: BTreeMap<String, Vec<OffsetToCommit>>,
+    items: &mut Items<'_>,
+    response: &mut RestoreResponse,
+) -> Result<(), Failure> {
     // The caller may alter the cluster, and could grant itself every group.
     let mut broker = restore.broker.clone();
     broker.log_in(Identity::Administrator);
-    let mut committing = offsets.into_iter().map(|(group, offsets)| {
-        let (broker, what) = (&broker, format!("the offsets of group {}", quote(&group)));
-        async move { restore.report.tolerate(what, commit(broker, group, offsets).await) }
+    let mut committing = offsets.iter().map(|(group, offsets)| {
+        let (broker, what) = (&broker, format!("the offsets of group {}", quote(group)));
+        async move {
+            let outcome = restore.report.tolerate(what, commit(broker, group, offsets).await)?;
+            Ok::<_, Failure>(outcome.map(|outcome| (group, outcome)))
+        }
     });
     while committing.len() > 0 {
         let some: Vec<_> = committing.by_ref().take(GROUPS_IN_FLIGHT).collect();
-        for outcome in try_join_all(some).await?.into_iter().flatten() {
-            match outcome {
-                Committed::Offsets(count) => response.restored += count,
-                Committed::HasMembers(group) => response.active_groups.push(group),
+        for (group, outcome) in try_join_all(some).await?.into_iter().flatten() {
+            let Committed::Offsets(count) = outcome else {
+                response.active_groups.push(group.clone());
+                continue;
+            };
+            response.restored += count;
+            let topics: BTreeSet<_> =
+                offsets[group].iter().map(|it| it.partition.topic_id).collect();
+            for topic_id in topics {
+                items.add(item(topic_id, group));
             }
         }
     }
-    let saved = (&saved.queues, &later.queues);
-    Box::pin(queues::restore(&mut starts, &targets, saved, response)).await?;
-    response.active_groups.truncate(NAMED_MAX);
     Ok(())
-}
-
-/// The log start and end offsets of the restored partitions. A log start is downloaded once, when it
-/// is first needed.
-pub(super) struct Starts<'a> {
-    pub(super) restore: &'a Restore<'a>,
-    known: BTreeMap<TopicPartition, Offset>,
-}
-
-impl Starts<'_> {
-    pub(super) async fn start_of(&mut self, id: TopicPartition) -> Result<Offset, Failure> {
-        Ok(match self.known.entry(id) {
-            Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(new) => *new.insert(partition::restored(self.restore, id).await?.start),
-        })
-    }
-
-    /// `None`: the partition was not restored.
-    pub(super) fn end_of(&self, id: TopicPartition) -> Option<Offset> {
-        self.restore.broker.image().tiering(id).origin.map(|(_, end)| end)
-    }
-
-    pub(super) fn warn_of_late_start(&self, group: &str) {
-        self.restore.report.warn(format!(
-            "group {} had no progress in some partitions at the cut, so it reads them from their start",
-            quote(group)
-        ));
-    }
-}
-
-/// The offsets of the cut in the restored partitions. A group that has committed only later must not
-/// fall back to its `auto.offset.reset`, which could skip all records.
-async fn translate(
-    starts: &mut Starts<'_>,
-    targets: &Targets,
-    saved: &Saved,
-    later: &Saved,
-) -> Result<BTreeMap<String, Vec<OffsetToCommit>>, Failure> {
-    let mut all: BTreeMap<_, (Option<&OffsetValue>, Option<&OffsetValue>)> = BTreeMap::new();
-    for (group, offsets) in &saved.offsets {
-        all.extend(offsets.iter().map(|(id, value)| ((group, *id), (Some(value), None))));
-    }
-    for (group, offsets) in &later.offsets {
-        for (id, value) in offsets {
-            all.entry((group, *id)).or_default().1 = Some(value);
-        }
-    }
-    let mut translated: BTreeMap<String, Vec<_>> = BTreeMap::new();
-    for ((group, old), (value, last)) in all {
-        let partition = TopicPartition { topic_id: targets[&old.topic_id].id, ..old };
-        let Some(end) = starts.end_of(partition) else { continue };
-        let position = |value: Option<&OffsetValue>| signed_offset::position(value?.offset);
-        let offset = match (position(value), position(last)) {
-            (None, None) => continue,
-            // Retention may since have deleted records that the group had yet to read at the cut.
-            (Some(offset), Some(last)) if offset < last => {
-                offset.max(starts.start_of(partition).await?.min(last))
-            }
-            (Some(offset), _) => offset,
-            (None, Some(_)) => {
-                starts.warn_of_late_start(group);
-                starts.start_of(partition).await?
-            }
-        };
-        let metadata = value.map(|value| value.metadata.clone()).unwrap_or_default();
-        // Without a cut, the commit may have been copied later than the records.
-        let offset =
-            OffsetToCommit { partition, offset: offset.min(end), leader_epoch: None, metadata };
-        translated.entry(group.clone()).or_default().push(offset);
-    }
-    Ok(translated)
 }
 
 async fn read(
@@ -263,25 +228,25 @@ pub(super) fn is_transient(failure: &Failure) -> bool {
 
 enum Committed {
     Offsets(u64),
-    HasMembers(String),
+    HasMembers,
 }
 
 /// Commits those offsets that the group does not have. The step's timeout ends the retries.
 async fn commit(
     broker: &Guarded,
-    group: String,
-    offsets: Vec<OffsetToCommit>,
+    group: &str,
+    offsets: &[OffsetToCommit],
 ) -> Result<Committed, Failure> {
     let (mut count, mut failures) = (0, 0);
     let mut rest = offsets.chunks(REQUEST_PARTITIONS_MAX).peekable();
     while let Some(some) = rest.peek() {
-        match Box::pin(try_commit(broker, &group, some)).await {
+        match Box::pin(try_commit(broker, group, some)).await {
             Ok(committed) => {
                 count += committed;
                 rest.next();
             }
             Err(failure) if failure.code == ErrorCode::GroupNotEmpty => {
-                return Ok(Committed::HasMembers(group));
+                return Ok(Committed::HasMembers);
             }
             Err(failure) if is_transient(&failure) => {
                 failures += 1;

@@ -21,6 +21,8 @@ pub(super) struct Outline {
     pub(super) complete_ms: Option<TimestampMs>,
     /// If the backup has no later records: the time until which its manifest is complete, or 0.
     pub(super) exhausted_ms: Option<TimestampMs>,
+    /// A time by which all its records were committed.
+    pub(super) newest_ms: Option<TimestampMs>,
     /// Whether the source is itself the result of a restore.
     pub(super) was_restored: bool,
 }
@@ -52,6 +54,7 @@ pub(super) async fn outline(
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
         complete_ms: plan.complete_ms,
         exhausted_ms: plan.complete_ms.is_none().then_some(plan.state.complete_ms),
+        newest_ms: plan.state.entries.last().and_then(|it| Some(it.marks.last()?.until_ms)),
         was_restored: plan.state.restored.is_some(),
     };
     if let Some(topic_id) = to {

@@ -14,7 +14,9 @@ use tidemark_protocol::{
 
 use super::{
     Restore,
-    groups::{ATTEMPT_TIMEOUT_MS, Starts, Targets, coordinator, is_transient},
+    groups::{ATTEMPT_TIMEOUT_MS, Targets, coordinator, is_transient, item},
+    positions::Starts,
+    receipts::Items,
 };
 use crate::{
     cluster::peers::pause,
@@ -53,12 +55,23 @@ pub(super) async fn restore_settings(restore: &Restore<'_>, group: &str) -> Resu
 pub(super) async fn restore(
     starts: &mut Starts<'_>,
     targets: &Targets,
+    items: &mut Items<'_>,
     (saved, later): (&SavedQueues, &SavedQueues),
     response: &mut RestoreResponse,
 ) -> Result<(), Failure> {
     let restore = starts.restore;
     let groups: BTreeSet<_> = saved.groups().chain(later.groups()).collect();
     for group in groups {
+        let item_of = |id: &TopicPartition| item(targets[&id.topic_id].id, group);
+        let [queues, started] = [saved, later].map(|all| {
+            let mut queues = all.of_group(group);
+            queues.retain(|id, _| items.is_due(&item_of(id)));
+            queues
+        });
+        let due: BTreeSet<_> = queues.keys().chain(started.keys()).map(item_of).collect();
+        if due.is_empty() {
+            continue;
+        }
         if restore.catalog.lag_ms.is_none() && !restore.is_own_backup() {
             restore.report.warn(format!(
                 "an earlier release wrote this backup, so it lacks the settings of share group {}",
@@ -66,14 +79,17 @@ pub(super) async fn restore(
             ));
         }
         restore_settings(restore, group).await?;
-        let (queues, started) = (saved.of_group(group), later.of_group(group));
         match restore_group(starts, targets, group, (queues, started)).await {
             Err(failure) if failure.code == ErrorCode::GroupNotEmpty => {
                 response.active_groups.push(group.to_owned());
             }
             outcome => {
                 let what = format!("the progress of share group {}", quote(group));
-                response.queue_partitions += restore.report.tolerate(what, outcome)?.unwrap_or(0);
+                let Some(count) = restore.report.tolerate(what, outcome)? else { continue };
+                response.queue_partitions += count;
+                for item in due {
+                    items.add(item);
+                }
             }
         }
     }

@@ -4,6 +4,7 @@ use std::{ops::Range, time::Duration};
 
 use futures_util::future::try_join_all;
 use tidemark_bucket::{CatalogTopic, Object};
+use tidemark_controller::names::quote;
 use tidemark_coordinator::{
     Record, RegistryLoader,
     registry::{RegistryState, id_blocks::LostIds},
@@ -11,11 +12,12 @@ use tidemark_coordinator::{
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TimestampMs,
     ids::REGISTRY_TOPIC,
-    messages::{RegistryCall, RegistryResponse},
+    messages::{RegistryCall, RegistryResponse, SchemaVersion, StoreCall},
+    subject::{context_of, split},
 };
 use tokio::time::Instant;
 
-use super::{Restore, internal::Reader};
+use super::{Restore, internal::Reader, receipts::Items};
 
 /// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
 const IMPORTS_IN_FLIGHT: usize = 30;
@@ -34,7 +36,7 @@ pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
 }
 
 /// Returns the number of versions. A schema of this cluster is never replaced.
-pub(super) async fn restore(restore: &Restore<'_>) -> Result<u64, Failure> {
+pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<u64, Failure> {
     // Whatever the time to restore to, the source's applications have seen all of its ids.
     let mut backup = read(restore, None).await?;
     if let Some(max_id) = reservation(restore, backup.as_ref()).await? {
@@ -46,7 +48,65 @@ pub(super) async fn restore(restore: &Restore<'_>) -> Result<u64, Failure> {
         backup = read(restore, Some(at_ms)).await?;
     }
     let Some(Backup { state, .. }) = backup else { return Ok(0) };
-    Ok(restore.report.tolerate(WHAT, import(restore, &state).await)?.unwrap_or(0))
+    Ok(restore.report.tolerate(WHAT, import(restore, &state, items).await)?.unwrap_or(0))
+}
+
+/// Imports the subjects of another cluster's topics, or reports why their records cannot be decoded here.
+/// `has_all`: the whole registry was restored, so ids of other subjects keep their meaning too.
+pub(super) async fn restore_of_topics(
+    restore: &Restore<'_>,
+    topics: &[(&CatalogTopic, &str)],
+    has_all: bool,
+) -> Result<(), Failure> {
+    // The newest state has all versions that the records of any time can use.
+    let Some(Backup { state, .. }) = read(restore, None).await? else { return Ok(()) };
+    for (source, name) in topics {
+        let imports = state.imports_of_topic(&source.name, name);
+        let has_values = imports.iter().any(|it| split(&it.0.subject).1 == format!("{name}-value"));
+        if !has_values && !has_all && state.version_count() > 0 {
+            restore.report.warn(format!(
+                "the source has no subject {}, so if the topic's records have schema ids, those may \
+                 mean other schemas here; `tidemark schema import` adds them from an export",
+                quote(&format!("{}-value", source.name))
+            ));
+        }
+        for (version, addition) in imports {
+            let refusal = match import_version(restore, &version, addition).await {
+                Err(failure)
+                    if !matches!(failure.code, ErrorCode::NotReady | ErrorCode::Timeout) =>
+                {
+                    failure
+                }
+                outcome => {
+                    outcome?;
+                    continue;
+                }
+            };
+            let SchemaVersion { subject, version, id, .. } = version;
+            let what = format!(
+                "records of topic {} with schema id {id} may be decoded wrongly or not at all, because \
+                 version {version} of {} cannot be imported",
+                quote(name),
+                quote(&subject)
+            );
+            restore.report.shortfall(what, refusal.message)?;
+        }
+    }
+    Ok(())
+}
+
+/// If that is refused, the id still gets no new meaning.
+async fn import_version(
+    restore: &Restore<'_>,
+    version: &SchemaVersion,
+    addition: StoreCall,
+) -> Result<(), Failure> {
+    let outcome = restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await;
+    if outcome.is_err() {
+        let context = context_of(&version.subject).to_owned();
+        call(restore, RegistryCall::ReserveIds { context, max_id: version.id }).await?;
+    }
+    outcome.map(drop)
 }
 
 /// The backup can have records whose schema it lacks, so no id that the source may have used is assigned
@@ -76,25 +136,37 @@ async fn reservation(
     }
 }
 
-async fn import(restore: &Restore<'_>, state: &RegistryState) -> Result<u64, Failure> {
+async fn import(
+    restore: &Restore<'_>,
+    state: &RegistryState,
+    items: &mut Items<'_>,
+) -> Result<u64, Failure> {
     let (reservations, settings) = state.configuration();
     for reservation in reservations {
         call(restore, reservation).await?;
     }
-    let registry = &restore.broker.registry;
+    let (registry, mut count) = (&restore.broker.registry, 0);
+    let item = |(subject, version): &(String, u32)| format!("version {version} {subject}");
     for mut stage in state.imports() {
-        while !stage.is_empty() {
-            let some = stage.split_off(stage.len().saturating_sub(IMPORTS_IN_FLIGHT));
+        stage.retain(|it| items.is_due(&item(it)));
+        for some in stage.chunks(IMPORTS_IN_FLIGHT) {
             let importing = some
-                .into_iter()
+                .iter()
                 .map(|it| registry.store(state.import_of(it), Instant::now() + CALL_TIMEOUT));
             try_join_all(importing.collect::<Vec<_>>()).await?;
         }
+        count += stage.len() as u64;
+        for version in stage {
+            items.add(item(version));
+        }
     }
     for setting in settings {
-        call(restore, setting).await?;
+        let RegistryCall::Configure { scope, .. } = &setting else { unreachable!("{setting:?}") };
+        if items.take(format!("settings {scope}")) {
+            call(restore, setting).await?;
+        }
     }
-    Ok(state.version_count() as u64)
+    Ok(count)
 }
 
 async fn call(restore: &Restore<'_>, call: RegistryCall) -> Result<RegistryResponse, Failure> {

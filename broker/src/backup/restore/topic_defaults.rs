@@ -7,7 +7,7 @@ use tidemark_controller::{
 };
 use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
 
-use super::{Restore, leader_racks};
+use super::{Restore, leader_racks, receipts::Items};
 use crate::{
     audit::Action,
     service::{audit::cluster::CLUSTER_NAME, cluster::topic_defaults::commit},
@@ -27,7 +27,7 @@ pub(super) fn announce(restore: &Restore<'_>) {
 
 /// Sets the source's defaults as dynamic ones. A value that this cluster has from the same or a stronger
 /// source is kept, and so are the records of its topics.
-pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
+pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<(), Failure> {
     let Restore { broker, catalog, request, report, .. } = restore;
     let theirs = catalog.topic_defaults_at(request.at_ms);
     if restore.is_own_backup() || theirs.is_empty() {
@@ -37,6 +37,7 @@ pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
     let (mut changes, here) = (settings::SettingChanges::new(), image.topic_defaults());
     let mut theirs = theirs.clone();
     leader_racks::adapt(restore, &image, "the set of topic defaults", &mut theirs);
+    theirs.retain(|name, value| items.take(format!("default {name}={value}")));
     for (name, value) in &theirs {
         let was_dynamic = catalog.dynamic_topic_defaults.contains(name);
         match here.values(name).next() {

@@ -1,5 +1,7 @@
 //! Finds, surveys and creates the topics of a restore.
 
+use std::fmt::Display;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
 use tidemark_bucket::CatalogTopic;
 use tidemark_controller::{
@@ -16,7 +18,8 @@ use tokio::time::Instant;
 use super::{
     PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, coverage, leader_racks,
     partition::{self, Outline},
-    topic_defaults,
+    receipts::Items,
+    schemas, topic_defaults,
 };
 use crate::{
     backup::purge,
@@ -29,12 +32,44 @@ const PRODUCER_ID_JUMP: u64 = 1 << 32;
 /// Most other topics of the same name that a warning lists.
 const NAMESAKES_MAX: usize = 10;
 
+/// The part of the receipts that has the topics of a cluster's restore.
+const PART: &str = "topics";
+
+/// A restore to another time is a new one.
+fn item(restore: &Restore<'_>, what: impl Display) -> String {
+    match restore.request.at_ms {
+        Some(at_ms) => format!("{what} at {at_ms}"),
+        None => what.to_string(),
+    }
+}
+
+/// Only from now on do topics get receipts. One that was restored by itself, and then deleted, must not be
+/// missing from the first restore of the cluster.
+pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> {
+    let mut items = Items::load(restore, PART).await?;
+    items.add(item(restore, "cluster"));
+    items.store().await
+}
+
 /// The topics whose names sort after this one.
-pub(super) fn page(restore: &Restore<'_>, after: &str) -> Vec<BackupTopic> {
-    let image = restore.broker.image();
+pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<BackupTopic>, Failure> {
+    let (items, image) = (Items::load(restore, PART).await?, restore.broker.image());
     let topics = restore.catalog.topics_at(restore.request.at_ms, false).into_values();
     let topics = topics.filter(|it| *it.name > *after && !is_internal_topic(&it.name));
-    topics.take(TOPICS_MAX).map(|topic| shown(&image, topic, &topic.name)).collect()
+    let topics = topics.map(|topic| shown(&image, topic, &topic.name)).filter(|topic| {
+        let is_wanted = topic.is_restored || items.is_due(&item(restore, topic.id));
+        if !is_wanted {
+            restore.report.warn(format!(
+                "topic {} is left out, because it was deleted after its restore; `tidemark topic \
+                 restore {} --from {}` brings it back",
+                quote(&topic.name),
+                topic.name,
+                restore.cluster_id
+            ));
+        }
+        is_wanted
+    });
+    Ok(topics.take(TOPICS_MAX).collect())
 }
 
 /// The topic with this name or id.
@@ -90,7 +125,24 @@ pub(super) async fn create_all(
     restore: &Restore<'_>,
     topics: &[(TopicId, String)],
 ) -> Result<Vec<BackupTopic>, Failure> {
+    let mut items = Items::load(restore, PART).await?;
+    let has_cluster = items.was_restored(&item(restore, "cluster"));
+    if !restore.is_own_backup() && (!has_cluster || restore.request.ignores_receipts) {
+        let image = restore.broker.image();
+        let sources = topics.iter().map(|(id, name)| Ok((by_id(restore, *id)?, name.as_str())));
+        let mut sources = sources.collect::<Result<Vec<_>, Failure>>()?;
+        sources.retain(|(source, name)| {
+            !shown(&image, source, name).is_name_taken && check_topic_name(name).is_ok()
+        });
+        Box::pin(schemas::restore_of_topics(restore, &sources, has_cluster)).await?;
+    }
     let created = for_all(restore, topics, true).await?;
+    for Restored { shown, .. } in created.iter().filter(|_| has_cluster) {
+        if by_id(restore, shown.id)?.name == shown.name {
+            items.add(item(restore, shown.id));
+        }
+    }
+    items.store().await?;
     let index = restore.broker.image().metadata_index();
     // An error means that the broker is stopping, and the topics exist all the same.
     drop(restore.broker.assigned.clone().wait_for(|assigned| *assigned >= index).await);

@@ -11,7 +11,7 @@ use clap::Args;
 use tidemark_client::{Admin, AdminError};
 use tidemark_protocol::{
     ErrorCode, PartitionIndex, TimestampMs, TopicId,
-    messages::{BackupTopic, RestoreResponse, RestoreStep},
+    messages::{BackupTopic, RestoreRequest, RestoreResponse, RestoreStep},
 };
 
 use self::report::{Restored, Topic};
@@ -36,7 +36,8 @@ const TOPIC_TAKEN_HINT: &str = "choose another name with --as; for a deleted top
 ///
 /// Start a new cluster with the same `bucket_url` first, and let no application use it yet. Records
 /// keep their offsets. No data is moved, except that leaders download compacted topics; the command
-/// waits for that at its end. If it is interrupted, run it again.
+/// waits for that at its end. If it is interrupted, run it again: what you have changed or deleted
+/// since it was restored stays so.
 ///
 /// Group offsets, queue progress and log starts are restored as of one time, the cut, so consumers may
 /// repeat work. Users are restored only if the brokers have the key that the backup was
@@ -55,6 +56,10 @@ pub(crate) struct ClusterArgs {
     #[arg(value_name = "CLUSTER")]
     source: Option<String>,
 
+    /// Also restore what an earlier run has restored, and you have deleted or changed since
+    #[arg(long)]
+    again: bool,
+
     #[command(flatten)]
     time: Time,
 
@@ -68,7 +73,9 @@ pub(crate) struct ClusterArgs {
 /// its groups' offsets and queue progress back. With --at, it gets the settings of that time, and its
 /// retention is suspended until you set it again.
 ///
-/// Exits with 7 if the backup lacks a part of the topic.
+/// From another cluster, it also imports the subjects TOPIC-key and TOPIC-value with their ids.
+///
+/// Exits with 7 if the backup lacks a part of the topic, or if its schemas conflict with those here.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -120,6 +127,7 @@ struct Restore {
     downloads: Vec<(String, PartitionIndex)>,
     group_partitions: u32,
     can_survey: bool,
+    ignores_receipts: bool,
     /// Whether a step may have changed the cluster.
     has_begun: bool,
     /// The hint if a topic exists already.
@@ -141,6 +149,7 @@ impl Restore {
             downloads: Vec::new(),
             group_partitions: 0,
             can_survey: false,
+            ignores_receipts: false,
             has_begun: false,
             name_taken_hint,
         })
@@ -149,9 +158,10 @@ impl Restore {
     async fn step(&mut self, step: RestoreStep) -> Result<RestoreResponse, CliError> {
         use RestoreStep::{Plan, PlanTopic, Survey};
         self.has_begun |= !matches!(step, Plan { .. } | PlanTopic { .. } | Survey { .. });
-        let (source, at_ms) = (self.source.as_deref(), self.report.at_ms);
-        let response = self.admin.restore_with_cut(source, at_ms, self.cut_ms, step).await;
-        let response = response.map_err(|error| {
+        let mut request = RestoreRequest::new(self.source.clone(), self.report.at_ms, step, 0);
+        (request.cut_ms, request.accepts_shortfalls) = (self.cut_ms, true);
+        request.ignores_receipts = self.ignores_receipts;
+        let response = self.admin.send_restore(request).await.map_err(|error| {
             // The report is not printed after an error.
             self.report.note_findings();
             explain(error, self.name_taken_hint, self.has_begun)
@@ -260,6 +270,7 @@ fn warn_of_fewer_replicas(planned: &[BackupTopic]) {
 
 pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit, CliError> {
     let mut restore = Restore::begin(session, args.source, &args.time, CLUSTER_TAKEN_HINT).await?;
+    restore.ignores_receipts = args.again;
     let mut planned: Vec<BackupTopic> = Vec::new();
     let (catalog_ms, latest_cut_ms) = loop {
         let after = planned.last().map(|last| last.name.clone()).unwrap_or_default();
@@ -315,7 +326,9 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
         topic.name = name;
     }
     warn_of_fewer_replicas(&planned);
-    restore.survey(&planned).await?;
+    let surveyed = restore.survey(&planned).await?;
+    // Unless this resumes a restore, the topic is wanted whatever became of an earlier copy.
+    restore.ignores_receipts = !surveyed.iter().any(|topic| topic.is_restored);
     if with_groups.is_some()
         && planned.iter().any(|topic| topic.is_deleted)
         && restore.admin.metadata(Some(Vec::new())).await?.cluster_id == restore.report.source

@@ -8,6 +8,7 @@ mod cuts;
 mod damage;
 mod history;
 mod hostile;
+mod receipts;
 mod requests;
 mod rig;
 mod store;

@@ -2,9 +2,10 @@
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_protocol::TopicId;
+use tidemark_client::Admin;
+use tidemark_protocol::{TopicId, messages::TopicMetadata};
 
-use super::Described;
+use super::{Described, LOGS_TIMEOUT};
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
@@ -21,6 +22,7 @@ use crate::{
 /// Shows what will be deleted and asks for confirmation. Without a terminal, --yes is required.
 ///
 /// A cluster with a bucket keeps their backup for `bucket_keep_deleted`; see `tidemark topic restore`.
+/// The command warns if that backup is behind.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
@@ -114,6 +116,23 @@ impl DeletedTopic {
     }
 }
 
+/// The deletion ends the copying, so a restore would never get what the backup lacks now.
+async fn warn_of_late_backup(admin: &Admin, topic: &TopicMetadata) {
+    let backup = admin.clone().with_timeout(LOGS_TIMEOUT).describe_topic_backup(topic).await;
+    let state = if backup.unprotected > 0 {
+        "has not caught up".to_owned()
+    } else if backup.lag > backup.target_lag {
+        format!("is {} behind", quantity::period(backup.lag))
+    } else {
+        return;
+    };
+    output::note(format_args!(
+        "warning: the backup of {} {state}, so a restore could lack more than `bucket_lag` of its \
+         records; `tidemark bucket status --sync` waits until the bucket has them",
+        topic.name
+    ));
+}
+
 pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
     let names = if args.if_exists {
@@ -125,7 +144,10 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     let mut report = Deleted { dry_run: args.consent.dry_run, topics: Vec::new() };
     for name in &names {
         match super::described(&admin, name).await {
-            Ok(topic) => report.topics.push(DeletedTopic::new(&topic)),
+            Ok(topic) => {
+                warn_of_late_backup(&admin, &topic.description.topic).await;
+                report.topics.push(DeletedTopic::new(&topic));
+            }
             Err(error) if args.if_exists && error.exit == Exit::NotFound => {}
             Err(error) => errors.push(error),
         }

@@ -1,6 +1,8 @@
 //! B12 and B17 for groups: a restored cluster has their offsets as of the cut, and the output of
 //! everything below those offsets.
 
+use std::collections::BTreeSet;
+
 use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::FetchOffsetsRequest};
 
 use super::{Source, restore::Restored};
@@ -21,8 +23,17 @@ impl World {
             let output = restored.iter().find(|it| it.source == id && !it.is_beyond_history);
             output.map(|it| it.offsets.end)
         };
-        let mut difference = None;
-        for ((group, from), offset) in backup.tiers.group_offsets(&self.model, &ends) {
+        let (mut difference, mut offsets) = (None, backup.tiers.group_offsets(&self.model, &ends));
+        let committed = offsets.iter().filter(|(_, offset)| offset.is_some());
+        let read: BTreeSet<_> =
+            committed.map(|((group, id), _)| (group.clone(), id.topic_id)).collect();
+        // Without an offset in a partition of a topic that it reads, a group could start at the end.
+        for (group, topic_id) in read {
+            for it in restored.iter().filter(|it| it.source.topic_id == topic_id) {
+                offsets.entry((group.clone(), it.source)).or_default().get_or_insert(0);
+            }
+        }
+        for ((group, from), offset) in offsets {
             let Some(target) = restored.iter().find(|it| it.source == from) else { continue };
             let found = self.committed_offset(&group, target.id)?;
             self.core.figures.check("restored group offsets");

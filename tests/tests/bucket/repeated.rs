@@ -1,0 +1,98 @@
+//! A repeated restore undoes no change that was made after the first one.
+
+use std::fs;
+
+use anyhow::Result;
+use tidemark_tests::{
+    cli::Cli,
+    rigs::bucket::{Store, assert_holds, cluster_id, done, files, produce, run, sync},
+};
+
+/// Commands that each show one kind of state.
+const LISTS: [&str; 5] = [
+    "topic list -o name",
+    "group list -o name",
+    "quota list -o json",
+    "schema list -o name",
+    "cluster defaults -o json",
+];
+/// Each changes what one of them shows.
+const CHANGES: [&str; 7] = [
+    "topic delete scratch --yes",
+    "group delete billing mailer --yes",
+    "quota delete --client-id reports",
+    "quota set --client-id shop --consume 2MiB",
+    "schema delete unused --yes",
+    "schema delete unused --permanent --yes",
+    "cluster defaults --unset max_batch_bytes --yes",
+];
+
+fn state(cli: &Cli) -> Vec<String> {
+    LISTS.iter().map(|list| done(cli, list).text().to_owned()).collect()
+}
+
+fn backed_up_cluster(store: &Store) -> Result<String> {
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders scratch");
+        produce(&cli, "orders", 0..10);
+        produce(&cli, "scratch", 0..3);
+        done(&cli, "consume orders --group billing -n 4");
+        done(&cli, "group alter mailer --attempts 7");
+        done(&cli, "consume orders --queue mailer -n 3");
+        done(&cli, "quota set --client-id reports --consume 1MiB");
+        done(&cli, "quota set --client-id shop --consume 1MiB");
+        done(&cli, "cluster defaults --set max_batch_bytes=2MiB --yes");
+        cli.pipe(&["schema", "register", "unused", "-", "--type", "avro"], br#""long""#).exits(0);
+        sync(&cli);
+        cluster_id(&cli)
+    })
+}
+
+#[test]
+fn what_was_deleted_or_changed_stays_so_unless_everything_is_wanted_again() -> Result<()> {
+    let store = Store::new()?;
+    backed_up_cluster(&store)?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "cluster restore --yes");
+        let restored = state(&cli);
+        for change in CHANGES {
+            done(&cli, change);
+        }
+        let changed = state(&cli);
+        assert!(restored.iter().zip(&changed).all(|(one, other)| one != other), "{changed:?}");
+
+        let report = done(&cli, "cluster restore --yes -o json").json();
+        assert_eq!(state(&cli), changed);
+        assert!(report["warnings"].to_string().contains("deleted after its restore"), "{report}");
+        assert!(report["acls_and_quotas"] == 0 && report["schema_versions"] == 0, "{report}");
+
+        let receipts = store.dir.path().join(cluster_id(&cli)?).join("restored");
+        let topics = files(&files(&receipts, None)?[0].join("topics"), Some("json"))?;
+        fs::write(&topics[0], "{")?;
+        run(&cli, "cluster restore --yes").exits_among(&[1, 2]).says(&["--again"]);
+        assert_eq!(state(&cli), changed);
+
+        done(&cli, "cluster restore --again --yes");
+        assert_eq!(state(&cli), restored);
+        assert_holds(&cli, "scratch", 0..3);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_topic_can_be_restored_by_itself_before_and_after_its_cluster() -> Result<()> {
+    let store = Store::new()?;
+    let by_itself = format!("topic restore orders --from {}", backed_up_cluster(&store)?);
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        for restore in [&by_itself, "cluster restore --yes", &by_itself] {
+            let report = done(&cli, &format!("{restore} -o json")).json();
+            assert!(report["group_offsets"] == 1 && report["queue_partitions"] == 1, "{report}");
+            assert_holds(&cli, "orders", 0..10);
+            done(&cli, "topic delete orders --yes");
+        }
+        Ok(())
+    })
+}
