@@ -14,7 +14,6 @@
 //!    has every committed record if at most one disk has lost any, and that is not the only candidate's.
 //! 4. No claim exceeds the partition's leader epoch. A log whose last epoch does is unknown. No
 //!    comparison chooses it, clean or unclean, and no other replica deletes records because of it.
-//! 5. A clean election chooses an incomplete log only if it has reached one whose end is confirmed.
 //!
 //! [`Comparison`] asserts them for each choice. `replica.rs` reduces a report to the columns of the
 //! decision table, `table.rs` has the table, and `unclean.rs` ranks replicas when a loss is accepted.

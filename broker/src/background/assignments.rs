@@ -21,7 +21,7 @@ use crate::{
     background::roles,
     partitions::{
         candidacy::AcceptedLoss, loss_reports::is_only_source, registry::PartitionRegistry,
-        shard::Assigned, unconfirmed::SecondSource, view::PartitionView,
+        shard::Assigned, view::PartitionView,
     },
 };
 
@@ -129,8 +129,7 @@ impl Assignments {
                     view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
                     let is_only_source = is_only_source(&placed.partition, self.broker_id);
                     let is_mirrored = image.mirrored(placed.id.topic_id).is_some();
-                    view.unconfirmed
-                        .set_second_source(SecondSource::new(is_mirrored, is_only_source));
+                    view.unconfirmed.set_mirrored(is_mirrored);
                     if view.reader.is_incomplete() && is_only_source {
                         changes.report_loss.push(placed.id);
                     }

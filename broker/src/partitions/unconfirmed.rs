@@ -7,7 +7,8 @@
 //!   the log's loss does not, because that can be a condition for ending the transaction.
 //! - Every incomplete replica stores a [report](super::loss_reports) before it gets a role, so whichever
 //!   of them leads knows of the doubt. No other replica catches up until its marker is admitted.
-//! - A log with a report confirms no other, even if it has no open transaction: it may have lost that too.
+//! - Only catching up with a leader ends the doubt without a marker or an operator. An election never does,
+//!   because the other logs may have lost the whole transaction.
 //! - The replicas that catch up then do not know of the doubt, so an admitted marker is repeated until it
 //!   is written: by its coordinator, or by the leader if an operator has sent it.
 //! - Nothing decides its outcome on a guess, because an abort would hide records that may be intact.
@@ -33,37 +34,17 @@ pub(crate) struct Unconfirmed {
     state: Mutex<State>,
 }
 
-/// What could confirm a log, according to the metadata.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum SecondSource {
-    #[default]
-    Peers,
-    /// All other replicas are new, and only copy this one.
-    Nothing,
-    /// A mirror copies the lost markers again, or aborts the transactions when it is promoted.
-    Mirror,
-}
-
 #[derive(Debug, Default)]
 struct State {
     /// Whether the log's open transactions have yet to be listed.
     is_unexamined: bool,
-    second_source: SecondSource,
+    /// A mirror copies the lost markers again, or aborts the transactions when it is promoted.
+    is_mirrored: bool,
     open: BTreeMap<ProducerId, OpenTransaction>,
     /// Those whose marker was admitted. Writing it may need the other replicas to be in sync.
     ending: BTreeSet<ProducerId>,
     /// The aborts that an operator has sent, and that the leader repeats.
     kept: BTreeMap<ProducerId, WriteMarkersRequest>,
-}
-
-impl SecondSource {
-    pub(crate) fn new(is_mirrored: bool, is_only_source: bool) -> Self {
-        match (is_mirrored, is_only_source) {
-            (true, _) => Self::Mirror,
-            (false, true) => Self::Nothing,
-            (false, false) => Self::Peers,
-        }
-    }
 }
 
 impl Unconfirmed {
@@ -84,8 +65,9 @@ impl Unconfirmed {
     pub(super) fn forget_ended(&self, open: impl Iterator<Item = OpenTransaction>) {
         let mut state = self.lock();
         if !state.open.is_empty() {
-            let open: BTreeSet<_> = open.map(|it| it.producer.producer_id).collect();
-            state.open.retain(|id, _| open.contains(id));
+            let open: BTreeSet<_> =
+                open.map(|it| (it.producer.producer_id, it.producer.epoch)).collect();
+            state.open.retain(|id, it| open.contains(&(*id, it.producer.epoch)));
         }
     }
 
@@ -99,19 +81,19 @@ impl Unconfirmed {
     }
 
     /// Must precede the assignment from the same metadata.
-    pub(crate) fn set_second_source(&self, second_source: SecondSource) {
-        self.lock().second_source = second_source;
+    pub(crate) fn set_mirrored(&self, is_mirrored: bool) {
+        self.lock().is_mirrored = is_mirrored;
     }
 
-    pub(super) fn second_source(&self) -> SecondSource {
-        self.lock().second_source
+    pub(super) fn is_mirrored(&self) -> bool {
+        self.lock().is_mirrored
     }
 
     /// A second source has confirmed the log, or an operator has released its transactions. Blocks on
     /// the disk if there is a report, which after a restart would put later transactions in doubt.
     pub(crate) fn confirm(&self) {
         let mut state = self.lock();
-        *state = State { second_source: state.second_source, ..State::default() };
+        *state = State { is_mirrored: state.is_mirrored, ..State::default() };
         drop(state);
         self.reports.remove(self.id);
     }

@@ -31,6 +31,7 @@ pub struct DescribeLogsResponse {
 /// The log of one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent fields of a message")]
 pub struct ReplicaLog {
     /// The epoch of the broker's registration.
     pub broker_epoch: BrokerEpoch,
@@ -52,6 +53,9 @@ pub struct ReplicaLog {
     /// The log was incomplete, and no other has confirmed it since. An operator may have accepted it.
     #[serde(default)]
     pub is_unconfirmed: bool,
+    /// As the leader, it would have open transactions that may have lost their markers.
+    #[serde(default)]
+    pub has_unconfirmed_transactions: bool,
 }
 
 /// Makes replicas of partitions without a leader apply deletions that another replica has applied.

@@ -2,6 +2,7 @@
 
 It needs root and `confluent-kafka`, and `tests/python/bucket` in `PYTHONPATH`."""
 
+import json
 import re
 import struct
 import sys
@@ -262,15 +263,14 @@ def an_accepted_log_confirms_no_longer_one(cluster: Cluster) -> None:
     # The first log lacks the aborted transaction as a whole, and the others only its marker.
     lose_checkpoints(cluster, orders_cut_at=(2, 3, 3))
     accept(cluster.nodes[:1])
-    report(cluster, "is the longest, but it is incomplete")
+    report(cluster, "broker [23]: orders/0: the open transaction")
     accept(cluster.nodes[1:])
-    report(cluster, "orders/0: the open transaction")
     writer.commit_transaction(PATIENCE_S)
     abort_as_reported(cluster, "orders/0")
     assert committed(cluster) == ["first"]
 
 
-def the_target_of_a_move_is_confirmed_by_its_source(cluster: Cluster) -> None:
+def the_target_of_a_move_is_confirmed_by_its_source(cluster: Cluster, is_accepted: bool = False) -> None:
     writer, target = producer(cluster), cluster.nodes[1]
     writer.begin_transaction()
     for _ in range(40):
@@ -282,10 +282,38 @@ def the_target_of_a_move_is_confirmed_by_its_source(cluster: Cluster) -> None:
     target.stop()
     (target.data / "checkpoint").unlink()
     target.start()
+    if is_accepted:
+        accept([target])
     done(cluster, "partition", "move", "orders", "--to=2", "--yes")
     cluster.await_health()
     writer.commit_transaction(PATIENCE_S)
     assert len(committed(cluster)) == 40
+
+
+def the_accepted_target_of_a_move_is_confirmed_too(cluster: Cluster) -> None:
+    the_target_of_a_move_is_confirmed_by_its_source(cluster, is_accepted=True)
+
+
+def a_log_that_has_led_since_its_acceptance_confirms_no_other(cluster: Cluster) -> None:
+    replicate(cluster)
+    done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=3", "--yes")
+    writer = write_and_abort(cluster)
+    begin(writer, "lost")
+    topic_id = json.loads(done(cluster, "topic", "describe", "orders", "--output=json"))["topics"][0]["id"]
+    lose_checkpoints(cluster, orders_cut_at=(2, 2, 3))
+    *short, long = cluster.nodes
+    long.stop()
+    accept(short)
+    deadline = time.monotonic() + PATIENCE_S
+    while any((node.data / f"damaged/{topic_id}-0.transactions").exists() for node in short):
+        assert time.monotonic() < deadline
+    for node in short:
+        node.kill()
+    for node in reversed(cluster.nodes):
+        node.start()
+    cluster.await_health()
+    writer.commit_transaction(PATIENCE_S)
+    assert committed(cluster) == ["first"]
 
 
 def commits_of_offsets_are_aborted_below_the_minimum_isr(cluster: Cluster) -> None:
@@ -316,6 +344,8 @@ SCENARIOS: dict[Callable[[Cluster], None], int] = {
     the_leader_completes_an_abort_that_has_timed_out: 3,
     an_accepted_log_confirms_no_longer_one: 3,
     the_target_of_a_move_is_confirmed_by_its_source: 3,
+    the_accepted_target_of_a_move_is_confirmed_too: 3,
+    a_log_that_has_led_since_its_acceptance_confirms_no_other: 3,
     commits_of_offsets_are_aborted_below_the_minimum_isr: 3,
 }
 

@@ -78,13 +78,16 @@ impl<'a> Comparison<'a> {
             return Ok(self.checked_choice(leader, true));
         }
         let admitted = self.table.admitted(self.evidence);
-        let complete = admitted.filter(|(_, it)| it.may_reach(self.committed));
-        match complete.max_by_key(|(reason, it)| (*reason, it.rank())) {
-            Some((_, best)) if !self.is_end_confirmed(best) => Err(no_choice(format!(
-                "the log on broker {} is the longest, but it is incomplete, and the others were \
-                 too; accept it as well",
-                best.broker
-            ))),
+        let mut complete: Vec<_> =
+            admitted.filter(|(_, it)| it.may_reach(self.committed)).collect();
+        // An election confirms no transaction, so such a leader would need an operator. Its disk is the
+        // faulty one, so the intact log has every committed record.
+        if complete.iter().any(|(_, it)| it.is_intact() && !it.log.is_unconfirmed) {
+            complete.retain(|(_, it)| {
+                it.condition != Condition::Shortened || !it.log.has_unconfirmed_transactions
+            });
+        }
+        match complete.into_iter().max_by_key(|(reason, it)| (*reason, it.rank())) {
             Some((_, best)) if self.partition.leader != Some(best.broker) => {
                 Ok(self.checked_choice(best, is_unclean))
             }
@@ -155,13 +158,6 @@ impl<'a> Comparison<'a> {
         (can_delete && start > own.log.log_start_offset).then_some(start)
     }
 
-    /// An incomplete log takes its election as proof that it lacks nothing. A log that an operator has
-    /// accepted proves no such thing.
-    fn is_end_confirmed(&self, replica: &Replica) -> bool {
-        replica.condition != Condition::Shortened
-            || self.table.compared().any(|it| it.is_intact() && !it.log.is_unconfirmed)
-    }
-
     fn writable(&self) -> Vec<&Replica> {
         self.table.replicas.iter().filter(|it| it.is_writable()).collect()
     }
@@ -193,7 +189,6 @@ impl<'a> Comparison<'a> {
             it.standing == Standing::Trusted
                 && it.position().is_some()
                 && it.may_reach(self.committed)
-                && self.is_end_confirmed(it)
         });
         let best = complete.max_by_key(|it| it.rank()).filter(|_| self.partition.leader.is_none());
         best.map(|it| self.checked_choice(it, false))
@@ -246,7 +241,6 @@ impl<'a> Comparison<'a> {
         }
         let epoch = self.partition.leader_epoch;
         assert!(leader.log.last_epoch <= Some(epoch), "{leader:?} is ahead of epoch {epoch}");
-        assert!(is_unclean || self.is_end_confirmed(leader), "nothing confirms {leader:?}");
         self.choice(leader.broker, is_unclean)
     }
 

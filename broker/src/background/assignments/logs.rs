@@ -24,7 +24,7 @@ use crate::{
         producers::Producers,
         registry::PartitionRegistry,
         shard::{Adoption, Command, ShardHandle, owner},
-        unconfirmed::{SecondSource, Unconfirmed},
+        unconfirmed::Unconfirmed,
         view::PartitionView,
     },
     process::{
@@ -168,7 +168,7 @@ impl Logs<'_> {
         }
         let reports = self.partitions.transaction_reports.clone();
         view.unconfirmed = Unconfirmed::new(id, log.reader().is_incomplete(), reports);
-        view.unconfirmed.set_second_source(SecondSource::new(is_mirrored, is_only_source));
+        view.unconfirmed.set_mirrored(is_mirrored);
         view.remote.set_tiering(tiering.0, tiering.1);
         if self.has_bucket && !is_internal_topic(&topic.name) {
             view.remote.set_has_bucket();

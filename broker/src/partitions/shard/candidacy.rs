@@ -4,9 +4,7 @@ use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition, messages::ReplicaLo
 use tidemark_replication::Assignment;
 
 use super::{Shard, partition::Partition};
-use crate::partitions::{
-    GROUPS_TOPIC, candidacy::AcceptedLoss, problems::ProblemKind, unconfirmed::SecondSource,
-};
+use crate::partitions::{GROUPS_TOPIC, candidacy::AcceptedLoss, problems::ProblemKind};
 
 impl Shard {
     /// The logs without their broker epoch. `None`: the partition is not here, or has no role yet.
@@ -53,6 +51,7 @@ impl Partition {
             first.zip(quarantined.iter().map(|range| range.end).max())
         };
         log.is_unconfirmed = self.view.unconfirmed.is_reported();
+        log.has_unconfirmed_transactions = !self.view.unconfirmed.is_settled();
         log.is_clean = self.view.candidacy.is_clean();
         log.refuses_truncation = self.replica.refused_truncation().is_some();
         Some(log)
@@ -75,18 +74,16 @@ impl Partition {
         self.is_in_isr && (assignment.replicas.len() > 1 || self.kept_up_in.is_some())
     }
 
-    /// Whether the assignment shows that the log has all markers. A leader's does only if it was compared
-    /// with a confirmed one: not if an operator has accepted it, or has chosen it uncleanly.
+    /// Whether the assignment shows that the log has caught up with a leader, and so has all markers. The
+    /// one that ends a move may hand the leadership over at once. No other election shows that.
     pub(super) fn is_confirmed_by(&self, assignment: &Assignment) -> bool {
         let Some(leader) = assignment.leader.filter(|_| self.is_in_isr) else { return false };
-        let unclean = AcceptedLoss::Recorded(Some(assignment.leader_epoch));
-        let source = self.view.unconfirmed.second_source();
+        let epoch = assignment.leader_epoch;
+        let is_handed_over = self.kept_up_in.is_some_and(|kept_up| kept_up + 1 == epoch)
+            && self.view.candidacy.accepted_loss() != AcceptedLoss::Recorded(Some(epoch));
         leader != self.replica.config().broker_id
-            || source == SecondSource::Mirror
-            || (source == SecondSource::Peers
-                && self.is_compared_by(assignment)
-                && self.view.reader.is_incomplete()
-                && self.view.candidacy.accepted_loss() != unclean)
+            || is_handed_over
+            || self.view.unconfirmed.is_mirrored()
     }
 
     /// Called before a follower begins to lead. The groups' log has no markers.

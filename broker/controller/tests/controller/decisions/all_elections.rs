@@ -41,6 +41,8 @@ enum Event {
     LostKnowingly,
     /// The same, and an operator has accepted that.
     LostAndAccepted,
+    /// Nothing is missing, but it has lost its checkpoint, and has an open transaction.
+    Doubtful,
     /// It has also lost its epoch history, and has taken a wrong but possible epoch from a header.
     LostWithHistory,
     CorruptFirst,
@@ -51,12 +53,13 @@ enum Event {
     Flipped,
 }
 
-const EVENTS: [Event; 11] = [
+const EVENTS: [Event; 12] = [
     Event::Nothing,
     Event::Deleted,
     Event::Lost,
     Event::LostKnowingly,
     Event::LostAndAccepted,
+    Event::Doubtful,
     Event::LostWithHistory,
     Event::CorruptFirst,
     Event::CorruptLastButOne,
@@ -110,7 +113,7 @@ impl Replica {
 
     fn is_possible(&self) -> bool {
         // The checkpoint of a clean shutdown shows where the log ended.
-        (self.fate.was_killed() || !self.has_lost_end())
+        (self.fate.was_killed() || !(self.has_lost_end() || self.event == Event::Doubtful))
             && (self.is_candidate || self.event != Event::Deleted)
     }
 
@@ -138,6 +141,10 @@ impl Replica {
             }
             Event::LostKnowingly | Event::LostWithHistory => log.corrupt = Some((end, end)),
             Event::LostAndAccepted => log.is_unconfirmed = true,
+            Event::Doubtful => {
+                (log.corrupt, log.is_unconfirmed, log.has_unconfirmed_transactions) =
+                    (Some((end, end)), true, true);
+            }
             Event::CorruptFirst => log.corrupt = Some((0, 1)),
             Event::CorruptLastButOne => log.corrupt = Some((end.max(2) - 2, end.max(2) - 1)),
             Event::CorruptLast => log.corrupt = Some((end - 1, end)),
@@ -203,11 +210,14 @@ impl Case {
         let has_other_copy = self.replicas.iter().any(|it| it.is_candidate && it.id != leader.id);
         let is_promised = self.faults() <= 1
             && (has_other_copy || !matches!(leader.event, Event::Lost | Event::LostAndAccepted));
-        if matches!(leader.event, Event::LostKnowingly | Event::LostWithHistory) {
+        let reported = || self.replicas.iter().filter(|it| it.is_candidate && it.fate.reports());
+        let needs_operator = leader.event == Event::Doubtful && self.faults() <= 1;
+        assert!(!needs_operator || !reported().any(Replica::is_sound), "{choice:?} in {self:#?}");
+        if leader.event == Event::LostAndAccepted
+            && reported().any(|it| it.event == Event::Doubtful)
+        {
             let claims_its_end = |it: &Replica| it.is_sound() || it.event == Event::Lost;
-            let confirms =
-                |it: &Replica| it.is_candidate && it.fate.reports() && claims_its_end(it);
-            assert!(self.replicas.iter().any(confirms), "{choice:?} is unconfirmed in {self:#?}");
+            assert!(reported().any(claims_its_end), "{choice:?} loses records in {self:#?}");
         }
         assert!(leader.is_candidate, "{choice:?} in {self:#?}");
         assert!(leader.has_committed() || !is_promised, "{choice:?} in {self:#?}");

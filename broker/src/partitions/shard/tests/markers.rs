@@ -363,10 +363,6 @@ fn with_unconfirmed_transaction() -> Pair {
     pair[1].disk.sync_dir(Path::new(LOG_DIR)).unwrap();
     pair.drop_effects();
     pair.lose_power(1);
-    pair[1]
-        .view
-        .unconfirmed
-        .set_second_source(crate::partitions::unconfirmed::SecondSource::Nothing);
     pair.lead(1, 2, &[1]);
     pair.pump();
     pair
