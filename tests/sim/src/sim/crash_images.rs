@@ -1,7 +1,7 @@
 //! Tries power losses without disturbing the run: cuts the power of a copy of a node's disk, and
 //! runs the production journal replay and log recovery on it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use bytes::BytesMut;
@@ -22,6 +22,7 @@ const CHECKED_PER_MILLE: u64 = 3;
 const STEPS_AFTER_RISK: u32 = 6;
 /// How many power losses are tried on an interrupted write. Each tears the write differently.
 const TEARS: usize = 4;
+const INCOMPLETE: &str = "incomplete";
 const READ_BYTES: usize = 1 << 20;
 
 impl World {
@@ -59,12 +60,25 @@ impl World {
     /// Whether a replica's log must open without damage. A damaged journal also marks the directories of
     /// former replicas as incomplete, and a move may bring such a one back into use.
     pub(super) fn expects_intact(&self, id: NodeId, partition: TopicPartition) -> bool {
-        let is_marked = |dir: PathBuf| {
-            self.nodes[&id].disk.files().iter().any(|it| it.0 == dir.join("incomplete"))
-        };
         let is_excused = self.scripts.former_replicas.contains(&(id, partition))
-            && self.log_dir(partition).is_some_and(is_marked);
+            && self.log_dir(partition).is_some_and(|dir| self.is_marked(id, &dir));
         self.model.expects_intact((id, partition)) && !is_excused
+    }
+
+    fn is_marked(&self, id: NodeId, dir: &Path) -> bool {
+        self.nodes[&id].disk.files().iter().any(|it| it.0 == dir.join(INCOMPLETE))
+    }
+
+    /// A lost checkpoint marks a log as incomplete until it has caught up. This removes that marker from
+    /// an image of the node's disk, so that all its records are still checked.
+    pub(super) fn unmark_after_lost_checkpoint(&self, id: NodeId, image: &SimDisk, dir: &Path) {
+        let marker = dir.join(INCOMPLETE);
+        if self.scripts.lost_checkpoints.contains(&id)
+            && self.is_marked(id, dir)
+            && image.files().iter().any(|it| it.0 == marker)
+        {
+            image.delete(&marker);
+        }
     }
 
     fn check_crash_image(
@@ -87,6 +101,7 @@ impl World {
         let mut checkpoints = checkpoints.take_logs();
         for partition in partitions.iter().filter(|it| self.expects_intact(id, **it)) {
             let Some(dir) = self.log_dir(*partition) else { continue };
+            self.unmark_after_lost_checkpoint(id, &disk, &dir);
             let recovered = recover(&disk, &dir, *partition, checkpoints.remove(partition));
             let recovered = recovered.map_err(failed)?;
             self.model.check_crash_image((id, *partition), recovered, is_interrupted)?;

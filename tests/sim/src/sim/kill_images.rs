@@ -79,6 +79,7 @@ impl World {
         let mut checkpoints = checkpoints.take_logs();
         for &(partition, end) in owed.iter().filter(|it| self.expects_intact(id, it.0)) {
             let Some(dir) = self.log_dir(partition) else { continue };
+            self.unmark_after_lost_checkpoint(id, disk, &dir);
             let log =
                 recover(disk, &dir, partition, checkpoints.remove(&partition)).map_err(failed)?;
             require(log.offsets.end >= log.cut.map_or(end, |cut| cut.min(end)), property, || {

@@ -44,6 +44,8 @@ pub(super) struct Scripts {
     /// Nodes that must stay down until the script starts them.
     pub(super) held_down: BTreeSet<NodeId>,
     damaged: Option<Damaged>,
+    /// The nodes whose checkpoint was ever damaged.
+    pub(super) lost_checkpoints: BTreeSet<NodeId>,
     /// What was not assigned to a node when all its logs were damaged, or by their repair.
     pub(super) former_replicas: BTreeSet<ReplicaKey>,
     /// While the random faults are suspended: the shape's `push_bytes` and `stalls_per_mille`.

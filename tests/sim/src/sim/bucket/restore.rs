@@ -252,7 +252,8 @@ impl World {
 
     pub(super) fn has_retention(&mut self, id: TopicPartition) -> bool {
         let topic = self.backup().chains.image().topic_by_id(id.topic_id);
-        topic.is_some_and(|it| crate::oracle::bucket::has_retention(&it.config))
+        let deleting = topic.filter(|it| it.config.cleanup_policy.delete);
+        deleting.is_some_and(|it| crate::oracle::bucket::has_retention(&it.config))
     }
 
     /// Compares what a `read_committed` consumer gets with what was committed in the source.

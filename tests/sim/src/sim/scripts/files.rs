@@ -171,6 +171,7 @@ pub(super) fn scope_of(disk: &SimDisk, path: &Path) -> DamageScope {
         }
         Some("journal" | "journal-state") => DamageScope::AllPartitions,
         Some("metadata") => DamageScope::Metadata,
+        Some("checkpoint") => DamageScope::Checkpoint,
         Some("format") => DamageScope::Everything,
         _ => DamageScope::Nothing,
     }

@@ -17,6 +17,8 @@ use crate::{
 pub(super) enum DamageScope {
     /// No record and no metadata.
     Nothing,
+    /// The same, but every log is marked as incomplete.
+    Checkpoint,
     Partition(TopicPartition),
     AllPartitions,
     Metadata,
@@ -97,8 +99,11 @@ impl World {
     }
 
     fn mark_corrupt(&mut self, id: NodeId, scope: DamageScope) {
+        if scope == DamageScope::Checkpoint {
+            self.scripts.lost_checkpoints.insert(id);
+        }
         let partitions = match scope {
-            DamageScope::Nothing | DamageScope::Metadata => Vec::new(),
+            DamageScope::Nothing | DamageScope::Checkpoint | DamageScope::Metadata => Vec::new(),
             DamageScope::Partition(partition) => vec![partition],
             DamageScope::AllPartitions | DamageScope::Everything => {
                 let assigned = self.replicas_on(id);
