@@ -8,8 +8,8 @@ use std::{
 
 use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter};
 use tidemark_controller::{DefaultSource, Image, Topic};
-use tidemark_protocol::{TimestampMs, messagepack};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tidemark_protocol::{TimestampMs, ids::REGISTRY_TOPIC, messagepack};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Context, Warnings,
@@ -45,7 +45,7 @@ async fn keep_current(context: Context<'_>, expired: &Expired) {
     let (mut keeper, mut warnings) = (None, Warnings::default());
     let (trim_pause, mut trims_at) = (handle.timing.commit.min(TRIM_PAUSE_MAX), Instant::now());
     loop {
-        let began = node.clock.now();
+        let (began, had_registry) = (node.clock.now(), has_registry(&node.image()));
         let outcome = if is_in_charge(node) {
             handle.state().cataloged.get_or_insert((0, began));
             handle.state().cut.get_or_insert(CutStatus { current_at: began, is_known: false });
@@ -68,12 +68,23 @@ async fn keep_current(context: Context<'_>, expired: &Expired) {
         }
         handle.state().catalog_problem = outcome.err().map(|error| format!("metadata: {error}"));
         sleep(PAUSE_MIN).await;
-        timeout(handle.timing.commit, handle.wake_catalog.notified()).await.ok();
+        let mut images = node.images.clone();
+        tokio::select! {
+            biased;
+            () = handle.wake_catalog.notified() => {}
+            // A restore finds the first schema only through the catalog.
+            Ok(()) = async { images.wait_for(|it| has_registry(it)).await.map(drop) }, if !had_registry => {}
+            () = sleep(handle.timing.commit) => {}
+        }
         if !handle.state().trims.is_empty() {
             trims_at = trims_at.max(Instant::now()) + trim_pause;
             sleep_until(trims_at.checked_sub(trim_pause * TRIM_BURST).unwrap_or(trims_at)).await;
         }
     }
+}
+
+fn has_registry(image: &Image) -> bool {
+    image.topic(REGISTRY_TOPIC).is_some()
 }
 
 /// The metadata with everything that this node's controller has committed. Older metadata may lack

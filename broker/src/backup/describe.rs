@@ -5,12 +5,13 @@ use std::time::Duration;
 use tidemark_controller::Image;
 use tidemark_protocol::{
     Failure, TopicId, TopicPartition,
+    ids::AUDIT_TOPIC,
     messages::{DescribeBucketRequest, DescribeBucketResponse, Operation},
 };
 
 use crate::{
     access::CLUSTER,
-    bucket::{millis, status::Status},
+    bucket::{is_copied, millis, status::Status},
     process::long_scan::long_scan,
     service::{Guarded, topic},
 };
@@ -38,13 +39,20 @@ fn describe_topic(broker: &Guarded, topic_id: TopicId) -> DescribeBucketResponse
     let (image, mut response) = (broker.image(), DescribeBucketResponse::default());
     let found =
         image.topic_by_id(topic_id).filter(|it| broker.may_describe_named(&image, &it.name));
-    let (Some(bucket), Some(found)) = (&broker.bucket, found) else { return response };
-    let ids = (0..found.partition_count()).map(|partition| TopicPartition { topic_id, partition });
-    let views: Vec<_> = ids.filter_map(|id| broker.partitions.led(id)).collect();
-    let status = long_scan(views.len(), || Status::of(bucket, &image, &views, &broker.clock));
+    let (Some(bucket), Some(found)) = (&broker.bucket, found.filter(|it| is_copied(it))) else {
+        return response;
+    };
     response.target_lag_ms = millis(bucket.timing.lag).cast_unsigned();
-    (response.lag_ms, response.unprotected) =
-        (millis(status.lag).cast_unsigned(), status.unprotected);
+    let ids = (0..found.partition_count()).map(|partition| TopicPartition { topic_id, partition });
+    for view in ids.filter_map(|id| broker.partitions.led(id)) {
+        bucket.observe(&view, &broker.clock);
+        view.remote.lead(None, |it| {
+            let lag = it.progress.uncopied_since().map(|since| millis(broker.clock.since(since)));
+            response.lag_ms = response.lag_ms.max(lag.unwrap_or(0).cast_unsigned());
+            response.unprotected += u32::from(it.progress.lacks_inherited());
+            response.led_partitions += 1;
+        });
+    }
     response
 }
 
@@ -77,7 +85,9 @@ async fn add_dedicated_controller(
 fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketResponse {
     let (image, views) = (broker.image(), broker.partitions.all());
     let mut response = DescribeBucketResponse::default();
-    let mut led = views.iter().filter(|view| view.leader_epoch(None).is_ok());
+    // Clients compare the count with the list of topics, which lacks the audit log.
+    let listed = views.iter().filter(|view| &*view.topic != AUDIT_TOPIC);
+    let mut led = listed.filter(|view| view.leader_epoch(None).is_ok());
     response.led_partitions = led.clone().count().try_into().unwrap_or(u32::MAX);
     let Some(bucket) = &broker.bucket else {
         if led.any(|view| view.remote_end().is_some() || view.remote.import_end() > 0) {

@@ -20,11 +20,11 @@ mod source;
 mod topic_defaults;
 mod topics;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use tidemark_bucket::{Bucket, Catalog, CatalogTopic, Cut};
 use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs,
+    ErrorCode, Failure, TimestampMs, TopicId,
     messages::{Operation, RestoreRequest, RestoreResponse, RestoreStep},
 };
 use tokio::sync::Semaphore;
@@ -53,6 +53,7 @@ struct Restore<'a> {
     cluster_id: &'a str,
     catalog: &'a Catalog,
     cut: &'a Cut,
+    recently_deleted: &'a BTreeSet<TopicId>,
     report: &'a Report,
     in_flight: Semaphore,
 }
@@ -80,7 +81,7 @@ async fn restore_step(
         broker.await_current(request.timeout_ms).await?;
         await_latest_metadata(broker, request).await?;
         let report = &Report::new(request);
-        let Source { cluster_id, catalog, cut } =
+        let Source { cluster_id, catalog, cut, recently_deleted } =
             &source::find(broker, bucket, request, report).await?;
         let in_flight = Semaphore::new(PARTITIONS_IN_FLIGHT);
         let restore = Restore {
@@ -91,6 +92,7 @@ async fn restore_step(
             cluster_id,
             catalog,
             cut,
+            recently_deleted,
             report,
             in_flight,
         };
@@ -145,7 +147,7 @@ impl Restore<'_> {
             RestoreStep::Access => Box::pin(self.metadata(&mut response)).await?,
             RestoreStep::Schemas => {
                 // This is the step before the topics, and only a cluster's restore has it.
-                let mut items = Items::load(self, "schemas-and-defaults").await?;
+                let mut items = Items::load_for_time(self, "schemas-and-defaults").await?;
                 Box::pin(topic_defaults::restore(self, &mut items)).await?;
                 response.restored = Box::pin(schemas::restore(self, &mut items)).await?;
                 items.store().await?;

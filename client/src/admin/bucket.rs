@@ -71,7 +71,7 @@ impl Admin {
         call.backup_of(&metadata, request).await
     }
 
-    /// The `target_lag`, `lag` and `unprotected` of one topic, from those of its leaders that respond.
+    /// The `target_lag`, `lag` and `unprotected` of one topic. All are 0 if it is not copied.
     #[doc(hidden)]
     pub async fn describe_topic_backup(&self, topic: &TopicMetadata) -> Backup {
         let (call, mut request) = (&self.begin_call(), DescribeBucketRequest::new(false));
@@ -79,8 +79,18 @@ impl Admin {
         let leaders: BTreeSet<_> = topic.partitions.iter().filter_map(|it| it.leader).collect();
         let ask =
             |id| async move { Some((id, call.read(&Target::Broker(id), &request).await.ok()?)) };
-        let responses = join_all(leaders.into_iter().map(ask)).await;
-        Backup::of(&responses.into_iter().flatten().collect::<Vec<_>>(), 0)
+        let responses: Vec<_> =
+            join_all(leaders.into_iter().map(ask)).await.into_iter().flatten().collect();
+        let mut backup = Backup::of(&responses, 0);
+        if responses.is_empty() {
+            let any = self.begin_call().read(&Target::Any, &request).await;
+            backup.target_lag = Duration::from_millis(any.map_or(0, |it| it.target_lag_ms));
+        }
+        if !backup.target_lag.is_zero() {
+            let reported = responses.iter().map(|(_, it)| u64::from(it.led_partitions)).sum();
+            backup.unprotected += (topic.partitions.len() as u64).saturating_sub(reported);
+        }
+        backup
     }
 
     pub(crate) async fn backup_of(

@@ -14,8 +14,8 @@ pub struct DescribeBucketRequest {
     /// looked for in the bucket within this time.
     #[serde(default)]
     pub checked_within_ms: Option<u64>,
-    /// Asks only for `target_lag_ms`, `lag_ms` and `unprotected` of this topic, which the caller must be
-    /// allowed to describe.
+    /// Asks only for `target_lag_ms`, `lag_ms`, `led_partitions` and `unprotected` of this topic, which the
+    /// caller must be allowed to describe.
     #[serde(default)]
     pub topic: Option<TopicId>,
 }
@@ -36,7 +36,7 @@ pub struct DescribeBucketResponse {
     /// The recovery point: the bucket has everything that was committed this long ago, except in
     /// `unprotected` partitions.
     pub lag_ms: u64,
-    /// All partitions that it leads, so that a client can tell whether every one has a leader.
+    /// All partitions of listed topics that it leads, so that a client can tell whether every one has a leader.
     pub led_partitions: u32,
     /// Those that it copies.
     pub partitions: u32,
@@ -83,6 +83,9 @@ pub struct RestoreRequest {
     /// later change.
     #[serde(default)]
     pub ignores_receipts: bool,
+    /// Whether `Topics` imports the topics' subjects even if the whole registry was restored before.
+    #[serde(default)]
+    pub imports_subjects: bool,
 }
 
 impl RestoreRequest {
@@ -92,8 +95,16 @@ impl RestoreRequest {
         step: RestoreStep,
         timeout_ms: u32,
     ) -> Self {
-        let (cut_ms, accepts_shortfalls, ignores_receipts) = (None, false, false);
-        Self { source, at_ms, step, timeout_ms, cut_ms, accepts_shortfalls, ignores_receipts }
+        Self {
+            source,
+            at_ms,
+            step,
+            timeout_ms,
+            cut_ms: None,
+            accepts_shortfalls: false,
+            ignores_receipts: false,
+            imports_subjects: false,
+        }
     }
 }
 

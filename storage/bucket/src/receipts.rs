@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Bucket, BucketError, document, layout};
+use crate::{Bucket, BucketError, Listed, document, layout};
 
 /// The items of all receipts in one directory.
 #[derive(Debug)]
@@ -13,21 +13,31 @@ pub struct Receipts {
     dir: String,
     stored: BTreeSet<String>,
     new: BTreeSet<String>,
+    /// The names of corrupt receipts.
+    corrupt: Vec<String>,
 }
 
 impl Receipts {
     /// None so far, for one part of the restores from the backup of `source_id`.
     pub fn new(cluster_id: &str, source_id: &str, part: &str) -> Self {
         let dir = layout::receipts(cluster_id, source_id, part);
-        Self { dir, stored: BTreeSet::new(), new: BTreeSet::new() }
+        Self { dir, stored: BTreeSet::new(), new: BTreeSet::new(), corrupt: Vec::new() }
     }
 
-    pub async fn load(&mut self, bucket: &Bucket) -> Result<(), BucketError> {
-        for listed in bucket.list(&self.dir).await? {
-            let content = bucket.get(&listed.name, document::BYTES_MAX).await?;
-            self.stored.extend(document::decode::<Vec<String>>(&listed.name, &content)?);
+    /// Loads the intact receipts, and returns what is wrong with one of the others.
+    pub async fn load(&mut self, bucket: &Bucket) -> Result<Option<BucketError>, BucketError> {
+        let mut damage = None;
+        for Listed { name, .. } in bucket.list(&self.dir).await? {
+            let content = bucket.get(&name, document::BYTES_MAX).await;
+            match content.and_then(|content| document::decode::<Vec<String>>(&name, &content)) {
+                Err(error) if error.is_damage() => {
+                    self.corrupt.push(name);
+                    damage = Some(error);
+                }
+                items => self.stored.extend(items?),
+            }
         }
-        Ok(())
+        Ok(damage)
     }
 
     /// Whether a loaded receipt has the item.
@@ -42,12 +52,12 @@ impl Receipts {
         }
     }
 
-    /// Sends no request if no item is new.
+    /// Writes a receipt if any item is new. It replaces the corrupt ones.
     pub async fn store(self, bucket: &Bucket) -> Result<(), BucketError> {
-        if self.new.is_empty() {
-            return Ok(());
+        if !self.new.is_empty() {
+            let name = format!("{}/{}.json", self.dir, bucket.unique());
+            bucket.create(&name, document::encode(&self.new)).await?;
         }
-        let name = format!("{}/{}.json", self.dir, bucket.unique());
-        bucket.create(&name, document::encode(&self.new)).await
+        if self.corrupt.is_empty() { Ok(()) } else { bucket.store().delete(self.corrupt).await }
     }
 }

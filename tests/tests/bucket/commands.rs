@@ -118,3 +118,21 @@ fn a_cluster_without_a_bucket_names_the_setting() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn the_backup_of_a_single_partition_without_a_leader_is_unknown() -> Result<()> {
+    Store::new()?.with(3, |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "orders", "--replication-factor", "1"]);
+        cli.pipe(&["produce", "orders"], b"new\n").exits(0);
+        let delete = ["topic", "delete", "orders", "--dry-run"];
+        sync(&cli);
+        cli.done(&delete).says_nothing();
+        let leader = cluster.await_leader("orders", 0, None)?;
+        cluster.kill(leader)?;
+        cli.done(&delete).says(&["not known to have caught up"]);
+        let status = cli.run(&["bucket", "status", "-o", "json"]).json();
+        assert!(status["recovery_point_ms"].is_null(), "{status}");
+        Ok(())
+    })
+}

@@ -74,8 +74,11 @@ fn what_was_deleted_or_changed_stays_so_unless_everything_is_wanted_again() -> R
         run(&cli, "cluster restore --yes").exits_among(&[1, 2]).says(&["--again"]);
         assert_eq!(state(&cli), changed);
 
-        done(&cli, "cluster restore --again --yes");
-        assert_eq!(state(&cli), restored);
+        done(&cli, "quota delete --client-id shop");
+        for restore in ["cluster restore --again --yes", "cluster restore --yes"] {
+            done(&cli, restore);
+            assert_eq!(state(&cli), restored);
+        }
         assert_holds(&cli, "scratch", 0..3);
         Ok(())
     })

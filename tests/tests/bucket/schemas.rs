@@ -121,7 +121,9 @@ fn a_schema_is_copied_without_waiting_for_the_lag() -> Result<()> {
     let store = Store::new()?;
     cluster::with(store.copying_on_demand(), |cluster| {
         let cli = cluster.cli();
+        sync(&cli);
         register(&cli, "first")?;
+        eventually("the catalog", || Ok(store.partitions(&cli, REGISTRY_TOPIC).is_ok()))?;
         sync(&cli);
         let manifests = store.partitions(&cli, REGISTRY_TOPIC)?[0].join("manifests");
         let newest = || Ok::<_, anyhow::Error>(files(&manifests, Some("json"))?.pop());
@@ -137,7 +139,7 @@ fn a_schema_is_copied_without_waiting_for_the_lag() -> Result<()> {
     })
 }
 
-/// The source has the subjects `other` (id 1), `money` (2) and `orders-value` (3), which refers to `money`.
+/// The source has the subjects `other` (id 1), `money` (2), `orders-value` (3), which refers to `money`, and `last`.
 fn source_with_orders(store: &Store) -> Result<String> {
     store.with(1, |cluster| {
         let cli = cluster.cli();
@@ -149,6 +151,7 @@ fn source_with_orders(store: &Store) -> Result<String> {
             r#"{"type":"record","name":"Order","fields":[{"name":"price","type":"Money"}]}"#;
         let words = "schema register orders-value - --type avro --reference Money=money";
         cli.pipe(&words.split(' ').collect::<Vec<_>>(), order.as_bytes()).exits(0);
+        register(&cli, "last")?;
         done(&cli, "topic create orders plain");
         cli.pipe(&["produce", "orders", "--schema", "latest"], ORDER.as_bytes()).exits(0);
         sync(&cli);
@@ -162,13 +165,18 @@ fn a_topic_of_another_cluster_brings_its_schemas() -> Result<()> {
     let source = source_with_orders(&store)?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        assert_eq!(register(&cli, "unrelated")?, 1);
         let report = done(&cli, &format!("topic restore orders --from {source} --as copy -o json"));
         assert_eq!(report.json()["warnings"], serde_json::json!([]));
         assert_eq!(done(&cli, "consume copy --decode -e").text(), ORDER);
-        assert_eq!(done(&cli, "schema list -o name").text(), "copy-value\nmoney\nunrelated\n");
+        assert_eq!(done(&cli, "schema list -o name").text(), "copy-value\nmoney\n");
+        assert_eq!(register(&cli, "unrelated")?, 5, "records may have any id of the source");
+        Ok(())
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        assert_eq!(register(&cli, "unrelated")?, 1);
         let report = done(&cli, &format!("topic restore plain --from {source}"));
-        assert!(report.text().contains("has no subject"), "{}", report.describe());
+        assert!(report.text().contains("schema id 1, and perhaps"), "{}", report.describe());
         Ok(())
     })
 }
@@ -188,7 +196,7 @@ fn a_topic_whose_schema_ids_are_taken_is_restored_with_a_shortfall() -> Result<(
                 "{text}"
             );
         }
-        assert_eq!(register(&cli, "later")?, 4, "the records' id must stay unused");
+        assert_eq!(register(&cli, "later")?, 5, "the records' id must stay unused");
         Ok(())
     })
 }

@@ -47,6 +47,12 @@ impl RegistryState {
         all.map(|(key, subject)| self.import_as(key, subject)).collect()
     }
 
+    /// All ids with their GUIDs, including those of permanently deleted schemas.
+    #[doc(hidden)]
+    pub fn guids(&self) -> impl Iterator<Item = (&SchemaId, [u8; 16])> {
+        self.schemas.iter().map(|(id, schema)| (id, schema.digests.guid))
+    }
+
     fn stages<'a>(&self, mut left: BTreeSet<&'a VersionKey>) -> Vec<Vec<&'a VersionKey>> {
         let mut stages = Vec::new();
         loop {

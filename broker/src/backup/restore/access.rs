@@ -1,4 +1,4 @@
-//! Restores quotas, users and ACLs. The users and ACLs that this cluster has already are kept.
+//! Restores quotas, users and ACLs. Those that this cluster has already are kept.
 
 use std::collections::BTreeMap;
 
@@ -27,9 +27,12 @@ async fn apply(restore: &Restore<'_>, changes: Vec<AccessChange>) -> Result<u64,
 }
 
 pub(super) async fn quotas(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<u64, Failure> {
-    let quotas =
-        restore.catalog.quotas.iter().filter(|it| items.take(item("quota", &it.0))).cloned();
-    let changes = quotas.map(|(entity, quota)| AccessChange::SetQuota { entity, quota }).collect();
+    let (image, mut changes) = (restore.broker.image(), Vec::new());
+    for (entity, quota) in restore.catalog.quotas.iter().cloned() {
+        if items.take(item("quota", &entity)) && image.access().quotas.get(&entity).is_none() {
+            changes.push(AccessChange::SetQuota { entity, quota });
+        }
+    }
     apply(restore, changes).await
 }
 

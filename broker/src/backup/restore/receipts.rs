@@ -17,17 +17,24 @@ pub(super) struct Items<'a> {
 impl<'a> Items<'a> {
     pub(super) async fn load(restore: &'a Restore<'a>, part: &str) -> Result<Self, Failure> {
         let mut receipts = Receipts::new(&restore.broker.cluster_id, restore.cluster_id, part);
-        match Box::pin(receipts.load(restore.bucket)).await {
-            Err(error) if error.is_damage() && !restore.request.ignores_receipts => {
-                let message = format!(
-                    "cannot tell what an earlier run has restored; `cluster restore --again` restores \
-                     everything, even what you have deleted since: {error}"
-                );
-                Err(Failure::new(ErrorCode::InvalidRequest, message))
-            }
-            Err(error) if !error.is_damage() => Err(error.into()),
-            _ => Ok(Self { restore, receipts }),
+        let damage = Box::pin(receipts.load(restore.bucket)).await?;
+        if let Some(error) = damage.filter(|_| !restore.request.ignores_receipts) {
+            let message = format!(
+                "cannot tell what an earlier run has restored; `cluster restore --again` restores \
+                 everything, even what you have deleted since: {error}"
+            );
+            return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
+        Ok(Self { restore, receipts })
+    }
+
+    /// For items that depend on the wanted time, so that a restore to another one is a new restore.
+    pub(super) async fn load_for_time(
+        restore: &'a Restore<'a>,
+        part: &str,
+    ) -> Result<Self, Failure> {
+        let time = restore.request.at_ms.map_or_else(String::new, |at_ms| format!("-at-{at_ms}"));
+        Self::load(restore, &format!("{part}{time}")).await
     }
 
     pub(super) fn was_restored(&self, item: &str) -> bool {

@@ -1,6 +1,10 @@
 //! Restores the schema registry, by reading the backup of its topic and importing what that holds.
 
-use std::{ops::Range, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
 
 use futures_util::future::try_join_all;
 use tidemark_bucket::{CatalogTopic, Object};
@@ -12,8 +16,8 @@ use tidemark_coordinator::{
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TimestampMs,
     ids::REGISTRY_TOPIC,
-    messages::{RegistryCall, RegistryResponse, SchemaVersion, StoreCall},
-    subject::{context_of, split},
+    messages::{RegistryCall, RegistryResponse, SchemaId, SchemaKey, SchemaVersion},
+    subject::context_of,
 };
 use tokio::time::Instant;
 
@@ -51,62 +55,83 @@ pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
     Ok(restore.report.tolerate(WHAT, import(restore, &state, items).await)?.unwrap_or(0))
 }
 
-/// Imports the subjects of another cluster's topics, or reports why their records cannot be decoded here.
-/// `has_all`: the whole registry was restored, so ids of other subjects keep their meaning too.
+/// Imports the subjects of another cluster's topics. Their records can have any other id of the source too,
+/// so none of those gets a new meaning from now on, and a warning says if one has already.
 pub(super) async fn restore_of_topics(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
-    has_all: bool,
 ) -> Result<(), Failure> {
     // The newest state has all versions that the records of any time can use.
     let Some(Backup { state, .. }) = read(restore, None).await? else { return Ok(()) };
+    let here = call(restore, RegistryCall::Contexts).await?.contexts.into_iter().collect();
+    for reservation in state.configuration().0 {
+        let what =
+            || "schemas that are registered later may get ids of the restored records".to_owned();
+        report_refusal(restore, call(restore, reservation).await, what)?;
+    }
+    let mut own = BTreeSet::new();
     for (source, name) in topics {
-        let imports = state.imports_of_topic(&source.name, name);
-        let has_values = imports.iter().any(|it| split(&it.0.subject).1 == format!("{name}-value"));
-        if !has_values && !has_all && state.version_count() > 0 {
-            restore.report.warn(format!(
-                "the source has no subject {}, so if the topic's records have schema ids, those may \
-                 mean other schemas here; `tidemark schema import` adds them from an export",
-                quote(&format!("{}-value", source.name))
-            ));
-        }
-        for (version, addition) in imports {
-            let refusal = match import_version(restore, &version, addition).await {
-                Err(failure)
-                    if !matches!(failure.code, ErrorCode::NotReady | ErrorCode::Timeout) =>
-                {
-                    failure
-                }
-                outcome => {
-                    outcome?;
-                    continue;
-                }
-            };
-            let SchemaVersion { subject, version, id, .. } = version;
-            let what = format!(
-                "records of topic {} with schema id {id} may be decoded wrongly or not at all, because \
+        for (SchemaVersion { subject, version, id, .. }, addition) in
+            state.imports_of_topic(&source.name, name)
+        {
+            own.insert(SchemaId::new(context_of(&subject), id));
+            let outcome =
+                restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await;
+            report_refusal(restore, outcome, || {
+                format!(
+                    "records of topic {} with schema id {id} may be decoded wrongly or not at all, because \
                  version {version} of {} cannot be imported",
-                quote(name),
-                quote(&subject)
-            );
-            restore.report.shortfall(what, refusal.message)?;
+                    quote(name),
+                    quote(&subject)
+                )
+            })?;
         }
+    }
+    if let Some(SchemaId { context, id, .. }) = other_meaning(restore, &state, &own, &here).await? {
+        restore.report.warn(format!(
+            "the source's schema id {context}{id}, and perhaps others, mean other schemas here. Records \
+             that use no live version of TOPIC-key or TOPIC-value can be decoded wrongly"
+        ));
     }
     Ok(())
 }
 
-/// If that is refused, the id still gets no new meaning.
-async fn import_version(
+/// The first id of the source, apart from `own`, that is another schema here. `here` has the highest id of
+/// each context.
+async fn other_meaning(
     restore: &Restore<'_>,
-    version: &SchemaVersion,
-    addition: StoreCall,
-) -> Result<(), Failure> {
-    let outcome = restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await;
-    if outcome.is_err() {
-        let context = context_of(&version.subject).to_owned();
-        call(restore, RegistryCall::ReserveIds { context, max_id: version.id }).await?;
+    source: &RegistryState,
+    own: &BTreeSet<SchemaId>,
+    here: &BTreeMap<String, u32>,
+) -> Result<Option<SchemaId>, Failure> {
+    let may_exist = |id: &SchemaId| here.get(&id.context).is_some_and(|max_id| id.id <= *max_id);
+    let ids: Vec<_> = source.guids().filter(|(id, _)| may_exist(id) && !own.contains(id)).collect();
+    for (id, guid) in ids {
+        let lookup =
+            RegistryCall::Schema { key: SchemaKey::Id(id.id), subject: id.context.clone() };
+        match call(restore, lookup).await {
+            Ok(found) if found.schema.as_ref().is_some_and(|it| it.guid != guid) => {
+                return Ok(Some(id.clone()));
+            }
+            Err(failure) if failure.code != ErrorCode::UnknownSchema => return Err(failure),
+            _ => {}
+        }
     }
-    outcome.map(drop)
+    Ok(None)
+}
+
+/// A failure that another attempt could cure ends the step instead.
+fn report_refusal(
+    restore: &Restore<'_>,
+    outcome: Result<RegistryResponse, Failure>,
+    consequence: impl FnOnce() -> String,
+) -> Result<(), Failure> {
+    match outcome {
+        Err(failure) if !matches!(failure.code, ErrorCode::NotReady | ErrorCode::Timeout) => {
+            restore.report.shortfall(consequence(), failure.message)
+        }
+        outcome => outcome.map(drop),
+    }
 }
 
 /// The backup can have records whose schema it lacks, so no id that the source may have used is assigned

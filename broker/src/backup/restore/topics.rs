@@ -1,7 +1,5 @@
 //! Finds, surveys and creates the topics of a restore.
 
-use std::fmt::Display;
-
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
 use tidemark_bucket::CatalogTopic;
 use tidemark_controller::{
@@ -32,32 +30,25 @@ const PRODUCER_ID_JUMP: u64 = 1 << 32;
 /// Most other topics of the same name that a warning lists.
 const NAMESAKES_MAX: usize = 10;
 
-/// The part of the receipts that has the topics of a cluster's restore.
+/// The part of the receipts that has the topics of a cluster's restore, and the item that it begins with.
 const PART: &str = "topics";
-
-/// A restore to another time is a new one.
-fn item(restore: &Restore<'_>, what: impl Display) -> String {
-    match restore.request.at_ms {
-        Some(at_ms) => format!("{what} at {at_ms}"),
-        None => what.to_string(),
-    }
-}
+const BEGUN: &str = "cluster";
 
 /// Only from now on do topics get receipts. One that was restored by itself, and then deleted, must not be
 /// missing from the first restore of the cluster.
 pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> {
-    let mut items = Items::load(restore, PART).await?;
-    items.add(item(restore, "cluster"));
+    let mut items = Items::load_for_time(restore, PART).await?;
+    items.add(BEGUN.to_owned());
     items.store().await
 }
 
 /// The topics whose names sort after this one.
 pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<BackupTopic>, Failure> {
-    let (items, image) = (Items::load(restore, PART).await?, restore.broker.image());
+    let (items, image) = (Items::load_for_time(restore, PART).await?, restore.broker.image());
     let topics = restore.catalog.topics_at(restore.request.at_ms, false).into_values();
     let topics = topics.filter(|it| *it.name > *after && !is_internal_topic(&it.name));
     let topics = topics.map(|topic| shown(&image, topic, &topic.name)).filter(|topic| {
-        let is_wanted = topic.is_restored || items.is_due(&item(restore, topic.id));
+        let is_wanted = topic.is_restored || items.is_due(&topic.id.to_string());
         if !is_wanted {
             restore.report.warn(format!(
                 "topic {} is left out, because it was deleted after its restore; `tidemark topic \
@@ -125,21 +116,21 @@ pub(super) async fn create_all(
     restore: &Restore<'_>,
     topics: &[(TopicId, String)],
 ) -> Result<Vec<BackupTopic>, Failure> {
-    let mut items = Items::load(restore, PART).await?;
-    let has_cluster = items.was_restored(&item(restore, "cluster"));
-    if !restore.is_own_backup() && (!has_cluster || restore.request.ignores_receipts) {
+    let mut items = Items::load_for_time(restore, PART).await?;
+    let has_cluster = items.was_restored(BEGUN);
+    if !restore.is_own_backup() && (!has_cluster || restore.request.imports_subjects) {
         let image = restore.broker.image();
         let sources = topics.iter().map(|(id, name)| Ok((by_id(restore, *id)?, name.as_str())));
         let mut sources = sources.collect::<Result<Vec<_>, Failure>>()?;
         sources.retain(|(source, name)| {
             !shown(&image, source, name).is_name_taken && check_topic_name(name).is_ok()
         });
-        Box::pin(schemas::restore_of_topics(restore, &sources, has_cluster)).await?;
+        Box::pin(schemas::restore_of_topics(restore, &sources)).await?;
     }
     let created = for_all(restore, topics, true).await?;
     for Restored { shown, .. } in created.iter().filter(|_| has_cluster) {
         if by_id(restore, shown.id)?.name == shown.name {
-            items.add(item(restore, shown.id));
+            items.add(shown.id.to_string());
         }
     }
     items.store().await?;

@@ -137,6 +137,11 @@ impl Progress {
         self.committed.first().map(|mark| mark.since)
     }
 
+    /// Whether the bucket may lack records of earlier leaders, whose age is unknown.
+    pub(crate) fn lacks_inherited(&self) -> bool {
+        !self.began_empty && !self.is_settled()
+    }
+
     /// Whether [`Self::uncopied_since`] is the whole truth: the bucket has what earlier leaders committed.
     pub(crate) fn is_settled(&self) -> bool {
         self.last.is_some() && self.copied_end >= self.inherited_end

@@ -56,7 +56,7 @@ pub(crate) struct ClusterArgs {
     #[arg(value_name = "CLUSTER")]
     source: Option<String>,
 
-    /// Also restore what an earlier run has restored, and you have deleted or changed since
+    /// Also restore what an earlier run has restored, and you have deleted since
     #[arg(long)]
     again: bool,
 
@@ -118,16 +118,14 @@ fn parse_time(text: &str) -> Result<TimestampMs, String> {
 /// A restore in progress.
 struct Restore {
     admin: Admin,
-    /// The cluster's id, once a step has found it.
-    source: Option<String>,
-    /// What the survey has found, once it is complete.
-    cut_ms: Option<TimestampMs>,
+    /// What the next step is sent with: the source's id once a step has found it, and the cut once the
+    /// survey is complete.
+    request: RestoreRequest,
     report: Restored,
     /// The partitions that serve only once they are downloaded.
     downloads: Vec<(String, PartitionIndex)>,
     group_partitions: u32,
     can_survey: bool,
-    ignores_receipts: bool,
     /// Whether a step may have changed the cluster.
     has_begun: bool,
     /// The hint if a topic exists already.
@@ -143,13 +141,11 @@ impl Restore {
     ) -> Result<Self, CliError> {
         Ok(Self {
             admin: session.admin().await?.with_timeout(session.timeout.unwrap_or(STEP_TIMEOUT)),
-            source,
-            cut_ms: None,
+            request: RestoreRequest::new(source, time.at, RestoreStep::Access, 0),
             report: Restored { at_ms: time.at, ..Restored::default() },
             downloads: Vec::new(),
             group_partitions: 0,
             can_survey: false,
-            ignores_receipts: false,
             has_begun: false,
             name_taken_hint,
         })
@@ -158,15 +154,14 @@ impl Restore {
     async fn step(&mut self, step: RestoreStep) -> Result<RestoreResponse, CliError> {
         use RestoreStep::{Plan, PlanTopic, Survey};
         self.has_begun |= !matches!(step, Plan { .. } | PlanTopic { .. } | Survey { .. });
-        let mut request = RestoreRequest::new(self.source.clone(), self.report.at_ms, step, 0);
-        (request.cut_ms, request.accepts_shortfalls) = (self.cut_ms, true);
-        request.ignores_receipts = self.ignores_receipts;
+        let mut request = self.request.clone();
+        (request.step, request.accepts_shortfalls) = (step, true);
         let response = self.admin.send_restore(request).await.map_err(|error| {
             // The report is not printed after an error.
             self.report.note_findings();
             explain(error, self.name_taken_hint, self.has_begun)
         })?;
-        self.source = Some(response.cluster_id.clone());
+        self.request.source = Some(response.cluster_id.clone());
         self.group_partitions = response.group_partitions;
         self.can_survey = response.can_survey;
         self.report.add(&response);
@@ -185,7 +180,7 @@ impl Restore {
             cut_ms = cut_ms.into_iter().chain(response.cut_ms).min();
             surveyed.extend(response.topics);
         }
-        (self.cut_ms, self.report.cut_ms) = (cut_ms, cut_ms);
+        (self.request.cut_ms, self.report.cut_ms) = (cut_ms, cut_ms);
         Ok(surveyed)
     }
 
@@ -270,7 +265,7 @@ fn warn_of_fewer_replicas(planned: &[BackupTopic]) {
 
 pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit, CliError> {
     let mut restore = Restore::begin(session, args.source, &args.time, CLUSTER_TAKEN_HINT).await?;
-    restore.ignores_receipts = args.again;
+    restore.request.ignores_receipts = args.again;
     let mut planned: Vec<BackupTopic> = Vec::new();
     let (catalog_ms, latest_cut_ms) = loop {
         let after = planned.last().map(|last| last.name.clone()).unwrap_or_default();
@@ -288,7 +283,7 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
     let mut surveyed = restore.survey(&planned).await?;
     if args.consent.dry_run {
         // An earlier cut undoes more trims than the first survey has counted.
-        if restore.cut_ms != latest_cut_ms {
+        if restore.request.cut_ms != latest_cut_ms {
             surveyed = restore.survey(&planned).await?;
         }
         restore.report.dry_run = true;
@@ -328,7 +323,8 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     warn_of_fewer_replicas(&planned);
     let surveyed = restore.survey(&planned).await?;
     // Unless this resumes a restore, the topic is wanted whatever became of an earlier copy.
-    restore.ignores_receipts = !surveyed.iter().any(|topic| topic.is_restored);
+    restore.request.ignores_receipts = !surveyed.iter().any(|topic| topic.is_restored);
+    restore.request.imports_subjects = true;
     if with_groups.is_some()
         && planned.iter().any(|topic| topic.is_deleted)
         && restore.admin.metadata(Some(Vec::new())).await?.cluster_id == restore.report.source

@@ -120,7 +120,7 @@ impl DeletedTopic {
 async fn warn_of_late_backup(admin: &Admin, topic: &TopicMetadata) {
     let backup = admin.clone().with_timeout(LOGS_TIMEOUT).describe_topic_backup(topic).await;
     let state = if backup.unprotected > 0 {
-        "has not caught up".to_owned()
+        "is not known to have caught up".to_owned()
     } else if backup.lag > backup.target_lag {
         format!("is {} behind", quantity::period(backup.lag))
     } else {
