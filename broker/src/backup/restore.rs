@@ -20,11 +20,11 @@ mod source;
 mod topic_defaults;
 mod topics;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use tidemark_bucket::{Bucket, Catalog, CatalogTopic, Cut};
 use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs, TopicId,
+    ErrorCode, Failure, TimestampMs,
     messages::{Operation, RestoreRequest, RestoreResponse, RestoreStep},
 };
 use tokio::sync::Semaphore;
@@ -53,7 +53,6 @@ struct Restore<'a> {
     cluster_id: &'a str,
     catalog: &'a Catalog,
     cut: &'a Cut,
-    recently_deleted: &'a BTreeSet<TopicId>,
     report: &'a Report,
     in_flight: Semaphore,
 }
@@ -81,7 +80,7 @@ async fn restore_step(
         broker.await_current(request.timeout_ms).await?;
         await_latest_metadata(broker, request).await?;
         let report = &Report::new(request);
-        let Source { cluster_id, catalog, cut, recently_deleted } =
+        let Source { cluster_id, catalog, cut } =
             &source::find(broker, bucket, request, report).await?;
         let in_flight = Semaphore::new(PARTITIONS_IN_FLIGHT);
         let restore = Restore {
@@ -92,7 +91,6 @@ async fn restore_step(
             cluster_id,
             catalog,
             cut,
-            recently_deleted,
             report,
             in_flight,
         };

@@ -2,16 +2,13 @@
 //! again for the restored topics. The same log has the progress of share groups.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     time::Duration,
 };
 
 use futures_util::future::try_join_all;
-use tidemark_bucket::{
-    CatalogTopic, Object, layout,
-    restore::{Wanted, plan},
-};
+use tidemark_bucket::Object;
 use tidemark_controller::names::quote;
 use tidemark_coordinator::{
     Record,
@@ -59,9 +56,8 @@ const NAMED_MAX: usize = 100;
 pub(super) struct Target {
     pub(super) id: TopicId,
     pub(super) partitions: u32,
-    /// If the source has deleted it: from this offset of the groups' log on, a tombstone may come from that
-    /// deletion. Earlier ones are those of groups that were deleted or have expired.
-    deleted_from: Option<Offset>,
+    /// Whether the source has deleted it, and with it the progress of its groups.
+    is_deleted: bool,
 }
 
 /// Names the offsets or the queue progress of a group in a restored topic, for the receipts.
@@ -87,20 +83,11 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let (image, at_ms) = (restore.broker.image(), restore.request.at_ms);
     let wanted = restore.catalog.topics.iter().filter(|it| only.is_none_or(|id| id == it.id));
-    let (mut targets, mut ends) = (Targets::new(), BTreeMap::new());
-    for topic in wanted.clone() {
-        let Some(id) = restored_as(&image, &topic.name, topic.id) else { continue };
-        let mut deleted_from = topic.deleted_ms.map(|_| 0);
-        if let Some(at_ms) = existed_ms(restore, topic) {
-            deleted_from = Some(match ends.entry(at_ms) {
-                Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(new) => {
-                    *new.insert(Box::pin(end_at(restore, partition, at_ms)).await?)
-                }
-            });
-        }
-        targets.insert(topic.id, Target { id, partitions: topic.partitions, deleted_from });
-    }
+    let targets = wanted.clone().filter_map(|it| {
+        let (id, is_deleted) = (restored_as(&image, &it.name, it.id)?, it.deleted_ms.is_some());
+        Some((it.id, Target { id, partitions: it.partitions, is_deleted }))
+    });
+    let targets: Targets = targets.collect();
     // Compaction removes the offsets of a deleted topic, but the backup from before still has them.
     let deleted_ms = only.and_then(|_| wanted.clone().next()?.deleted_ms);
     let as_of_ms = restore.cut_ms().into_iter().chain(deleted_ms).min();
@@ -130,29 +117,6 @@ pub(super) async fn restore(
     Box::pin(queues::restore(&mut starts, &targets, &mut items, saved, response)).await?;
     response.active_groups.truncate(NAMED_MAX);
     items.store().await
-}
-
-/// A time at which a deleted topic still existed. A deletion that is newer than the catalog has none.
-fn existed_ms(restore: &Restore<'_>, topic: &CatalogTopic) -> Option<TimestampMs> {
-    topic
-        .deletion
-        .filter(|it| !restore.recently_deleted.contains(&topic.id) && it.copied_ms > 0)
-        .map(|it| it.copied_ms)
-}
-
-/// All records of the groups' log below this offset were committed before `at_ms`.
-async fn end_at(
-    restore: &Restore<'_>,
-    partition: PartitionIndex,
-    at_ms: TimestampMs,
-) -> Result<Offset, Failure> {
-    let Some(topic) = restore.groups_topic() else { return Ok(0) };
-    let dir =
-        layout::partition(restore.cluster_id, TopicPartition { topic_id: topic.id, partition });
-    let mut wanted = Wanted::default();
-    (wanted.at_ms, wanted.cut_ms) = (Some(at_ms), Some(at_ms));
-    let plan = plan(restore.bucket, &dir, wanted).await?;
-    Ok(if plan.is_approximate { 0 } else { plan.state.end })
 }
 
 async fn commit_all(
@@ -224,12 +188,10 @@ impl Saved {
         offsets: Range<Offset>,
         targets: &Targets,
     ) -> Result<(), String> {
+        let is_deleted = |id| targets.get(&id).map(|target| target.is_deleted);
         for batch in object.batches(offsets.start, offsets.end) {
             for record in batch.iter_records().map_err(|error| error.to_string())? {
                 let record = record.map_err(|error| error.to_string())?;
-                let is_deleted = |id| {
-                    Some(targets.get(&id)?.deleted_from.is_some_and(|from| record.offset >= from))
-                };
                 let (key, value) = (record.key.unwrap_or_default(), record.value);
                 let Ok(Key::Offset { group, topic_id, partition }) = Key::from_bytes(&key) else {
                     let record = Record { key: key.to_vec(), value: value.map(|it| it.to_vec()) };

@@ -56,7 +56,7 @@ pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
 }
 
 /// Imports the subjects of another cluster's topics. Their records can have any other id of the source too,
-/// so none of those gets a new meaning from now on, and a warning says if one has already.
+/// so no registration gets one of those from now on, and a warning says if one is taken already.
 pub(super) async fn restore_of_topics(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],

@@ -1,11 +1,9 @@
 //! Finds the backup that a restore reads.
 
-use std::collections::BTreeSet;
-
 use tidemark_bucket::{Bucket, BucketUrl, Catalog, Cut, Intact, layout};
 use tidemark_controller::names::quote;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicId,
+    ErrorCode, Failure,
     ids::REGISTRY_TOPIC,
     is_internal_topic,
     messages::{RestoreRequest, RestoreStep},
@@ -22,8 +20,6 @@ pub(super) struct Source {
     pub(super) cluster_id: String,
     pub(super) catalog: Catalog,
     pub(super) cut: Cut,
-    /// The topics whose deletion only this node's metadata has, not the stored catalog.
-    pub(super) recently_deleted: BTreeSet<TopicId>,
 }
 
 /// The source with its newest intact catalog and cut.
@@ -58,15 +54,15 @@ pub(super) async fn find(
         report
             .warn("an earlier release wrote this backup, so it has only the topics' last settings");
     }
-    let recently_deleted =
-        if is_own { add_recent_deletions(node, &mut catalog) } else { BTreeSet::new() };
-    Ok(Source { cluster_id, catalog, cut, recently_deleted })
+    if is_own {
+        add_recent_deletions(node, &mut catalog);
+    }
+    Ok(Source { cluster_id, catalog, cut })
 }
 
 /// The tombstones of a deleted topic's offsets can reach the bucket before the catalog records the
 /// deletion. The restore would then take them for deletions by the groups, and restore no offsets.
-fn add_recent_deletions(node: &Node, catalog: &mut Catalog) -> BTreeSet<TopicId> {
-    let mut added = BTreeSet::new();
+fn add_recent_deletions(node: &Node, catalog: &mut Catalog) {
     let (image, now_ms) = (node.image(), node.clock.wall_ms());
     let cut_ms = node.bucket.as_ref().map_or(0, |handle| handle.state().cut_ms);
     // A newer catalog has all deletions that this node knows, and may have topics that it does not know.
@@ -75,11 +71,9 @@ fn add_recent_deletions(node: &Node, catalog: &mut Catalog) -> BTreeSet<TopicId>
             if topic.deleted_ms.is_none() {
                 topic.deleted_ms = Some(now_ms);
                 topic.set_deletion(cut_ms, now_ms);
-                added.insert(topic.id);
             }
         }
     }
-    added
 }
 
 async fn choose(
