@@ -68,7 +68,7 @@ pub(super) struct Partition {
     /// The epoch of the leader's last answer on the current stream, if that was no refusal and this
     /// log reaches its high watermark.
     pub(super) keeps_up_in: Option<LeaderEpoch>,
-    /// The last value of `keeps_up_in`, even if that has ended.
+    /// The last value of `keeps_up_in`, until this replica leads.
     pub(super) kept_up_in: Option<LeaderEpoch>,
     /// Answers of a leader with damaged batches, since the last with sound ones.
     pub(super) damaged_answers: u64,

@@ -174,7 +174,7 @@ impl Partition {
             self.forget_ended_transactions();
         }
         let unconfirmed = &self.view.unconfirmed;
-        if self.is_confirmed_by(&assignment) || (is_to_lead && unconfirmed.is_settled()) {
+        if self.is_confirmed_by(&assignment, settings) || (is_to_lead && unconfirmed.is_settled()) {
             unconfirmed.confirm();
         }
         // If the other replicas only copy this one, its report has gone to `loss_reports`.
@@ -183,6 +183,8 @@ impl Partition {
         {
             drop(self.storage_failure("marking a log as complete", &error.into(), context));
         }
+        // Only the assignment that makes it the leader can be a handover.
+        self.kept_up_in = self.kept_up_in.filter(|_| !is_to_lead);
         let log = self.log_state();
         let role = |replica: &Replica| (replica.leader_epoch(), replica.following());
         let (before, led_before) = (role(&self.replica), self.replica.in_sync().is_some());
