@@ -291,7 +291,9 @@ fn cases() -> Vec<(&'static str, Case)> {
         ("a cluster has no backup", case(31).without("a", "tidemark_bucket")),
         (
             "a node has no bucket",
-            case(31).without("a1", "tidemark_bucket").fires("BackupNotConfigured", node),
+            case(31)
+                .without("a1", "tidemark_bucket")
+                .fires("BackupNotConfigured", "cluster_id='a',instance='a1'"),
         ),
         ("a voter restarts", case(6).set("a1", &[(SILENT, "0 1 1 1 0 0 0")])),
         ("recovery found corruption", case(1).set("a1", &found_early).fires("DataDamaged", node)),

@@ -316,12 +316,14 @@ def a_log_that_has_led_since_its_acceptance_confirms_no_other(cluster: Cluster) 
     long.stop()
     accept(short)
     deadline = time.monotonic() + PATIENCE_S
-    while any((node.data / f"damaged/{topic_id}-0.transactions").exists() for node in short):
+    while not (leaders := [node for node in short if not (node.data / f"damaged/{topic_id}-0.transactions").exists()]):
         assert time.monotonic() < deadline
     for node in short:
         node.kill()
-    for node in reversed(cluster.nodes):
-        node.start()
+    leaders[0].start()
+    long.start()
+    report(cluster, "acks=all: orders/0")
+    next(node for node in short if node is not leaders[0]).start()
     cluster.await_health()
     writer.commit_transaction(PATIENCE_S)
     assert committed(cluster) == ["first"]
