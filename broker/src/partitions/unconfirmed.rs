@@ -9,7 +9,7 @@
 //!   of them leads knows of the doubt. No other replica catches up until its marker is admitted.
 //! - Only catching up with a leader ends the doubt without a marker or an operator. An election never does,
 //!   because the other logs may have lost the whole transaction.
-//! - The replicas that catch up forget the doubt once the ISR has its minimum size, so an admitted marker is repeated until it
+//! - The replicas that catch up then do not know of the doubt, so an admitted marker is repeated until it
 //!   is written: by its coordinator, or by the leader if an operator has sent it.
 //! - Nothing decides its outcome on a guess, because an abort would hide records that may be intact.
 

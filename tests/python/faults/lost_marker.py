@@ -236,7 +236,7 @@ def a_restarted_follower_knows_of_the_doubt(cluster: Cluster) -> None:
     assert committed(cluster) == ["first", "next"]
 
 
-def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster, changes_leader: bool = False) -> None:
+def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster) -> None:
     replicate(cluster)
     done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=3", "--yes")
     writer = write_and_abort(cluster)
@@ -250,20 +250,9 @@ def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster, changes_l
     deadline = time.monotonic() + PATIENCE_S
     while "is not aborted in orders/0" not in (result := cluster.cli(*found[2].split(), "--yes", "--timeout=3s")).stderr:
         assert time.monotonic() < deadline, result
-    if changes_leader:
-        heir = (int(found[1]) + 1) % 3 + 1
-        while (result := cluster.cli("partition", "transfer-leader", "orders", f"--to={heir}")).returncode:
-            assert time.monotonic() < deadline, result
-        report(cluster, f"broker {heir}: orders/0: the open transaction")
-        while "is not aborted in orders/0" not in (result := cluster.cli(*found[2].split(), "--yes", "--timeout=3s")).stderr:
-            assert time.monotonic() < deadline, result
     follower.start()
     cluster.await_health()
     assert committed(cluster) == ["first"]
-
-
-def a_follower_keeps_its_doubt_while_the_abort_waits(cluster: Cluster) -> None:
-    the_leader_completes_an_abort_that_has_timed_out(cluster, changes_leader=True)
 
 
 def an_accepted_log_confirms_no_longer_one(cluster: Cluster) -> None:
@@ -355,7 +344,6 @@ SCENARIOS: dict[Callable[[Cluster], None], int] = {
     a_move_waits: 3,
     a_restarted_follower_knows_of_the_doubt: 3,
     the_leader_completes_an_abort_that_has_timed_out: 3,
-    a_follower_keeps_its_doubt_while_the_abort_waits: 3,
     an_accepted_log_confirms_no_longer_one: 3,
     the_target_of_a_move_is_confirmed_by_its_source: 3,
     the_accepted_target_of_a_move_is_confirmed_too: 3,

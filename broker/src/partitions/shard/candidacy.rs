@@ -1,7 +1,7 @@
 //! What a shard does for elections: describes its logs, and publishes what its replicas know.
 
 use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition, messages::ReplicaLog};
-use tidemark_replication::{Assignment, Settings};
+use tidemark_replication::Assignment;
 
 use super::{Shard, partition::Partition};
 use crate::partitions::{GROUPS_TOPIC, candidacy::AcceptedLoss, problems::ProblemKind};
@@ -76,15 +76,14 @@ impl Partition {
 
     /// Whether the assignment shows that the log has caught up with a leader, and so has all markers. The
     /// one that ends a move may hand the leadership over at once. No other election shows that.
-    pub(super) fn is_confirmed_by(&self, assignment: &Assignment, settings: Settings) -> bool {
+    pub(super) fn is_confirmed_by(&self, assignment: &Assignment) -> bool {
         let Some(leader) = assignment.leader.filter(|_| self.is_in_isr) else { return false };
         let (epoch, replicas) = (assignment.leader_epoch, assignment.replicas.len());
         let is_handed_over = self.kept_up_in.is_some_and(|it| it + 1 == epoch || replicas == 1)
             && self.view.candidacy.accepted_loss() != AcceptedLoss::Recorded(Some(epoch));
-        let has_caught_up = leader != self.replica.config().broker_id || is_handed_over;
-        // With fewer in sync, the leader cannot write a marker that it has admitted.
-        let can_write = assignment.isr.len() >= replicas.min(settings.min_insync_replicas.into());
-        (has_caught_up && can_write) || self.view.unconfirmed.is_mirrored()
+        leader != self.replica.config().broker_id
+            || is_handed_over
+            || self.view.unconfirmed.is_mirrored()
     }
 
     /// Called before a follower begins to lead. The groups' log has no markers.

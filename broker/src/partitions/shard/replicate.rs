@@ -174,7 +174,7 @@ impl Partition {
             self.forget_ended_transactions();
         }
         let unconfirmed = &self.view.unconfirmed;
-        if self.is_confirmed_by(&assignment, settings) || (is_to_lead && unconfirmed.is_settled()) {
+        if self.is_confirmed_by(&assignment) || (is_to_lead && unconfirmed.is_settled()) {
             unconfirmed.confirm();
         }
         // If the other replicas only copy this one, its report has gone to `loss_reports`.
