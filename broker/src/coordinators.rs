@@ -12,7 +12,6 @@ pub(crate) mod group_settings;
 pub(crate) mod groups;
 mod held_heartbeats;
 pub(crate) mod host;
-pub(crate) mod kept_aborts;
 pub(crate) mod load;
 pub(crate) mod markers;
 pub(crate) mod producer_ids;
@@ -39,14 +38,17 @@ use tidemark_coordinator::{
     record::{LoadError, Record},
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, TopicPartition,
-    messages::OpenTransaction,
+    ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, messages::ProducerIdentity,
 };
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::{held_heartbeats::HeldHeartbeats, task::HostTask};
 use self::{host::Tally, producer_ids::ProducerIdBlocks};
-use crate::{memory::state::Share, node::Node};
+use crate::{
+    memory::state::Share,
+    node::Node,
+    partitions::unconfirmed::{Begun, Step},
+};
 
 /// Requests that may wait in front of all coordinators of a kind.
 const ASKS_QUEUED_MAX: usize = 1024;
@@ -77,9 +79,14 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
         start: Start<'_, Self>,
     ) -> Result<(Self, DecisionOf<Self>), LoadError>;
 
-    /// The transactions that are open in this log.
-    fn open_transactions(&self, _log: TopicPartition) -> impl Iterator<Item = OpenTransaction> {
+    /// The open transactions that have records in this log.
+    fn begun_transactions(&self) -> impl Iterator<Item = Begun> {
         std::iter::empty()
+    }
+
+    /// What the request does to such a transaction, and whose it is.
+    fn transaction_step(_request: &Self::Request) -> Option<(ProducerIdentity, Step)> {
+        None
     }
 
     /// Whether the request waits for a coordinator that is loading, instead of being refused at once.

@@ -19,10 +19,7 @@ mod throttle;
 
 use std::sync::Arc;
 
-use tidemark_protocol::{
-    BrokerId, Offset, TopicPartition,
-    messages::{Position, ReplicaRefusal},
-};
+use tidemark_protocol::{BrokerId, Offset, TopicPartition, messages::ReplicaRefusal};
 use tidemark_replication::{FetchId, IsrChange};
 use tokio::sync::mpsc;
 
@@ -35,7 +32,7 @@ pub(crate) use self::{
     sessions::{ReplicaPushes, Session, Sessions},
     streams::Streams,
 };
-use crate::partitions::shard::{Moved, ReplicaPort, Urgency, Verification};
+use crate::partitions::shard::{Moved, OwnPosition, ReplicaPort, Urgency, Verification};
 
 /// The port of a broker, connected to the network.
 #[derive(Debug)]
@@ -73,11 +70,19 @@ impl ReplicaPort for ReplicaNetwork {
         self.sessions.due(partition, ReplicaAnswer::new(to, Due::Refusal(refusal)), Urgency::Now);
     }
 
+    fn share_unconfirmed_end(&self, partition: TopicPartition, to: FetchId, end: Offset) {
+        self.sessions.due(
+            partition,
+            ReplicaAnswer::new(to, Due::UnconfirmedEnd(end)),
+            Urgency::Now,
+        );
+    }
+
     fn position(
         &self,
         leader: BrokerId,
         partition: TopicPartition,
-        position: Position,
+        position: OwnPosition,
         urgency: Urgency,
     ) {
         self.streams.position(leader, partition, position, urgency);

@@ -20,7 +20,7 @@ use crate::{
     },
     isr::PendingIsr,
     parked::{PARKED_PRODUCES_MAX, Parked, Request, Wait},
-    progress::{InSync, PositionKind, Progress},
+    progress::{InSync, PositionKind, Progress, stored_offset},
 };
 
 /// The high watermark also waits for a follower that is not in sync but had the whole log this
@@ -149,6 +149,16 @@ impl Leader {
     /// leader.
     pub(crate) fn is_watermark_known(&self, core: &Core) -> bool {
         core.high_watermark >= self.start_offset
+    }
+
+    /// See [`crate::Replica::is_caught_up`].
+    pub(crate) fn is_caught_up(&self, core: &Core, fetch: &FollowerFetch) -> bool {
+        let position = &fetch.position;
+        let stored =
+            stored_offset(core.config.durability, position.fetch_offset, position.flushed_offset);
+        self.find_follower(fetch).is_ok()
+            && compare(core, fetch).is_ok()
+            && stored >= core.high_watermark.max(self.start_offset)
     }
 
     /// See [`crate::Replica::removals_max`].

@@ -10,8 +10,8 @@ use crate::{
     committed::Committed,
     core::Core,
     event::{
-        Assignment, Config, Effect, Event, FetchId, FollowerStatus, LagOrigin, LogState,
-        StorageDurability,
+        Assignment, Config, Effect, Event, FetchId, FollowerFetch, FollowerStatus, LagOrigin,
+        LogState, StorageDurability,
     },
     follower::{Fallback, Follower, Membership},
     leader::{Leader, reply_error},
@@ -148,6 +148,13 @@ impl Replica {
         self.leader().map(|leader| leader.replicated_log_start(&self.core))
     }
 
+    /// Whether this replica leads, and the position shows that the follower has stored enough of its
+    /// log to join the ISR.
+    #[doc(hidden)]
+    pub fn is_caught_up(&self, fetch: &FollowerFetch) -> bool {
+        self.leader().is_some_and(|leader| leader.is_caught_up(&self.core, fetch))
+    }
+
     fn note_committed(&mut self) {
         if let Some(assigned) = self.assigned
             && self.core.config.durability == StorageDurability::Disk
@@ -178,6 +185,13 @@ impl Replica {
     #[doc(hidden)]
     pub fn awaits_repair(&self) -> bool {
         matches!(&self.role, Role::Follower(follower) if follower.awaits_repair(&self.core))
+    }
+
+    /// Whether this is a follower whose log differs from its leader's, so that it gets no batches and
+    /// no log start until it has truncated.
+    #[doc(hidden)]
+    pub fn is_diverging(&self) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.is_diverging)
     }
 
     /// Like [`Self::step`], after an attempt to repair the log. `fallback` is for damage that cannot

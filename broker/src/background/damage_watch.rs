@@ -6,6 +6,7 @@ use tokio::time::sleep;
 
 use crate::{
     node::Node,
+    partitions::shard::Command,
     process::{long_scan::long_scan, tasks::Shutdown},
 };
 
@@ -49,7 +50,9 @@ async fn refresh(node: &Node) {
             for view in marked {
                 view.reader.check_incomplete_marker();
             }
-            reports.refresh();
+            for id in reports.partitions() {
+                reports.refresh(id);
+            }
         };
         // An error means that the broker is stopping.
         drop(node.cold_reads.run(check).await);
@@ -59,21 +62,9 @@ async fn refresh(node: &Node) {
 /// Releases the unconfirmed transactions whose report an operator has deleted, and deletes the
 /// reports of those that their leader has ended.
 async fn refresh_transactions(node: &Node) {
-    let reports = node.partitions.transaction_reports.clone();
-    let reported = reports.partitions().into_iter().filter_map(|id| node.partitions.get(id));
-    let reported: Vec<_> = reported.collect();
-    if reported.is_empty() {
-        return;
+    for partition in node.partitions.transaction_reports.partitions() {
+        let Some(view) = node.partitions.get(partition) else { continue };
+        // An error means that the broker is stopping.
+        drop(view.shard.ask(|reply| Command::RefreshUnconfirmed { partition, reply }).await);
     }
-    let refresh = move || {
-        reports.refresh();
-        for view in reported {
-            let has_ended = view.leader_epoch(None).is_ok() && view.unconfirmed.is_settled();
-            if has_ended || !reports.contains(view.id) {
-                view.unconfirmed.confirm();
-            }
-        }
-    };
-    // An error means that the broker is stopping.
-    drop(node.cold_reads.run(refresh).await);
 }

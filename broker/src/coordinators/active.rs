@@ -133,6 +133,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
             wake_at_ms: None,
         };
         led.take(first);
+        led.examine_transactions();
         led
     }
 
@@ -154,6 +155,14 @@ impl<C: Coordinator> ActiveCoordinator<C> {
             refuse_overloaded::<C>(reply);
             return;
         }
+        let step = C::transaction_step(&request);
+        if let Some((producer, step)) = step
+            && let Err(failure) =
+                self.view.admit_step(producer, step, self.machine.begun_transactions())
+        {
+            // An error: the request was given up.
+            return drop(reply.send(Err(failure)));
+        }
         let token = self.next_token;
         self.next_token += 1;
         self.waiting.insert(token, reply);
@@ -167,6 +176,18 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         }
         let decision = self.machine.handle(now, token, request);
         self.take(decision);
+        if step.is_some() {
+            self.examine_transactions();
+        }
+    }
+
+    /// Publishes which unconfirmed transactions are open.
+    fn examine_transactions(&self) {
+        let unconfirmed = &self.view.unconfirmed;
+        if unconfirmed.end() > 0 {
+            let open = self.machine.begun_transactions();
+            unconfirmed.examine(self.leader_epoch, open, self.next_offset);
+        }
     }
 
     pub(crate) fn on_timer(&mut self, now: Now) {

@@ -16,13 +16,18 @@ use tidemark_coordinator::{
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
     kafka::{decode_assignment, streams::DescribedGroup},
-    messages::{OpenTransaction, ProducerIdentity},
+    messages::ProducerIdentity,
     quantity::millis,
 };
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, topics};
-use crate::{access::readers, memory::state::Share, node::Node};
+use crate::{
+    access::readers,
+    memory::state::Share,
+    node::Node,
+    partitions::unconfirmed::{Begun, Step},
+};
 
 /// Longest wait until a decision about share groups or Streams groups is committed.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -150,17 +155,26 @@ impl Coordinator for GroupCoordinator {
         )
     }
 
-    fn open_transactions(
-        &self,
-        partition: TopicPartition,
-    ) -> impl Iterator<Item = OpenTransaction> {
-        let open = self.state().producers().filter(|(_, fence)| fence.is_open);
-        open.map(move |(producer_id, fence)| OpenTransaction {
-            partition,
-            producer: ProducerIdentity { producer_id, epoch: fence.epoch },
-            coordinator_epoch: fence.coordinator_epoch,
-            started_ms: fence.updated_ms,
+    fn begun_transactions(&self) -> impl Iterator<Item = Begun> {
+        let state = self.state();
+        state.producers().filter(|(_, fence)| fence.is_open).filter_map(|(producer_id, fence)| {
+            let producer = ProducerIdentity { producer_id, epoch: fence.epoch };
+            Some(Begun { producer, start: state.first_pending_position(producer_id)? })
         })
+    }
+
+    fn transaction_step(call: &GroupCall) -> Option<(ProducerIdentity, Step)> {
+        let (producer_id, epoch, step) = match call {
+            GroupCall::Request(GroupRequest::CommitTransactionalOffsets(it)) => {
+                (it.producer_id, it.producer_epoch, Step::Continue)
+            }
+            GroupCall::Request(GroupRequest::EndTransaction(it)) => {
+                let commit = Step::Commit { keeps_epoch: it.keeps_epoch };
+                (it.producer_id, it.producer_epoch, if it.commit { commit } else { Step::Abort })
+            }
+            _ => return None,
+        };
+        Some((ProducerIdentity { producer_id, epoch }, step))
     }
 
     /// Sarama repeats a failed commit only with its next one, and a program that exits has none.

@@ -354,8 +354,7 @@ impl<C: Coordinator> Host<C> {
     fn begin(&mut self, at: usize, leader_epoch: LeaderEpoch) {
         let slot = &mut self.slots[at];
         let Some((view, _)) = &slot.partition else { return };
-        // Followers wait until the open transactions of an incomplete log are known.
-        let Some(why) = view.too_few_in_sync().filter(|_| !view.unconfirmed.is_unexamined()) else {
+        let Some(why) = view.too_few_in_sync() else {
             slot.state = State::Loading { leader_epoch };
             slot.repair_version = view.repair_version();
             let view = Arc::clone(view);

@@ -94,7 +94,6 @@ impl<C: Coordinator> Replay<C> {
         let first_offset = active::first_offset(self.next_offset);
         let start = Start { config, leader_epoch, first_offset, metadata_view, now };
         let (machine, first) = C::finish(self.loader, start)?;
-        view.unconfirmed.examine(machine.open_transactions(view.id));
         Ok(Loaded { machine, first, records: self.records, took })
     }
 }

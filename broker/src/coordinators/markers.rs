@@ -115,13 +115,6 @@ async fn write_marker(
     if image.mirrored(id.topic_id).is_some_and(|it| it.complete_ms.is_some() || !request.commit) {
         return Ok(());
     }
-    view.admit_marker(request)?;
-    // The producer has restarted since the lost marker, so no marker in the old epoch will come.
-    let ends_earlier = !request.commit && view.unconfirmed.precedes(request.producer);
-    let origin = match origin {
-        MarkerOrigin::InSameEpoch if ends_earlier => MarkerOrigin::Coordinator,
-        other => other,
-    };
     let (reply, outcome) = oneshot::channel();
     let marker = Marker { commit: request.commit, coordinator_epoch: request.coordinator_epoch };
     let deadline = timeout(request.timeout_ms).as_millis();
@@ -133,7 +126,7 @@ async fn write_marker(
     let outcome = outcome.await.map_err(|_dropped| {
         Failure::new(ErrorCode::NotReady, "the broker stopped before the marker was committed")
     })?;
-    outcome.map(|_| view.unconfirmed.end(producer.producer_id))
+    outcome.map(drop)
 }
 
 /// In the groups' topic the coordinator of the partition keeps transactions by itself.
@@ -142,12 +135,6 @@ async fn end_in_groups(
     id: TopicPartition,
     request: &WriteMarkersRequest,
 ) -> Result<(), Failure> {
-    let view = coordinators.node.find_partition(id)?;
-    if view.unconfirmed.is_unexamined() {
-        let message = "the coordinator has not loaded its incomplete log yet";
-        return Err(Failure::new(ErrorCode::CoordinatorLoading, message));
-    }
-    view.admit_marker(request)?;
     let end = EndTransaction {
         producer_id: request.producer.producer_id,
         producer_epoch: request.producer.epoch,
@@ -155,7 +142,5 @@ async fn end_in_groups(
         coordinator_epoch: request.coordinator_epoch,
         commit: request.commit,
     };
-    coordinators.groups.ask(id.partition, GroupRequest::EndTransaction(end)).await?;
-    view.unconfirmed.end(request.producer.producer_id);
-    Ok(())
+    coordinators.groups.ask(id.partition, GroupRequest::EndTransaction(end)).await.map(drop)
 }

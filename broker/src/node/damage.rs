@@ -127,8 +127,8 @@ fn incompleteness(view: &PartitionView, has_peers: bool, is_led: bool) -> String
 
 /// Only on a leader: any other replica may yet be confirmed, and cannot end a transaction.
 fn undecided(view: &PartitionView) -> Option<String> {
-    let producers = view.unconfirmed.producers();
-    if producers.is_empty() || view.leader_epoch(None).is_err() {
+    let producers = view.unconfirmed.producers(view.leader_epoch(None).ok()?);
+    if producers.is_empty() {
         return None;
     }
     let listed: Vec<_> = producers.iter().take(PRODUCERS_MAX).map(ToString::to_string).collect();
@@ -140,7 +140,7 @@ fn undecided(view: &PartitionView) -> Option<String> {
     };
     Some(format!(
         "the open transaction of {which} may have lost its abort marker with the end of the log, so its \
-         commit and all other replicas wait: abort it with `tidemark txn hanging --producer {listed} \
+         commit waits: abort it with `tidemark txn hanging --producer {listed} \
          --abort`, or let it commit by deleting the file `{}` in the data directory",
         Loss::Markers.file_of(view.id)
     ))

@@ -8,7 +8,7 @@ use tidemark_protocol::{
 };
 use tidemark_replication::{FetchId, IsrChange};
 
-use crate::partitions::shard::{Moved, ReplicaPort, Urgency, Verification};
+use crate::partitions::shard::{Moved, OwnPosition, ReplicaPort, Urgency, Verification};
 
 /// What a replica has for another node.
 #[derive(Clone, Debug)]
@@ -30,10 +30,16 @@ pub(crate) enum PortEffect {
         to: FetchId,
         refusal: ReplicaRefusal,
     },
+    ShareUnconfirmedEnd {
+        partition: TopicPartition,
+        to: FetchId,
+        end: Offset,
+    },
     Position {
         leader: BrokerId,
         partition: TopicPartition,
         position: Position,
+        unconfirmed_end: Offset,
         urgency: Urgency,
     },
     AlterIsr {
@@ -94,14 +100,24 @@ impl ReplicaPort for Kept {
         self.lock().push(PortEffect::Refuse { partition, to, refusal });
     }
 
+    fn share_unconfirmed_end(&self, partition: TopicPartition, to: FetchId, end: Offset) {
+        self.lock().push(PortEffect::ShareUnconfirmedEnd { partition, to, end });
+    }
+
     fn position(
         &self,
         leader: BrokerId,
         partition: TopicPartition,
-        position: Position,
+        OwnPosition { position, unconfirmed_end }: OwnPosition,
         urgency: Urgency,
     ) {
-        self.lock().push(PortEffect::Position { leader, partition, position, urgency });
+        self.lock().push(PortEffect::Position {
+            leader,
+            partition,
+            position,
+            unconfirmed_end,
+            urgency,
+        });
     }
 
     fn alter_isr(&self, partition: TopicPartition, change: IsrChange) {

@@ -6,6 +6,7 @@
 //! `damaged/` first, and only an operator ends it, by deleting that file.
 //!
 //! [Unconfirmed transactions](super::unconfirmed) have such a file too, which also ends when they do.
+//! It has the offset below which they began, unless that is unknown.
 
 use std::{
     collections::BTreeMap,
@@ -14,11 +15,24 @@ use std::{
 };
 
 use tidemark_controller::Partition;
-use tidemark_protocol::{BrokerId, TopicId, TopicPartition};
-use tidemark_storage::{DataDir, Disk as _, DiskError};
+use tidemark_protocol::{BrokerId, Offset, TopicId, TopicPartition};
+use tidemark_storage::{DataDir, Disk as _, DiskError, envelope};
 
 use super::orphans::DAMAGED_DIR;
 use crate::disk::Disk;
+
+const MAGIC: [u8; 4] = *b"TDUE";
+const VERSION: u16 = 1;
+const FILE_BYTES_MAX: usize = 4096;
+
+/// The part of a log that a report is about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    /// Exclusive. 0: there is no report. `Offset::MAX`: the whole log.
+    pub(crate) end: Offset,
+    /// What its file says. They differ while the disk refuses a change.
+    pub(crate) stored_end: Offset,
+}
 
 /// What a partition may have lost.
 #[derive(Clone, Copy, Debug)]
@@ -32,8 +46,7 @@ pub(crate) enum Loss {
 pub(crate) struct LossReports {
     /// `None` in a registry without a data directory, which stores nothing.
     files: Option<Files>,
-    /// Whether each is stored.
-    reports: Arc<Mutex<BTreeMap<TopicPartition, bool>>>,
+    reports: Arc<Mutex<BTreeMap<TopicPartition, Report>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +62,19 @@ pub(crate) fn is_only_source(partition: &Partition, broker: BrokerId) -> bool {
     !partition.adding.is_empty()
         && partition.isr == [broker]
         && partition.replicas.iter().all(|id| *id == broker || is_new(id))
+}
+
+/// A report's end, as it is stored and sent to followers.
+pub(crate) fn encode_end(end: Offset) -> Vec<u8> {
+    envelope::seal(MAGIC, VERSION, &[&end.to_be_bytes()])
+}
+
+/// `None` if the bytes are corrupt, or of another version.
+pub(crate) fn decode_end(bytes: &[u8]) -> Option<Offset> {
+    match envelope::open(MAGIC, bytes) {
+        Ok((VERSION, end, [])) => Some(Offset::from_be_bytes(end)),
+        _ => None,
+    }
 }
 
 impl Loss {
@@ -74,12 +100,19 @@ impl Loss {
 impl LossReports {
     /// Finds the reports of earlier processes.
     pub(crate) fn load(data_dir: &DataDir<Disk>, loss: Loss) -> Result<Self, DiskError> {
-        let files = Files { disk: data_dir.disk().clone(), root: data_dir.root().to_owned(), loss };
-        let entries = match files.disk.list(&files.root.join(DAMAGED_DIR)) {
+        Self::load_from(data_dir.disk().clone(), data_dir.root(), loss)
+    }
+
+    pub(super) fn load_from(disk: Disk, root: &Path, loss: Loss) -> Result<Self, DiskError> {
+        let files = Files { disk, root: root.to_owned(), loss };
+        let entries = match files.disk.list(&root.join(DAMAGED_DIR)) {
             Err(error) if error.is_not_found() => Vec::new(),
             listed => listed?,
         };
-        let stored = entries.iter().filter_map(|it| Some((loss.partition_of(&it.name)?, true)));
+        let stored = entries.iter().filter_map(|it| loss.partition_of(&it.name)).map(|id| {
+            let end = files.read(id);
+            (id, Report { end, stored_end: end })
+        });
         Ok(Self { reports: Arc::new(Mutex::new(stored.collect())), files: Some(files) })
     }
 
@@ -91,38 +124,50 @@ impl LossReports {
         self.lock().contains_key(&id)
     }
 
-    /// Blocks on the disk. If that refuses the file, [`Self::refresh`] tries again.
+    pub(crate) fn of(&self, id: TopicPartition) -> Report {
+        self.lock().get(&id).copied().unwrap_or_default()
+    }
+
+    /// Reports the whole log; see [`Self::set`].
     pub(crate) fn add(&self, id: TopicPartition) {
-        let stored = self.files.as_ref().map_or(Ok(()), |files| files.store(id));
-        if let Err(error) = &stored {
-            tracing::error!(%error, "cannot store the report of an incomplete log yet");
-        }
-        self.lock().insert(id, stored.is_ok());
+        self.set(id, Offset::MAX);
     }
 
-    /// Ends a report, unless the disk refuses that. Blocks on the disk.
-    pub(crate) fn remove(&self, id: TopicPartition) {
-        if self.contains(id) && self.files.as_ref().is_none_or(|files| files.delete(id).is_ok()) {
-            self.lock().remove(&id);
-        }
-    }
-
-    /// Ends the reports whose files an operator has deleted. Blocks on the disk.
-    pub(crate) fn refresh(&self) {
-        let Some(files) = &self.files else { return };
-        let reports = self.lock().clone();
-        for (id, is_stored) in reports {
-            if !is_stored {
-                let is_stored = files.store(id).is_ok();
-                // Also if it has just ended, so that its file is deleted again.
-                self.lock().insert(id, is_stored);
-            } else if files.disk.exists(&files.path(id)).is_ok_and(|exists| !exists) {
-                self.lock().remove(&id);
+    /// Blocks on the disk. If that refuses the change, [`Self::refresh`] tries again.
+    pub(crate) fn set(&self, id: TopicPartition, end: Offset) -> Report {
+        let before = self.of(id);
+        let mut report = Report { end, stored_end: end };
+        if let Some(files) = self.files.as_ref().filter(|_| before != report)
+            && let Err(error) = files.store(id, end)
+        {
+            if before.end != end {
+                tracing::error!(%error, "cannot store the report of a possible loss yet");
             }
+            report.stored_end = before.stored_end;
         }
+        self.put(id, report)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, bool>> {
+    /// Ends the report if an operator has deleted its file. Blocks on the disk.
+    pub(crate) fn refresh(&self, id: TopicPartition) -> Report {
+        let report = self.of(id);
+        let Some(files) = &self.files else { return report };
+        if report.stored_end > 0 && files.disk.exists(&files.path(id)).is_ok_and(|exists| !exists) {
+            return self.put(id, Report::default());
+        }
+        self.set(id, report.end)
+    }
+
+    fn put(&self, id: TopicPartition, report: Report) -> Report {
+        if report == Report::default() {
+            self.lock().remove(&id);
+        } else {
+            self.lock().insert(id, report);
+        }
+        report
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Report>> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -132,22 +177,42 @@ impl Files {
         self.root.join(self.loss.file_of(id))
     }
 
-    fn delete(&self, id: TopicPartition) -> Result<(), DiskError> {
-        match self.disk.unlink(&self.path(id)) {
-            Err(error) if error.is_not_found() => Ok(()),
-            unlinked => unlinked.and_then(|()| self.disk.sync_dir(&self.root.join(DAMAGED_DIR))),
-        }
+    /// A file that is empty, corrupt or unreadable is about the whole log.
+    fn read(&self, id: TopicPartition) -> Offset {
+        let bytes = self.disk.read_file(&self.path(id), FILE_BYTES_MAX).ok().flatten();
+        bytes.and_then(|bytes| decode_end(&bytes)).unwrap_or(Offset::MAX)
     }
 
-    fn store(&self, id: TopicPartition) -> Result<(), DiskError> {
-        let unless_exists = |created| match created {
-            Err(DiskError::Exists { .. }) => Ok(()),
-            other => other,
-        };
-        let path = self.path(id);
-        let dirs: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
-        unless_exists(self.disk.create_dir(dirs[0]))?;
-        unless_exists(self.disk.create(&path, 0, 0).map(drop))?;
-        dirs.into_iter().try_for_each(|dir| self.disk.sync_dir(dir))
+    fn store(&self, id: TopicPartition, end: Offset) -> Result<(), DiskError> {
+        let (path, dir) = (self.path(id), self.root.join(DAMAGED_DIR));
+        if end == 0 {
+            return match self.disk.unlink(&path) {
+                Err(error) if error.is_not_found() => Ok(()),
+                unlinked => unlinked.and_then(|()| self.disk.sync_dir(&dir)),
+            };
+        }
+        match self.disk.create_dir(&dir) {
+            Ok(()) | Err(DiskError::Exists { .. }) => self.disk.sync_dir(&self.root)?,
+            Err(error) => return Err(error),
+        }
+        // A full disk may still accept an empty file.
+        let content = if end == Offset::MAX { Vec::new() } else { encode_end(end) };
+        self.disk.write_file(&path, &content)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_stable_and_detects_every_flipped_bit() {
+        let stored = b"TDUE\0\x01\0\0\0\0\0\0\x01\x02\x71\x81\x1a\xe3";
+        assert_eq!((encode_end(258), decode_end(stored)), (stored.to_vec(), Some(258)));
+        for bit in 0..stored.len() * 8 {
+            let mut corrupt = *stored;
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode_end(&corrupt), None, "bit {bit}");
+        }
     }
 }

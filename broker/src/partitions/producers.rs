@@ -31,6 +31,7 @@ use self::{gaps::Gaps, limit::Limit};
 use crate::{
     disk::{Log, SummaryJob},
     memory::state::ProducerMemory,
+    partitions::unconfirmed::Begun,
 };
 
 /// A summary is due after this many appended bytes. It bounds what a restart reads.
@@ -395,6 +396,13 @@ impl Producers {
             producer: ProducerIdentity { producer_id, epoch: known.epoch },
             coordinator_epoch: known.coordinator_epoch,
             started_ms: known.transaction_start_ms,
+        })
+    }
+
+    pub(crate) fn begun(&self) -> impl Iterator<Item = Begun> {
+        self.states.open_transactions().filter_map(|(producer_id, known)| {
+            let producer = ProducerIdentity { producer_id, epoch: known.epoch };
+            Some(Begun { producer, start: known.transaction_start? })
         })
     }
 

@@ -25,6 +25,7 @@ mod replicate;
 #[cfg(feature = "simulation")]
 mod snapshot;
 mod tiering;
+mod unconfirmed;
 mod verification;
 mod write_behind;
 
@@ -53,7 +54,7 @@ pub(crate) use self::{
     markers::WriteMarker,
     mirror::MirrorWrite,
     partition::{log_config, storage_durability},
-    port::{Moved, ReplicaPort, Urgency},
+    port::{Moved, OwnPosition, ReplicaPort, Urgency},
     produce::{AppendRequest, Batches, ProduceOutcome},
     repair::RepairCommand,
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
@@ -336,6 +337,10 @@ impl Shard {
             }
             Command::RaiseLogStart { partition, epoch, start, reply } => {
                 self.raise_log_start(partition, epoch, start);
+                reply.send(()).ok();
+            }
+            Command::RefreshUnconfirmed { partition, reply } => {
+                self.refresh_unconfirmed(partition);
                 reply.send(()).ok();
             }
             Command::Offload { partition, reply } => drop(reply.send(self.offload(partition))),

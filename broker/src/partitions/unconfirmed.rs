@@ -1,192 +1,224 @@
-//! The transactions that were open at the end of an `incomplete` log, whose markers may be lost.
+//! The transactions whose markers may be lost, because they were open at the end of an `incomplete`
+//! log, or of one that won an unclean election.
 //!
 //! The producer's next transaction would pass for a part of such a transaction, and its commit would
-//! expose records or group offsets that were aborted. Invariants:
+//! expose records or group offsets that were aborted. Each replica has an *unconfirmed end*, which its
+//! [report](super::loss_reports) stores. A transaction is unconfirmed while it is open and began below
+//! that offset. Invariants:
 //! - An unconfirmed transaction gets no new batch and no new offsets, which makes its producer abort.
 //! - It commits only if the marker's epoch identifies it, or an operator has released it. Accepting
 //!   the log's loss does not, because that can be a condition for ending the transaction.
-//! - Every incomplete replica stores a [report](super::loss_reports) before it gets a role, so whichever
-//!   of them leads knows of the doubt. No other replica catches up until its marker is admitted.
-//! - Only catching up with a leader ends the doubt without a marker or an operator. An election never does,
-//!   because the other logs may have lost the whole transaction.
-//! - The replicas that catch up then do not know of the doubt, so an admitted marker is repeated until it
-//!   is written: by its coordinator, or by the leader if an operator has sent it.
-//! - Nothing decides its outcome on a guess, because an abort would hide records that may be intact.
+//! - A leader counts a follower's position only if that has stored at least the leader's unconfirmed
+//!   end. So every replica that joins the ISR knows of the doubt.
+//! - Without an operator, a replica's unconfirmed end falls only when it has stored the markers: as a
+//!   leader that has ended the transactions, or as a follower that has caught up. An election never
+//!   lowers it, because the other logs may have lost the whole transaction.
+//! - Nothing decides an outcome on a guess, because an abort would hide records that may be intact.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+use std::sync::{
+    Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use tidemark_coordinator::{ProducerEpoch, ProducerId};
+use tidemark_coordinator::ProducerId;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicPartition,
-    messages::{OpenTransaction, ProducerIdentity, WriteMarkersRequest},
+    ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition, messages::ProducerIdentity,
 };
 
-use super::{loss_reports::LossReports, view::PartitionView};
+use super::{
+    loss_reports::{LossReports, Report},
+    view::PartitionView,
+};
 
-/// The part of a [`PartitionView`] that has the unconfirmed transactions.
+/// An open transaction in one log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Begun {
+    pub(crate) producer: ProducerIdentity,
+    /// The offset of its first record.
+    pub(crate) start: Offset,
+}
+
+/// What a request does to its producer's transaction.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
+    /// It adds a batch or group offsets.
+    Continue,
+    Abort,
+    /// `keeps_epoch`: the producer has many transactions in one epoch.
+    Commit {
+        keeps_epoch: bool,
+    },
+}
+
+/// What a leader has found in its log.
+#[derive(Debug)]
+enum Finding {
+    Open(Vec<ProducerId>),
+    /// The markers of all unconfirmed transactions are below this offset, and may be uncommitted.
+    EndedBelow(Offset),
+}
+
+/// The part of a [`PartitionView`] that has the unconfirmed end. Only the shard changes that.
 #[derive(Debug)]
 pub(crate) struct Unconfirmed {
     id: TopicPartition,
     reports: LossReports,
-    state: Mutex<State>,
+    /// Copies of the [`Report`], because every position of a follower needs them.
+    end: AtomicU64,
+    stored_end: AtomicU64,
+    /// A mirror copies the lost markers again, or aborts the transactions when it is promoted.
+    is_mirrored: AtomicBool,
+    finding: Mutex<Option<(LeaderEpoch, Finding)>>,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    /// Whether the log's open transactions have yet to be listed.
-    is_unexamined: bool,
-    /// A mirror copies the lost markers again, or aborts the transactions when it is promoted.
-    is_mirrored: bool,
-    open: BTreeMap<ProducerId, OpenTransaction>,
-    /// Those whose marker was admitted. Writing it may need the other replicas to be in sync.
-    ending: BTreeSet<ProducerId>,
-    /// The aborts that an operator has sent, and that the leader repeats.
-    kept: BTreeMap<ProducerId, WriteMarkersRequest>,
+/// The unconfirmed end that a follower has to store before its position counts, if it has another one.
+pub(super) fn due_end(leader: Offset, follower: Offset, has_caught_up: bool) -> Option<Offset> {
+    (follower < leader || (follower > leader && has_caught_up)).then_some(leader)
 }
 
 impl Unconfirmed {
-    pub(crate) fn new(id: TopicPartition, is_incomplete: bool, reports: LossReports) -> Self {
-        let is_unexamined = is_incomplete || reports.contains(id);
-        Self { id, reports, state: Mutex::new(State { is_unexamined, ..State::default() }) }
-    }
-
-    /// Takes the open transactions from the first state that is built from the log. Later calls do nothing.
-    pub(crate) fn examine(&self, open: impl IntoIterator<Item = OpenTransaction>) {
-        let mut state = self.lock();
-        if std::mem::take(&mut state.is_unexamined) {
-            state.open = open.into_iter().map(|it| (it.producer.producer_id, it)).collect();
+    pub(crate) fn new(id: TopicPartition, reports: LossReports) -> Self {
+        let Report { end, stored_end } = reports.of(id);
+        Self {
+            id,
+            reports,
+            end: end.into(),
+            stored_end: stored_end.into(),
+            is_mirrored: false.into(),
+            finding: Mutex::default(),
         }
     }
 
-    /// A follower copies markers, which do not pass [`Self::end`]. `open` is what its log has open now.
-    pub(super) fn forget_ended(&self, open: impl Iterator<Item = OpenTransaction>) {
-        let mut state = self.lock();
-        if !state.open.is_empty() {
-            let open: BTreeSet<_> =
-                open.map(|it| (it.producer.producer_id, it.producer.epoch)).collect();
-            state.open.retain(|id, it| open.contains(&(*id, it.producer.epoch)));
+    /// 0 if all transactions are confirmed.
+    pub(crate) fn end(&self) -> Offset {
+        self.end.load(Ordering::Acquire)
+    }
+
+    /// The part of [`Self::end`] that outlasts a restart.
+    pub(super) fn durable_end(&self) -> Offset {
+        self.end().min(self.stored_end.load(Ordering::Acquire))
+    }
+
+    /// Blocks on the disk if it is another one.
+    pub(super) fn set_end(&self, end: Offset) {
+        if end != self.end() || end != self.durable_end() {
+            self.copy(self.reports.set(self.id, end));
         }
     }
 
-    /// Whether the log was incomplete, and nothing has confirmed it since.
-    pub(super) fn is_reported(&self) -> bool {
-        self.reports.contains(self.id)
+    /// Releases the transactions if an operator has deleted the report. Blocks on the disk.
+    pub(super) fn refresh(&self) {
+        self.copy(self.reports.refresh(self.id));
     }
 
-    pub(crate) fn is_unexamined(&self) -> bool {
-        self.lock().is_unexamined
+    fn copy(&self, Report { end, stored_end }: Report) {
+        self.end.store(end, Ordering::Release);
+        self.stored_end.store(stored_end, Ordering::Release);
     }
 
     /// Must precede the assignment from the same metadata.
     pub(crate) fn set_mirrored(&self, is_mirrored: bool) {
-        self.lock().is_mirrored = is_mirrored;
+        self.is_mirrored.store(is_mirrored, Ordering::Release);
     }
 
     pub(super) fn is_mirrored(&self) -> bool {
-        self.lock().is_mirrored
+        self.is_mirrored.load(Ordering::Acquire)
     }
 
-    /// A second source has confirmed the log, or an operator has released its transactions. Blocks on
-    /// the disk if there is a report, which after a restart would put later transactions in doubt.
-    pub(crate) fn confirm(&self) {
-        let mut state = self.lock();
-        *state = State { is_mirrored: state.is_mirrored, ..State::default() };
-        drop(state);
-        self.reports.remove(self.id);
+    /// The producer's transaction among `open`, if it is unconfirmed.
+    pub(crate) fn find(
+        &self,
+        producer_id: ProducerId,
+        open: impl Iterator<Item = Begun>,
+    ) -> Option<Begun> {
+        self.among(open).find(|it| it.producer.producer_id == producer_id)
     }
 
-    /// In the order of their producers.
-    pub(crate) fn transactions(&self) -> Vec<OpenTransaction> {
-        self.lock().open.values().copied().collect()
+    /// Does not look at `open` if the log is confirmed.
+    fn among(&self, open: impl Iterator<Item = Begun>) -> impl Iterator<Item = Begun> {
+        let end = self.end();
+        (end > 0).then_some(open).into_iter().flatten().filter(move |it| it.start < end)
     }
 
-    /// Those that wait for a decision come first.
-    pub(crate) fn producers(&self) -> Vec<ProducerId> {
-        let state = self.lock();
-        let mut producers: Vec<_> = state.open.keys().copied().collect();
-        producers.sort_by_key(|id| state.ending.contains(id));
-        producers
-    }
-
-    /// Whether the log is known to have no unconfirmed transaction.
-    pub(crate) fn is_settled(&self) -> bool {
-        let state = self.lock();
-        !state.is_unexamined && state.open.is_empty()
-    }
-
-    /// Whether other replicas must not copy the log yet.
-    pub(super) fn delays_copies(&self) -> bool {
-        let state = self.lock();
-        state.is_unexamined || state.open.keys().any(|id| !state.ending.contains(id))
-    }
-
-    /// Keeps an operator's abort marker that was admitted, but could not be written.
-    pub(crate) fn keep_marker(&self, marker: &WriteMarkersRequest) {
-        let (mut state, producer_id) = (self.lock(), marker.producer.producer_id);
-        if state.ending.contains(&producer_id) && !marker.commit {
-            let marker = WriteMarkersRequest { partitions: vec![self.id], ..marker.clone() };
-            state.kept.insert(producer_id, marker);
+    /// Notes the transactions that are open in the log of the leader of `epoch`, up to `log_end`.
+    pub(crate) fn examine(
+        &self,
+        epoch: LeaderEpoch,
+        open: impl Iterator<Item = Begun>,
+        log_end: Offset,
+    ) {
+        let mut producers: Vec<_> = self.among(open).map(|it| it.producer.producer_id).collect();
+        producers.sort_unstable();
+        let found = if producers.is_empty() {
+            Finding::EndedBelow(log_end)
+        } else {
+            Finding::Open(producers)
+        };
+        let mut finding = self.lock();
+        match (&*finding, &found) {
+            (Some((known, _)), _) if *known > epoch => {}
+            // Under steady load, the high watermark would never reach a newer offset.
+            (Some((known, Finding::EndedBelow(_))), Finding::EndedBelow(_)) if *known == epoch => {}
+            _ => *finding = Some((epoch, found)),
         }
     }
 
-    pub(crate) fn kept_markers(&self) -> Vec<WriteMarkersRequest> {
-        self.lock().kept.values().cloned().collect()
+    /// Those of the unconfirmed transactions that the leader of `epoch` has found, in ascending order.
+    pub(crate) fn producers(&self, epoch: LeaderEpoch) -> Vec<ProducerId> {
+        match &*self.lock() {
+            Some((known, Finding::Open(open))) if *known == epoch && self.end() > 0 => open.clone(),
+            _ => Vec::new(),
+        }
     }
 
-    /// A marker of the producer is committed.
-    pub(crate) fn end(&self, producer_id: ProducerId) {
-        let mut state = self.lock();
-        state.open.remove(&producer_id);
-        state.ending.remove(&producer_id);
-        state.kept.remove(&producer_id);
+    /// The offset below which the leader of `epoch` has the markers of all unconfirmed transactions.
+    pub(super) fn ended_below(&self, epoch: LeaderEpoch) -> Option<Offset> {
+        match *self.lock() {
+            Some((known, Finding::EndedBelow(offset))) if known == epoch => Some(offset),
+            _ => None,
+        }
     }
 
-    /// Whether the producer's unconfirmed transaction is of an earlier epoch.
-    pub(crate) fn precedes(&self, producer: ProducerIdentity) -> bool {
-        self.epoch_of(producer.producer_id).is_some_and(|epoch| epoch < producer.epoch)
-    }
-
-    fn epoch_of(&self, producer_id: ProducerId) -> Option<ProducerEpoch> {
-        self.lock().open.get(&producer_id).map(|it| it.producer.epoch)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<(LeaderEpoch, Finding)>> {
+        self.finding.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl PartitionView {
-    /// Refuses a batch or offsets that would continue an unconfirmed transaction.
-    pub(crate) fn admit_to_transaction(&self, producer_id: ProducerId) -> Result<(), Failure> {
-        if self.unconfirmed.epoch_of(producer_id).is_none() {
-            return Ok(());
+    /// Refuses a step that may belong to a later transaction than the producer's unconfirmed one.
+    /// The caller must take the step before `open` can change.
+    pub(crate) fn admit_step(
+        &self,
+        producer: ProducerIdentity,
+        step: Step,
+        open: impl Iterator<Item = Begun>,
+    ) -> Result<(), Failure> {
+        let ProducerIdentity { producer_id, epoch } = producer;
+        let Some(begun) = self.unconfirmed.find(producer_id, open) else { return Ok(()) };
+        let name = self.name();
+        match step {
+            Step::Abort => Ok(()),
+            // KIP-890: an epoch has one transaction, which ends in the next epoch.
+            Step::Commit { keeps_epoch: false }
+                if begun.producer.epoch.checked_add(1) == Some(epoch) =>
+            {
+                Ok(())
+            }
+            // Its coordinator keeps sending the marker.
+            Step::Commit { .. } => {
+                let message = format!(
+                    "{name}: the log may have lost the end of an earlier transaction of producer \
+                     {producer_id}, so the commit waits for an operator; see `tidemark cluster health`"
+                );
+                Err(Failure::new(ErrorCode::NotReady, message))
+            }
+            Step::Continue => {
+                let message = format!(
+                    "{name}: the log may have lost the end of this producer's last transaction; nothing \
+                     was appended. Abort the transaction, and begin it again"
+                );
+                Err(Failure::new(ErrorCode::InvalidTransactionState, message))
+            }
         }
-        let message = format!(
-            "{}: the log may have lost the end of this producer's last transaction; nothing was \
-             appended. Abort the transaction, and begin it again",
-            self.name()
-        );
-        Err(Failure::new(ErrorCode::InvalidTransactionState, message))
-    }
-
-    /// Refuses a commit marker that may be that of a later transaction. Its coordinator keeps sending it.
-    pub(crate) fn admit_marker(&self, marker: &WriteMarkersRequest) -> Result<(), Failure> {
-        let ProducerIdentity { producer_id, epoch } = marker.producer;
-        let Some(open_epoch) = self.unconfirmed.epoch_of(producer_id) else { return Ok(()) };
-        // KIP-890: an epoch has one transaction, which ends in the next epoch.
-        let is_its_own = !marker.keeps_epoch && open_epoch.checked_add(1) == Some(epoch);
-        if !marker.commit || is_its_own {
-            self.unconfirmed.lock().ending.insert(producer_id);
-            return Ok(());
-        }
-        let message = format!(
-            "{}: the log may have lost the end of an earlier transaction of producer {producer_id}, \
-             so the commit waits for an operator; see `tidemark cluster health`",
-            self.name()
-        );
-        Err(Failure::new(ErrorCode::NotReady, message))
     }
 }

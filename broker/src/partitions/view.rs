@@ -117,7 +117,7 @@ impl PartitionView {
             topic,
             metrics,
             traffic: TrafficMeter::default(),
-            unconfirmed: Unconfirmed::new(id, reader.is_incomplete(), LossReports::default()),
+            unconfirmed: Unconfirmed::new(id, LossReports::default()),
             reader,
             remote: Remote::default(),
             problems: Problems::default(),

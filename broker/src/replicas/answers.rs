@@ -15,6 +15,7 @@ use super::push::PushedAnswer;
 use crate::{
     metrics::Metrics,
     partitions::{
+        loss_reports::encode_end,
         reads::{self, ColdReads, Read},
         shard::{Command, Moved},
         view::PartitionView,
@@ -34,6 +35,8 @@ pub(crate) enum Due {
     Batches { offset: Offset },
     /// The reason why the fetch is rejected.
     Refusal(ReplicaRefusal),
+    /// The fetch is rejected until the follower has stored this unconfirmed end.
+    UnconfirmedEnd(Offset),
     /// Only the high watermark or the log start has moved. The fetch remains pending.
     Moved(Moved),
 }
@@ -95,10 +98,13 @@ impl ReplicaAnswer {
             let headers_crc = follower_checks.then(|| batches.headers_crc());
             PushedAnswer { push, batches, headers_crc }
         };
-        let refused = async |why| {
-            let (why, payload) = with_payload(why, view).await;
+        let refused_with = |why, payload: Bytes| {
             let batch_bytes = u32::try_from(payload.len()).expect("a batch is shorter than 4 GiB");
             with(ReplicaPush { refusal: Some(why), batch_bytes, ..push }, payload.into())
+        };
+        let refused = async |why| {
+            let (why, payload) = with_payload(why, view).await;
+            refused_with(why, payload)
         };
         let offset = match self.due {
             Due::Batches { offset } => offset,
@@ -107,6 +113,10 @@ impl ReplicaAnswer {
                 return with(moved, FileSlice::default());
             }
             Due::Refusal(refusal) => return refused(refusal).await,
+            Due::UnconfirmedEnd(end) => {
+                let refusal = ReplicaRefusal::Error { code: ErrorCode::NotReady };
+                return refused_with(refusal, encode_end(end).into());
+            }
         };
         let Some(view) = view else {
             return refused(ReplicaRefusal::Error { code: ErrorCode::UnknownTopicOrPartition })

@@ -135,8 +135,10 @@ impl Session {
         }
         self.note_partitions(&positions);
         let mut batch = ShardBatch::default();
+        let mut unconfirmed_ends = request.unconfirmed_ends.into_iter();
         for ReplicaPosition { partition, position } in positions {
-            let position = FollowerPosition { partition, follower: self.follower, position };
+            let (follower, unconfirmed_end) = (self.follower, unconfirmed_ends.next().unwrap_or(0));
+            let position = FollowerPosition { partition, follower, position, unconfirmed_end };
             let shard = node.shard_of(partition);
             if batch.add(shard, Command::FollowerPosition(position)).await.is_err() {
                 return;

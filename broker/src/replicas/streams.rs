@@ -13,9 +13,7 @@ use std::{
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, Failure, TopicPartition,
     frame::Frame,
-    messages::{
-        AwaitedPositionsRequest, Position, ReplicaPosition, ReplicateRequest, ReplicateResponse,
-    },
+    messages::{AwaitedPositionsRequest, ReplicaPosition, ReplicateRequest, ReplicateResponse},
 };
 use tokio::{
     sync::mpsc,
@@ -30,7 +28,7 @@ use super::{
 use crate::{
     cluster::{peer::Peer, peers::pause},
     node::Node,
-    partitions::shard::{Command, LeaderAnswer, ShardBatch, Urgency},
+    partitions::shard::{Command, LeaderAnswer, OwnPosition, ShardBatch, Urgency},
 };
 
 /// Positions in one frame.
@@ -44,7 +42,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The streams of this broker, by leader.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
-    by_leader: Mutex<HashMap<BrokerId, Arc<Outbox<Position>>>>,
+    by_leader: Mutex<HashMap<BrokerId, Arc<Outbox<OwnPosition>>>>,
     throttle: Arc<Throttle>,
     /// Set once, when the broker is put together.
     node: std::sync::OnceLock<Weak<Node>>,
@@ -85,7 +83,7 @@ impl Streams {
         &self,
         leader: BrokerId,
         partition: TopicPartition,
-        position: Position,
+        position: OwnPosition,
         urgency: Urgency,
     ) {
         let Some(node) = self.node.get().and_then(Weak::upgrade) else { return };
@@ -113,17 +111,19 @@ impl Streams {
         node: &Arc<Node>,
         leader: BrokerId,
         partition: TopicPartition,
-        kept: Position,
+        kept: OwnPosition,
     ) {
-        let age = |one: &Position| (one.leader_epoch, one.round, one.flushed_offset);
+        let age = |&OwnPosition { position: one, .. }: &_| {
+            (one.leader_epoch, one.round, one.flushed_offset)
+        };
         self.outbox(node, leader).put(partition, kept, |there, kept| age(there) > age(kept));
     }
 
     /// What waits to be sent to a leader, over a stream that is opened for it if need be.
-    fn outbox(&self, node: &Arc<Node>, leader: BrokerId) -> Arc<Outbox<Position>> {
+    fn outbox(&self, node: &Arc<Node>, leader: BrokerId) -> Arc<Outbox<OwnPosition>> {
         let mut streams = self.lock();
         let open = || {
-            let outbox = Arc::<Outbox<Position>>::default();
+            let outbox = Arc::<Outbox<OwnPosition>>::default();
             let throttle = Arc::clone(&self.throttle);
             let stream = Stream { leader, outbox: Arc::clone(&outbox), throttle };
             spawn(node, stream);
@@ -132,7 +132,7 @@ impl Streams {
         Arc::clone(streams.entry(leader).or_insert_with(open))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<BrokerId, Arc<Outbox<Position>>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<BrokerId, Arc<Outbox<OwnPosition>>>> {
         self.by_leader.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -152,7 +152,7 @@ fn is_in_sync(node: &Node, partition: TopicPartition) -> bool {
 /// One stream, over any number of connections.
 struct Stream {
     leader: BrokerId,
-    outbox: Arc<Outbox<Position>>,
+    outbox: Arc<Outbox<OwnPosition>>,
     throttle: Arc<Throttle>,
 }
 
@@ -286,7 +286,7 @@ impl Connected {
     async fn send(
         &self,
         node: &Node,
-        positions: Vec<(TopicPartition, Position)>,
+        positions: Vec<(TopicPartition, OwnPosition)>,
     ) -> Result<(), Failure> {
         let is_awaited = |id| node.partitions.get(id).is_some_and(|view| view.take_watched());
         // No consumer is sent to a follower without a rack.
@@ -294,10 +294,11 @@ impl Connected {
             Some(_) => positions.iter().map(|(id, _)| is_awaited(*id)).collect(),
             None => Vec::new(),
         };
-        let positions = positions
-            .into_iter()
-            .map(|(partition, position)| ReplicaPosition { partition, position })
-            .collect();
-        self.peer.tell(&AwaitedPositionsRequest::new(self.correlation, positions, awaited)).await
+        let sent = positions.iter().map(|&(partition, OwnPosition { position, .. })| {
+            ReplicaPosition { partition, position }
+        });
+        let request = AwaitedPositionsRequest::new(self.correlation, sent.collect(), awaited)
+            .with_unconfirmed_ends(positions.iter().map(|(_, own)| own.unconfirmed_end));
+        self.peer.tell(&request).await
     }
 }

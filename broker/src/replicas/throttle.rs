@@ -1,9 +1,10 @@
 //! Enforces the operator's limit on replicas that catch up: their next fetch waits until the bytes
 //! they received fit the limit. Replicas in sync never wait.
 
-use tidemark_protocol::{BrokerId, TopicPartition, messages::Position};
+use tidemark_protocol::{BrokerId, TopicPartition};
 
 use super::{budget::Budget, outbox::Outbox};
+use crate::partitions::shard::OwnPosition;
 
 /// Positions released at a time.
 const POSITIONS_MAX: usize = 64;
@@ -12,12 +13,12 @@ const POSITIONS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     pub(super) budget: Budget,
-    waiting: Outbox<(BrokerId, Position)>,
+    waiting: Outbox<(BrokerId, OwnPosition)>,
 }
 
 impl Throttle {
     /// Holds a position until its answer fits the limit. A newer one replaces it.
-    pub(super) fn keep(&self, leader: BrokerId, partition: TopicPartition, position: Position) {
+    pub(super) fn keep(&self, leader: BrokerId, partition: TopicPartition, position: OwnPosition) {
         self.waiting.put(partition, (leader, position), |_, _| false);
     }
 
@@ -25,7 +26,7 @@ impl Throttle {
     pub(super) fn take_back(
         &self,
         is_free: impl Fn(&TopicPartition) -> bool,
-    ) -> Vec<(TopicPartition, (BrokerId, Position))> {
+    ) -> Vec<(TopicPartition, (BrokerId, OwnPosition))> {
         self.waiting.take_those(is_free)
     }
 
@@ -35,7 +36,10 @@ impl Throttle {
     }
 
     /// Releases held positions as the limit allows. Never ends.
-    pub(super) async fn release(&self, mut send: impl FnMut(BrokerId, TopicPartition, Position)) {
+    pub(super) async fn release(
+        &self,
+        mut send: impl FnMut(BrokerId, TopicPartition, OwnPosition),
+    ) {
         loop {
             self.waiting.filled().await;
             self.budget.room().await;
@@ -50,6 +54,8 @@ impl Throttle {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use tidemark_protocol::messages::Position;
 
     use super::*;
 
@@ -69,13 +75,13 @@ mod tests {
             last_fetched_epoch: None,
             log_start_offset: 0,
         };
-        throttle.keep(2, partition, position);
+        throttle.keep(2, partition, OwnPosition { position, unconfirmed_end: 0 });
     }
 
     /// The rounds of the positions released within `wait`.
     async fn released(throttle: &Throttle, wait: Duration) -> Vec<u64> {
         let mut rounds = Vec::new();
-        let releasing = throttle.release(|_, _, position| rounds.push(position.round));
+        let releasing = throttle.release(|_, _, own| rounds.push(own.position.round));
         tokio::time::timeout(wait, releasing).await.unwrap_err();
         rounds
     }

@@ -190,7 +190,6 @@ impl Server {
         }
         tasks.spawn("compactor", compactor::run(node(), shutdown()));
         tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));
-        tasks.spawn("kept-aborts", coordinators::kept_aborts::run(coordinators(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
         if broker.bucket.is_some() {
             tasks.spawn("backup", backup::run(node(), shutdown()));

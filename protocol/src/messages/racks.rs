@@ -73,12 +73,27 @@ pub struct AwaitedPositionsRequest {
     /// then sends it without delay. Missing entries are `false`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<bool>,
+    /// For each position, the offset below which the log's open transactions may have lost their
+    /// markers. Missing entries are 0. Set it with [`Self::with_unconfirmed_ends`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed_ends: Vec<u64>,
 }
 
 impl AwaitedPositionsRequest {
     pub fn new(stream: u32, positions: Vec<ReplicaPosition>, mut awaited: Vec<bool>) -> Self {
         awaited.truncate(awaited.iter().rposition(|is| *is).map_or(0, |last| last + 1));
-        Self { stream, positions, awaited }
+        Self { stream, positions, awaited, unconfirmed_ends: Vec::new() }
+    }
+
+    /// Adds one end for each position, unless all are 0.
+    #[must_use]
+    pub fn with_unconfirmed_ends(mut self, ends: impl Iterator<Item = u64> + Clone) -> Self {
+        if ends.clone().any(|end| end > 0) {
+            self.unconfirmed_ends = ends.collect();
+            // Fields are identified by their place, so the one before must be encoded too.
+            self.awaited.resize(self.awaited.len().max(1), false);
+        }
+        self
     }
 }
 
@@ -117,5 +132,8 @@ mod tests {
         let extended = |awaited| AwaitedPositionsRequest::new(7, Vec::new(), awaited);
         assert_eq!(received::<ReplicaPositionsRequest>(&extended(vec![true])), positions);
         assert_eq!(received::<AwaitedPositionsRequest>(&positions), extended(vec![false]));
+        let doubting = extended(Vec::new()).with_unconfirmed_ends([0, 5].into_iter());
+        assert_eq!(received::<ReplicaPositionsRequest>(&doubting), positions);
+        assert_eq!(received::<AwaitedPositionsRequest>(&doubting).unconfirmed_ends, [0, 5]);
     }
 }

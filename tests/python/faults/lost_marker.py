@@ -163,18 +163,17 @@ def an_intact_transaction_commits_once_it_is_released(cluster: Cluster) -> None:
     assert committed(cluster) == ["first", "intact"]
 
 
-def a_move_waits(cluster: Cluster) -> None:
+def a_move_takes_the_doubt_along(cluster: Cluster) -> None:
     writer = write_and_abort(cluster)
-    lose_last_batches(cluster, "orders", 1)
-    done(cluster, "partition", "move", "orders", "--to=2", "--yes", "--no-wait")
-    report(cluster, "was incomplete when it was moved")
-    stored_report(cluster)
-    cluster.nodes[0].stop()
-    cluster.nodes[0].start()
-    report(cluster, "broker 1: orders/0: the open transaction")
-    commit_after_refusals(writer, "next")
+    begin(writer, "lost")
+    lose_last_batches(cluster, "orders", 2)
     done(cluster, "partition", "move", "orders", "--to=2", "--yes")
-    assert committed(cluster) == ["first", "next"]
+    report(cluster, "was incomplete when it was moved")
+    cluster.nodes[1].stop()
+    cluster.nodes[1].start()
+    writer.commit_transaction(PATIENCE_S)
+    abort_as_reported(cluster, "broker 2: orders/0")
+    assert committed(cluster) == ["first"]
 
 
 def aborted_offsets_stay_aborted(cluster: Cluster) -> None:
@@ -213,6 +212,12 @@ def replicate(cluster: Cluster) -> None:
     done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=2", "--yes")
 
 
+def elect_uncleanly(cluster: Cluster) -> None:
+    deadline = time.monotonic() + PATIENCE_S
+    while cluster.cli("partition", "elect", "orders", "--unclean", "--yes", "--timeout=3s").returncode:
+        assert time.monotonic() < deadline
+
+
 def a_restarted_follower_knows_of_the_doubt(cluster: Cluster) -> None:
     replicate(cluster)
     writer = write_and_abort(cluster)
@@ -225,9 +230,7 @@ def a_restarted_follower_knows_of_the_doubt(cluster: Cluster) -> None:
         node.stop()
     for node in others:
         node.start()
-    deadline = time.monotonic() + PATIENCE_S
-    while cluster.cli("partition", "elect", "orders", "--unclean", "--yes", "--timeout=3s").returncode:
-        assert time.monotonic() < deadline
+    elect_uncleanly(cluster)
     leader.start()
     report(cluster, "orders/0: the open transaction")
     writer.commit_transaction(PATIENCE_S)
@@ -236,7 +239,7 @@ def a_restarted_follower_knows_of_the_doubt(cluster: Cluster) -> None:
     assert committed(cluster) == ["first", "next"]
 
 
-def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster) -> None:
+def the_doubt_outlasts_a_failed_abort_and_a_change_of_leader(cluster: Cluster) -> None:
     replicate(cluster)
     done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=3", "--yes")
     writer = write_and_abort(cluster)
@@ -245,13 +248,36 @@ def the_leader_completes_an_abort_that_has_timed_out(cluster: Cluster) -> None:
     accept(cluster.nodes)
     found = report(cluster, r"broker (\d): orders/0: the open transaction .*?`tidemark (txn hanging .*?)`")
     writer.commit_transaction(PATIENCE_S)
-    follower = cluster.nodes[int(found[1]) % 3]
-    follower.stop()
+    successor = int(found[1]) % 3 + 1
+    cluster.nodes[successor - 1].stop()
     deadline = time.monotonic() + PATIENCE_S
     while "is not aborted in orders/0" not in (result := cluster.cli(*found[2].split(), "--yes", "--timeout=3s")).stderr:
         assert time.monotonic() < deadline, result
-    follower.start()
-    cluster.await_health()
+    cluster.nodes[successor - 1].start()
+    # Other producers do not wait for the operator.
+    done(cluster, "produce", "orders", "--value=other", f"--timeout={PATIENCE_S}s")
+    done(cluster, "partition", "move", "orders", f"--to={successor}", "--yes")
+    abort_as_reported(cluster, f"broker {successor}: orders/0")
+    assert committed(cluster) == ["first", "other"]
+
+
+def an_unclean_election_commits_nothing_that_was_aborted(cluster: Cluster) -> None:
+    leader, stale, _ = cluster.nodes
+    writer = producer(cluster)
+    begin(writer, "first")
+    writer.commit_transaction(PATIENCE_S)
+    begin(writer, "aborted")
+    done(cluster, "partition", "move", "orders", "--to=1,2", "--yes")
+    done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=1", "--yes")
+    stale.stop()
+    writer.abort_transaction(PATIENCE_S)
+    begin(writer, "lost")
+    leader.stop()
+    stale.start()
+    report(cluster, "no leader can be elected for orders/0")
+    elect_uncleanly(cluster)
+    writer.commit_transaction(PATIENCE_S)
+    abort_as_reported(cluster, "broker 2: orders/0")
     assert committed(cluster) == ["first"]
 
 
@@ -318,7 +344,7 @@ def a_log_that_has_led_since_its_acceptance_confirms_no_other(cluster: Cluster) 
     assert committed(cluster) == ["first"]
 
 
-def commits_of_offsets_are_aborted_below_the_minimum_isr(cluster: Cluster) -> None:
+def commits_of_offsets_wait_after_all_replicas_lost_their_checkpoints(cluster: Cluster) -> None:
     group = Consumer({**cluster.client, "group.id": "billing", "reconnect.backoff.max.ms": 500})
     group.commit(offsets=[TopicPartition("orders", 0, 10)], asynchronous=False)
     writers = [producer(cluster, name) for name in ("bank", "shop")]
@@ -341,14 +367,15 @@ SCENARIOS: dict[Callable[[Cluster], None], int] = {
     the_commit_of_a_lost_transaction_waits: 1,
     an_intact_transaction_commits_once_it_is_released: 1,
     aborted_offsets_stay_aborted: 1,
-    a_move_waits: 3,
+    a_move_takes_the_doubt_along: 3,
     a_restarted_follower_knows_of_the_doubt: 3,
-    the_leader_completes_an_abort_that_has_timed_out: 3,
+    the_doubt_outlasts_a_failed_abort_and_a_change_of_leader: 3,
+    an_unclean_election_commits_nothing_that_was_aborted: 3,
     an_accepted_log_confirms_no_longer_one: 3,
     the_target_of_a_move_is_confirmed_by_its_source: 3,
     the_accepted_target_of_a_move_is_confirmed_too: 3,
     a_log_that_has_led_since_its_acceptance_confirms_no_other: 3,
-    commits_of_offsets_are_aborted_below_the_minimum_isr: 3,
+    commits_of_offsets_wait_after_all_replicas_lost_their_checkpoints: 3,
 }
 
 

@@ -219,6 +219,16 @@ impl State {
             .collect()
     }
 
+    /// The offset of the oldest record among the producer's pending offsets.
+    #[doc(hidden)]
+    pub fn first_pending_position(&self, producer_id: ProducerId) -> Option<Offset> {
+        let pending = self.pending_of(producer_id).into_iter().map(|(group, partition)| {
+            let group = self.group(&group).expect("the index says so");
+            group.pending[&partition][&producer_id].position
+        });
+        pending.min()
+    }
+
     /// Replaces the key's last value. Nothing else changes the state.
     pub(super) fn apply(&mut self, offset: Offset, change: Change) {
         let (old_bytes, new_bytes) = footprint::of_change(self, &change);

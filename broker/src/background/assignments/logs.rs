@@ -167,7 +167,7 @@ impl Logs<'_> {
             self.report_loss(id).await;
         }
         let reports = self.partitions.transaction_reports.clone();
-        view.unconfirmed = Unconfirmed::new(id, log.reader().is_incomplete(), reports);
+        view.unconfirmed = Unconfirmed::new(id, reports);
         view.unconfirmed.set_mirrored(is_mirrored);
         view.remote.set_tiering(tiering.0, tiering.1);
         if self.has_bucket && !is_internal_topic(&topic.name) {
@@ -222,7 +222,7 @@ impl Logs<'_> {
         }
         for &id in ids.iter().filter(|id| self.partitions.transaction_reports.contains(**id)) {
             let reports = self.partitions.transaction_reports.clone();
-            self.blocking.run("delete a report", move || reports.remove(id)).await;
+            self.blocking.run("delete a report", move || reports.set(id, 0)).await;
         }
         if !are_forgotten {
             // The disk was full, and needs the space of the deleted files now.

@@ -4,7 +4,7 @@ use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition, messages::ReplicaLo
 use tidemark_replication::Assignment;
 
 use super::{Shard, partition::Partition};
-use crate::partitions::{GROUPS_TOPIC, candidacy::AcceptedLoss, problems::ProblemKind};
+use crate::partitions::{candidacy::AcceptedLoss, problems::ProblemKind};
 
 impl Shard {
     /// The logs without their broker epoch. `None`: the partition is not here, or has no role yet.
@@ -50,8 +50,9 @@ impl Partition {
         } else {
             first.zip(quarantined.iter().map(|range| range.end).max())
         };
-        log.is_unconfirmed = self.view.unconfirmed.is_reported();
-        log.has_unconfirmed_transactions = !self.view.unconfirmed.is_settled();
+        let unconfirmed_end = self.view.unconfirmed.end();
+        log.is_unconfirmed = unconfirmed_end > 0;
+        log.has_unconfirmed_transactions = self.may_be_open_below(unconfirmed_end);
         log.is_clean = self.view.candidacy.is_clean();
         log.refuses_truncation = self.replica.refused_truncation().is_some();
         Some(log)
@@ -72,25 +73,6 @@ impl Partition {
     /// assignment that ends a move may have no other replica left.
     pub(super) fn is_compared_by(&self, assignment: &Assignment) -> bool {
         self.is_in_isr && (assignment.replicas.len() > 1 || self.kept_up_in.is_some())
-    }
-
-    /// Whether the assignment shows that the log has caught up with a leader, and so has all markers. The
-    /// one that ends a move may hand the leadership over at once. No other election shows that.
-    pub(super) fn is_confirmed_by(&self, assignment: &Assignment) -> bool {
-        let Some(leader) = assignment.leader.filter(|_| self.is_in_isr) else { return false };
-        let (epoch, replicas) = (assignment.leader_epoch, assignment.replicas.len());
-        let is_handed_over = self.kept_up_in.is_some_and(|it| it + 1 == epoch || replicas == 1)
-            && self.view.candidacy.accepted_loss() != AcceptedLoss::Recorded(Some(epoch));
-        leader != self.replica.config().broker_id
-            || is_handed_over
-            || self.view.unconfirmed.is_mirrored()
-    }
-
-    /// Called before a follower begins to lead. The groups' log has no markers.
-    pub(super) fn forget_ended_transactions(&self) {
-        if &*self.view.topic != GROUPS_TOPIC {
-            self.view.unconfirmed.forget_ended(self.open_transactions());
-        }
     }
 
     /// Raises or clears the alarm of a follower that has committed records which its leader lacks.

@@ -68,6 +68,8 @@ pub(crate) enum Command {
         start: Offset,
         reply: oneshot::Sender<()>,
     },
+    /// End the doubt about a log's transactions, if they have ended or an operator has released them.
+    RefreshUnconfirmed { partition: TopicPartition, reply: oneshot::Sender<()> },
     /// Drop the local records below the partition's floor, which the bucket has.
     Offload { partition: TopicPartition, reply: oneshot::Sender<Result<(), Failure>> },
     /// Encode the producers below the log start for a follower. `None`: the partition is not led here.

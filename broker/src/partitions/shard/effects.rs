@@ -5,7 +5,7 @@ use tidemark_replication::{Effect, Event};
 use super::{
     ShardContext,
     partition::Partition,
-    port::{Moved, Urgency},
+    port::{Moved, OwnPosition, Urgency},
 };
 
 /// Carries out the effects that the last step of `partition` left in `context.effects`, in order.
@@ -63,7 +63,9 @@ pub(super) fn run(
                 // The leader acknowledges a trim once its followers have reported it.
                 position.log_start_offset =
                     position.log_start_offset.min(partition.log.durable_log_start_offset());
-                context.port.position(leader, id, position, urgency);
+                let unconfirmed_end = partition.view.unconfirmed.durable_end();
+                let own = OwnPosition { position, unconfirmed_end };
+                context.port.position(leader, id, own, urgency);
             }
             Effect::Append { leader_epoch, removals_end } => {
                 outcome = Some(partition.append_incoming(leader_epoch, removals_end, context));

@@ -54,6 +54,7 @@ impl Command {
             | Self::Trim { .. }
             | Self::DescribeLogs { .. }
             | Self::RaiseLogStart { .. }
+            | Self::RefreshUnconfirmed { .. }
             | Self::Offload { .. }
             | Self::ProducersBelow { .. }
             | Self::RollLarge { .. }

@@ -14,7 +14,7 @@ use super::{
     partition::Partition,
     produce::{Awaiting, ProduceOutcome},
 };
-use crate::partitions::{producers::ActiveProducer, view::unknown_partition};
+use crate::partitions::{producers::ActiveProducer, unconfirmed::Step, view::unknown_partition};
 
 /// The end of a transaction in one partition.
 #[derive(Debug)]
@@ -58,6 +58,26 @@ impl Partition {
         self.producers.open_transactions(self.view.id)
     }
 
+    /// Refuses a marker that must not end an unconfirmed transaction. Returns the origin with which it does.
+    fn admit_unconfirmed(
+        &self,
+        producer: ProducerIdentity,
+        marker: Marker,
+        origin: MarkerOrigin,
+    ) -> Result<MarkerOrigin, Failure> {
+        if marker.commit {
+            let step = Step::Commit { keeps_epoch: origin != MarkerOrigin::Coordinator };
+            return self.view.admit_step(producer, step, self.producers.begun()).map(|()| origin);
+        }
+        // The producer has restarted since the lost marker, so no marker in the old epoch will come.
+        let begun = self.view.unconfirmed.find(producer.producer_id, self.producers.begun());
+        let ends_earlier = begun.is_some_and(|it| it.producer.epoch < producer.epoch);
+        Ok(match origin {
+            MarkerOrigin::InSameEpoch if ends_earlier => MarkerOrigin::Coordinator,
+            other => other,
+        })
+    }
+
     /// Appends the marker, unless the log has it already. Returns the event that makes the answer
     /// wait for the commit.
     fn append_marker(
@@ -68,6 +88,7 @@ impl Partition {
         let WriteMarker { partition: id, producer, marker, origin, deadline_ms, .. } = *write;
         let disk = context.disk_watch.state_for_coordinators();
         let epoch = self.may_append(disk, Acks::All, None, context)?;
+        let origin = self.admit_unconfirmed(producer, marker, origin)?;
         let repeated = self.producers.admit_marker(id, producer, marker, origin)?;
         let is_new = repeated.is_none();
         let offsets = if let Some(offsets) = repeated {
@@ -82,6 +103,7 @@ impl Partition {
                 producers.appended(batches, appended.base_offset);
             });
             self.dirtied(context);
+            self.examine_transactions(epoch);
             appended.base_offset..appended.next_offset
         };
         Ok(move |token| {

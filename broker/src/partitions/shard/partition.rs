@@ -17,7 +17,6 @@ use crate::{
     disk::{Log, SummaryJob, watch::DiskState},
     metrics::disk::Deletion,
     partitions::{
-        GROUPS_TOPIC,
         flusher::{Flush, LogToken},
         producers::Producers,
         remote,
@@ -86,10 +85,6 @@ impl Partition {
         let replica = Replica::new(replica).repaired_by_caller();
         view.set_aborted(producers.aborted());
         view.set_gaps(producers.gaps());
-        // The groups' log has no markers, so its coordinator lists its open transactions.
-        if &*view.topic != GROUPS_TOPIC {
-            view.unconfirmed.examine(producers.open_transactions(view.id));
-        }
         Self {
             log,
             producers,

@@ -27,8 +27,11 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
     /// Tell this follower why it gets no records.
     fn refuse(&self, partition: TopicPartition, to: FetchId, refusal: ReplicaRefusal);
 
+    /// Refuse this follower's position until it has stored this [unconfirmed end](crate::partitions::unconfirmed).
+    fn share_unconfirmed_end(&self, partition: TopicPartition, to: FetchId, end: Offset);
+
     /// Report this replica's position to its leader.
-    fn position(&self, to: BrokerId, partition: TopicPartition, position: Position, when: Urgency);
+    fn position(&self, to: BrokerId, partition: TopicPartition, own: OwnPosition, when: Urgency);
 
     /// Ask the controller to change the in-sync replicas. Its answer arrives as
     /// [`crate::partitions::shard::Command::IsrAnswered`].
@@ -38,6 +41,14 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
     /// [`crate::partitions::shard::Command::Verified`]. Every call counts; a partition has one
     /// question in progress for each of its producers.
     fn verify(&self, verification: Verification);
+}
+
+/// What a follower tells its leader about one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OwnPosition {
+    pub(crate) position: Position,
+    /// As far as it is stored.
+    pub(crate) unconfirmed_end: Offset,
 }
 
 /// When a message has to be sent.

@@ -8,7 +8,7 @@ use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
     api::Api,
     batch::Batch,
-    messages::{Acks, Durability, ProduceReceipt},
+    messages::{Acks, Durability, ProduceReceipt, ProducerIdentity},
 };
 use tidemark_replication::{Event, Produced, Receipt};
 use tidemark_storage::{AppendError, WritePolicy};
@@ -21,6 +21,7 @@ use crate::{
     partitions::{
         producers::{Admitted, refusal},
         refusals::Received,
+        unconfirmed::Step,
         view::{check_epoch, in_sync_of, unknown_partition},
     },
 };
@@ -304,7 +305,9 @@ impl Partition {
         // Verification adds the partition to the transaction. Without that, no abort marker would come.
         if !matches!(admitted, Ok(Admitted::Repeated(_) | Admitted::Unverified(_))) {
             for batch in batches.iter().filter(|batch| batch.header.is_transactional()) {
-                self.view.admit_to_transaction(batch.header.producer_id)?;
+                let (producer_id, epoch) = (batch.header.producer_id, batch.header.producer_epoch);
+                let producer = ProducerIdentity { producer_id, epoch };
+                self.view.admit_step(producer, Step::Continue, self.producers.begun())?;
             }
         }
         admitted

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     disk::{Log, watch::DiskState},
-    partitions::producers::summary_from_leader,
+    partitions::{loss_reports::decode_end, producers::summary_from_leader},
 };
 
 /// After a smaller append the leader is unlikely to have more for the same partition.
@@ -39,6 +39,8 @@ pub(crate) struct FollowerPosition {
     pub(crate) partition: TopicPartition,
     pub(crate) follower: ReplicaId,
     pub(crate) position: Position,
+    /// See [`crate::partitions::unconfirmed`].
+    pub(crate) unconfirmed_end: Offset,
 }
 
 /// A leader's answer for one partition.
@@ -48,6 +50,8 @@ pub(crate) struct LeaderAnswer {
     push: ReplicaPush,
     /// Whole batches with valid checksums, or what is wrong with the first invalid one.
     batches: Result<Vec<Batch>, String>,
+    /// The unconfirmed end that the follower has to store before its position counts.
+    unconfirmed_end: Option<Offset>,
 }
 
 impl LeaderAnswer {
@@ -61,7 +65,11 @@ impl LeaderAnswer {
     ) -> Self {
         if headers_crc.is_some_and(|crc| crc != FileSlice::from(payload.clone()).headers_crc()) {
             let problem = "the batches differ from those that the leader read: they were corrupted in transit, or the leader has since truncated its log";
-            return Self { leader, push, batches: Err(problem.to_owned()) };
+            return Self { leader, push, batches: Err(problem.to_owned()), unconfirmed_end: None };
+        }
+        if let Some(ReplicaRefusal::Error { .. }) = push.refusal {
+            let unconfirmed_end = decode_end(&payload);
+            return Self { leader, push, batches: Ok(Vec::new()), unconfirmed_end };
         }
         let checked = batches(payload).map(|batch| {
             let batch = batch?;
@@ -69,7 +77,12 @@ impl LeaderAnswer {
             Ok(batch)
         });
         let checked: Result<_, tidemark_protocol::batch::BatchError> = checked.collect();
-        Self { leader, push, batches: checked.map_err(|error| error.to_string()) }
+        Self {
+            leader,
+            push,
+            batches: checked.map_err(|error| error.to_string()),
+            unconfirmed_end: None,
+        }
     }
 
     pub(crate) fn partition(&self) -> TopicPartition {
@@ -77,12 +90,12 @@ impl LeaderAnswer {
     }
 
     /// Whether it may make the follower do more to `log` than append: truncate, start over, record
-    /// removals or delete segments. Each of these waits for an fsync.
+    /// removals or a doubt, or delete segments. Each of these waits for an fsync.
     pub(super) fn may_block(&self, log: &Log) -> bool {
         let ReplicaPush { refusal, removals_end, log_start_offset, .. } = self.push;
         match refusal {
             Some(ReplicaRefusal::Diverging { .. } | ReplicaRefusal::OutOfRange { .. }) => true,
-            Some(ReplicaRefusal::Error { .. }) => false,
+            Some(ReplicaRefusal::Error { .. }) => self.unconfirmed_end.is_some(),
             None => {
                 removals_end > log.log_end_offset()
                     || log_start_offset > log.log_start_offset()
@@ -105,7 +118,7 @@ impl Shard {
     }
 
     pub(super) fn follower_position(&mut self, said: FollowerPosition) {
-        let FollowerPosition { partition: id, follower, position } = said;
+        let FollowerPosition { partition: id, follower, position, unconfirmed_end } = said;
         let Some(partition) = self.partitions.get_mut(&id) else {
             // The partition is deleted, or not open yet. The follower asks again, or learns it from
             // the controller.
@@ -113,15 +126,17 @@ impl Shard {
             self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
             return;
         };
-        if partition.view.unconfirmed.delays_copies() {
-            let refusal = ReplicaRefusal::Error { code: ErrorCode::NotReady };
-            self.context.port.refuse(id, FetchId::new(follower, &position), refusal);
-            return;
-        }
         // No record is newer than the leader. A follower that claims one diverges before it.
         let last = position.last_fetched_epoch.map(|epoch| epoch.min(position.leader_epoch));
         let epoch_end = last.and_then(|epoch| partition.epoch_end(epoch));
         let fetch = FollowerFetch { follower, position, epoch_end };
+        if let Some(end) = partition.due_end(&fetch, unconfirmed_end) {
+            return self.context.port.share_unconfirmed_end(
+                id,
+                FetchId::new(follower, &position),
+                end,
+            );
+        }
         partition.step(Event::FollowerFetched(fetch), &mut self.context);
         partition.publish_followers();
     }
@@ -171,11 +186,11 @@ impl Partition {
         self.publish_follower_epoch();
         if is_to_lead && self.replica.leader_epoch().is_none() {
             self.reach_floor(context);
-            self.forget_ended_transactions();
         }
-        let unconfirmed = &self.view.unconfirmed;
-        if self.is_confirmed_by(&assignment) || (is_to_lead && unconfirmed.is_settled()) {
-            unconfirmed.confirm();
+        if is_to_lead && !self.replica.has_ended() && self.replica.leader_epoch() != Some(epoch) {
+            self.doubt_as_leader(epoch, settings.durability);
+        } else if is_to_lead && self.view.unconfirmed.is_mirrored() {
+            self.view.unconfirmed.set_end(0);
         }
         // If the other replicas only copy this one, its report has gone to `loss_reports`.
         if self.is_compared_by(&assignment)
@@ -244,7 +259,7 @@ impl Partition {
     }
 
     fn leader_answer(&mut self, answer: LeaderAnswer, context: &mut ShardContext) {
-        let LeaderAnswer { leader, push, batches } = answer;
+        let LeaderAnswer { leader, push, batches, unconfirmed_end } = answer;
         let followed = self.replica.following().filter(|(followed, _)| *followed == leader);
         let Some((_, epoch)) = followed else { return };
         let answer = match push.refusal {
@@ -276,6 +291,9 @@ impl Partition {
         };
         let is_of_epoch = push.leader_epoch == epoch;
         let is_refusal = !matches!(answer, Answer::Batches | Answer::Watermark);
+        if let Some(end) = unconfirmed_end.filter(|_| is_of_epoch) {
+            self.view.unconfirmed.set_end(end);
+        }
         if is_of_epoch && is_refusal {
             // Before the step, which may truncate.
             self.keeps_up_in = None;

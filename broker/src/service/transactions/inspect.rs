@@ -12,9 +12,9 @@ use tidemark_protocol::{
     messages::{
         AbortTransactionRequest, AbortTransactionResponse, DescribeTransactionRequest,
         DescribeTransactionResponse, ListOpenTransactionsRequest, ListOpenTransactionsResponse,
-        ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, Operation,
-        ProducerIdentity, TransactionStatus, UnavailableTransactions, WriteMarkersRequest,
-        WriteMarkersResponse,
+        ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, OpenTransaction,
+        Operation, ProducerIdentity, TransactionStatus, UnavailableTransactions,
+        WriteMarkersRequest, WriteMarkersResponse,
     },
 };
 
@@ -23,7 +23,6 @@ use crate::{
     audit::Action,
     broker::Broker,
     coordinators::{
-        Coordinator as _,
         markers::write_markers,
         topics::{GROUPS, TRANSACTIONS},
         watch::led,
@@ -166,10 +165,7 @@ pub(crate) async fn write_markers_as_operator(
     request: WriteMarkersRequest,
 ) -> Result<WriteMarkersResponse, Failure> {
     let attempt = audit::cluster::write_markers(&broker, &request);
-    let outcome = write_markers(Arc::clone(&broker.coordinators), request.clone()).await;
-    for view in request.partitions.iter().filter_map(|id| broker.partitions.led(*id)) {
-        view.unconfirmed.keep_marker(&request);
-    }
+    let outcome = write_markers(Arc::clone(&broker.coordinators), request).await;
     attempt.end_all(outcome.as_ref().map(|response| &response.partitions[..]));
     outcome
 }
@@ -199,18 +195,16 @@ pub(crate) async fn list_open_transactions(
     let topic_id = broker.image().topic(GROUPS).map_or(TopicId::ZERO, |topic| topic.id);
     for index in led(&broker, GROUPS) {
         let partition = TopicPartition { topic_id, partition: index };
-        // Followers wait for the end of unconfirmed transactions, and the coordinator waits for the
-        // followers. Since it has not served, the log has no other open transactions.
-        let waiting = broker.partitions.get(partition).filter(|it| it.too_few_in_sync().is_some());
-        let unconfirmed = waiting.map_or_else(Vec::new, |view| view.unconfirmed.transactions());
-        if !unconfirmed.is_empty() {
-            transactions.extend(unconfirmed);
-            continue;
-        }
-        let visited = broker
-            .coordinators
-            .groups
-            .visit(index, move |machine| machine.open_transactions(partition).collect::<Vec<_>>());
+        let visited = broker.coordinators.groups.visit(index, move |machine| {
+            let open = machine.state().producers().filter(|(_, fence)| fence.is_open);
+            let open = open.map(|(producer_id, fence)| OpenTransaction {
+                partition,
+                producer: ProducerIdentity { producer_id, epoch: fence.epoch },
+                coordinator_epoch: fence.coordinator_epoch,
+                started_ms: fence.updated_ms,
+            });
+            open.collect::<Vec<_>>()
+        });
         match visited.await {
             Ok(open) => transactions.extend(open),
             Err(failure) => unavailable.push(UnavailableTransactions { partition, failure }),

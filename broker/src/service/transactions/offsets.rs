@@ -81,10 +81,6 @@ async fn commit(
             Some(guard)
         }
     };
-    // After the join, so that the abort marker comes here.
-    if let Some(view) = broker.partitions.get(id) {
-        view.admit_to_transaction(producer.producer_id)?;
-    }
     let partitions: Vec<_> = request.offsets.iter().map(|one| one.partition).collect();
     let commit = CommitTransactionalOffsets {
         group: request.group,

@@ -208,7 +208,8 @@ fn replication(all: &mut Vec<Sample>) {
     let positions = ReplicaPositionsRequest { stream: 1, positions: vec![of_one] };
     // There is no response.
     header(all, Api::ReplicaPositions, FrameKind::Request, &positions);
-    let awaited = AwaitedPositionsRequest::new(1, positions.positions, vec![true]);
+    let awaited = AwaitedPositionsRequest::new(1, positions.positions, vec![true])
+        .with_unconfirmed_ends([1].into_iter());
     header(all, Api::ReplicaPositions, FrameKind::Request, &awaited);
 
     let push = ReplicaPush {

@@ -1,19 +1,18 @@
 //! Transactions on one partition across two shards: verification, markers, and visibility once they
 //! are decided.
 
-use std::path::Path;
+mod unconfirmed;
 
 use bytes::Bytes;
 use tidemark_coordinator::producer_state::{Guard, Marker, MarkerOrigin};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
     batch::BatchBuilder,
-    messages::{Acks, ProducerIdentity, WriteMarkersRequest},
+    messages::{Acks, ProducerIdentity},
 };
-use tidemark_storage::Disk as _;
 use tokio::sync::oneshot;
 
-use super::pair::{ID, LOG_DIR, Pair};
+use super::pair::{ID, Pair};
 use crate::partitions::shard::{Command, ProduceOutcome, Verification, Verified, WriteMarker};
 
 const COORDINATOR_EPOCH: i32 = 3;
@@ -351,85 +350,6 @@ fn a_log_that_starts_over_stores_no_summary_of_its_former_transactions() {
     pair.lead(1, 3, &[1]);
     pair.pump();
     assert_eq!(pair.stable(1), 1);
-}
-
-/// Node 1 leads an incomplete log that ends in a transaction of epoch 0.
-fn with_unconfirmed_transaction() -> Pair {
-    let mut pair = Pair::new();
-    pair.lead(1, 1, &[1]);
-    let asked = pair.unverified(part(0, 0));
-    pair.verified(asked).unwrap();
-    pair[1].disk.write_file(&Path::new(LOG_DIR).join("incomplete"), &[]).unwrap();
-    pair[1].disk.sync_dir(Path::new(LOG_DIR)).unwrap();
-    pair.drop_effects();
-    pair.lose_power(1);
-    pair.lead(1, 2, &[1]);
-    pair.pump();
-    pair
-}
-
-#[test]
-fn a_transaction_that_may_have_lost_its_marker_is_not_continued() {
-    let mut pair = with_unconfirmed_transaction();
-    assert_eq!(pair.send(part(0, 0)).try_recv().unwrap().unwrap().base_offset, 0, "a retry");
-    let refused = pair.send(part(0, 1)).try_recv().unwrap().unwrap_err();
-    assert_eq!(refused.code, ErrorCode::InvalidTransactionState);
-
-    pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
-    pair[1].view.unconfirmed.end(7);
-    assert_eq!(pair.aborted(1), [(0, 1)]);
-    let asked = pair.unverified(part(1, 0));
-    pair.verified(asked).unwrap();
-    assert_eq!(pair.send(part(1, 1)).try_recv().unwrap().unwrap().base_offset, 3);
-}
-
-#[test]
-fn a_later_transaction_joins_before_it_is_refused_so_that_its_abort_ends_the_unconfirmed_one() {
-    let mut pair = with_unconfirmed_transaction();
-    let asked = pair.unverified(part(1, 0));
-    assert_eq!(pair.verified(asked).unwrap_err().code, ErrorCode::InvalidTransactionState);
-}
-
-#[test]
-fn an_unconfirmed_transaction_commits_only_by_its_own_marker_or_once_it_is_released() {
-    let pair = with_unconfirmed_transaction();
-    let admitted = || {
-        let markers = [
-            (0, false, true),
-            (1, true, false),
-            (0, true, true),
-            (1, true, true),
-            (2, true, false),
-        ];
-        markers.map(|(epoch, commit, keeps_epoch)| {
-            let marker = WriteMarkersRequest {
-                producer: ProducerIdentity { producer_id: 7, epoch },
-                coordinator_epoch: COORDINATOR_EPOCH,
-                commit,
-                partitions: vec![ID],
-                timeout_ms: 1_000,
-                keeps_epoch,
-            };
-            pair[1].view.admit_marker(&marker).is_ok()
-        })
-    };
-    assert_eq!(admitted(), [true, true, false, false, false]);
-    pair[1].view.unconfirmed.confirm();
-    assert_eq!(admitted(), [true; 5]);
-}
-
-#[test]
-fn no_replica_copies_an_unconfirmed_transaction() {
-    let mut pair = with_unconfirmed_transaction();
-    let copied = pair.ends(2).log_end_offset;
-    pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
-    pair.wait_ms(5_000);
-    pair.pump();
-    assert_eq!(pair.ends(2).log_end_offset, copied);
-    pair[1].view.unconfirmed.end(7);
-    pair.wait_ms(5_000);
-    pair.pump();
-    assert_eq!(pair.ends(2).log_end_offset, 2);
 }
 
 #[test]

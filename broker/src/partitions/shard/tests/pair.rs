@@ -39,8 +39,10 @@ use crate::{
     partitions::{
         flusher::Flusher,
         kept::{Kept, LogEnds, PortEffect},
+        loss_reports::{Loss, LossReports, encode_end},
         producers::Producers,
         reads::{ColdReads, Read, read_for_replica},
+        unconfirmed::Unconfirmed,
         view::PartitionView,
     },
     process::{
@@ -132,7 +134,14 @@ impl Node {
         );
         let log = open_log(&disk, checkpoint);
         let topic = metrics.topic("t");
-        let view = PartitionView::new(ID, "t".into(), topic, log.reader(), handle.clone());
+        let mut view = PartitionView::new(ID, "t".into(), topic, log.reader(), handle.clone());
+        let reports =
+            LossReports::load_from(disk.clone().into(), Path::new("/data"), Loss::Markers);
+        let reports = reports.expect("the disk works");
+        if log.reader().is_incomplete() {
+            reports.add(ID);
+        }
+        view.unconfirmed = Unconfirmed::new(ID, reports);
         let me = ReplicaId { broker_id: id, broker_epoch };
         let view = Arc::new(view);
         let mut node =
@@ -492,9 +501,9 @@ impl Pair {
 
     fn carry(&mut self, from: BrokerId, effect: &PortEffect) {
         match *effect {
-            PortEffect::Position { leader, partition, position, .. } => {
+            PortEffect::Position { leader, partition, position, unconfirmed_end, .. } => {
                 let follower = self[from].me;
-                let position = FollowerPosition { partition, follower, position };
+                let position = FollowerPosition { partition, follower, position, unconfirmed_end };
                 self[leader].tell(Command::FollowerPosition(position));
             }
             PortEffect::Serve { to, offset, .. } => {
@@ -514,6 +523,10 @@ impl Pair {
             }
             PortEffect::Refuse { to, refusal, .. } => {
                 self.answer(from, to, (0, 0), &Bytes::new(), Some(refusal));
+            }
+            PortEffect::ShareUnconfirmedEnd { to, end, .. } => {
+                let refusal = Some(ReplicaRefusal::Error { code: ErrorCode::NotReady });
+                self.answer(from, to, (0, 0), &encode_end(end).into(), refusal);
             }
             // There is no controller here.
             PortEffect::AlterIsr { .. } => {}
