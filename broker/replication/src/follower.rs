@@ -37,7 +37,7 @@ pub(crate) struct Follower {
     /// A position was sent to the leader in this epoch, so it may know where this log ends.
     has_reported: bool,
     /// The leader's last response said that the logs diverge, so it has counted no report.
-    is_diverging: bool,
+    pub(crate) is_diverging: bool,
     /// Everything in the log was copied from this leader in this epoch.
     is_copy: bool,
     /// The leader's last response asked for a truncation to this offset, which would remove

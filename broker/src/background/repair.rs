@@ -112,7 +112,11 @@ async fn attempt<'a>(
     }
     let will_truncate = match obstacle {
         Obstacle::Transient => return Ok(false),
-        Obstacle::Superseded => fall_back(node, view, others, false).await?,
+        Obstacle::Superseded => {
+            // A fetch deletes the damage at less cost, but only if the leader accepts the position.
+            let may_truncate = RepairCommand::ask(view, RepairCommand::Inspect).await?.is_diverging;
+            fall_back(node, view, others, may_truncate).await?
+        }
         Obstacle::Diverged => {
             let may_truncate = may_discard_diverged(node, view).await?;
             fall_back(node, view, others, may_truncate).await?

@@ -1,4 +1,4 @@
-//! Transactions of librdkafka in a log that has lost its end.
+//! Logs whose end is lost or corrupt: their transactions, and their return to the ISR.
 
 use std::env;
 
@@ -11,7 +11,16 @@ use tidemark_tests::{
 
 #[test]
 fn a_lost_abort_marker_commits_nothing_that_was_aborted() -> Result<()> {
-    let mut script = python("faults/lost_marker.py", &["confluent-kafka==2.16.2"])?;
+    run("faults/lost_marker.py")
+}
+
+#[test]
+fn a_follower_rejoins_although_corruption_hides_where_it_diverges() -> Result<()> {
+    run("faults/hidden_divergence.py")
+}
+
+fn run(script: &str) -> Result<()> {
+    let mut script = python(script, &["confluent-kafka==2.16.2"])?;
     let installed = script.get_envs().find_map(|(_, path)| path).context("the packages' path")?;
     let path = env::join_paths([installed.into(), root().join("tests/python/bucket")])?;
     script.env("PYTHONPATH", path);

@@ -38,6 +38,8 @@ pub(crate) struct RepairState {
     pub(crate) compaction: CompactionState,
     /// See [`tidemark_replication::Replica::awaits_repair`].
     pub(crate) awaits_repair: bool,
+    /// See [`tidemark_replication::Replica::is_diverging`].
+    pub(crate) is_diverging: bool,
 }
 
 impl RepairCommand {
@@ -60,7 +62,8 @@ impl Shard {
             RepairCommand::Inspect(reply) => {
                 let compaction = partition.log.compaction_state();
                 let awaits_repair = partition.replica.awaits_repair();
-                reply.send(RepairState { compaction, awaits_repair }).ok();
+                let is_diverging = partition.replica.is_diverging();
+                reply.send(RepairState { compaction, awaits_repair, is_diverging }).ok();
             }
             RepairCommand::IsProtected(offset, reply) => {
                 reply.send(partition.replica.is_protected(offset)).ok();
