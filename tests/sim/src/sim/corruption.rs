@@ -28,15 +28,20 @@ pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
     has_batches
 }
 
-/// Corrupts one of the batches that begin at byte `first`.
+/// Corrupts one of the batches that begin at byte `first`, or the other payload that a refusal has there.
 fn flip(piece: &mut Bytes, first: usize, core: &mut Core) {
     let lengths: Vec<_> = batches(piece.slice(first..))
         .map_while(Result::ok)
         .map(|batch| batch.header.batch_bytes)
         .collect();
+    let mut bytes = BytesMut::from(&piece[..]);
+    if lengths.is_empty() {
+        bytes[first + pick(piece.len() - first, core)] ^= 1 << pick(8, core);
+        *piece = bytes.freeze();
+        return;
+    }
     let which = pick(lengths.len(), core);
     let begins: usize = lengths[..which].iter().sum();
-    let mut bytes = BytesMut::from(&piece[..]);
     let batch = &mut bytes[first + begins..][..lengths[which]];
     if core.chance(250) && batch[LEADER_EPOCH_LOW_AT] > 0 {
         // The batch's CRC stays valid. This models a replaced leader that overwrites a buffer while
