@@ -12,7 +12,7 @@ use tidemark_controller::{
     election::{Choice, Comparison, ElectCompared, LogReport},
 };
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
+    BrokerId, ErrorCode, Failure, TopicPartition,
     messages::{DescribeLogsRequest, ElectionPlan, RaiseLogStartsRequest, ReplicaLog},
 };
 
@@ -50,7 +50,11 @@ pub(crate) async fn elect(
         }?;
         let Some(start) = comparison.missed_deletion(&choice) else { return Ok(choice) };
         let epoch = image.partition(*id).expect("it was compared").leader_epoch;
-        deletions.entry(choice.leader).or_default().push((*id, epoch, start));
+        let logs = reports.iter().filter_map(|(_, log)| log.as_ref().ok());
+        let explaining = logs.filter(|log| log.log_start_offset >= start);
+        let request = deletions.entry(choice.leader).or_default();
+        request.partitions.push((*id, epoch, start));
+        request.deleted_below.push(explaining.filter_map(|log| log.deleted_below).max());
         Err(retry(format!("broker {} must first apply a deletion of records", choice.leader)))
     };
     let choices: Vec<_> = ids.iter().zip(&reports).map(choose).collect();
@@ -129,12 +133,11 @@ async fn ask(
 }
 
 /// The log starts that each broker must raise.
-type Deletions = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch, Offset)>>;
+type Deletions = BTreeMap<BrokerId, RaiseLogStartsRequest>;
 
 /// The next comparison shows whether this has succeeded.
 async fn apply_deletions(node: &Node, deletions: Deletions) {
-    for (broker, partitions) in deletions {
-        let request = RaiseLogStartsRequest::new(partitions);
+    for (broker, request) in deletions {
         let outcome = if broker == node.id {
             replica::raise_log_starts(node, &request).await
         } else {

@@ -32,10 +32,11 @@ use tidemark_protocol::{
     api::Request,
     messages::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
-        CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest,
-        DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
+        CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse,
+        DeleteTopicRequest, DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
         DescribeLogDirsResponse, DescribeTopicResponse, HealthFinding, ListedOffset,
         MetadataRequest, MetadataResponse, PagedLogDirsRequest, TopicMetadata, TopicSettings,
+        TrimRequest,
     },
 };
 use tokio::time::{Instant, sleep_until};
@@ -386,17 +387,36 @@ impl Admin {
         &self,
         partitions: &[(T, PartitionIndex, Option<Offset>)],
     ) -> Result<Vec<Result<Offset, AdminError>>, AdminError> {
+        self.trim(partitions, |request| request).await
+    }
+
+    /// Like [`Self::delete_records`]. Where a forced recovery has left it unclear whether the later
+    /// records were deleted or offloaded, it also declares them offloaded, so that they are served again.
+    pub async fn delete_records_keeping_offloaded<T: AsRef<str>>(
+        &self,
+        partitions: &[(T, PartitionIndex, Option<Offset>)],
+    ) -> Result<Vec<Result<Offset, AdminError>>, AdminError> {
+        self.trim(partitions, |request| TrimRequest::new(request, true)).await
+    }
+
+    async fn trim<T: AsRef<str>, R: Request<Response = DeleteRecordsResponse> + Sync>(
+        &self,
+        partitions: &[(T, PartitionIndex, Option<Offset>)],
+        extend: fn(DeleteRecordsRequest) -> R,
+    ) -> Result<Vec<Result<Offset, AdminError>>, AdminError> {
         let timeout_ms = self.timeout_ms();
         let named: Vec<_> = partitions.iter().map(|(topic, index, _)| (topic, *index)).collect();
-        let request = |chosen: &[(usize, TopicPartition, u32)]| DeleteRecordsRequest {
-            timeout_ms,
-            partitions: chosen
-                .iter()
-                .map(|(at, partition, _)| DeleteRecordsPartition {
-                    partition: *partition,
-                    before_offset: partitions[*at].2,
-                })
-                .collect(),
+        let request = |chosen: &[(usize, TopicPartition, u32)]| {
+            extend(DeleteRecordsRequest {
+                timeout_ms,
+                partitions: chosen
+                    .iter()
+                    .map(|(at, partition, _)| DeleteRecordsPartition {
+                        partition: *partition,
+                        before_offset: partitions[*at].2,
+                    })
+                    .collect(),
+            })
         };
         let deadline = self.deadline();
         let leaders = LeaderRequests { cluster: &self.cluster, retry: Retry::Idempotent, deadline };

@@ -65,7 +65,9 @@ apis! {
     /// Find offsets by position or time.
     ListOffsets = 4, "list_offsets": ListOffsetsRequest => ListOffsetsResponse;
     /// Delete records below an offset.
-    DeleteRecords = 5, "delete_records": DeleteRecordsRequest => DeleteRecordsResponse;
+    DeleteRecords = 5, "delete_records":
+        DeleteRecordsRequest => DeleteRecordsResponse,
+        TrimRequest => DeleteRecordsResponse;
     /// Brokers, topics, partitions and their leaders.
     Metadata = 20, "metadata":
         MetadataRequest => MetadataResponse,

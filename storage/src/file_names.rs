@@ -8,6 +8,8 @@ pub(crate) const META_FILE: &str = "partition.meta";
 pub(crate) const EPOCHS_FILE: &str = "epochs";
 /// Where the log starts, if records were deleted.
 pub(crate) const LOG_START_FILE: &str = "log-start";
+/// Which offsets below the log start are deleted; see [`crate::log::offloaded`].
+pub(crate) const DELETED_BELOW_FILE: &str = "deleted-below";
 /// Truncations so far, and the one that is in progress; see [`crate::truncations`].
 pub(crate) const TRUNCATIONS_FILE: &str = "truncations";
 /// The segments that compaction replaced.

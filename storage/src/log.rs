@@ -14,6 +14,7 @@ mod compact;
 mod flush;
 pub(crate) mod incomplete;
 mod journaled;
+mod offloaded;
 mod quarantine;
 mod read;
 mod rebuild_state;
@@ -207,6 +208,7 @@ pub struct Log<D: Disk> {
     /// Where the synced part ends.
     recovery_point: Option<RecoveryPoint>,
     truncations: Truncations,
+    offloaded: offloaded::Offloaded,
     /// The name of the file that holds the log start while the disk is full; see [`start`].
     start_marker: Option<String>,
     /// The log start, while the disk has refused to store it.
@@ -290,6 +292,7 @@ impl<D: Disk> Log<D> {
             epochs_saved: 0,
             recovery_point: None,
             truncations: Truncations::default(),
+            offloaded: offloaded::Offloaded::default(),
             start_marker: None,
             unrecorded_start: None,
             recorded_start: 0,

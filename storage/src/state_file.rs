@@ -41,6 +41,7 @@ pub(crate) enum Kind {
     Removals = 13,
     Journal = 14,
     JournalEntries = 15,
+    DeletedBelow = 16,
 }
 
 /// The version that this program writes, unless it raises that of a data directory.

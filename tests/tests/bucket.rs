@@ -5,6 +5,7 @@ mod copies;
 mod cut;
 mod damage;
 mod formats;
+mod recovery;
 mod repeated;
 mod restore;
 mod schemas;

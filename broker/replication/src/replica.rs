@@ -227,6 +227,11 @@ impl Replica {
         self.core.log.flushed_offset
     }
 
+    #[doc(hidden)]
+    pub fn log_start_offset(&self) -> Offset {
+        self.core.log.log_start_offset
+    }
+
     pub fn log_end_offset(&self) -> Offset {
         self.core.log.log_end_offset
     }

@@ -59,6 +59,8 @@ pub(crate) async fn read_replica(
     let mut response = ReadReplicaResponse::default();
     response.next_offset = next_offset;
     response.log_start_offset = view.reader.log_start_offset();
+    response.deleted_below =
+        view.remote.boundary().explain(response.log_start_offset).deleted_below;
     response.log_end_offset = view.reader.log_end_offset();
     response.damaged_from = view.reader.damaged_from();
     response.leader_epoch = leader_epoch.filter(|epoch| view.leader_epoch(Some(*epoch)).is_ok());

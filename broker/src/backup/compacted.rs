@@ -98,7 +98,7 @@ impl Step<'_> {
             }
             self.append(next, job.into_entries());
         }
-        if self.view().is_offloaded(self.view().reader.log_start_offset()) {
+        if self.view().is_offloaded() {
             return Ok(());
         }
         let is_worthwhile = self.is_housekeeping && self.is_rewrite_due(next);

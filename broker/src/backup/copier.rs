@@ -10,6 +10,7 @@ use tidemark_controller::{BucketConfig, Image, Topic};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic,
 };
+use tidemark_tiering::boundary::Below;
 use tokio::time::Instant;
 
 use super::{
@@ -150,7 +151,7 @@ impl Copier {
         let awaits = |it: &mut Leadership| {
             it.awaited_start > it.confirmed_start || (is_remote && it.source.is_none())
         };
-        self.view.remote.is_floor_unchecked() || self.lead(awaits).unwrap_or(false)
+        self.lead(awaits).unwrap_or(false)
     }
 
     /// Whether it copies the schemas, without which the records of other topics cannot be decoded.
@@ -234,9 +235,6 @@ impl Copier {
         let mut config = image.effective_settings(topic).bucket();
         // A coordinator replays only its local log, whatever the topic's cleanup policy is.
         config.may_offload &= !is_internal_topic(&topic.name);
-        if !(config.is_copied && config.may_offload) {
-            self.view.remote.set_floor_checked(self.epoch);
-        }
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
             None => self.load(context).await?,
@@ -267,13 +265,13 @@ impl Copier {
         self.is_reconciled = false;
         let dir = layout::partition(&node.cluster_id, self.view.id);
         let Intact { document, number, damage, .. } = handle.bucket.intact_manifest(&dir).await?;
-        let deleted_to = self.lead(|it| it.deleted_to).unwrap_or(0);
-        let is_offloaded = |end: &Offset| *end > deleted_to && self.view.is_offloaded(*end);
-        let offloaded_end = self.view.remote_end().filter(is_offloaded).unwrap_or(0);
+        let (local_start, below) = self.view.below();
+        let is_offloaded = matches!(below, Below::Offloaded { from } if from < local_start);
+        let offloaded_end = if is_offloaded { local_start } else { 0 };
         let needed = offloaded_end.max(self.view.remote.import_end());
         if let Some(error) = damage {
             // An older manifest may lack a trim of offloaded records.
-            if needed > 0 {
+            if needed > 0 || matches!(below, Below::Unclear { .. }) {
                 return Err(error.into());
             }
             tracing::warn!(partition = %self.view.name(), %error, "replacing a corrupt manifest");
@@ -336,10 +334,7 @@ impl Copier {
 impl Step<'_> {
     async fn run(&mut self) -> Result<(), Stop> {
         let Context { node, handle } = self.context;
-        if self.view().remote.is_floor_unchecked() {
-            self.recover_floor().await?;
-            self.view().remote.set_floor_checked(self.copier.epoch);
-        }
+        self.settle_local_start().await?;
         if !self.config.is_copied {
             self.copier.retries.stop_copying();
         }

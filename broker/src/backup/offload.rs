@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_bucket::{Cut, Entry, Retention};
-use tidemark_controller::{ChangeTiering, Image, is_recovery_between};
+use tidemark_bucket::{Entry, Retention};
+use tidemark_controller::{ChangeTiering, Image};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, messages::BackupProgressRequest};
+use tidemark_tiering::boundary::Settlement;
 use tokio::time::Instant;
 
 use super::{
@@ -16,8 +17,8 @@ use super::{
     wrong_store,
 };
 use crate::partitions::{
-    remote::{Deletion, Leadership},
-    shard::Command,
+    remote::Leadership,
+    shard::{Command, Trim},
 };
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +56,7 @@ impl Step<'_> {
     }
 
     /// Whether the manifest has every acknowledged trim, and will have later ones before they are
-    /// acknowledged. A later leader takes the start of offloaded records only from there.
+    /// acknowledged. A leader of an earlier release takes the start of offloaded records only from there.
     fn has_all_trims(&mut self) -> bool {
         let has_them = self.copier.lead(Leadership::move_trims_to_manifest) == Some(true);
         if !has_them {
@@ -75,44 +76,39 @@ impl Step<'_> {
         passes
     }
 
-    /// Raises the floor again if a forced recovery has lost the entry that raised it. Otherwise the records
-    /// below the local start would count as deleted, and their only copy would leave the bucket. Every later
-    /// leader checks this, because the first may be a replica that had not dropped those records.
-    pub(super) async fn recover_floor(&self) -> Result<(), Stop> {
-        let (view, manifest, handle) = (self.view(), self.writer.manifest(), self.context.handle);
+    /// Makes the floor agree with the local start, which after a forced recovery it may not. Until it
+    /// does, the manifest must not change.
+    pub(super) async fn settle_local_start(&self) -> Result<(), Stop> {
+        let (view, manifest) = (self.view(), self.writer.manifest());
         let (partition, leader_epoch) = (view.id, self.copier.epoch);
-        let (tiering, start) = (view.remote.tiering(), view.reader.log_start_offset());
-        // The topic's settings do not count: the recovery may have lost `remote.storage.enable` too.
-        if !self.config.may_offload
-            || tiering.is_importing
-            || start <= tiering.floor.max(manifest.start)
-        {
-            return Ok(());
+        let ((start, below), floor) = (view.below(), view.remote.tiering().floor);
+        match below.settlement(start, floor, manifest.start..manifest.end) {
+            None => Ok(()),
+            Some(Settlement::RaiseFloor) => {
+                let entries = self.context.handle.bucket.entries_from(manifest, start - 1).await?;
+                let floor = (start, entries.first().map_or(0, |last| last.last_epoch));
+                let change = ChangeTiering::Offload { partition, leader_epoch, floor };
+                self.submit(change, |image| image.tiering(partition).floor >= start).await
+            }
+            Some(Settlement::RecordDeletion) => {
+                let trim = Trim::before(Some(start));
+                view.shard.ask(|reply| Command::Trim { partition, trim, reply }).await??;
+                Ok(())
+            }
+            Some(Settlement::AskOperator { from }) => {
+                let trim = format!(
+                    "tidemark topic trim {} --partition {}",
+                    view.topic, partition.partition
+                );
+                let message = format!(
+                    "the forced recovery has left it unclear whether offsets {from} to {} were deleted or \
+                     offloaded, so they are not served and the backup waits: delete them with `{trim} \
+                     --before {start}`, or keep them with `{trim} --before {from} --keep-offloaded`",
+                    start - 1
+                );
+                Err(Failure::new(ErrorCode::NotReady, message).into())
+            }
         }
-        // A lost floor is the end of an object from before the recovery.
-        let entries = handle.bucket.entries_from(manifest, start - 1).await?;
-        let is_floor =
-            |it: &&Entry| it.end == start && is_recovery_between(it.last_epoch, leader_epoch);
-        let Some(last) = entries.first().filter(is_floor) else { return Ok(()) };
-        let cut = Cut::load(&handle.bucket, &self.context.node.cluster_id).await?.document;
-        let trims = cut.as_ref().map_or(&[][..], |(cut, _)| cut.trims(partition));
-        if trims.iter().any(|(_, trimmed_to)| *trimmed_to >= start) {
-            return Ok(());
-        }
-        for &(at_ms, start) in trims.iter().filter(|(_, trimmed_to)| *trimmed_to > manifest.start) {
-            // With a floor, the local start no longer shows this trim.
-            view.remote.delete(Deletion { start, at_ms, is_trim: true });
-        }
-        if self.copier.lead(|it| it.deleted_to >= start) != Some(false) {
-            return Ok(());
-        }
-        tracing::warn!(
-            partition = %view.name(), floor = start,
-            "the forced recovery has lost which records were offloaded; taking that from the bucket"
-        );
-        let floor = (start, last.last_epoch);
-        let change = ChangeTiering::Offload { partition, leader_epoch, floor };
-        self.submit(change, |image| image.tiering(partition).floor >= start).await
     }
 
     /// Whether a running broker with a replica of this partition has asked for space, and may get it.
@@ -250,7 +246,7 @@ impl Step<'_> {
         }
         // See `passes_removals`. The leader that raised the floor may have compacted less than this one.
         let removals_end = view.reader.removals_end();
-        if removals_end > from && (is_pressed || (view.is_offloaded(from) && self.has_consent())) {
+        if removals_end > from && (is_pressed || (view.is_offloaded() && self.has_consent())) {
             if manifest.end < removals_end {
                 return Ok(None);
             }

@@ -33,15 +33,11 @@ impl Step<'_> {
                 next.start_over_at(view.remote.tiering().floor.max(local_start), now);
             }
         }
-        if !view.is_offloaded(local_start) && local_start > next.start {
+        if let Some(start) = view.start().deleted_below.filter(|start| *start > next.start) {
             // An earlier leader has deleted them, and when is not known here.
             self.copier.lead(|it| {
-                if it.deletions.last().is_none_or(|last| last.start < local_start) {
-                    it.note_deletion(Deletion {
-                        start: local_start,
-                        at_ms: now.wall_ms,
-                        is_trim: true,
-                    });
+                if it.deletions.last().is_none_or(|last| last.start < start) {
+                    it.note_deletion(Deletion { start, at_ms: now.wall_ms, is_trim: true });
                     it.not_before_ms = now.wall_ms;
                 }
             });

@@ -5,7 +5,6 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use tidemark_bucket::{Entry, Manifest, Mark, ObjectBuilder};
-use tidemark_controller::is_recovery_between;
 use tidemark_protocol::{ErrorCode, Failure, Offset, TimestampMs, batch::BatchError};
 use tokio::time::Instant;
 
@@ -56,7 +55,7 @@ impl Step<'_> {
             || self.view().remote.tiering().is_importing
             || compacted_end > next.end
             || self.copier.jobs.wants_rewrite;
-        if is_whole && !self.view().is_offloaded(local_start) {
+        if is_whole && !self.view().is_offloaded() {
             return Box::pin(self.upload_compacted(next, is_due)).await;
         }
         let has_tombstones = self.view().reader.removals_end() <= next.end;
@@ -100,13 +99,8 @@ impl Step<'_> {
         let bytes = estimate(view, manifest, self.decided());
         let bytes_max = self.context.handle.link.object_bytes();
         let mut taken = manifest.clone().take_small(bytes, bytes_max, base_min);
-        // An entry has the times of all its records, or of none. The end of one from before a forced
-        // recovery may be a lost floor.
-        let kept = taken.iter().rposition(|it| {
-            it.marks.is_empty()
-                || it.is_gap
-                || is_recovery_between(it.last_epoch, self.copier.epoch)
-        });
+        // An entry has the times of all its records, or of none.
+        let kept = taken.iter().rposition(|it| it.marks.is_empty() || it.is_gap);
         taken.drain(..kept.map_or(0, |at| at + 1));
         taken
     }

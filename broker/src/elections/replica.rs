@@ -8,6 +8,7 @@ use tidemark_protocol::{
         DescribeLogsRequest, DescribeLogsResponse, RaiseLogStartsRequest, RaiseLogStartsResponse,
     },
 };
+use tidemark_tiering::boundary::Start;
 
 use crate::{node::Node, partitions::shard::Command};
 
@@ -51,7 +52,9 @@ pub(crate) async fn raise_log_starts(
     node: &Node,
     request: &RaiseLogStartsRequest,
 ) -> Result<RaiseLogStartsResponse, Failure> {
-    for &(partition, epoch, start) in &request.partitions {
+    let mut reasons = request.deleted_below.iter().copied();
+    for &(partition, epoch, local) in &request.partitions {
+        let start = Start { local, deleted_below: reasons.next().flatten() };
         let raise = |reply| Command::RaiseLogStart { partition, epoch, start, reply };
         node.shard_of(partition).ask(raise).await?;
     }

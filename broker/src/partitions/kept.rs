@@ -91,7 +91,7 @@ impl ReplicaPort for Kept {
         moved: Moved,
         _when: Urgency,
     ) {
-        let Moved { high_watermark, log_start_offset } = moved;
+        let Moved { high_watermark, log_start_offset, .. } = moved;
         let share = PortEffect::ShareWatermark { partition, to, high_watermark, log_start_offset };
         self.lock().push(share);
     }

@@ -1,7 +1,7 @@
 //! The part of a partition that is in the bucket. See `docs/design/object-storage.md`.
 //!
 //! The local log knows nothing of it: its start is the local start. Records below that are either
-//! deleted or offloaded, and the floor in the metadata tells which.
+//! deleted or offloaded, and [`tidemark_tiering::boundary`] decides which.
 
 mod cache;
 mod extract;
@@ -17,6 +17,7 @@ use std::sync::{
 use tidemark_bucket::Manifest;
 use tidemark_controller::{Tiering, is_recovery_between};
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset};
+use tidemark_tiering::boundary::{Below, Boundary, Floor, Start};
 
 pub(crate) use self::{
     cache::Cache,
@@ -33,11 +34,10 @@ pub(crate) const DOWNLOAD_CURE: &str = "the restore cannot continue: put the obj
 /// The bucket's share of a [`PartitionView`]. Without offloaded records, readers load one flag.
 #[derive(Debug, Default)]
 pub(crate) struct Remote {
-    /// Copies of the tiering state, for the data path.
-    has_records: AtomicBool,
+    /// For the data path. `false`: whatever is below the local start is deleted.
+    may_have_records: AtomicBool,
+    /// A copy of the tiering state, for the data path.
     import_end: AtomicU64,
-    /// Whether this leader has yet to check that no forced recovery has lost the floor.
-    is_floor_unchecked: AtomicBool,
     /// Incremented before and after each compaction is installed.
     compactions: AtomicU64,
     state: Mutex<State>,
@@ -50,8 +50,18 @@ struct State {
     metadata_index: u64,
     /// Whether this broker has a bucket, to which the partition may have been offloaded.
     has_bucket: bool,
+    /// Whether this broker has led it since a forced recovery.
+    is_recovered: bool,
+    boundary: Boundary,
     /// `None` unless this broker leads the partition.
     leadership: Option<Box<Leadership>>,
+}
+
+impl State {
+    fn floor(&self) -> Floor {
+        let Tiering { floor, is_remote, .. } = self.tiering;
+        Floor { offset: floor, is_remote, may_be_lost: self.has_bucket && self.is_recovered }
+    }
 }
 
 /// Where offloaded records are read from.
@@ -72,7 +82,7 @@ impl Remote {
         let mut state = self.lock();
         if metadata_index >= state.metadata_index {
             (state.metadata_index, state.tiering) = (metadata_index, tiering);
-            self.has_records.store(tiering.is_remote, Ordering::Release);
+            self.publish(&state);
             self.import_end.store(tiering.import_end(), Ordering::Release);
         }
     }
@@ -87,8 +97,25 @@ impl Remote {
         let leadership = epoch.map(|epoch| Box::new(Leadership::new(epoch, is_empty)));
         let mut state = self.lock();
         state.leadership = leadership;
-        let is_recovered = epoch.is_some_and(|epoch| is_recovery_between(0, epoch));
-        self.is_floor_unchecked.store(state.has_bucket && is_recovered, Ordering::Release);
+        state.is_recovered |= epoch.is_some_and(|epoch| is_recovery_between(0, epoch));
+        self.publish(&state);
+    }
+
+    pub(crate) fn boundary(&self) -> Boundary {
+        self.lock().boundary
+    }
+
+    /// Called by the shard, before the local start rises.
+    pub(super) fn set_boundary(&self, boundary: Boundary) {
+        let mut state = self.lock();
+        state.boundary = boundary;
+        self.publish(&state);
+    }
+
+    fn publish(&self, state: &State) {
+        let Floor { is_remote, may_be_lost, .. } = state.floor();
+        let may_have_records = is_remote || may_be_lost || !state.boundary.offloaded().is_empty();
+        self.may_have_records.store(may_have_records, Ordering::Release);
     }
 
     /// Called before the partition has a leader, if a copier will follow each leader here.
@@ -98,15 +125,6 @@ impl Remote {
 
     pub(crate) fn has_bucket(&self) -> bool {
         self.lock().has_bucket
-    }
-
-    pub(crate) fn is_floor_unchecked(&self) -> bool {
-        self.is_floor_unchecked.load(Ordering::Acquire)
-    }
-
-    /// Records that the leader in `epoch` can rely on the floor.
-    pub(crate) fn set_floor_checked(&self, epoch: LeaderEpoch) {
-        self.lead(Some(epoch), |_| self.is_floor_unchecked.store(false, Ordering::Release));
     }
 
     /// Visits the leader's state, if this broker leads, and in `epoch` if one is given.
@@ -120,12 +138,9 @@ impl Remote {
         leadership.filter(|it| epoch.is_none_or(|epoch| epoch == it.epoch)).map(visit)
     }
 
-    /// Records that the leader has deleted records, wherever they are.
-    pub(crate) fn delete(&self, deletion: Deletion) {
-        self.lead(None, |it| {
-            it.deleted_to = it.deleted_to.max(deletion.start);
-            it.note_deletion(deletion);
-        });
+    /// Notes a deletion for the manifest.
+    pub(super) fn note_deletion(&self, deletion: Deletion) {
+        self.lead(None, |it| it.note_deletion(deletion));
     }
 
     /// Called by the shard around the installation of a compaction.
@@ -144,23 +159,32 @@ impl Remote {
 }
 
 impl PartitionView {
-    /// The local start, if the bucket may have undeleted records below it. A local start above the
-    /// floor comes from a deletion, which covers all older records too, unless the floor was lost.
-    pub(crate) fn remote_end(&self) -> Option<Offset> {
-        // Loaded first: the floor rises before the local start does.
+    /// The local start, and what has become of the records below it.
+    pub(crate) fn below(&self) -> (Offset, Below) {
+        // Loaded first: the floor and the boundary change before the local start does.
         let local_start = self.reader.log_start_offset();
-        self.may_be_offloaded(local_start).then_some(local_start)
+        if !self.remote.may_have_records.load(Ordering::Acquire) {
+            return (local_start, Below::Deleted);
+        }
+        let state = self.remote.lock();
+        (local_start, state.boundary.below(local_start, state.floor()))
     }
 
-    fn may_be_offloaded(&self, local_start: Offset) -> bool {
-        // Loaded first: a lost floor is raised again before it counts as checked.
-        (self.remote.is_floor_unchecked() && local_start > 0) || self.is_offloaded(local_start)
+    /// The local start with its reason. Only a leader can rely on it.
+    pub(crate) fn start(&self) -> Start {
+        let (local_start, below) = self.below();
+        below.start(local_start)
     }
 
-    /// Whether a log that starts at `local_start` may be continued downwards by the bucket.
-    pub(crate) fn is_offloaded(&self, local_start: Offset) -> bool {
-        self.remote.has_records.load(Ordering::Acquire)
-            && local_start <= self.remote.tiering().floor
+    /// The local start, if the bucket may have undeleted records below it.
+    pub(crate) fn remote_end(&self) -> Option<Offset> {
+        let (local_start, below) = self.below();
+        (below != Below::Deleted).then_some(local_start)
+    }
+
+    /// Whether the log is continued downwards by the bucket, on this replica or on another.
+    pub(crate) fn is_offloaded(&self) -> bool {
+        matches!(self.below().1, Below::Offloaded { .. })
     }
 
     /// Whether the record at `offset`, if it exists, is only in the bucket.
@@ -171,14 +195,12 @@ impl PartitionView {
     /// The first offset that consumers can read. It is too low while the manifest is not known, so that
     /// no consumer is told that its offset is out of range.
     pub(crate) fn log_start_offset(&self) -> Offset {
-        let local_start = self.reader.log_start_offset();
-        if !self.may_be_offloaded(local_start) {
+        let (local_start, below) = self.below();
+        if below == Below::Deleted {
             return local_start;
         }
-        let start = self.remote.lead(None, |it| {
-            it.deleted_to.max(it.source.as_ref().map_or(0, |source| source.manifest.start))
-        });
-        start.unwrap_or(0).min(local_start)
+        let listed_from = self.remote.lead(None, |it| Some(it.source.as_ref()?.manifest.start));
+        below.log_start(local_start, listed_from.flatten().unwrap_or(0))
     }
 
     /// Like [`Self::log_start_offset`], but fails while it is not known.
@@ -207,10 +229,10 @@ impl PartitionView {
         Err(Failure::new(ErrorCode::NotReady, message))
     }
 
-    /// Only the leader reads from the bucket, and only below a floor that it knows.
+    /// Only the leader reads from the bucket, and only records that it knows to be offloaded.
     fn source(&self) -> Result<Source, Failure> {
         self.leader_epoch(None)?;
-        let is_offloaded = self.is_offloaded(self.reader.log_start_offset());
+        let is_offloaded = self.is_offloaded();
         let found = self.remote.lead(None, |it| {
             it.source.clone().filter(|_| is_offloaded).ok_or_else(|| it.problem.clone())
         });

@@ -14,6 +14,7 @@ mod flush_times;
 mod group_append;
 mod handle;
 mod journaling;
+mod leader_answer;
 mod maintenance;
 mod markers;
 mod mirror;
@@ -24,6 +25,7 @@ mod repair;
 mod replicate;
 #[cfg(feature = "simulation")]
 mod snapshot;
+mod start;
 mod tiering;
 mod unconfirmed;
 mod verification;
@@ -39,6 +41,7 @@ use foldhash::fast::FixedState;
 use tidemark_protocol::{ErrorCode, Failure, Offset, TopicPartition};
 use tidemark_replication::{Assignment, Committed, Event, Token};
 use tidemark_storage::Checkpoint;
+use tidemark_tiering::boundary::Start;
 use tokio::sync::mpsc;
 
 #[cfg(feature = "simulation")]
@@ -50,6 +53,7 @@ pub(crate) use self::{
     command::Command,
     executor::{PendingWork, SHARDS_PER_THREAD, ShardExecutor, serve},
     handle::{ShardBatch, ShardHandle, owner},
+    leader_answer::LeaderAnswer,
     maintenance::Maintained,
     markers::WriteMarker,
     mirror::MirrorWrite,
@@ -57,7 +61,8 @@ pub(crate) use self::{
     port::{Moved, OwnPosition, ReplicaPort, Urgency},
     produce::{AppendRequest, Batches, ProduceOutcome},
     repair::RepairCommand,
-    replicate::{Assigned, FollowerPosition, LeaderAnswer},
+    replicate::{Assigned, FollowerPosition},
+    start::Trim,
     tiering::Import,
     verification::{Verification, Verified},
 };
@@ -139,6 +144,8 @@ struct ShardContext {
     incoming: Incoming,
     /// Instead, if that answer is `OutOfRange`: the producers below the leader's log start.
     earlier_producers: Incoming,
+    /// The start of the leader whose answer is being handled.
+    leaders_start: Start,
     /// Produce requests that wait for their acknowledgements.
     awaiting: HashMap<Token, Awaiting, FixedState>,
     next_token: Token,
@@ -202,6 +209,7 @@ impl Shard {
             port,
             incoming: None,
             earlier_producers: None,
+            leaders_start: Start::default(),
             awaiting: HashMap::default(),
             next_token: 0,
             effects: Vec::new(),
@@ -329,8 +337,8 @@ impl Shard {
             Command::Release { partition, reason, reply } => {
                 drop(reply.send(self.release(partition, reason)));
             }
-            Command::Trim { partition, before, reply } => {
-                drop(reply.send(self.trim(partition, before)));
+            Command::Trim { partition, trim, reply } => {
+                drop(reply.send(self.trim(partition, trim)));
             }
             Command::DescribeLogs { partitions, reply } => {
                 drop(reply.send(self.describe_logs(&partitions)));
@@ -408,9 +416,9 @@ impl Shard {
         Some(partition.log)
     }
 
-    fn trim(&mut self, id: TopicPartition, before: Option<Offset>) -> Result<Offset, Failure> {
+    fn trim(&mut self, id: TopicPartition, trim: Trim) -> Result<Offset, Failure> {
         let partition = self.partitions.get_mut(&id).ok_or_else(|| unknown_partition(id))?;
-        partition.trim(before, &mut self.context)
+        partition.trim(trim, &mut self.context)
     }
 
     fn flushed(&mut self, flushed: Flushed) {

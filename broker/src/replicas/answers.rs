@@ -96,7 +96,9 @@ impl ReplicaAnswer {
         };
         let with = |push, batches: FileSlice| {
             let headers_crc = follower_checks.then(|| batches.headers_crc());
-            PushedAnswer { push, batches, headers_crc }
+            // After the log start in `push`, which it explains because it is recorded first.
+            let deleted_below = view.and_then(|view| view.start().deleted_below);
+            PushedAnswer { push, batches, headers_crc, deleted_below }
         };
         let refused_with = |why, payload: Bytes| {
             let batch_bytes = u32::try_from(payload.len()).expect("a batch is shorter than 4 GiB");
@@ -108,9 +110,9 @@ impl ReplicaAnswer {
         };
         let offset = match self.due {
             Due::Batches { offset } => offset,
-            Due::Moved(Moved { high_watermark, log_start_offset }) => {
+            Due::Moved(Moved { high_watermark, log_start_offset, deleted_below }) => {
                 let moved = ReplicaPush { high_watermark, log_start_offset, ..push };
-                return with(moved, FileSlice::default());
+                return PushedAnswer { deleted_below, ..with(moved, FileSlice::default()) };
             }
             Due::Refusal(refusal) => return refused(refusal).await,
             Due::UnconfirmedEnd(end) => {
@@ -179,7 +181,8 @@ mod tests {
 
     const FOLLOWER: ReplicaId = ReplicaId { broker_id: 2, broker_epoch: 7 };
     const BATCHES: Due = Due::Batches { offset: 3 };
-    const MOVED: Due = Due::Moved(Moved { high_watermark: 1, log_start_offset: 0 });
+    const MOVED: Due =
+        Due::Moved(Moved { high_watermark: 1, log_start_offset: 0, deleted_below: None });
 
     fn answer(leader_epoch: u32, round: u64, due: Due) -> ReplicaAnswer {
         ReplicaAnswer::new(FetchId { follower: FOLLOWER, leader_epoch, round }, due)

@@ -1,7 +1,10 @@
 //! A push from a leader to a follower: how answers go into its frame, and how they come out again.
 
 use bytes::Bytes;
-use tidemark_protocol::messages::{CheckedPushHeader, ReplicaPush};
+use tidemark_protocol::{
+    Offset,
+    messages::{ExplainedPushHeader, ReplicaPush},
+};
 use tidemark_storage::disk::FileSlice;
 
 /// A leader's answer for one partition, as it travels.
@@ -9,14 +12,16 @@ use tidemark_storage::disk::FileSlice;
 pub(crate) struct PushedAnswer {
     pub(crate) push: ReplicaPush,
     pub(crate) batches: FileSlice,
-    /// See [`CheckedPushHeader::headers_crcs`]. `None`: leader or follower is of the first release.
+    /// See [`ExplainedPushHeader::headers_crcs`]. `None`: leader or follower is of the first release.
     pub(crate) headers_crc: Option<u32>,
+    /// See [`ExplainedPushHeader::deleted_below`].
+    pub(crate) deleted_below: Option<Offset>,
 }
 
 /// The header and payload of a push frame.
 #[derive(Debug, Default)]
 pub(crate) struct Push {
-    pub(crate) header: CheckedPushHeader,
+    pub(crate) header: ExplainedPushHeader,
     /// The batches of each answer.
     pub(crate) payload: Vec<FileSlice>,
     payload_bytes: usize,
@@ -25,6 +30,10 @@ pub(crate) struct Push {
 impl Push {
     /// Either all answers of a push have a checksum, or none.
     pub(crate) fn add(&mut self, answer: PushedAnswer) {
+        if answer.deleted_below.is_some() && answer.headers_crc.is_some() {
+            self.header.deleted_below.resize(self.header.partitions.len(), None);
+            self.header.deleted_below.push(answer.deleted_below);
+        }
         self.header.partitions.push(answer.push);
         self.header.headers_crcs.extend(answer.headers_crc);
         self.payload_bytes += answer.batches.len();
@@ -40,20 +49,21 @@ impl Push {
     /// # Errors
     /// If the header contradicts itself or the payload.
     pub(crate) fn answers(
-        header: CheckedPushHeader,
+        header: ExplainedPushHeader,
         mut payload: Bytes,
     ) -> Result<Vec<PushedAnswer>, &'static str> {
-        let CheckedPushHeader { partitions, headers_crcs } = header;
+        let ExplainedPushHeader { partitions, headers_crcs, deleted_below, .. } = header;
         if !headers_crcs.is_empty() && headers_crcs.len() != partitions.len() {
             return Err("it does not have one checksum for each partition");
         }
-        let mut headers_crcs = headers_crcs.into_iter();
+        let (mut headers_crcs, mut reasons) = (headers_crcs.into_iter(), deleted_below.into_iter());
         let answers = partitions.into_iter().map(|push| {
             if push.batch_bytes as usize > payload.len() {
                 return Err("it is shorter than it says");
             }
             let batches = payload.split_to(push.batch_bytes as usize).into();
-            Ok(PushedAnswer { push, batches, headers_crc: headers_crcs.next() })
+            let (headers_crc, deleted_below) = (headers_crcs.next(), reasons.next().flatten());
+            Ok(PushedAnswer { push, batches, headers_crc, deleted_below })
         });
         answers.collect()
     }
@@ -61,10 +71,7 @@ impl Push {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_protocol::{
-        TopicId, TopicPartition, messagepack,
-        messages::{CheckedPushHeader, ReplicaPushHeader},
-    };
+    use tidemark_protocol::{TopicId, TopicPartition, messagepack, messages::ReplicaPushHeader};
 
     use super::*;
 
@@ -84,6 +91,7 @@ mod tests {
                 },
                 batches: Bytes::from_static(batches).into(),
                 headers_crc: headers_crc.map(|crc| crc + partition),
+                deleted_below: (partition == 1).then_some(5),
             });
         }
         push
@@ -95,6 +103,8 @@ mod tests {
         let answers = Push::answers(push.header.clone(), "onethree".into()).unwrap();
         let found: Vec<_> = answers.iter().map(|one| (&*one.batches, one.headers_crc)).collect();
         assert_eq!(found, [(&b"one"[..], Some(10)), (b"", Some(11)), (b"three", Some(12))]);
+        let reasons: Vec<_> = answers.iter().map(|one| one.deleted_below).collect();
+        assert_eq!(reasons, [None, Some(5), None]);
 
         assert!(Push::answers(push.header.clone(), "onethre".into()).is_err());
         let mut lacking = push.header;
@@ -104,14 +114,14 @@ mod tests {
 
     #[test]
     fn a_push_without_checksums_is_one_of_the_first_release() {
-        let ours = push_of(&[b"one"], None).header;
+        let ours = push_of(&[b"one", b""], None).header;
         let theirs = ReplicaPushHeader { partitions: ours.partitions.clone() };
         let (mut our_bytes, mut their_bytes) = (Vec::new(), Vec::new());
         messagepack::encode(&ours, &mut our_bytes).unwrap();
         messagepack::encode(&theirs, &mut their_bytes).unwrap();
         assert_eq!(our_bytes, their_bytes);
 
-        let received: CheckedPushHeader = messagepack::decode(&their_bytes, 1).unwrap();
+        let received: ExplainedPushHeader = messagepack::decode(&their_bytes, 2).unwrap();
         assert_eq!(Push::answers(received, "one".into()).unwrap()[0].headers_crc, None);
     }
 }

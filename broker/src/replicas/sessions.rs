@@ -304,7 +304,8 @@ mod tests {
             last_fetched_epoch: None,
             log_start_offset: 0,
         };
-        let moved = Due::Moved(Moved { high_watermark: 1, log_start_offset: 0 });
+        let moved =
+            Due::Moved(Moved { high_watermark: 1, log_start_offset: 0, deleted_below: None });
         for is_awaited in [false, true, false] {
             let positions = vec![ReplicaPosition { partition, position }];
             session.note_awaited(&AwaitedPositionsRequest::new(1, positions, vec![is_awaited]));

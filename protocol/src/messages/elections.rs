@@ -56,6 +56,9 @@ pub struct ReplicaLog {
     /// As the leader, it would have open transactions that may have lost their markers.
     #[serde(default)]
     pub has_unconfirmed_transactions: bool,
+    /// The records from here to the log start are offloaded, and earlier ones are deleted.
+    #[serde(default)]
+    pub deleted_below: Option<Offset>,
 }
 
 /// Makes replicas of partitions without a leader apply deletions that another replica has applied.
@@ -65,11 +68,14 @@ pub struct ReplicaLog {
 pub struct RaiseLogStartsRequest {
     /// Each partition with its leader epoch and its new log start. A replica in another epoch ignores it.
     pub partitions: Vec<(TopicPartition, LeaderEpoch, Offset)>,
+    /// For each of `partitions`, [`ReplicaLog::deleted_below`]. Missing entries are unknown.
+    #[serde(default)]
+    pub deleted_below: Vec<Option<Offset>>,
 }
 
 impl RaiseLogStartsRequest {
     pub const fn new(partitions: Vec<(TopicPartition, LeaderEpoch, Offset)>) -> Self {
-        Self { partitions }
+        Self { partitions, deleted_below: Vec::new() }
     }
 }
 

@@ -50,4 +50,7 @@ pub struct ReadReplicaResponse {
     pub cleaned_end: Offset,
     /// Tombstones and transaction markers below this offset may be missing.
     pub removals_end: Offset,
+    /// See [`ReplicaLog::deleted_below`](super::ReplicaLog::deleted_below).
+    #[serde(default)]
+    pub deleted_below: Option<Offset>,
 }

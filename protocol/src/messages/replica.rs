@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
 /// Opens a follower's stream to a leader. After the response the leader sends `Push` frames with
-/// the request's correlation, each a [`CheckedPushHeader`]; the follower sends
+/// the request's correlation, each an [`ExplainedPushHeader`]; the follower sends
 /// [`ReplicaPositionsRequest`]s on the same connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateRequest {
@@ -56,6 +56,20 @@ pub struct ReplicaPosition {
 
 /// Header of a `Push` frame on a follower's stream. Payload: the batches of each partition, in
 /// order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExplainedPushHeader {
+    pub partitions: Vec<ReplicaPush>,
+    /// See [`CheckedPushHeader::headers_crcs`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers_crcs: Vec<u32>,
+    /// For each of `partitions`: the records from this offset to the leader's log start are offloaded,
+    /// and earlier ones are deleted. Missing entries are unknown. It must be empty if `headers_crcs` is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted_below: Vec<Option<Offset>>,
+}
+
+/// An [`ExplainedPushHeader`] as nodes up to 0.4.0 send and read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckedPushHeader {
     pub partitions: Vec<ReplicaPush>,

@@ -39,7 +39,7 @@ use crate::{
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
     disk::{Disk, DiskError, DiskFile},
     error::OpenError,
-    file_names::{DEFERRED_FILE, INCOMPLETE_FILE},
+    file_names::{DEFERRED_FILE, DELETED_BELOW_FILE, INCOMPLETE_FILE},
     meta::PartitionMeta,
     segment::{OpenFile, Segment, SegmentStart},
     segment_files::SegmentFiles,
@@ -150,6 +150,9 @@ impl<D: Disk> Log<D> {
         log.meta_durable = has_meta && plan.recovery_point.is_some_and(|it| it.at.position > 0);
         log.opened_summary =
             summary.filter(|(incarnation, _)| *incarnation == meta.incarnation).map(|it| it.1);
+        if names.iter().any(|entry| entry.name == DELETED_BELOW_FILE) {
+            log.load_offloaded();
+        }
         let history = log.load_history(&mut plan, policy);
         let (expected, report) = (plan.log_start, Recovery::default());
         let is_incomplete = names.iter().any(|entry| entry.name == INCOMPLETE_FILE);

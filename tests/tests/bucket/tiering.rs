@@ -10,8 +10,8 @@ use tidemark_tests::{
     raw::{self, Raw},
     rigs::{
         bucket::{
-            FIRST_SEGMENT, Store, TIERED, assert_holds, await_problem, cluster_id, done,
-            has_first_segment, produce, records, run, sync,
+            FIRST_SEGMENT, Store, assert_holds, await_problem, cluster_id, done, has_first_segment,
+            produce, records, run, sync,
         },
         monitoring::assert_exposed,
     },
@@ -115,45 +115,6 @@ fn a_trim_just_before_the_first_offload_survives_a_crash() -> Result<()> {
         cluster.kill(1)?;
         cluster.start_all()?;
         assert_holds(&cli, "orders", 10..COUNT);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_floor_that_a_forced_recovery_has_lost_is_raised_by_a_later_leader() -> Result<()> {
-    Store::new()?.with(3, |cluster| {
-        let cli = cluster.cli();
-        cli.done(&["topic", "create", "orders", "-r", "3", "--set", "segment_bytes=1MiB"]);
-        // The floor will be the end of a small object, which the next upload could include again.
-        for offsets in [0..COUNT - 1, COUNT - 1..COUNT] {
-            produce(&cli, "orders", offsets);
-            sync(&cli);
-        }
-        cluster.await_in_sync("orders")?;
-        cluster.await_caught_up(3)?;
-        // The survivor misses the offload, so it has all records, but neither floor nor settings.
-        cluster.kill(3)?;
-        cluster.await_controller(Some(3))?;
-        done(&cli, &format!("topic alter orders {TIERED}"));
-        for node in [1, 2] {
-            eventually("the first segment gone", || Ok(!has_first_segment(cluster, node)?))?;
-        }
-        [1, 2].into_iter().try_for_each(|node| cluster.kill(node))?;
-        assert!(cluster.run_offline(3, &["--recover-quorum", "--yes"])?.0);
-        cluster.start_node(3)?;
-        for node in [1, 2] {
-            assert!(!cluster.run_offline(node, &[])?.0, "it learns of the recovery, and stops");
-            assert!(cluster.run_offline(node, &["--rejoin"])?.0);
-        }
-        cluster.start_all()?;
-        cluster.await_in_sync("orders")?;
-        produce(&cli, "orders", COUNT..COUNT + 10);
-        sync(&cli);
-
-        assert!(!has_first_segment(cluster, 1)?);
-        cli.done(&["partition", "transfer-leader", "orders/0", "--to", "1"]);
-        sync(&cli);
-        assert_holds(&cli, "orders", 0..COUNT + 10);
         Ok(())
     })
 }

@@ -8,6 +8,7 @@ use tidemark_protocol::{
     messages::{ReadReplicaRequest, ReadReplicaResponse},
 };
 use tidemark_storage::{CompactionState, ReadError, RepairError, RepairStep, StorageError};
+use tidemark_tiering::boundary::Start;
 use tokio::time::sleep;
 
 use super::{OtherReplicas, pace};
@@ -57,7 +58,7 @@ enum Stop {
     /// The leader has other records from the job's position on.
     Diverged,
     /// This replica leads, and another one has a higher log start.
-    Deleted(Offset),
+    Deleted(Start),
 }
 
 impl<T: Into<Obstacle>> From<T> for Stop {
@@ -304,7 +305,8 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         let lack = if offset < response.log_start_offset {
             // A stale replica may still have the records, and must not bring them back.
             if is_electable && self.view.leader_epoch(None).is_ok() {
-                return Err(Stop::Deleted(response.log_start_offset));
+                let (local, deleted_below) = (response.log_start_offset, response.deleted_below);
+                return Err(Stop::Deleted(Start { local, deleted_below }));
             } else if is_electable {
                 return Err(Obstacle::Superseded.into());
             }

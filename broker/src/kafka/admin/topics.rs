@@ -200,7 +200,12 @@ pub(in crate::kafka) async fn delete_records(
         timeout_ms: timeout_ms(request.timeout_ms),
         partitions: wanted,
     };
-    let outcomes = match delete_records::delete_records(context.broker.clone(), delete).await {
+    let outcomes = match delete_records::delete_records(
+        context.broker.clone(),
+        messages::TrimRequest::new(delete, false),
+    )
+    .await
+    {
         Ok(deleted) => deleted.partitions,
         Err(failure) => vec![Err(failure); count],
     };

@@ -21,7 +21,7 @@ use crate::{
     node::Node,
     partitions::{
         reads::read_to_log_end,
-        shard::{Command, MirrorWrite},
+        shard::{Command, MirrorWrite, Trim},
     },
 };
 
@@ -127,6 +127,10 @@ async fn write(
 
 pub(super) async fn trim(ticket: Ticket, to: Offset) -> Event {
     let (partition, before) = (ticket.view.id, Some(to));
-    let trimmed = ticket.view.shard.ask(|reply| Command::Trim { partition, before, reply }).await;
+    let trimmed = ticket
+        .view
+        .shard
+        .ask(|reply| Command::Trim { partition, trim: Trim::before(before), reply })
+        .await;
     Event::Local(ticket, Done::Trimmed(matches!(trimmed, Ok(Ok(_))).then_some(to)))
 }

@@ -14,8 +14,6 @@ const DELETIONS_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
     pub(super) epoch: LeaderEpoch,
-    /// The records below it are deleted. The manifest's start follows it.
-    pub(crate) deleted_to: Offset,
     /// A request waits until `confirmed_start` has reached this offset.
     pub(crate) awaited_start: Offset,
     /// The manifest is known to start at this offset or later.

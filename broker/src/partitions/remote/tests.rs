@@ -5,6 +5,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use tidemark_controller::TopicConfig;
 use tidemark_protocol::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
 use tidemark_storage::{LogIdentity, disk::SimDisk};
+use tidemark_tiering::boundary::Boundary;
 
 use crate::{
     disk::{Disk, Log, SegmentFiles, watch::DiskWatch},
@@ -43,15 +44,13 @@ fn leader(epoch: LeaderEpoch, has_bucket: bool) -> PartitionView {
 }
 
 #[test]
-fn after_a_forced_recovery_readers_retry_until_the_leader_has_checked_the_floor() {
+fn after_a_forced_recovery_readers_retry_unless_the_deletion_is_recorded() {
     let view = leader(RECOVERED_EPOCH, true);
     assert_eq!(view.log_start_offset(), 0, "no offset is out of range");
     assert!(view.is_remote(LOCAL_START - 1) && !view.is_remote(LOCAL_START));
     assert_eq!(view.known_log_start_offset().unwrap_err().code, ErrorCode::NotReady);
 
-    view.remote.set_floor_checked(RECOVERED_EPOCH - 1);
-    assert_eq!(view.log_start_offset(), 0, "the copier of an earlier epoch does not count");
-    view.remote.set_floor_checked(RECOVERED_EPOCH);
+    view.remote.set_boundary(Boundary::new(LOCAL_START..LOCAL_START));
     assert_eq!(view.known_log_start_offset(), Ok(LOCAL_START));
 }
 

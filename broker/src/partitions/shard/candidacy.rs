@@ -1,7 +1,8 @@
 //! What a shard does for elections: describes its logs, and publishes what its replicas know.
 
-use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition, messages::ReplicaLog};
+use tidemark_protocol::{LeaderEpoch, TopicPartition, messages::ReplicaLog};
 use tidemark_replication::Assignment;
+use tidemark_tiering::boundary::Start;
 
 use super::{Shard, partition::Partition};
 use crate::partitions::{candidacy::AcceptedLoss, problems::ProblemKind};
@@ -13,12 +14,7 @@ impl Shard {
     }
 
     /// Applies another replica's deletion, while the partition has no leader in `epoch`.
-    pub(super) fn raise_log_start(
-        &mut self,
-        id: TopicPartition,
-        epoch: LeaderEpoch,
-        start: Offset,
-    ) {
+    pub(super) fn raise_log_start(&mut self, id: TopicPartition, epoch: LeaderEpoch, start: Start) {
         let Some(partition) = self.partitions.get_mut(&id) else { return };
         let replica = &partition.replica;
         let is_idle = replica.leader_epoch().is_none() && replica.following().is_none();
@@ -26,10 +22,10 @@ impl Shard {
             return;
         }
         tracing::info!(
-            topic = %partition.view.topic, partition = id.partition, start,
+            topic = %partition.view.topic, partition = id.partition, start = start.local,
             "applying a deletion that another replica has applied"
         );
-        if let Some(event) = partition.follow_log_start(start, &mut self.context) {
+        if let Some(event) = partition.follow_log_start(start.local, start, &mut self.context) {
             partition.step(event, &mut self.context);
         }
     }
@@ -40,6 +36,7 @@ impl Partition {
         let mut log = ReplicaLog::default();
         log.leader_epoch = self.assigned_epoch?;
         log.log_start_offset = self.log.durable_log_start_offset();
+        log.deleted_below = self.boundary().explain(log.log_start_offset).deleted_below;
         log.log_end_offset = self.log.log_end_offset();
         log.last_epoch = self.log.epochs().latest();
         log.committed_offset = self.replica.committed().map_or(0, |committed| committed.offset);

@@ -7,11 +7,12 @@ use tidemark_protocol::{
 };
 use tidemark_replication::ReplicaId;
 use tidemark_storage::EpochEnd;
+use tidemark_tiering::boundary::Start;
 use tokio::sync::oneshot;
 
 use super::{
     Adoption, AppendRequest, Assigned, CheckpointBatch, Closed, FollowerPosition, Import,
-    LeaderAnswer, Maintained, MirrorWrite, RepairCommand, Verified, WriteMarker,
+    LeaderAnswer, Maintained, MirrorWrite, RepairCommand, Trim, Verified, WriteMarker,
 };
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log},
@@ -50,12 +51,8 @@ pub(crate) enum Command {
     /// Give up a partition and return its log. Pending requests fail with `reason`. `None`: the
     /// partition is not here.
     Release { partition: TopicPartition, reason: ErrorCode, reply: oneshot::Sender<Option<Log>> },
-    /// Raise the log start offset, at most to the high watermark, which is also the default.
-    Trim {
-        partition: TopicPartition,
-        before: Option<Offset>,
-        reply: oneshot::Sender<Result<Offset, Failure>>,
-    },
+    /// Raise the log start offset, and return it.
+    Trim { partition: TopicPartition, trim: Trim, reply: oneshot::Sender<Result<Offset, Failure>> },
     /// Describe logs for an election.
     DescribeLogs {
         partitions: Vec<TopicPartition>,
@@ -65,7 +62,7 @@ pub(crate) enum Command {
     RaiseLogStart {
         partition: TopicPartition,
         epoch: LeaderEpoch,
-        start: Offset,
+        start: Start,
         reply: oneshot::Sender<()>,
     },
     /// End the doubt about a log's transactions, if they have ended or an operator has released them.

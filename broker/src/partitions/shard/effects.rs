@@ -54,7 +54,11 @@ pub(super) fn run(
                 context.port.share_watermark(
                     id,
                     to,
-                    Moved { high_watermark, log_start_offset },
+                    Moved {
+                        high_watermark,
+                        log_start_offset,
+                        deleted_below: partition.view.start().deleted_below,
+                    },
                     when,
                 );
             }
@@ -72,7 +76,9 @@ pub(super) fn run(
             }
             Effect::Truncate { offset } => outcome = Some(partition.truncate(offset, context)),
             Effect::StartAt { offset } => outcome = Some(partition.restart_at(offset, context)),
-            Effect::SetLogStart { offset } => outcome = partition.follow_log_start(offset, context),
+            Effect::SetLogStart { offset } => {
+                outcome = partition.follow_log_start(offset, context.leaders_start, context);
+            }
         }
     }
     context.effects = effects;

@@ -77,7 +77,7 @@ impl Shard {
         match command {
             Command::LeaderAnswer(answer) => {
                 let partition = self.partitions.get(&answer.partition());
-                partition.is_some_and(|partition| answer.may_block(&partition.log))
+                partition.is_some_and(|partition| answer.may_block(partition))
             }
             command => !command.is_combinable(),
         }

@@ -2,7 +2,8 @@
 
 use tidemark_protocol::{Offset, TopicPartition};
 use tidemark_replication::Event;
-use tidemark_storage::{AbortedRange, CompactionBounds, LogConfig};
+use tidemark_storage::{AbortedRange, CompactionBounds, LogConfig, RetentionStats};
+use tidemark_tiering::boundary::Start;
 
 use super::{Shard, ShardContext, partition::Partition};
 use crate::{
@@ -90,6 +91,8 @@ impl Partition {
         self.log.roll_if_due(context.wall_ms);
         // A trim that the disk has failed to record is in effect without an event.
         self.complete_producers(context);
+        // This repeats a record that the disk has refused.
+        self.record_start(Start::default());
         let (now, committed) = ((context.now_ms, context.wall_ms), self.replica.high_watermark());
         self.forget_aborted(|producers, log| producers.maintain(now, log, committed));
         if self.replica.leader_epoch().is_none() {
@@ -115,33 +118,40 @@ impl Partition {
         let start = self.log.retained_start(last_stable, time_ms);
         if start > start_before {
             self.keep_producers_below(start);
+            self.record_start(Start::deleted(start));
         }
         let retained = self.log.apply_retention(last_stable, time_ms);
         self.log.set_config(config);
-        // Retention also completes a rise of the start that the disk had failed to record.
-        let is_offload =
-            self.log.log_start_offset() == start_before && self.view.remote_end().is_some();
+        let start = self.log.log_start_offset();
+        // Otherwise it has at most completed an earlier rise that the disk had failed to record.
+        let has_deleted = start > start_before;
+        if has_deleted {
+            let at_ms = context.wall_ms.cast_signed();
+            self.view.remote.note_deletion(remote::Deletion { start, at_ms, is_trim: false });
+        }
         match retained {
-            Ok(dropped) if dropped.segments > 0 && is_offload => {
-                context.metrics.bucket().offloaded(dropped.bytes);
-                self.step(Event::LogStartMoved { offset: dropped.log_start }, context);
-            }
-            Ok(deleted) if deleted.segments > 0 => {
-                tracing::info!(
-                    topic = %self.view.topic, partition = self.view.id.partition,
-                    segments = deleted.segments, bytes = deleted.bytes, log_start = deleted.log_start,
-                    "retention deleted segments"
-                );
-                let metrics = context.metrics.disk();
-                metrics.deleted(Deletion::Size, deleted.oversize_bytes);
-                metrics.deleted(Deletion::Time, deleted.bytes - deleted.oversize_bytes);
-                let (start, at_ms) = (deleted.log_start, context.wall_ms.cast_signed());
-                self.view.remote.delete(remote::Deletion { start, at_ms, is_trim: false });
+            // The replica has not heard of a rise that ended in an error.
+            Ok(freed) if freed.segments > 0 || start > self.replica.log_start_offset() => {
+                self.count_freed(freed, context);
                 self.view.wake_readers();
-                self.step(Event::LogStartMoved { offset: deleted.log_start }, context);
+                self.step(Event::LogStartMoved { offset: start }, context);
             }
             Ok(_nothing) => {}
             Err(error) => drop(self.storage_failure("retention", &error, context)),
+        }
+    }
+
+    fn count_freed(&self, freed: RetentionStats, context: &ShardContext) {
+        let RetentionStats { segments, bytes, oversize_bytes, log_start } = freed;
+        if self.view.start() != Start::deleted(log_start) {
+            context.metrics.bucket().offloaded(bytes);
+        } else if segments > 0 {
+            tracing::info!(
+                topic = %self.view.topic, partition = self.view.id.partition, segments, bytes, log_start,
+                "retention deleted segments"
+            );
+            context.metrics.disk().deleted(Deletion::Size, oversize_bytes);
+            context.metrics.disk().deleted(Deletion::Time, bytes - oversize_bytes);
         }
     }
 }

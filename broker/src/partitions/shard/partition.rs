@@ -8,18 +8,17 @@ use tidemark_protocol::{
 };
 use tidemark_replication::{Event, Replica, Settings, StorageDurability};
 use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig, StorageError};
+use tidemark_tiering::boundary::Boundary;
 
 use super::{
     ShardContext, effects, flush_times::FlushTimes, journaling::WriteRate, port::Urgency,
-    produce::storage_failed, verification::Unverified,
+    verification::Unverified,
 };
 use crate::{
     disk::{Log, SummaryJob, watch::DiskState},
-    metrics::disk::Deletion,
     partitions::{
         flusher::{Flush, LogToken},
         producers::Producers,
-        remote,
         view::PartitionView,
     },
 };
@@ -85,6 +84,7 @@ impl Partition {
         let replica = Replica::new(replica).repaired_by_caller();
         view.set_aborted(producers.aborted());
         view.set_gaps(producers.gaps());
+        view.remote.set_boundary(Boundary::new(log.offloaded()));
         Self {
             log,
             producers,
@@ -299,29 +299,6 @@ impl Partition {
     pub(super) fn failed(&mut self, cause: &str, context: &mut ShardContext) {
         context.disk_watch.fail(cause);
         self.step(Event::StorageFailed, context);
-    }
-
-    pub(super) fn trim(
-        &mut self,
-        before: Option<Offset>,
-        context: &mut ShardContext,
-    ) -> Result<Offset, Failure> {
-        if context.disk_watch.state() == DiskState::Failed {
-            return Err(storage_failed(context));
-        }
-        self.view.require_imported(self.replica.high_watermark())?;
-        let before = before.unwrap_or(self.replica.high_watermark());
-        let start_before = self.log.log_start_offset();
-        let raised = self.raise_local_start(before, context);
-        // A trim that the disk has failed to record is in effect nevertheless.
-        if raised.is_ok() || self.log.log_start_offset() > start_before {
-            // The shard's time is that of its round, which may have begun before the request was sent.
-            let at_ms = context.clock.wall_ms() + 1;
-            self.view.remote.delete(remote::Deletion { start: before, at_ms, is_trim: true });
-        }
-        context.metrics.disk().deleted(Deletion::Trim, raised?);
-        self.publish_replicated_log_start();
-        Ok(self.view.log_start_offset())
     }
 
     /// Converts a failure of the log into an error, and fences the directory if needed.

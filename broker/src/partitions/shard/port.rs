@@ -65,4 +65,6 @@ pub(crate) enum Urgency {
 pub(crate) struct Moved {
     pub(crate) high_watermark: Offset,
     pub(crate) log_start_offset: Offset,
+    /// See [`tidemark_tiering::boundary::Start`].
+    pub(crate) deleted_below: Option<Offset>,
 }

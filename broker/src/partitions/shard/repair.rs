@@ -4,6 +4,7 @@
 use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicPartition};
 use tidemark_replication::{Event, Fallback};
 use tidemark_storage::CompactionState;
+use tidemark_tiering::boundary::Start;
 use tokio::sync::oneshot;
 
 use super::{Command, Shard, ShardContext, Urgency, effects, partition::Partition};
@@ -25,7 +26,7 @@ pub(crate) enum RepairCommand {
     /// Install a new segment. `false`: the log has changed since the job began.
     Install(RepairOutcome, oneshot::Sender<Result<bool, Failure>>),
     /// Raise the leader's log start to that of another replica.
-    AdoptLogStart(Offset, oneshot::Sender<Result<(), Failure>>),
+    AdoptLogStart(Start, oneshot::Sender<Result<(), Failure>>),
     /// Nothing more can be repaired for now, so serve what has been.
     Pause(oneshot::Sender<()>),
     /// Tell the replica that nothing is left to repair, or what to do about the rest.
@@ -77,9 +78,9 @@ impl Shard {
             RepairCommand::Install(done, reply) => {
                 drop(reply.send(partition.install_repair(&done, context)));
             }
-            RepairCommand::AdoptLogStart(offset, reply) => {
-                let offset = offset.min(partition.replica.high_watermark());
-                drop(reply.send(partition.raise_local_start(offset, context).map(drop)));
+            RepairCommand::AdoptLogStart(start, reply) => {
+                let start = start.up_to(partition.replica.high_watermark());
+                drop(reply.send(partition.raise_local_start(start, context).map(drop)));
             }
             RepairCommand::Pause(reply) => {
                 if partition.producers.lacks_repaired(&partition.log) {

@@ -1,27 +1,25 @@
 //! Replication in a shard: roles from the metadata, positions of followers, answers of leaders. The
 //! replica decides; this module reads, appends to and truncates the log.
 
-use bytes::Bytes;
 use tidemark_controller::TopicConfig;
 use tidemark_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition,
-    batch::{Batch, batches},
+    batch::Batch,
     messages::{Position, ReplicaPush, ReplicaRefusal},
 };
 use tidemark_replication::{
     Answer, Assignment, EpochEnd, Event, FetchId, Fetched, FollowerFetch, LogState, Replica,
     ReplicaId, Settings, StorageDurability,
 };
-use tidemark_storage::{AppendError, ReadError, StorageError, disk::FileSlice};
+use tidemark_storage::{AppendError, ReadError, StorageError};
+use tidemark_tiering::boundary::Start;
 
 use super::{
     Shard, ShardContext, Urgency,
+    leader_answer::{LeaderAnswer, cut_batch},
     partition::{Partition, log_config, replica_settings},
 };
-use crate::{
-    disk::{Log, watch::DiskState},
-    partitions::{loss_reports::decode_end, producers::summary_from_leader},
-};
+use crate::{disk::watch::DiskState, partitions::producers::summary_from_leader};
 
 /// After a smaller append the leader is unlikely to have more for the same partition.
 const SMALL_APPEND_BYTES: u64 = 32 << 10;
@@ -41,68 +39,6 @@ pub(crate) struct FollowerPosition {
     pub(crate) position: Position,
     /// See [`crate::partitions::unconfirmed`].
     pub(crate) unconfirmed_end: Offset,
-}
-
-/// A leader's answer for one partition.
-#[derive(Debug)]
-pub(crate) struct LeaderAnswer {
-    leader: BrokerId,
-    push: ReplicaPush,
-    /// Whole batches with valid checksums, or what is wrong with the first invalid one.
-    batches: Result<Vec<Batch>, String>,
-    /// The unconfirmed end that the follower has to store before its position counts.
-    unconfirmed_end: Option<Offset>,
-}
-
-impl LeaderAnswer {
-    /// Splits the payload into batches and checks them. That takes time, so it is no work of
-    /// the shard's. `headers_crc`: what the leader says of them; `None` from one of the first release.
-    pub(crate) fn new(
-        leader: BrokerId,
-        push: ReplicaPush,
-        payload: Bytes,
-        headers_crc: Option<u32>,
-    ) -> Self {
-        if headers_crc.is_some_and(|crc| crc != FileSlice::from(payload.clone()).headers_crc()) {
-            let problem = "the batches differ from those that the leader read: they were corrupted in transit, or the leader has since truncated its log";
-            return Self { leader, push, batches: Err(problem.to_owned()), unconfirmed_end: None };
-        }
-        if let Some(ReplicaRefusal::Error { .. }) = push.refusal {
-            let unconfirmed_end = decode_end(&payload);
-            return Self { leader, push, batches: Ok(Vec::new()), unconfirmed_end };
-        }
-        let checked = batches(payload).map(|batch| {
-            let batch = batch?;
-            batch.verify_crc()?;
-            Ok(batch)
-        });
-        let checked: Result<_, tidemark_protocol::batch::BatchError> = checked.collect();
-        Self {
-            leader,
-            push,
-            batches: checked.map_err(|error| error.to_string()),
-            unconfirmed_end: None,
-        }
-    }
-
-    pub(crate) fn partition(&self) -> TopicPartition {
-        self.push.partition
-    }
-
-    /// Whether it may make the follower do more to `log` than append: truncate, start over, record
-    /// removals or a doubt, or delete segments. Each of these waits for an fsync.
-    pub(super) fn may_block(&self, log: &Log) -> bool {
-        let ReplicaPush { refusal, removals_end, log_start_offset, .. } = self.push;
-        match refusal {
-            Some(ReplicaRefusal::Diverging { .. } | ReplicaRefusal::OutOfRange { .. }) => true,
-            Some(ReplicaRefusal::Error { .. }) => self.unconfirmed_end.is_some(),
-            None => {
-                removals_end > log.log_end_offset()
-                    || log_start_offset > log.log_start_offset()
-                    || self.batches.as_ref().is_ok_and(|it| cut_batch(log, it).is_some())
-            }
-        }
-    }
 }
 
 /// The batches of an answer, until they are appended.
@@ -259,7 +195,8 @@ impl Partition {
     }
 
     fn leader_answer(&mut self, answer: LeaderAnswer, context: &mut ShardContext) {
-        let LeaderAnswer { leader, push, batches, unconfirmed_end } = answer;
+        let leaders_start = answer.start();
+        let LeaderAnswer { leader, push, batches, unconfirmed_end, .. } = answer;
         let followed = self.replica.following().filter(|(followed, _)| *followed == leader);
         let Some((_, epoch)) = followed else { return };
         let answer = match push.refusal {
@@ -303,8 +240,13 @@ impl Partition {
             Answer::OutOfRange { .. } => context.earlier_producers = Some(batches),
             _ => context.incoming = Some(batches),
         }
+        context.leaders_start = leaders_start;
         self.step(Event::Fetched(fetched), context);
         (context.incoming, context.earlier_producers) = (None, None);
+        context.leaders_start = Start::default();
+        if is_of_epoch && self.lacks_deletion(leaders_start) {
+            self.record_start(leaders_start.up_to(self.log.log_start_offset()));
+        }
         self.publish_refusal();
         if is_of_epoch && !is_refusal {
             // The high watermark waits for the ISR, so a log that ends below it has left the ISR.
@@ -363,7 +305,7 @@ impl Partition {
         }
         let outcome = self.append_followed(batches, removals_end, context);
         if self.log.log_end_offset() > start {
-            self.follow_log_start(start, context);
+            self.follow_log_start(start, context.leaders_start, context);
         } else {
             let restarted = self.log.restart_at(start);
             self.cut("starting over", restarted, context);
@@ -485,6 +427,7 @@ impl Partition {
     ) -> Event {
         match cut {
             Ok(()) => {
+                self.record_start(context.leaders_start.up_to(self.log.log_start_offset()));
                 self.exposed_end = self.exposed_end.min(self.log.log_end_offset());
                 if !self.reload_producers(attempt, context) {
                     return Event::StorageFailed;
@@ -519,24 +462,13 @@ impl Partition {
         true
     }
 
-    /// Deletes the records that the leader has deleted.
-    pub(super) fn follow_log_start(
-        &mut self,
-        offset: Offset,
-        context: &mut ShardContext,
-    ) -> Option<Event> {
-        self.keep_producers_below(offset);
-        match self.log.trim(offset) {
-            Ok(offset) => {
-                self.view.wake_readers();
-                Some(Event::LogStartMoved { offset })
-            }
-            Err(error) => self.cannot("deleting records", &error, context),
-        }
-    }
-
     /// Logs why an operation failed. Returns an event if the log has failed for good.
-    fn cannot(&self, attempt: &str, error: &StorageError, context: &ShardContext) -> Option<Event> {
+    pub(super) fn cannot(
+        &self,
+        attempt: &str,
+        error: &StorageError,
+        context: &ShardContext,
+    ) -> Option<Event> {
         let id = self.view.id.partition;
         if matches!(error, StorageError::Disk(error) if error.is_full()) {
             context.disk_watch.fill();
@@ -548,14 +480,6 @@ impl Partition {
             Event::StorageFailed
         })
     }
-}
-
-/// The first offset of the first batch, if the log is empty and starts among that batch's records.
-fn cut_batch(log: &Log, batches: &[Batch]) -> Option<Offset> {
-    let (header, start) = (batches.first()?.header, log.log_start_offset());
-    let is_inside = header.base_offset < start && start < header.next_offset();
-    (is_inside && header.record_count > 0 && start == log.log_end_offset())
-        .then_some(header.base_offset)
 }
 
 /// Whether a log can have these offsets: batches store them as signed numbers.

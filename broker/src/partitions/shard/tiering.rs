@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use tidemark_protocol::{
-    ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
+    Failure, LeaderEpoch, Offset, TopicPartition,
     batch::Batch,
     messages::{Acks, Durability},
 };
 use tidemark_replication::{Event, Produced};
 use tidemark_storage::{DiskError, StorageError, Summary};
+use tidemark_tiering::boundary::Start;
 use tokio::sync::oneshot;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
     partition::Partition,
     produce::{Awaiting, ProduceOutcome},
 };
-use crate::partitions::view::{check_epoch, unknown_partition};
+use crate::partitions::view::unknown_partition;
 
 /// Batches of a restored partition that continue its log. They have their offsets and their epoch.
 #[derive(Debug)]
@@ -34,7 +35,8 @@ impl Shard {
     pub(super) fn offload(&mut self, id: TopicPartition) -> Result<(), Failure> {
         let partition = self.partitions.get_mut(&id).ok_or_else(|| unknown_partition(id))?;
         let floor = partition.view.remote.tiering().floor;
-        let bytes = partition.raise_local_start(floor, &mut self.context)?;
+        let start = Start { local: floor, ..partition.view.start() };
+        let bytes = partition.raise_local_start(start, &mut self.context)?;
         self.context.metrics.bucket().offloaded(bytes);
         Ok(())
     }
@@ -91,31 +93,6 @@ impl Partition {
         self.producers_wrote(|producers| producers.replay(|it| it.followed(&import.batches)));
         self.dirtied(context);
         Ok(())
-    }
-
-    /// Deletes local records of a leader below `before`, and returns how many bytes that has freed.
-    pub(super) fn raise_local_start(
-        &mut self,
-        before: Offset,
-        context: &mut ShardContext,
-    ) -> Result<u64, Failure> {
-        let name = self.view.name().to_string();
-        // The broker may have lost the leadership since the caller checked.
-        check_epoch(&name, self.replica.leader_epoch(), None)?;
-        let high_watermark = self.replica.high_watermark();
-        if before > high_watermark {
-            let message = format!(
-                "records of {name} can be deleted up to the high watermark {high_watermark}, not to {before}"
-            );
-            return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
-        }
-        let size_before = self.log.size_bytes();
-        self.keep_producers_below(before);
-        let trimmed = self.log.trim(before);
-        let offset =
-            trimmed.map_err(|error| self.storage_failure("deleting records", &error, context))?;
-        self.step(Event::LogStartMoved { offset }, context);
-        Ok(size_before.saturating_sub(self.log.size_bytes()))
     }
 
     /// Whether the producers below the log start are stored. A state that was built across damage may
@@ -181,5 +158,6 @@ impl Partition {
                 context,
             );
         }
+        self.record_start(self.view.start());
     }
 }

@@ -8,19 +8,19 @@ use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset,
     messages::{
-        DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, Operation,
-        RecordTrimsRequest,
+        DeleteRecordsPartition, DeleteRecordsResponse, Operation, RecordTrimsRequest, TrimRequest,
     },
 };
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
+    access::CLUSTER,
     bucket::{BucketHandle, is_copied},
     node::Node,
     partitions::{
         problems::ProblemKind,
         remote::Extract,
-        shard::Command,
+        shard::{Command, Trim},
         view::{PartitionView, Waiter},
     },
     service::{Guarded, audit, refuse_internal, timeout},
@@ -34,10 +34,17 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) async fn delete_records(
     broker: Guarded,
-    request: DeleteRecordsRequest,
+    request: TrimRequest,
 ) -> Result<DeleteRecordsResponse, Failure> {
+    if request.keeps_offloaded {
+        // It can bring back records that somebody else has deleted.
+        broker.require(Operation::Alter, CLUSTER)?;
+    }
     let deadline = Instant::now() + timeout(request.timeout_ms);
-    let deletions = request.partitions.iter().map(|it| delete_from_one(&broker, it, deadline));
+    let deletions = request
+        .partitions
+        .iter()
+        .map(|it| delete_from_one(&broker, it, request.keeps_offloaded, deadline));
     match timeout_at(deadline, join_all(deletions)).await {
         Ok(partitions) => Ok(DeleteRecordsResponse { partitions }),
         Err(_elapsed) => {
@@ -53,15 +60,22 @@ pub(crate) async fn delete_records(
 async fn delete_from_one(
     broker: &Guarded,
     wanted: &DeleteRecordsPartition,
+    keeps_offloaded: bool,
     deadline: Instant,
 ) -> Result<Offset, Failure> {
     let (attempt, complete) = audit::topics::trim(broker, wanted);
-    attempt.run_and(|broker| async move { trim(&broker, wanted, deadline).await }, complete).await
+    attempt
+        .run_and(
+            |broker| async move { trim(&broker, wanted, keeps_offloaded, deadline).await },
+            complete,
+        )
+        .await
 }
 
 async fn trim(
     broker: &Guarded,
     wanted: &DeleteRecordsPartition,
+    keeps_offloaded: bool,
     deadline: Instant,
 ) -> Result<Offset, Failure> {
     let DeleteRecordsPartition { partition, before_offset: before } = *wanted;
@@ -88,19 +102,23 @@ async fn trim(
     {
         keep_uncopied((broker, bucket), (&view, epoch), before).await;
     }
-    let start = view.shard.ask(|reply| Command::Trim { partition, before, reply }).await??;
+    let trim = Trim { before, keeps_offloaded };
+    let start = view.shard.ask(|reply| Command::Trim { partition, trim, reply }).await??;
     let replicated = timeout_at(deadline, delete_from_replicas(&view, epoch, start)).await;
     replicated.unwrap_or_else(|_elapsed| Err(not_replicated(&view)))?;
     let Some(bucket) = bucket else { return Ok(start) };
     if record_in_cut((broker, bucket), (&view, epoch), start).await.is_none() {
-        delete_from_bucket(bucket, &view, epoch).await?;
+        delete_from_bucket(bucket, (&view, epoch), before.unwrap_or(start)).await?;
     }
     Ok(view.log_start_offset())
 }
 
-/// A trim that does not pass the floor is stored only in the manifest, so it needs the bucket.
+/// A trim that does not pass the floor is acknowledged only by the manifest, so it needs the bucket.
 fn refuse_offloaded(view: &PartitionView, before: Option<Offset>) -> Result<(), Failure> {
-    if !view.is_offloaded(before.unwrap_or_else(|| view.high_watermark())) {
+    let (tiering, before) =
+        (view.remote.tiering(), before.unwrap_or_else(|| view.high_watermark()));
+    let is_below_floor = tiering.is_remote && before <= tiering.floor;
+    if !is_below_floor && !view.is_remote(before) {
         return Ok(());
     }
     let message = format!(
@@ -196,19 +214,16 @@ fn leader_changed(view: &PartitionView) -> Failure {
 /// Waits until the manifest has the deletion, or a restore would bring the records back.
 async fn delete_from_bucket(
     bucket: &BucketHandle,
-    view: &Arc<PartitionView>,
-    epoch: LeaderEpoch,
+    (view, epoch): (&Arc<PartitionView>, LeaderEpoch),
+    start: Offset,
 ) -> Result<(), Failure> {
     let waiter = Arc::new(Waiter::default());
     let _watching = view.watch(&waiter, 0);
-    let start = view.remote.lead(Some(epoch), |it| {
-        it.awaited_start = it.deleted_to;
-        it.deleted_to
-    });
+    view.remote.lead(Some(epoch), |it| it.awaited_start = it.awaited_start.max(start));
     bucket.wake.notify_one();
     loop {
-        match view.remote.lead(Some(epoch), |it| it.confirmed_start).zip(start) {
-            Some((confirmed, start)) if confirmed >= start => return Ok(()),
+        match view.remote.lead(Some(epoch), |it| it.confirmed_start) {
+            Some(confirmed) if confirmed >= start => return Ok(()),
             Some(_) if !view.is_deleted() => drop(waiter.changed().await),
             _ => return Err(leader_changed(view)),
         }

@@ -227,6 +227,10 @@ fn replication(all: &mut Vec<Sample>) {
         refusals().map(|refusal| ReplicaPush { batch_bytes: 0, refusal: Some(refusal), ..push });
     let partitions = [&[push][..], &refused].concat();
     let headers_crcs = vec![0x1234_5678, 0, 0, 0];
+    let mut explained = ExplainedPushHeader::default();
+    (explained.partitions, explained.headers_crcs) = (partitions.clone(), headers_crcs.clone());
+    explained.deleted_below = vec![Some(2), None];
+    header(all, Api::Replicate, FrameKind::Push, &explained);
     header(all, Api::Replicate, FrameKind::Push, &CheckedPushHeader { partitions, headers_crcs });
 }
 

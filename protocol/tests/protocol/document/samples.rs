@@ -192,6 +192,7 @@ fn offsets(all: &mut Vec<Sample>) {
     part(all, &front);
     let delete = DeleteRecordsRequest { timeout_ms: 30_000, partitions: vec![front] };
     api(all, &delete, DeleteRecordsResponse { partitions: vec![Ok(5), Err(failure())] });
+    header(all, Api::DeleteRecords, FrameKind::Request, &TrimRequest::new(delete, true));
 }
 
 pub(crate) fn topic() -> TopicMetadata {

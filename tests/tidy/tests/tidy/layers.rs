@@ -13,6 +13,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ("coordinator", "broker/coordinator", &["protocol"]),
     ("mirror", "broker/mirror", &["protocol"]),
     ("queue", "broker/queue", &["protocol"]),
+    ("tiering", "broker/tiering", &["protocol"]),
     ("source", "broker/source", &["protocol", "tls"]),
     ("controller", "broker/controller", &["protocol", "storage"]),
     ("tls", "client/tls", &[]),
@@ -46,6 +47,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
             "schema",
             "source",
             "storage",
+            "tiering",
             "tls",
         ],
     ),
@@ -59,6 +61,7 @@ const PURE: &[&str] = &[
     "broker/coordinator",
     "broker/mirror",
     "broker/queue",
+    "broker/tiering",
 ];
 
 /// The modules of `broker/src`, from the ground up: each may import only those before it.

@@ -56,7 +56,7 @@ fn a_combiner_stops_at_a_blocking_command_and_nothing_overtakes_it() {
     let mut pair = replicated();
     let _before = pair.produce(1, 1, Acks::All);
     let (reply, mut trimmed) = oneshot::channel();
-    pair[1].tell(Command::Trim { partition: ID, before: Some(1), reply });
+    pair[1].tell(Command::Trim { partition: ID, trim: super::super::Trim::before(Some(1)), reply });
     let _behind = pair.produce(1, 1, Acks::All);
     for _ in 0..2 {
         pair[1].combine();

@@ -1,4 +1,4 @@
-//! Rises of the log start that the disk fails to record.
+//! Rises of the log start: their reasons, and those that the disk fails to record.
 
 use tidemark_controller::Tiering;
 use tidemark_protocol::{Offset, messages::Acks};
@@ -26,7 +26,11 @@ fn with_failing_sync(floor: Offset, sound_syncs: u32) -> Pair {
 
 /// The offset below which the bucket is told to delete records.
 fn deleted_to(pair: &Pair) -> Offset {
-    pair[1].view.remote.lead(None, |it| it.deleted_to).expect("it leads")
+    pair[1]
+        .view
+        .remote
+        .lead(None, |it| it.deletions.last().map_or(0, |last| last.start))
+        .expect("it leads")
 }
 
 #[test]
@@ -44,6 +48,46 @@ fn an_offload_that_retention_completes_deletes_nothing_from_the_bucket() {
         assert_eq!((deleted_to(&pair), pair[1].view.log_start_offset()), (0, 0));
     }
     assert!(completed > 0, "retention has completed nothing");
+}
+
+#[test]
+fn followers_learn_of_a_completed_offload_that_frees_no_segment() {
+    for sound_syncs in 0.. {
+        let mut pair = with_failing_sync(1, sound_syncs);
+        let _outcome = pair[1].ask(|reply| Command::Offload { partition: ID, reply });
+        if pair[1].disk.failing_syncs() > 0 {
+            return assert!(sound_syncs > 0);
+        }
+        pair[1].maintain();
+        pair.pump();
+        assert_eq!(pair.ends(2).log_start_offset, 1, "after {sound_syncs} syncs");
+    }
+}
+
+#[test]
+fn a_follower_stores_why_its_log_start_has_risen() {
+    for starts_over in [false, true] {
+        let mut pair = with_failing_sync(END, u32::MAX);
+        if starts_over {
+            pair.lead(1, 2, &[1]);
+            pair.drop_effects();
+            let _acknowledged = pair.produce(1, 1, Acks::All);
+            pair.drop_effects();
+            let mut tiering = pair[1].view.remote.tiering();
+            tiering.floor = END + 1;
+            pair[1].view.remote.set_tiering(2, tiering);
+        }
+        pair[1].trim(Some(1)).unwrap();
+        pair[1].ask(|reply| Command::Offload { partition: ID, reply }).unwrap();
+        let floor = pair[1].view.remote.tiering().floor;
+        for deleted_below in [1, 2] {
+            pair[1].trim(Some(deleted_below)).unwrap();
+            pair.lead(1, u32::try_from(deleted_below).unwrap() + 2, &[1]);
+            pair.pump();
+            pair.lose_power(2);
+            assert_eq!(pair[2].view.remote.boundary().offloaded(), deleted_below..floor);
+        }
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 
 use super::super::{
     Adoption, AppendRequest, Assigned, Command, FollowerPosition, LeaderAnswer, ProduceOutcome,
-    Shard, ShardConfig, ShardHandle, Verification, log_config,
+    Shard, ShardConfig, ShardHandle, Trim, Verification, log_config,
 };
 use crate::{
     background::maintenance::store_summaries,
@@ -205,7 +205,7 @@ impl Node {
     }
 
     pub(super) fn trim(&mut self, before: Option<Offset>) -> Result<Offset, Failure> {
-        self.ask(|reply| Command::Trim { partition: ID, before, reply })
+        self.ask(|reply| Command::Trim { partition: ID, trim: Trim::before(before), reply })
     }
 
     pub(super) fn maintain(&mut self) {
@@ -560,7 +560,8 @@ impl Pair {
             refusal,
         };
         if self[to.follower.broker_id].me == to.follower {
-            let answer = LeaderAnswer::new(leader, push, bytes.into(), Some(crc));
+            let answer = LeaderAnswer::new(leader, push, bytes.into(), Some(crc))
+                .explained(self[leader].view.start().deleted_below);
             self[to.follower.broker_id].tell(Command::LeaderAnswer(Box::new(answer)));
         }
     }

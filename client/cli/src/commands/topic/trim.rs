@@ -53,6 +53,11 @@ pub(crate) struct TrimArgs {
     #[arg(short, long, value_name = "PARTITIONS", value_delimiter = ',')]
     partition: Vec<PartitionIndex>,
 
+    /// Also serve the later records from the bucket again, if `cluster health` says that it is unclear
+    /// whether they were deleted
+    #[arg(long, requires = "partition")]
+    keep_offloaded: bool,
+
     #[command(flatten)]
     consent: Consent,
 }
@@ -117,7 +122,7 @@ pub(super) async fn run(session: &Session, args: TrimArgs) -> Result<Exit, CliEr
         partitions: plan(&admin, &topic, point, &args.partition).await?,
     };
     let records: u64 = report.partitions.iter().map(|cut| cut.records).sum();
-    if records == 0 {
+    if records == 0 && !args.keep_offloaded {
         refuse_incomplete(&admin, &args.name, &report.partitions).await?;
     }
     let mut errors = Vec::new();
@@ -134,7 +139,7 @@ pub(super) async fn run(session: &Session, args: TrimArgs) -> Result<Exit, CliEr
         args.consent.obtain("Trim?")?;
     }
     if !args.consent.dry_run {
-        errors = carry_out(&admin, &args.name, &mut report.partitions).await?;
+        errors = carry_out(&admin, &args, &mut report.partitions).await?;
     }
     session.output.print(&report)?;
     let done = report.partitions.len() - errors.len();
@@ -190,13 +195,19 @@ async fn plan(
 /// deleted them already is asked too, because an earlier trim may not have been confirmed.
 async fn carry_out(
     admin: &Admin,
-    topic: &str,
+    args: &TrimArgs,
     cuts: &mut [Cut],
 ) -> Result<Vec<CliError>, CliError> {
-    let mut cuts: Vec<&mut Cut> = cuts.iter_mut().filter(|cut| cut.log_start > 0).collect();
+    let topic = &args.name;
+    let mut cuts: Vec<&mut Cut> =
+        cuts.iter_mut().filter(|cut| cut.log_start > 0 || args.keep_offloaded).collect();
     let orders: Vec<_> =
         cuts.iter().map(|cut| (topic, cut.partition, Some(cut.log_start))).collect();
-    let outcomes = admin.delete_records(&orders).await?;
+    let outcomes = if args.keep_offloaded {
+        admin.delete_records_keeping_offloaded(&orders).await?
+    } else {
+        admin.delete_records(&orders).await?
+    };
     let mut errors = Vec::new();
     for (cut, outcome) in cuts.iter_mut().zip(outcomes) {
         match outcome {

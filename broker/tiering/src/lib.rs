@@ -1,0 +1,7 @@
+//! The boundary between a replica's disk and the bucket. This crate is internal to the broker, and does
+//! no I/O. See `docs/design/object-storage.md`.
+
+#![forbid(unsafe_code)]
+
+#[doc(hidden)]
+pub mod boundary;
