@@ -47,7 +47,7 @@ use self::{host::Tally, producer_ids::ProducerIdBlocks};
 use crate::{
     memory::state::Share,
     node::Node,
-    partitions::unconfirmed::{Begun, Step},
+    partitions::unconfirmed::{Started, Step},
 };
 
 /// Requests that may wait in front of all coordinators of a kind.
@@ -80,7 +80,7 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
     ) -> Result<(Self, DecisionOf<Self>), LoadError>;
 
     /// The open transactions that have records in this log.
-    fn begun_transactions(&self) -> impl Iterator<Item = Begun> {
+    fn started_transactions(&self) -> impl Iterator<Item = Started> {
         std::iter::empty()
     }
 

@@ -158,7 +158,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         let step = C::transaction_step(&request);
         if let Some((producer, step)) = step
             && let Err(failure) =
-                self.view.admit_step(producer, step, self.machine.begun_transactions())
+                self.view.admit_step(producer, step, self.machine.started_transactions())
         {
             // An error: the request was given up.
             return drop(reply.send(Err(failure)));
@@ -185,7 +185,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
     fn examine_transactions(&self) {
         let unconfirmed = &self.view.unconfirmed;
         if unconfirmed.end() > 0 {
-            let open = self.machine.begun_transactions();
+            let open = self.machine.started_transactions();
             unconfirmed.examine(self.leader_epoch, open, self.next_offset);
         }
     }

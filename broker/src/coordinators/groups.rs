@@ -26,7 +26,7 @@ use crate::{
     access::readers,
     memory::state::Share,
     node::Node,
-    partitions::unconfirmed::{Begun, Step},
+    partitions::unconfirmed::{Started, Step},
 };
 
 /// Longest wait until a decision about share groups or Streams groups is committed.
@@ -155,11 +155,11 @@ impl Coordinator for GroupCoordinator {
         )
     }
 
-    fn begun_transactions(&self) -> impl Iterator<Item = Begun> {
+    fn started_transactions(&self) -> impl Iterator<Item = Started> {
         let state = self.state();
         state.producers().filter(|(_, fence)| fence.is_open).filter_map(|(producer_id, fence)| {
             let producer = ProducerIdentity { producer_id, epoch: fence.epoch };
-            Some(Begun { producer, start: state.first_pending_position(producer_id)? })
+            Some(Started { producer, start: state.first_pending_position(producer_id)? })
         })
     }
 

@@ -31,7 +31,7 @@ use self::{gaps::Gaps, limit::Limit};
 use crate::{
     disk::{Log, SummaryJob},
     memory::state::ProducerMemory,
-    partitions::unconfirmed::Begun,
+    partitions::unconfirmed::Started,
 };
 
 /// A summary is due after this many appended bytes. It bounds what a restart reads.
@@ -399,10 +399,10 @@ impl Producers {
         })
     }
 
-    pub(crate) fn begun(&self) -> impl Iterator<Item = Begun> {
+    pub(crate) fn started_transactions(&self) -> impl Iterator<Item = Started> {
         self.states.open_transactions().filter_map(|(producer_id, known)| {
             let producer = ProducerIdentity { producer_id, epoch: known.epoch };
-            Some(Begun { producer, start: known.transaction_start? })
+            Some(Started { producer, start: known.transaction_start? })
         })
     }
 

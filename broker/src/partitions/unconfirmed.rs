@@ -32,7 +32,7 @@ use super::{
 
 /// An open transaction in one log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Begun {
+pub(crate) struct Started {
     pub(crate) producer: ProducerIdentity,
     /// The offset of its first record.
     pub(crate) start: Offset,
@@ -129,13 +129,13 @@ impl Unconfirmed {
     pub(crate) fn find(
         &self,
         producer_id: ProducerId,
-        open: impl Iterator<Item = Begun>,
-    ) -> Option<Begun> {
+        open: impl Iterator<Item = Started>,
+    ) -> Option<Started> {
         self.among(open).find(|it| it.producer.producer_id == producer_id)
     }
 
     /// Does not look at `open` if the log is confirmed.
-    fn among(&self, open: impl Iterator<Item = Begun>) -> impl Iterator<Item = Begun> {
+    fn among(&self, open: impl Iterator<Item = Started>) -> impl Iterator<Item = Started> {
         let end = self.end();
         (end > 0).then_some(open).into_iter().flatten().filter(move |it| it.start < end)
     }
@@ -144,7 +144,7 @@ impl Unconfirmed {
     pub(crate) fn examine(
         &self,
         epoch: LeaderEpoch,
-        open: impl Iterator<Item = Begun>,
+        open: impl Iterator<Item = Started>,
         log_end: Offset,
     ) {
         let mut producers: Vec<_> = self.among(open).map(|it| it.producer.producer_id).collect();
@@ -191,16 +191,16 @@ impl PartitionView {
         &self,
         producer: ProducerIdentity,
         step: Step,
-        open: impl Iterator<Item = Begun>,
+        open: impl Iterator<Item = Started>,
     ) -> Result<(), Failure> {
         let ProducerIdentity { producer_id, epoch } = producer;
-        let Some(begun) = self.unconfirmed.find(producer_id, open) else { return Ok(()) };
+        let Some(started) = self.unconfirmed.find(producer_id, open) else { return Ok(()) };
         let name = self.name();
         match step {
             Step::Abort => Ok(()),
             // KIP-890: an epoch has one transaction, which ends in the next epoch.
             Step::Commit { keeps_epoch: false }
-                if begun.producer.epoch.checked_add(1) == Some(epoch) =>
+                if started.producer.epoch.checked_add(1) == Some(epoch) =>
             {
                 Ok(())
             }

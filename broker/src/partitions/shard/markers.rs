@@ -67,11 +67,15 @@ impl Partition {
     ) -> Result<MarkerOrigin, Failure> {
         if marker.commit {
             let step = Step::Commit { keeps_epoch: origin != MarkerOrigin::Coordinator };
-            return self.view.admit_step(producer, step, self.producers.begun()).map(|()| origin);
+            return self
+                .view
+                .admit_step(producer, step, self.producers.started_transactions())
+                .map(|()| origin);
         }
         // The producer has restarted since the lost marker, so no marker in the old epoch will come.
-        let begun = self.view.unconfirmed.find(producer.producer_id, self.producers.begun());
-        let ends_earlier = begun.is_some_and(|it| it.producer.epoch < producer.epoch);
+        let started =
+            self.view.unconfirmed.find(producer.producer_id, self.producers.started_transactions());
+        let ends_earlier = started.is_some_and(|it| it.producer.epoch < producer.epoch);
         Ok(match origin {
             MarkerOrigin::InSameEpoch if ends_earlier => MarkerOrigin::Coordinator,
             other => other,

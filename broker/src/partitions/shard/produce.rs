@@ -307,7 +307,11 @@ impl Partition {
             for batch in batches.iter().filter(|batch| batch.header.is_transactional()) {
                 let (producer_id, epoch) = (batch.header.producer_id, batch.header.producer_epoch);
                 let producer = ProducerIdentity { producer_id, epoch };
-                self.view.admit_step(producer, Step::Continue, self.producers.begun())?;
+                self.view.admit_step(
+                    producer,
+                    Step::Continue,
+                    self.producers.started_transactions(),
+                )?;
             }
         }
         admitted

@@ -51,14 +51,22 @@ impl Partition {
 
     /// Whether a transaction that began below `end` may be open.
     pub(super) fn may_be_open_below(&self, end: Offset) -> bool {
-        if self.has_markers() { self.producers.begun().any(|it| it.start < end) } else { end > 0 }
+        if self.has_markers() {
+            self.producers.started_transactions().any(|it| it.start < end)
+        } else {
+            end > 0
+        }
     }
 
     /// Publishes which unconfirmed transactions are open in the log of the leader of `epoch`.
     pub(super) fn examine_transactions(&self, epoch: LeaderEpoch) {
         let unconfirmed = &self.view.unconfirmed;
         if unconfirmed.end() > 0 && self.has_markers() {
-            unconfirmed.examine(epoch, self.producers.begun(), self.log.log_end_offset());
+            unconfirmed.examine(
+                epoch,
+                self.producers.started_transactions(),
+                self.log.log_end_offset(),
+            );
         }
     }
 
