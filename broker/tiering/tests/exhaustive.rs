@@ -1,6 +1,8 @@
 //! Visits every state of three replicas, a manifest and a floor, under deletions, uploads, offloads,
 //! elections, crashes, failed writes, lost files, leaders that explain nothing, and a forced recovery.
 
+#![expect(clippy::disallowed_types, reason = "the set of visited states is never iterated")]
+
 use std::collections::HashSet;
 
 use tidemark_protocol::Offset;

@@ -50,7 +50,8 @@ from processes import die_with_parent
 ROUND_DEADLINE_S = 600
 # The matrix tests whatever it finds. This list only detects a workload that no longer creates these files.
 EXPECTED_KINDS = (
-    *(f"topics/events/*/{name}" for name in ("{oldest}.log", "{middle}.log", "{oldest}.index", "log-start", "deleted-below", "truncations")),
+    *(f"topics/events/*/{name}" for name in ("{oldest}.log", "{middle}.log", "{oldest}.index")),
+    *(f"topics/events/*/{name}" for name in ("log-start", "deleted-below", "truncations")),
     *(f"topics/table/*/{name}" for name in ("{oldest}.log", "compacted", "removals", "summary")),
     *("topics/__groups/*/{newest}.log", "topics/__transactions/*/{newest}.log"),
     *("metadata/{oldest}.snapshot", "metadata/vote", "journal/{oldest}", "checkpoint", "clean", "format"),
