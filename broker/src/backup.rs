@@ -5,6 +5,7 @@
 
 mod catalog;
 mod compacted;
+pub(crate) mod consistent;
 mod copier;
 mod cut;
 pub(crate) mod describe;
@@ -27,11 +28,15 @@ use std::{
 
 use tidemark_bucket::{BucketError, Cut};
 use tidemark_protocol::TopicPartition;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
 
 use self::copier::Copier;
 use crate::{
     bucket::{BucketHandle, is_copied, is_copyable},
+    coordinators::Coordinators,
     node::Node,
     process::tasks::Shutdown,
 };
@@ -53,13 +58,16 @@ struct Context<'a> {
 }
 
 /// Runs until `shutdown`. What is not copied by then is left to the next leaders.
-pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
+pub(crate) async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
+    let node = &*coordinators.node;
     let Some(handle) = &node.bucket else { return };
-    let context = Context { node: &node, handle };
+    let context = Context { node, handle };
     node.metrics.bucket().repaired(0);
     let writing = async {
         check_store(context).await;
-        tokio::join!(biased; catalog::run(context), space::run(context));
+        let (report, rounds) = watch::channel(None);
+        let cutting = consistent::run(context, &coordinators, rounds);
+        tokio::join!(biased; catalog::run(context, &report), cutting, space::run(context));
     };
     let backing_up = async { tokio::join!(biased; writing, copy_partitions(context)) };
     shutdown.or_stop(Box::pin(backing_up)).await;

@@ -88,6 +88,15 @@ pub(crate) struct NodeState {
     pub(crate) unfenced_ms: TimestampMs,
     /// On the active controller's node.
     pub(crate) cut: Option<CutStatus>,
+    /// The same for the consistent cut, with the reason why its last attempt has failed.
+    pub(crate) consistent: Option<CutStatus>,
+    pub(crate) consistent_problem: Option<String>,
+    /// How long the last consistent cut has paused appends.
+    pub(crate) cut_pause: Duration,
+    /// When the last attempt began that an operator need not wait beyond.
+    pub(crate) consistent_checked: Option<Instant>,
+    /// The id of the consistent cut for which this broker is paused, and the commits of its decisions.
+    pub(crate) cut_commits: (u64, Vec<oneshot::Receiver<()>>),
     /// The trims for the next cut, each with the response to its leader.
     pub(crate) trims: Vec<(RecordTrimsRequest, oneshot::Sender<()>)>,
     /// Partitions led here with trims that their manifests lack.

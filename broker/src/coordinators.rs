@@ -42,8 +42,8 @@ use tidemark_protocol::{
 };
 use tokio::sync::{mpsc, oneshot};
 
+use self::{active::ActiveCoordinator, host::Tally, producer_ids::ProducerIdBlocks};
 pub(crate) use self::{held_heartbeats::HeldHeartbeats, task::HostTask};
-use self::{host::Tally, producer_ids::ProducerIdBlocks};
 use crate::{
     memory::state::Share,
     node::Node,
@@ -158,7 +158,7 @@ pub(crate) struct Start<'a, C: Coordinator> {
 /// How a request ended.
 type Outcome<C> = Result<<C as Coordinator>::Response, Failure>;
 type Reply<C> = oneshot::Sender<Outcome<C>>;
-type Visitor<C> = Box<dyn FnOnce(Result<&mut C, Failure>) + Send>;
+type Visitor<C> = Box<dyn FnOnce(Result<&mut ActiveCoordinator<C>, Failure>) + Send>;
 
 /// What the host is asked.
 enum Ask<C: Coordinator> {
@@ -294,10 +294,19 @@ impl<C: Coordinator> Handle<C> {
         partition: PartitionIndex,
         visit: impl FnOnce(&mut C) -> T + Send + 'static,
     ) -> Result<T, Failure> {
+        self.visit_active(partition, |active| visit(&mut active.machine)).await
+    }
+
+    /// Like [`Self::visit`], with what the host keeps beside the machine.
+    pub(crate) async fn visit_active<T: Send + 'static>(
+        &self,
+        partition: PartitionIndex,
+        visit: impl FnOnce(&mut ActiveCoordinator<C>) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
         let (reply, answer) = oneshot::channel();
-        let visit = Box::new(move |machine: Result<&mut C, Failure>| {
+        let visit = Box::new(move |active: Result<&mut ActiveCoordinator<C>, Failure>| {
             // An error: the caller has given up.
-            drop(reply.send(machine.map(visit)));
+            drop(reply.send(active.map(visit)));
         });
         let ask = Ask::WithMachine { partition, visit };
         self.asks.send(ask).await.map_err(|_closed| stopping())?;

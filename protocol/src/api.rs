@@ -281,4 +281,6 @@ apis! {
     DescribeHealth = 153, "describe_health": DescribeHealthRequest => DescribeHealthResponse;
     /// A node's disk, clock and findings about itself.
     NodeStatus = 154, "node_status": NodeStatusRequest => NodeStatusResponse;
+    /// Note the ends of all logs at one moment.
+    ConsistentCut = 155, "consistent_cut": ConsistentCutRequest => ConsistentCutResponse;
 }

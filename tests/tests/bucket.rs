@@ -1,6 +1,7 @@
 //! Backup, restore and tiered storage on real processes, with a `file://` bucket.
 
 mod commands;
+mod consistent;
 mod copies;
 mod cut;
 mod damage;

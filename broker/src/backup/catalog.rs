@@ -9,10 +9,14 @@ use std::{
 use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter};
 use tidemark_controller::{DefaultSource, Image, Topic};
 use tidemark_protocol::{TimestampMs, ids::REGISTRY_TOPIC, messagepack};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
 
 use super::{
     Context, Warnings,
+    consistent::Round,
     cut::Cutter,
     purge::{self, Expired},
     wrong_store,
@@ -30,17 +34,21 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const TRIM_PAUSE_MAX: Duration = Duration::from_secs(2);
 const TRIM_BURST: u32 = 10;
 
-pub(super) async fn run(context: Context<'_>) {
+pub(super) async fn run(context: Context<'_>, rounds: &watch::Sender<Option<Round>>) {
     let expired = Expired::default();
     // A long purge must not delay the catalog.
-    tokio::join!(biased; keep_current(context, &expired), purge::run(context, &expired));
+    tokio::join!(biased; keep_current(context, &expired, rounds), purge::run(context, &expired));
 }
 
 pub(super) fn is_in_charge(node: &Node) -> bool {
     node.control.leader() == Some(node.id) && node.require_current().is_ok()
 }
 
-async fn keep_current(context: Context<'_>, expired: &Expired) {
+async fn keep_current(
+    context: Context<'_>,
+    expired: &Expired,
+    rounds: &watch::Sender<Option<Round>>,
+) {
     let Context { node, handle } = context;
     let (mut keeper, mut warnings) = (None, Warnings::default());
     let (trim_pause, mut trims_at) = (handle.timing.commit.min(TRIM_PAUSE_MAX), Instant::now());
@@ -55,6 +63,10 @@ async fn keep_current(context: Context<'_>, expired: &Expired) {
             (keeper, state.cataloged, state.cut, state.key_problem) = (None, None, None, None);
             Ok(())
         };
+        if outcome.is_ok() {
+            let round = |it: &Keeper| Round { began, coverage: it.cutter.coverage };
+            rounds.send_replace(keeper.as_ref().map(round));
+        }
         if let Err(error) = &outcome {
             keeper = None;
             if warnings.is_due() {
@@ -90,7 +102,7 @@ fn has_registry(image: &Image) -> bool {
 /// The metadata with everything that this node's controller has committed. Older metadata may lack
 /// both a topic and its leader, and the cut would then cover a partition whose leader was not polled.
 /// `None`: the node is stopping.
-async fn committed_image(node: &Node) -> Option<Arc<Image>> {
+pub(super) async fn committed_image(node: &Node) -> Option<Arc<Image>> {
     let committed =
         node.control.local().map_or(0, |local| local.images().borrow().metadata_index());
     let mut images = node.images.clone();

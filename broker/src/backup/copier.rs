@@ -161,8 +161,10 @@ impl Copier {
 
     /// Whether it has records that must not wait for the regular upload.
     pub(super) fn is_upload_wanted(&self, context: Context<'_>) -> bool {
-        let since = self.lead(|it| it.progress.uncopied_since()).flatten();
-        since.is_some() && (self.is_of_registry() || since <= context.handle.state().copy_asked)
+        let known = self.lead(|it| (it.progress.uncopied_since(), it.is_cut_awaiting_upload()));
+        let (since, is_for_cut) = known.unwrap_or_default();
+        since.is_some()
+            && (is_for_cut || self.is_of_registry() || since <= context.handle.state().copy_asked)
     }
 
     pub(super) fn is_due(&self, context: Context<'_>) -> bool {
@@ -323,7 +325,9 @@ impl Copier {
                 it.progress.copied(0);
             }
             it.is_reconciled = self.is_reconciled;
-            it.source.replace(Source { dir, manifest, cache })
+            let before = it.source.replace(Source { dir, manifest, cache });
+            it.note_manifest();
+            before
         });
         if before.flatten().is_none_or(|before| before.manifest.start != start) {
             self.view.wake_readers();

@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidemark_bucket::{BackupKey, BucketError, Catalog, Cut, CutWriter};
-use tidemark_controller::Image;
+use tidemark_controller::{Image, Topic};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TimestampMs, TopicPartition,
     messages::{BackupProgressRequest, BackupProgressResponse, RecordTrimsRequest},
@@ -42,6 +42,18 @@ pub(super) struct Cutter {
     effective_ms: TimestampMs,
     is_outdated: bool,
     was_lost: bool,
+    /// Of the last round.
+    pub(super) coverage: Coverage,
+}
+
+/// For which partitions the responses of a round vouch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Coverage {
+    #[default]
+    Incomplete,
+    /// It will not be complete while this broker runs.
+    EarlierRelease,
+    Complete,
 }
 
 /// The responses of all brokers in one round.
@@ -52,6 +64,16 @@ struct Poll {
     is_complete: bool,
     has_earlier_release: bool,
     skew_ms: i64,
+}
+
+impl Poll {
+    fn coverage(&self) -> Coverage {
+        match self {
+            Self { has_earlier_release: true, .. } => Coverage::EarlierRelease,
+            Self { is_complete: true, .. } => Coverage::Complete,
+            _ => Coverage::Incomplete,
+        }
+    }
 }
 
 impl Cutter {
@@ -65,7 +87,14 @@ impl Cutter {
             writer.commit(Cut::default()).await?;
         }
         let (effective_ms, written_at) = (writer.cut().at_ms.unwrap_or(0), Some(node.clock.now()));
-        Ok(Self { writer, written_at, effective_ms, is_outdated: false, was_lost: false })
+        Ok(Self {
+            writer,
+            written_at,
+            effective_ms,
+            is_outdated: false,
+            was_lost: false,
+            coverage: Coverage::default(),
+        })
     }
 
     /// Whether a broker has found the bucket ahead of it.
@@ -99,6 +128,7 @@ impl Cutter {
     ) -> Result<Option<Duration>, BucketError> {
         let Context { node, handle } = context;
         let poll = self.poll(context, image).await?;
+        self.coverage = poll.coverage();
         let most = |of: fn(&BackupProgressResponse) -> i64| poll.responses.iter().map(of).max();
         let lag_ms = most(|it| it.lag_ms.try_into().unwrap_or(i64::MAX)).unwrap_or(0);
         let (changed_ms, point_ms) = (most(|it| it.changed_ms).unwrap_or(0), began_ms - lag_ms);
@@ -165,7 +195,7 @@ impl Cutter {
         let asking =
             stream::iter(running.collect::<Vec<_>>()).map(|id| ask(context, id, &request).boxed());
         let outcomes: Vec<_> = asking.buffered(POLLS_IN_FLIGHT).collect().boxed().await;
-        let mut expected = long_scan(image.topic_count(), || digests(image));
+        let mut expected = long_scan(image.topic_count(), || digests(image, is_copied));
         let (mut poll, mut clocks) = (Poll::default(), (0, 0));
         let (key, mut other_keys) = (handle.key().map(BackupKey::fingerprint), Vec::new());
         let mut is_missed = false;
@@ -217,10 +247,13 @@ async fn ask(
     (id, outcome.map(|response| (bounds(&response), response)).map(|(bounds, it)| (it, bounds)))
 }
 
-/// What each leader has to report. Partitions without a leader count under `None`.
-fn digests(image: &Image) -> BTreeMap<Option<BrokerId>, u64> {
+/// What each leader has to report of these topics. Partitions without a leader count under `None`.
+pub(super) fn digests(
+    image: &Image,
+    counts: fn(&Topic) -> bool,
+) -> BTreeMap<Option<BrokerId>, u64> {
     let mut digests = BTreeMap::new();
-    for topic in image.topics().filter(|topic| is_copied(topic)) {
+    for topic in image.topics().filter(|topic| counts(topic)) {
         for (state, partition) in topic.partitions.iter().zip(0..) {
             let id = TopicPartition { topic_id: topic.id, partition };
             let digest: &mut u64 = digests.entry(state.leader).or_default();

@@ -71,6 +71,9 @@ async fn add_dedicated_controller(
             response.lag_ms = response.lag_ms.max(theirs.lag_ms);
             response.unprotected += theirs.unprotected;
             response.cut_lag_ms = theirs.cut_lag_ms;
+            response.consistent_lag_ms = theirs.consistent_lag_ms;
+            // Clients drop those that both have.
+            response.warnings.extend(theirs.warnings);
             response
                 .problems
                 .extend(theirs.problems.iter().map(|it| format!("controller {id}: {it}")));
@@ -108,7 +111,8 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
         let wanted = within.and_then(|within| now.checked_sub(within));
         let mut state = bucket.state();
         let is_in_charge = broker.control.leader() == Some(broker.id);
-        let checks = status.swept_at.iter().chain(is_in_charge.then_some(&state.metadata_checked));
+        let own = [&state.metadata_checked, &state.consistent_checked];
+        let checks = status.swept_at.iter().chain(own.into_iter().filter(|_| is_in_charge));
         status.unprotected += checks.map(|at| u32::from(*at < wanted)).sum::<u32>();
         (state.copy_asked, state.check_asked) = (Some(now), state.check_asked.max(wanted));
         drop(state);
@@ -121,6 +125,15 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
     response.lag_ms = u64::try_from(status.lag.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
     (response.partitions, response.unprotected) = (status.partitions, status.unprotected);
     response.cut_lag_ms = status.cut_lag.map(|lag| millis(lag).cast_unsigned());
+    {
+        let state = bucket.state();
+        let lag = status.consistent_lag.filter(|_| state.consistent.is_some_and(|it| it.is_known));
+        response.consistent_lag_ms = lag.map(|lag| millis(lag).cast_unsigned());
+        let problem = state.consistent_problem.iter();
+        response
+            .warnings
+            .extend(problem.map(|why| format!("the consistent cut does not advance: {why}")));
+    }
     response.verified_age_ms = status.verified_age.map(|age| millis(age).cast_unsigned());
     response.damaged_objects = status.damaged_objects;
     if bucket.offloads_unasked(&image) {

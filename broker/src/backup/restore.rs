@@ -3,9 +3,10 @@
 //!
 //! Each partition gets all the records that its backup has. Group offsets, queue progress and log starts
 //! are restored as of the cut, which is no later than any partition's recovery point. Work may therefore
-//! be repeated, but none is skipped.
+//! be repeated, but none is skipped. A restore to a [`consistent`] cut takes everything from that instead.
 
 mod access;
+mod consistent;
 mod coverage;
 mod groups;
 mod internal;
@@ -15,6 +16,7 @@ mod positions;
 pub(crate) mod queues;
 mod receipts;
 mod report;
+mod saved;
 mod schemas;
 mod source;
 mod topic_defaults;
@@ -22,7 +24,7 @@ mod topics;
 
 use std::time::Duration;
 
-use tidemark_bucket::{Bucket, Catalog, CatalogTopic, Cut};
+use tidemark_bucket::{Bucket, Catalog, CatalogTopic, Cut, consistent::ConsistentCut};
 use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs,
     messages::{Operation, RestoreRequest, RestoreResponse, RestoreStep},
@@ -53,6 +55,7 @@ struct Restore<'a> {
     cluster_id: &'a str,
     catalog: &'a Catalog,
     cut: &'a Cut,
+    consistent: Option<&'a ConsistentCut>,
     report: &'a Report,
     in_flight: Semaphore,
 }
@@ -82,6 +85,7 @@ async fn restore_step(
         let report = &Report::new(request);
         let Source { cluster_id, catalog, cut } =
             &source::find(broker, bucket, request, report).await?;
+        let consistent = consistent::find(bucket, cluster_id, request, report).await?;
         let in_flight = Semaphore::new(PARTITIONS_IN_FLIGHT);
         let restore = Restore {
             broker,
@@ -91,6 +95,7 @@ async fn restore_step(
             cluster_id,
             catalog,
             cut,
+            consistent: consistent.as_ref(),
             report,
             in_flight,
         };
@@ -126,7 +131,8 @@ impl Restore<'_> {
         self.cluster_id.clone_into(&mut response.cluster_id);
         (response.catalog_ms, response.can_survey) = (self.catalog.written_ms, true);
         response.group_partitions = self.groups_topic().map_or(0, |topic| topic.partitions);
-        response.cut_ms = self.cut_ms();
+        (response.cut_ms, response.consistent_cut) =
+            (self.cut_ms(), self.consistent.map(|it| it.number));
         match &self.request.step {
             RestoreStep::Plan { after } => {
                 topic_defaults::announce(self);
@@ -210,6 +216,9 @@ impl Restore<'_> {
 
     /// The time as of which offsets, queue progress and log starts are restored. `None`: the newest.
     fn cut_ms(&self) -> Option<TimestampMs> {
+        if let Some(consistent) = self.consistent {
+            return Some(consistent.at_ms);
+        }
         let RestoreRequest { at_ms, cut_ms, step, .. } = self.request;
         let lag_ms =
             self.catalog.lag_ms.filter(|_| self.cut.at_ms.is_some() && !self.is_own_backup());

@@ -86,6 +86,8 @@ pub(crate) struct ActiveCoordinator<C: Coordinator> {
     complete: Vec<(Offset, Vec<Record>)>,
     appends: usize,
     held: VecDeque<Held<C>>,
+    /// Those that wait for the commit of the decisions below an offset.
+    watchers: Vec<(Offset, oneshot::Sender<()>)>,
     waiting: HashMap<Token, Reply<C>>,
     next_token: Token,
     /// When the last records were sent.
@@ -126,6 +128,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
             complete: Vec::new(),
             appends: 0,
             held: VecDeque::new(),
+            watchers: Vec::new(),
             waiting: HashMap::new(),
             next_token: 0,
             written_ms: 0,
@@ -262,6 +265,13 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         Ok(drafts)
     }
 
+    /// Gets a value when all decisions so far are committed, and an error if the coordinator ends first.
+    pub(crate) fn watch_commit(&mut self) -> oneshot::Receiver<()> {
+        let (done, committed) = oneshot::channel();
+        self.watchers.push((self.next_offset, done));
+        committed
+    }
+
     /// Gives what is committed: answers at once, effects to the caller.
     pub(crate) fn release(&mut self) -> Vec<C::Effect> {
         let committed = self.view.high_watermark();
@@ -269,6 +279,10 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         // what is committed then may be another leader's records at the same offsets.
         if self.view.leader_epoch(Some(self.leader_epoch)).is_err() {
             return Vec::new();
+        }
+        for (_, done) in self.watchers.extract_if(.., |(end, _)| *end <= committed) {
+            // An error: the caller has given up.
+            done.send(()).ok();
         }
         let mut effects = Vec::new();
         while self.held.front().is_some_and(|held| held.end_offset <= committed)

@@ -180,11 +180,6 @@ impl<C: Coordinator> Host<C> {
         }
     }
 
-    /// The machine of a partition, for what leaves no record.
-    pub(crate) fn machine(&mut self, partition: PartitionIndex) -> Result<&mut C, Failure> {
-        self.serving(partition).map(|active| &mut active.machine)
-    }
-
     /// The coordinator of a partition, or why there is none.
     pub(crate) fn serving(
         &mut self,

@@ -140,7 +140,7 @@ impl<C: CarryOut> HostTask<C> {
                 self.share_memory();
                 self.host.request(now, partition, request, reply);
             }
-            Ask::WithMachine { partition, visit } => visit(self.host.machine(partition)),
+            Ask::WithMachine { partition, visit } => visit(self.host.serving(partition)),
         }
     }
 

@@ -322,6 +322,10 @@ metrics! {
         "Partitions led here: copied (all that are backed up), unprotected (the bucket has not caught up since the election), failing.";
     BUCKET_CUT_LAG = Kind::Gauge, "tidemark_bucket_cut_lag_seconds" []
         "On the active controller's node: a restore would set group offsets and queue progress back by this much.";
+    BUCKET_CONSISTENT_LAG = Kind::Gauge, "tidemark_bucket_consistent_cut_lag_seconds" []
+        "On the active controller's node: a restore with --consistent would leave out at most this much.";
+    BUCKET_CUT_PAUSE = Kind::Gauge, "tidemark_bucket_consistent_cut_pause_seconds" []
+        "On the active controller's node: how long writes have waited for the last consistent cut.";
     BUCKET_DAMAGED = Kind::Gauge, "tidemark_bucket_damaged_objects" []
         "Objects of the partitions led here that were found missing or corrupt, and are not replaced yet.";
     BUCKET_REPAIRED = Kind::Counter, "tidemark_bucket_repaired_objects_total" []

@@ -181,6 +181,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::AuditStore
         | Api::ReportLoad
         | Api::BackupProgress
+        | Api::ConsistentCut
         | Api::RecordTrims
         | Api::RestoreQueue
         | Api::ExportQueues

@@ -240,6 +240,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::BackupProgress => replier.respond(&frame, async |broker, request| {
             backup::progress::report(&broker, &request).await
         }),
+        Api::ConsistentCut => replier.respond(&frame, async |broker, request| {
+            backup::consistent::take_part(&broker.coordinators, request).await
+        }),
         Api::RecordTrims => {
             replier.respond(&frame, |broker, request| cluster::record_trims(&broker, request))
         }

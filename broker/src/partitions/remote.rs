@@ -4,6 +4,7 @@
 //! deleted or offloaded, and [`tidemark_tiering::boundary`] decides which.
 
 mod cache;
+mod cut_part;
 mod extract;
 mod leadership;
 mod progress;
@@ -21,6 +22,7 @@ use tidemark_tiering::boundary::{Below, Boundary, Floor, Start};
 
 pub(crate) use self::{
     cache::Cache,
+    cut_part::CutPart,
     extract::Extract,
     leadership::{Deletion, Leadership},
     progress::Sample,

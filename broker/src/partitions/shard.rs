@@ -19,6 +19,7 @@ mod maintenance;
 mod markers;
 mod mirror;
 mod partition;
+mod pause;
 mod port;
 mod produce;
 mod repair;
@@ -55,9 +56,10 @@ pub(crate) use self::{
     handle::{ShardBatch, ShardHandle, owner},
     leader_answer::LeaderAnswer,
     maintenance::Maintained,
-    markers::WriteMarker,
+    markers::{WriteMarker, batch as marker_batch},
     mirror::MirrorWrite,
     partition::{log_config, storage_durability},
+    pause::Pause,
     port::{Moved, OwnPosition, ReplicaPort, Urgency},
     produce::{AppendRequest, Batches, ProduceOutcome},
     repair::RepairCommand,
@@ -67,8 +69,8 @@ pub(crate) use self::{
     verification::{Verification, Verified},
 };
 use self::{
-    closing::Closing, journaling::Journaling, partition::Partition, produce::Awaiting,
-    replicate::Incoming, write_behind::CachedPartitions,
+    closing::Closing, journaling::Journaling, partition::Partition, pause::Paused,
+    produce::Awaiting, replicate::Incoming, write_behind::CachedPartitions,
 };
 use crate::{
     disk::{Log, SummaryJob, watch::DiskWatch},
@@ -178,6 +180,7 @@ pub(crate) struct Shard {
     next_flush_retry: Option<Instant>,
     /// Set while the shard flushes everything before it ends.
     closing: Option<Closing>,
+    paused: Option<Paused>,
 }
 
 impl Shard {
@@ -235,6 +238,7 @@ impl Shard {
             next_background_flush,
             next_flush_retry: None,
             closing: None,
+            paused: None,
         };
         (shard, handle)
     }
@@ -284,6 +288,7 @@ impl Shard {
             match command {
                 // A closing shard drops commands. The end of the reply channel tells the caller.
                 _ if self.closing.is_some() => {}
+                command if self.paused.is_some() && command.waits_in_pause() => self.hold(command),
                 Command::Produce(first) => {
                     let group;
                     (group, behind) = self.take_group(first, COMMANDS_PER_WAKE_MAX - handled);
@@ -385,6 +390,10 @@ impl Shard {
             Command::Checkpoints { partitions, reply } => {
                 drop(reply.send(self.checkpoints(&partitions)));
             }
+            Command::Pause { pause, reply } => drop(reply.send(self.pause(pause))),
+            Command::Resume { id, reply } => {
+                reply.send(self.resume(id)).ok();
+            }
             Command::Close { reply } => self.close(reply),
         }
     }
@@ -446,6 +455,9 @@ impl Shard {
         if let Some(retry) = self.next_flush_retry {
             wake_at = wake_at.min(retry);
         }
+        if let Some(paused) = &self.paused {
+            wake_at = wake_at.min(paused.ends_at);
+        }
         let cached = self.context.cached.wake_in(self.context.now_ms);
         if let Some(wake_in) = self.context.journaling.wake_in().into_iter().chain(cached).min() {
             wake_at = wake_at.min(self.context.now + wake_in);
@@ -459,6 +471,7 @@ impl Shard {
 
     /// Handles expired timers.
     fn fire_timers(&mut self) {
+        self.end_pause_if_due();
         let now = self.context.now;
         if now >= self.next_background_flush {
             self.next_background_flush = now + self.config.flush_interval;

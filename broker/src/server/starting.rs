@@ -192,7 +192,7 @@ impl Server {
         tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
         if broker.bucket.is_some() {
-            tasks.spawn("backup", backup::run(node(), shutdown()));
+            tasks.spawn("backup", backup::run(coordinators(), shutdown()));
         }
     }
 

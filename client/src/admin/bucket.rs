@@ -42,6 +42,9 @@ pub struct Backup {
     /// A restore would give group offsets and queue progress as they were this long ago. `None`: no
     /// broker has reported it.
     pub cut_lag: Option<Duration>,
+    /// The newest consistent cut has everything up to this long ago. `None`: the active controller has taken
+    /// none yet.
+    pub consistent_lag: Option<Duration>,
     /// Every object was uploaded or read back within this time. `None`: that is not known of all.
     pub verified_age: Option<Duration>,
     /// Objects that were found missing or corrupt, and are not replaced yet.
@@ -178,6 +181,8 @@ impl Backup {
             }
             backup.problems.extend(response.problems.iter().map(|it| format!("broker {id}: {it}")));
             backup.cut_lag = backup.cut_lag.max(response.cut_lag_ms.map(Duration::from_millis));
+            let consistent_lag = response.consistent_lag_ms.map(Duration::from_millis);
+            backup.consistent_lag = backup.consistent_lag.max(consistent_lag);
             backup.damaged_objects += response.damaged_objects;
             for warning in &response.warnings {
                 if !backup.warnings.contains(warning) {

@@ -59,6 +59,9 @@ pub struct DescribeBucketResponse {
     /// What the operator should know, although nothing fails.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// From the active controller's node: the newest consistent cut has everything up to this long ago.
+    #[serde(default)]
+    pub consistent_lag_ms: Option<u64>,
 }
 
 /// One step of a restore from the broker's bucket. Every step can be repeated.
@@ -86,6 +89,21 @@ pub struct RestoreRequest {
     /// Whether `Topics` imports the topics' subjects even if the whole registry was restored before.
     #[serde(default)]
     pub imports_subjects: bool,
+    #[serde(default)]
+    pub state: RestoredState,
+}
+
+/// Which state of the backup is restored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RestoredState {
+    /// Like `Latest`, with a warning where that may be inconsistent.
+    #[default]
+    Unspecified,
+    /// Every record that was copied, or that of `at_ms`.
+    Latest,
+    /// The consistent cut with this number, or the newest one.
+    Consistent { number: Option<u64> },
 }
 
 impl RestoreRequest {
@@ -104,6 +122,7 @@ impl RestoreRequest {
             accepts_shortfalls: false,
             ignores_receipts: false,
             imports_subjects: false,
+            state: RestoredState::Unspecified,
         }
     }
 }
@@ -164,6 +183,9 @@ pub struct RestoreResponse {
     /// How many users were restored with their passwords.
     #[serde(default)]
     pub users: u64,
+    /// The number of the consistent cut that the step has used.
+    #[serde(default)]
+    pub consistent_cut: Option<u64>,
 }
 
 /// A topic of a backup.
@@ -194,6 +216,9 @@ pub struct BackupTopic {
     /// Whether its partitions serve only once their leaders have downloaded them.
     #[serde(default)]
     pub is_downloaded: bool,
+    /// How many offsets the backup has after the consistent cut.
+    #[serde(default)]
+    pub left_out: u64,
 }
 
 impl BackupTopic {
@@ -216,6 +241,7 @@ impl BackupTopic {
             untrimmed: 0,
             suspended: Vec::new(),
             is_downloaded: false,
+            left_out: 0,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::QueuePage;
+use super::{ProducerIdentity, QueuePage};
 use crate::{Offset, TimestampMs, TopicPartition};
 
 /// Asks a broker whether it sees an object, and how far the partitions that it leads are backed up.
@@ -41,6 +41,62 @@ pub struct BackupProgressResponse {
     pub key: Option<String>,
     /// Whether the bucket has a later state of some partition than the broker.
     pub is_outdated: bool,
+}
+
+/// One step of a consistent cut, from the active controller's node to every running broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConsistentCutRequest {
+    /// Unique to an attempt. With `Prepare`, that of the last cut that was stored.
+    pub id: u64,
+    pub step: CutStep,
+}
+
+impl ConsistentCutRequest {
+    pub fn new(id: u64, step: CutStep) -> Self {
+        Self { id, step }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CutStep {
+    /// Shows that the broker is ready, and how long it takes to respond. Changes nothing.
+    Prepare,
+    /// Stops appending for at most this long, and notes where the logs end.
+    Pause { limit_ms: u32 },
+    /// Appends again. Fails if the pause has ended earlier.
+    Resume,
+    /// Lists a page of the positions that follow this partition. An empty page is the last.
+    Collect { after: Option<TopicPartition> },
+}
+
+/// Each step fills in its own fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConsistentCutResponse {
+    /// Stands for the partitions, transaction coordinators and leader epochs that take part.
+    pub digest: u64,
+    /// Whether all its partitions are as in the cut that `Prepare` names.
+    pub is_unchanged: bool,
+    /// The broker's clock before the pause.
+    pub wall_ms: TimestampMs,
+    /// The producers whose transactions are decided as commits, and may lack markers.
+    pub committing: Vec<i64>,
+    /// `None`: the bucket does not reach all of them yet.
+    pub positions: Option<Vec<(TopicPartition, CutPosition)>>,
+}
+
+/// A partition at a consistent cut.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CutPosition {
+    pub start: Offset,
+    pub end: Offset,
+    /// The number of the first manifest that was known to have this state.
+    pub manifest: u64,
+    /// The transactions without a marker below `end`, each with its first offset.
+    pub open: Vec<(ProducerIdentity, Offset)>,
 }
 
 /// A leader has the active controller's node store trims in the bucket, together with those of others.

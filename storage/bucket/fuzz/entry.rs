@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tidemark_bucket::{
     BackupKey, Bucket, BucketError, Catalog, Cut, Entry, Listed, Manifest, Object, Retention,
-    Store, Sweeper, Writer, import, layout, restore, verify,
+    Store, Sweeper, Writer, consistent::ConsistentCut, import, layout, restore, verify,
 };
 use tidemark_protocol::{Offset, TopicId, TopicPartition, batch::crc32c, messages::AbortedRecords};
 
@@ -119,9 +119,19 @@ pub fn catalog(data: &[u8]) -> bool {
     true
 }
 
-/// The content of a cut, as a restore and the next active controller use it.
+/// The content of a cut of either kind, as a restore and the next active controller use it.
 pub fn cut(data: &[u8]) -> bool {
     drop(Cut::decode("cut", data));
+    if let Ok(cut) = ConsistentCut::decode("cut", &sealed(data)) {
+        for position in cut.topics.values().flatten() {
+            let mut wanted = restore::Wanted::default();
+            wanted.consistent = Some((&cut, position));
+            let bucket = Bucket::new(Arc::new(Objects(Mutex::default())));
+            let plan = now(restore::plan(&bucket, DIR, wanted)).expect("this store never fails");
+            assert!(plan.damage.is_some() || position.start == position.end, "no record is there");
+        }
+        return true;
+    }
     let Ok(cut) = Cut::decode("cut", &sealed(data)) else { return false };
     let topics = cut.topics.iter().filter_map(|(id, topic)| Some((TopicId::parse(id)?, topic)));
     for (topic_id, topic) in topics {

@@ -3,6 +3,7 @@
 //! ```text
 //! CLUSTER/in-use
 //! CLUSTER/catalog/NUMBER.json
+//! CLUSTER/consistent-cuts/NUMBER.json
 //! CLUSTER/cuts/NUMBER.json
 //! CLUSTER/restored/SOURCE_CLUSTER/PART/RANDOM.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/manifests/NUMBER.json
@@ -41,6 +42,10 @@ pub fn in_use(cluster_id: &str) -> String {
 
 pub(crate) fn cuts(cluster_id: &str) -> String {
     format!("{cluster_id}/cuts")
+}
+
+pub(crate) fn consistent_cuts(cluster_id: &str) -> String {
+    format!("{cluster_id}/consistent-cuts")
 }
 
 pub(crate) fn receipts(cluster_id: &str, source_id: &str, part: &str) -> String {

@@ -12,6 +12,8 @@ mod catalog;
 mod chain;
 mod check;
 mod cloud;
+#[doc(hidden)]
+pub mod consistent;
 mod cut;
 mod document;
 mod error;

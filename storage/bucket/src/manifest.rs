@@ -60,6 +60,10 @@ pub struct Entry {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_gap: bool,
+    /// Whether a data object has batches of transactions. Earlier releases did not record it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_transactional: bool,
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

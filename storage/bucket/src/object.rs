@@ -79,6 +79,7 @@ impl ObjectBuilder {
             (self.entry.end, self.entry.last_epoch) = (header.next_offset(), header.leader_epoch);
             self.entry.max_timestamp = self.entry.max_timestamp.max(header.max_timestamp);
             self.entry.last_timestamp = uncompacted_timestamp(&header);
+            self.entry.is_transactional |= header.is_transactional();
             at += header.batch_bytes;
         }
         self.entry.aborted.extend_from_slice(aborted);

@@ -1,14 +1,15 @@
 //! Reads a partition as it was at some time, and starts a new partition from it without moving data.
 
+mod consistent;
 mod end;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidemark_protocol::{Offset, TimestampMs, batch::Batch};
+use tidemark_protocol::{Offset, TimestampMs, batch::Batch, messages::CutPosition};
 use tokio::time::Instant;
 
-use crate::{Bucket, BucketError, Entry, Intact, Manifest, layout};
+use crate::{Bucket, BucketError, Entry, Intact, Manifest, consistent::ConsistentCut, layout};
 
 /// How far a time by the store's clock may be behind: stores report whole seconds.
 const CLOCK_SLACK_MS: TimestampMs = 2_000;
@@ -26,6 +27,8 @@ pub struct Wanted<'a> {
     pub trims: &'a [(TimestampMs, Offset)],
     /// See [`crate::CatalogTopic::expected_manifest`].
     pub number_min: u64,
+    /// Instead of the times: a consistent cut, and the partition's position in it.
+    pub consistent: Option<(&'a ConsistentCut, &'a CutPosition)>,
 }
 
 /// A partition as it would be restored.
@@ -46,6 +49,10 @@ pub struct Plan {
     pub history_ms: Option<TimestampMs>,
     /// A manifest is missing or corrupt, so the state is an older one, or empty.
     pub damage: Option<BucketError>,
+    /// How many offsets the backup has after the consistent cut.
+    pub left_out: u64,
+    /// An object that continues the state, with the markers of its open transactions.
+    markers: Option<(Entry, Bytes)>,
     /// When its manifest was read.
     read_at: Instant,
     /// The number of the newest intact manifest at that time.
@@ -82,6 +89,8 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         is_approximate: false,
         history_ms: None,
         damage,
+        left_out: 0,
+        markers: None,
         read_at,
         read_number,
     };
@@ -111,6 +120,10 @@ impl Plan {
         dir: &str,
         wanted: Wanted<'_>,
     ) -> Result<(), BucketError> {
+        if let Some((cut, position)) = wanted.consistent {
+            self.note_undone_trims(position, wanted.trims);
+            return self.rewind(bucket, dir, cut, position).await;
+        }
         let Some(at_ms) = wanted.at_ms else {
             self.choose_start(wanted);
             return Ok(());
@@ -170,6 +183,9 @@ impl Plan {
             first.borrowed.clear();
         } else {
             first.borrowed.insert(from.to_owned());
+        }
+        if let Some((entry, content)) = self.markers {
+            first.push(bucket.put_object(to, entry, content).await?);
         }
         let claimed_at = Instant::now();
         for dir in &first.borrowed {

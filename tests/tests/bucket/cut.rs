@@ -107,6 +107,8 @@ fn a_restore_warns_of_a_compacted_topic_that_is_ahead_of_the_cut() -> Result<()>
     store.with(1, |cluster| {
         let report = done(&cluster.cli(), "cluster restore --dry-run -o json").json();
         assert!(report["warnings"].to_string().contains("can skip input"), "{report}");
+        let report = done(&cluster.cli(), "cluster restore --latest --dry-run -o json").json();
+        assert!(!report["warnings"].to_string().contains("can skip input"), "{report}");
         Ok(())
     })
 }

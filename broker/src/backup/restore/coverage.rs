@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidemark_bucket::CatalogTopic;
 use tidemark_controller::names::quote;
-use tidemark_protocol::TimestampMs;
+use tidemark_protocol::{TimestampMs, messages::RestoredState};
 
 use super::{Restore, partition::Outline};
 
@@ -47,6 +47,14 @@ impl Times {
 
 pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) {
     let (at_ms, name) = (restore.request.at_ms, quote(&topic.name));
+    if let Some(cut) = restore.consistent {
+        if cut.topic(topic.id).is_some_and(<[_]>::is_empty) {
+            restore
+                .report
+                .warn(format!("topic {name} is empty, because it was not being copied at the cut"));
+        }
+        return;
+    }
     if at_ms.is_some_and(|at_ms| topic.version_at(at_ms).is_none())
         && outlines.iter().any(|it| it.was_restored)
     {
@@ -59,14 +67,17 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
     let newest_ms = outlines.iter().filter_map(|it| it.newest_ms).max();
     let is_ahead =
         newest_ms.zip(restore.cut_ms()).is_some_and(|(newest_ms, cut_ms)| newest_ms > cut_ms);
+    let is_compacted =
+        topic.settings.get("cleanup_policy").is_some_and(|it| it.contains("compact"));
     if is_ahead
-        && topic.settings.get("cleanup_policy").is_some_and(|it| it.contains("compact"))
+        && (is_compacted || outlines.iter().any(|it| it.is_transactional))
         && at_ms.is_none()
+        && restore.request.state == RestoredState::Unspecified
     {
+        let kind = if is_compacted { "compacted" } else { "transactional" };
         restore.report.warn(format!(
-            "compacted topic {name} has records from after the cut, so an application that keeps its \
-             progress there, as Kafka Connect and Kafka Streams do, can skip input or count it twice; see \
-             \"The cut\" in the manual"
+            "{kind} topic {name} has records from after the cut, so an application such as Kafka Connect or \
+             Kafka Streams can skip input or count it twice; `cluster restore --consistent` prevents that"
         ));
     }
     let Some(times) = times(restore, topic, outlines) else { return };

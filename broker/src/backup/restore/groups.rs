@@ -3,22 +3,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
     time::Duration,
 };
 
 use futures_util::future::try_join_all;
-use tidemark_bucket::Object;
 use tidemark_controller::names::quote;
-use tidemark_coordinator::{
-    Record,
-    groups::{
-        SavedQueues,
-        record::{Key, OffsetValue},
-    },
-};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
+    BrokerId, ErrorCode, Failure, PartitionIndex, TopicId,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
         CommitOffsetsRequest, CoordinatorKind, FetchOffsetsRequest, FindCoordinatorRequest,
@@ -28,10 +19,11 @@ use tidemark_protocol::{
 
 use super::{
     Restore,
-    internal::Reader,
-    positions::{self, Offsets, Starts},
+    internal::{AsOf, Reader},
+    positions::{self, Starts},
     queues,
     receipts::Items,
+    saved::Saved,
     topics::restored_as,
 };
 use crate::{
@@ -57,7 +49,7 @@ pub(super) struct Target {
     pub(super) id: TopicId,
     pub(super) partitions: u32,
     /// Whether the source has deleted it, and with it the progress of its groups.
-    is_deleted: bool,
+    pub(super) is_deleted: bool,
 }
 
 /// Names the offsets or the queue progress of a group in a restored topic, for the receipts.
@@ -67,13 +59,6 @@ pub(super) fn item(topic_id: TopicId, group: &str) -> String {
 
 /// By the id in the source.
 pub(super) type Targets = BTreeMap<TopicId, Target>;
-
-/// The groups of one partition of the source's log at some time.
-#[derive(Clone, Default)]
-struct Saved {
-    offsets: Offsets,
-    queues: SavedQueues,
-}
 
 pub(super) async fn restore(
     restore: &Restore<'_>,
@@ -85,17 +70,22 @@ pub(super) async fn restore(
     let wanted = restore.catalog.topics.iter().filter(|it| only.is_none_or(|id| id == it.id));
     let targets = wanted.clone().filter_map(|it| {
         let (id, is_deleted) = (restored_as(&image, &it.name, it.id)?, it.deleted_ms.is_some());
+        let is_deleted = is_deleted && restore.consistent.is_none();
         Some((it.id, Target { id, partitions: it.partitions, is_deleted }))
     });
     let targets: Targets = targets.collect();
     // Compaction removes the offsets of a deleted topic, but the backup from before still has them.
     let deleted_ms = only.and_then(|_| wanted.clone().next()?.deleted_ms);
     let as_of_ms = restore.cut_ms().into_iter().chain(deleted_ms).min();
-    let mut saved = Box::pin(read(restore, partition, &targets, as_of_ms)).await?;
+    let as_of = restore.consistent.map_or(as_of_ms.into(), AsOf::Cut);
+    let mut saved = Box::pin(read(restore, partition, &targets, as_of)).await?;
+    if let Some(cut) = restore.consistent {
+        saved.commit_pending(&cut.committing);
+    }
     let mut later = if as_of_ms == at_ms {
         Saved::default()
     } else {
-        Box::pin(read(restore, partition, &targets, at_ms)).await?
+        Box::pin(read(restore, partition, &targets, at_ms.into())).await?
     };
     let is_final = at_ms.is_none() && deleted_ms.is_some() && as_of_ms == deleted_ms;
     if is_final {
@@ -157,14 +147,14 @@ async fn read(
     restore: &Restore<'_>,
     partition: PartitionIndex,
     targets: &Targets,
-    at_ms: Option<TimestampMs>,
+    as_of: AsOf<'_>,
 ) -> Result<Saved, Failure> {
     let (Restore { broker, report, .. }, mut saved) = (restore, Saved::default());
     let Some(topic) = restore.groups_topic().filter(|_| !targets.is_empty()) else {
         return Ok(saved);
     };
     let consequence = "some groups may lack their offsets or queue progress, or have older ones";
-    let mut reader = Reader::open(restore, (topic, partition), at_ms, consequence).await?;
+    let mut reader = Reader::open(restore, (topic, partition), as_of, consequence).await?;
     while let Some((object, offsets)) = reader.next().await? {
         if reader.has_skipped {
             saved.queues.distrust();
@@ -179,40 +169,6 @@ async fn read(
         }
     }
     Ok(saved)
-}
-
-impl Saved {
-    fn replay(
-        &mut self,
-        object: &Object,
-        offsets: Range<Offset>,
-        targets: &Targets,
-    ) -> Result<(), String> {
-        let is_deleted = |id| targets.get(&id).map(|target| target.is_deleted);
-        for batch in object.batches(offsets.start, offsets.end) {
-            for record in batch.iter_records().map_err(|error| error.to_string())? {
-                let record = record.map_err(|error| error.to_string())?;
-                let (key, value) = (record.key.unwrap_or_default(), record.value);
-                let Ok(Key::Offset { group, topic_id, partition }) = Key::from_bytes(&key) else {
-                    let record = Record { key: key.to_vec(), value: value.map(|it| it.to_vec()) };
-                    self.queues.replay(&record, is_deleted).map_err(|error| error.to_string())?;
-                    continue;
-                };
-                let Some(is_deleted) = is_deleted(topic_id) else { continue };
-                let (of_group, id) = (
-                    self.offsets.entry(group).or_default(),
-                    TopicPartition { topic_id, partition },
-                );
-                if let Some(value) = value {
-                    of_group
-                        .insert(id, OffsetValue::from_bytes(&value).map_err(|it| it.to_string())?);
-                } else if !is_deleted {
-                    of_group.remove(&id);
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 pub(super) async fn coordinator(broker: &Guarded, group: &str) -> Result<BrokerId, Failure> {

@@ -3,15 +3,33 @@
 use std::ops::Range;
 
 use tidemark_bucket::{
-    CatalogTopic, Entry, Object, layout,
+    CatalogTopic, Entry, Object,
+    consistent::ConsistentCut,
+    layout,
     restore::{Plan, Wanted, plan},
 };
-use tidemark_protocol::{Failure, Offset, PartitionIndex, TimestampMs, TopicPartition};
+use tidemark_protocol::{
+    Failure, Offset, PartitionIndex, TimestampMs, TopicPartition, messages::CutPosition,
+};
 
 use super::Restore;
 use crate::memory::Lease;
 
-/// The objects of a partition as of a time, oldest first.
+/// Which state of a partition is read.
+#[derive(Clone, Copy)]
+pub(super) enum AsOf<'a> {
+    Newest,
+    Time(TimestampMs),
+    Cut(&'a ConsistentCut),
+}
+
+impl From<Option<TimestampMs>> for AsOf<'_> {
+    fn from(at_ms: Option<TimestampMs>) -> Self {
+        at_ms.map_or(Self::Newest, Self::Time)
+    }
+}
+
+/// The objects of a partition, oldest first.
 pub(super) struct Reader<'a> {
     restore: &'a Restore<'a>,
     /// What is missing if the partition is damaged.
@@ -30,17 +48,25 @@ impl<'a> Reader<'a> {
     pub(super) async fn open(
         restore: &'a Restore<'a>,
         (topic, partition): (&CatalogTopic, PartitionIndex),
-        at_ms: Option<TimestampMs>,
+        as_of: AsOf<'_>,
         consequence: &str,
     ) -> Result<Self, Failure> {
         let Restore { broker, bucket, cluster_id, cut, report, .. } = restore;
-        let dir = layout::partition(cluster_id, TopicPartition { topic_id: topic.id, partition });
+        let id = TopicPartition { topic_id: topic.id, partition };
+        let dir = layout::partition(cluster_id, id);
         let bytes = bucket.object_bytes().try_into().unwrap_or(usize::MAX);
         let lease = broker.memory.bucket_writes.claim(bytes).await;
-        let mut wanted = Wanted::default();
-        (wanted.at_ms, wanted.cut_ms) = (at_ms, at_ms);
+        let (mut wanted, empty) = (Wanted::default(), CutPosition::default());
+        match as_of {
+            AsOf::Newest => {}
+            AsOf::Time(at_ms) => (wanted.at_ms, wanted.cut_ms) = (Some(at_ms), Some(at_ms)),
+            AsOf::Cut(cut) => wanted.consistent = Some((cut, cut.position(id).unwrap_or(&empty))),
+        }
         wanted.number_min = topic.expected_manifest(cut, partition);
-        let Plan { state, damage, .. } = Box::pin(plan(bucket, &dir, wanted)).await?;
+        let Plan { state, damage, history_ms, .. } = Box::pin(plan(bucket, &dir, wanted)).await?;
+        if history_ms.is_some() && wanted.consistent.is_some() {
+            report.shortfall(consequence, "the cut is older than `bucket_keep_deleted`")?;
+        }
         let mut has_damaged_manifest = damage.is_some();
         if let Some(damage) = damage {
             report.shortfall(consequence, damage)?;

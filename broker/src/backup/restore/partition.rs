@@ -7,9 +7,11 @@ use tidemark_bucket::{
     restore::{Plan, Wanted, plan},
     verify::{self, Inspected},
 };
-use tidemark_protocol::{Failure, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition};
+use tidemark_protocol::{
+    Failure, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition, messages::CutPosition,
+};
 
-use super::Restore;
+use super::{Restore, consistent};
 
 /// What a partition is restored with.
 pub(super) struct Outline {
@@ -17,6 +19,8 @@ pub(super) struct Outline {
     pub(super) max_timestamp: TimestampMs,
     /// How many offsets are back because trims were undone.
     pub(super) untrimmed: u64,
+    /// See [`Plan::left_out`].
+    pub(super) left_out: u64,
     /// See [`Plan::complete_ms`].
     pub(super) complete_ms: Option<TimestampMs>,
     /// If the backup has no later records: the time until which its manifest is complete, or 0.
@@ -25,6 +29,8 @@ pub(super) struct Outline {
     pub(super) newest_ms: Option<TimestampMs>,
     /// Whether the source is itself the result of a restore.
     pub(super) was_restored: bool,
+    /// Whether its newest objects have transactions.
+    pub(super) is_transactional: bool,
 }
 
 /// Examines the backup of a partition. With `to`, also writes the first manifest of the new topic's
@@ -45,12 +51,20 @@ pub(super) async fn outline(
     let mut wanted = Wanted::default();
     (wanted.at_ms, wanted.cut_ms) = (request.at_ms, restore.cut_ms());
     (wanted.trims, wanted.number_min) = (cut.trims(id), topic.expected_manifest(cut, partition));
+    let empty = CutPosition::default();
+    wanted.consistent = restore.consistent.map(|cut| (cut, cut.position(id).unwrap_or(&empty)));
     let mut plan = Box::pin(plan(bucket, &from, wanted)).await?;
     Box::pin(check(restore, (&name, &from), &mut plan, is_imported)).await?;
+    if let Some((cut, position)) = wanted.consistent {
+        consistent::end_transactions(&mut plan, cut, position);
+    }
     let Manifest { start, end, .. } = plan.state;
+    let until_ms = restore.consistent.map(|cut| cut.at_ms).or(request.at_ms);
     let outline = Outline {
-        offsets: start..end,
-        max_timestamp: plan.state.max_timestamp().min(request.at_ms.unwrap_or(TimestampMs::MAX)),
+        offsets: start..plan.end(),
+        left_out: plan.left_out,
+        is_transactional: plan.state.entries.iter().any(|it| it.is_transactional),
+        max_timestamp: plan.state.max_timestamp().min(until_ms.unwrap_or(TimestampMs::MAX)),
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
         complete_ms: plan.complete_ms,
         exhausted_ms: plan.complete_ms.is_none().then_some(plan.state.complete_ms),
@@ -130,7 +144,7 @@ fn check_gap(restore: &Restore<'_>, name: &str, gap: &Entry) -> Result<(), Failu
     let since_ms = gap.marks.first().map_or(0, |mark| mark.until_ms);
     let what = format!("{name} lacks offsets {} to {}", gap.base, gap.end - 1);
     let why = "they were deleted before they were copied";
-    if restore.cut_ms().is_some_and(|cut_ms| since_ms > cut_ms) {
+    if restore.consistent.is_none() && restore.cut_ms().is_some_and(|cut_ms| since_ms > cut_ms) {
         restore.report.warn(format!("{what}, which were written after the cut: {why}"));
         return Ok(());
     }

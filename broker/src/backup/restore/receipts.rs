@@ -33,7 +33,11 @@ impl<'a> Items<'a> {
         restore: &'a Restore<'a>,
         part: &str,
     ) -> Result<Self, Failure> {
-        let time = restore.request.at_ms.map_or_else(String::new, |at_ms| format!("-at-{at_ms}"));
+        let time = match (restore.consistent, restore.request.at_ms) {
+            (Some(cut), _) => format!("-cut-{}", cut.number),
+            (None, Some(at_ms)) => format!("-at-{at_ms}"),
+            (None, None) => String::new(),
+        };
         Self::load(restore, &format!("{part}{time}")).await
     }
 

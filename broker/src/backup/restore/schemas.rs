@@ -14,14 +14,18 @@ use tidemark_coordinator::{
     registry::{RegistryState, id_blocks::LostIds},
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, Offset, TimestampMs,
+    ErrorCode, Failure, Offset,
     ids::REGISTRY_TOPIC,
     messages::{RegistryCall, RegistryResponse, SchemaId, SchemaKey, SchemaVersion},
     subject::context_of,
 };
 use tokio::time::Instant;
 
-use super::{Restore, internal::Reader, receipts::Items};
+use super::{
+    Restore,
+    internal::{AsOf, Reader},
+    receipts::Items,
+};
 
 /// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
 const IMPORTS_IN_FLIGHT: usize = 30;
@@ -36,20 +40,21 @@ struct Backup {
 
 /// Reports what [`restore`] would find, and changes nothing.
 pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
-    reservation(restore, read(restore, None).await?.as_ref()).await.map(drop)
+    reservation(restore, read(restore, AsOf::Newest).await?.as_ref()).await.map(drop)
 }
 
 /// Returns the number of versions. A schema of this cluster is never replaced.
 pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<u64, Failure> {
     // Whatever the time to restore to, the source's applications have seen all of its ids.
-    let mut backup = read(restore, None).await?;
+    let mut backup = read(restore, AsOf::Newest).await?;
     if let Some(max_id) = reservation(restore, backup.as_ref()).await? {
         call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
         tracing::info!("schemas that are registered here now get ids above {max_id}");
     }
-    if let Some(at_ms) = restore.request.at_ms {
+    if let Some(as_of) = restore.consistent.map(AsOf::Cut).or(restore.request.at_ms.map(AsOf::Time))
+    {
         drop(backup);
-        backup = read(restore, Some(at_ms)).await?;
+        backup = read(restore, as_of).await?;
     }
     let Some(Backup { state, .. }) = backup else { return Ok(0) };
     Ok(restore.report.tolerate(WHAT, import(restore, &state, items).await)?.unwrap_or(0))
@@ -62,7 +67,7 @@ pub(super) async fn restore_of_topics(
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
     // The newest state has all versions that the records of any time can use.
-    let Some(Backup { state, .. }) = read(restore, None).await? else { return Ok(()) };
+    let Some(Backup { state, .. }) = read(restore, AsOf::Newest).await? else { return Ok(()) };
     let here = call(restore, RegistryCall::Contexts).await?.contexts.into_iter().collect();
     for reservation in state.configuration().0 {
         let what =
@@ -199,26 +204,23 @@ async fn call(restore: &Restore<'_>, call: RegistryCall) -> Result<RegistryRespo
 }
 
 /// `None`: the source had no registry. One that cannot be read is a shortfall, and counts as empty.
-async fn read(
-    restore: &Restore<'_>,
-    at_ms: Option<TimestampMs>,
-) -> Result<Option<Backup>, Failure> {
+async fn read(restore: &Restore<'_>, as_of: AsOf<'_>) -> Result<Option<Backup>, Failure> {
     let Some(topic) = restore.catalog.topics.iter().find(|it| it.name == REGISTRY_TOPIC) else {
         return Ok(None);
     };
-    let backup = restore.report.tolerate(WHAT, Box::pin(load(restore, topic, at_ms)).await)?;
+    let backup = restore.report.tolerate(WHAT, Box::pin(load(restore, topic, as_of)).await)?;
     Ok(backup.or_else(|| Some(Backup { state: RegistryState::default(), is_damaged: true })))
 }
 
 async fn load(
     restore: &Restore<'_>,
     topic: &CatalogTopic,
-    at_ms: Option<TimestampMs>,
+    as_of: AsOf<'_>,
 ) -> Result<Backup, Failure> {
     let corrupt = |why: String| {
         Failure::new(ErrorCode::CorruptData, format!("the backup of the schema registry: {why}"))
     };
-    let mut reader = Reader::open(restore, (topic, 0), at_ms, "schemas may be missing").await?;
+    let mut reader = Reader::open(restore, (topic, 0), as_of, "schemas may be missing").await?;
     let mut loader = RegistryLoader::default();
     while let Some((object, offsets)) = reader.next().await? {
         let replaying = move || replay(&object, offsets, loader);

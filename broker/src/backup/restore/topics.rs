@@ -14,7 +14,7 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, coverage, leader_racks,
+    PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, consistent, coverage, leader_racks,
     partition::{self, Outline},
     receipts::Items,
     schemas, topic_defaults,
@@ -45,8 +45,22 @@ pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> 
 /// The topics whose names sort after this one.
 pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<BackupTopic>, Failure> {
     let (items, image) = (Items::load_for_time(restore, PART).await?, restore.broker.image());
-    let topics = restore.catalog.topics_at(restore.request.at_ms, false).into_values();
-    let topics = topics.filter(|it| *it.name > *after && !is_internal_topic(&it.name));
+    let topics = match restore.consistent {
+        Some(cut) => consistent::topics(restore, cut)?,
+        None => restore.catalog.topics_at(restore.request.at_ms, false),
+    };
+    // Its groups would keep the offsets of another time, even if its records are the same.
+    if restore.consistent.is_some()
+        && !items.was_restored(BEGUN)
+        && let Some(topic) =
+            topics.values().find(|it| restored_as(&image, &it.name, it.id).is_some())
+    {
+        let message =
+            format!("topic {} was already restored, but not to this cut", quote(&topic.name));
+        return Err(Failure::new(ErrorCode::TopicExists, message));
+    }
+    let topics =
+        topics.into_values().filter(|it| *it.name > *after && !is_internal_topic(&it.name));
     let topics = topics.map(|topic| shown(&image, topic, &topic.name)).filter(|topic| {
         let is_wanted = topic.is_restored || items.is_due(&topic.id.to_string());
         if !is_wanted {
@@ -107,6 +121,7 @@ pub(super) async fn survey(
     let surveyed = for_all(restore, topics, false).await?;
     let latest = restore.cut_ms();
     let complete_ms = surveyed.iter().filter_map(|it| it.complete_ms).min();
+    let complete_ms = complete_ms.filter(|_| restore.consistent.is_none());
     let complete_ms = complete_ms.map(|ms| ms.saturating_sub(restore.cut.skew_ms).max(0));
     let cut_ms = latest.map(|latest| latest.min(complete_ms.unwrap_or(latest)));
     Ok((surveyed.into_iter().map(|it| it.shown).collect(), cut_ms))
@@ -187,6 +202,7 @@ async fn one(
     shown.records = outlines.iter().map(|it| it.offsets.end - it.offsets.start).sum();
     shown.is_downloaded = is_imported && shown.records > 0;
     shown.untrimmed = outlines.iter().map(|it| it.untrimmed).sum();
+    shown.left_out = outlines.iter().map(|it| it.left_out).sum();
     shown.max_timestamp_ms = outlines.iter().map(|it| it.max_timestamp).max().filter(|ms| *ms >= 0);
     if shown.records == 0 && request.at_ms.is_some_and(|at_ms| source.version_at(at_ms).is_none()) {
         let name = quote(&source.name);

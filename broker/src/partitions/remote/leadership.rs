@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Instant};
 use tidemark_controller::is_recovery_between;
 use tidemark_protocol::{LeaderEpoch, Offset, TimestampMs};
 
-use super::{Extract, Source, progress::Progress};
+use super::{CutPart, Extract, Source, progress::Progress};
 use crate::metrics::Metrics;
 
 /// Beyond this many, the two closest deletions are joined, so a restore may undo more.
@@ -38,6 +38,8 @@ pub(crate) struct Leadership {
     /// Whether the bucket has a later state of the partition than this broker.
     pub(crate) is_outdated: bool,
     pub(crate) progress: Progress,
+    /// Its part in the newest consistent cut.
+    pub(crate) cut: Option<CutPart>,
     /// Why the last attempt to copy failed.
     pub(crate) problem: Option<String>,
     /// What is wrong with objects of the manifest, by their base offsets.

@@ -40,6 +40,7 @@ impl Closing {
 
 impl Shard {
     pub(super) fn close(&mut self, reply: oneshot::Sender<Closed>) {
+        self.end_pause();
         let mut flushing = 0;
         for partition in self.partitions.values_mut() {
             partition.step(Event::Stop { reason: ErrorCode::NotReady }, &mut self.context);

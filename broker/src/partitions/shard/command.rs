@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{
     Adoption, AppendRequest, Assigned, CheckpointBatch, Closed, FollowerPosition, Import,
-    LeaderAnswer, Maintained, MirrorWrite, RepairCommand, Trim, Verified, WriteMarker,
+    LeaderAnswer, Maintained, MirrorWrite, Pause, RepairCommand, Trim, Verified, WriteMarker,
 };
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log},
@@ -104,6 +104,10 @@ pub(crate) enum Command {
     Repair { partition: TopicPartition, command: Box<RepairCommand> },
     /// Return the checkpoints of a few partitions.
     Checkpoints { partitions: Vec<TopicPartition>, reply: oneshot::Sender<CheckpointBatch> },
+    /// Stop appending for a consistent cut. The reply has the partitions that take part.
+    Pause { pause: Pause, reply: oneshot::Sender<Vec<(TopicPartition, LeaderEpoch)>> },
+    /// End that pause, and reply whether it has lasted until now.
+    Resume { id: u64, reply: oneshot::Sender<bool> },
     /// Answer pending requests, flush and close every log, and end.
     Close { reply: oneshot::Sender<Closed> },
 }

@@ -45,6 +45,7 @@ impl Command {
             | Self::LeaderAnswer(_)
             | Self::IsrAnswered { .. }
             | Self::Barrier { .. }
+            | Self::Resume { .. }
             | Self::EpochEnd { .. } => true,
             Self::Adopt { .. }
             | Self::Assign { .. }
@@ -66,6 +67,7 @@ impl Command {
             | Self::BeginCompaction { .. }
             | Self::InstallCompaction { .. }
             | Self::Checkpoints { .. }
+            | Self::Pause { .. }
             | Self::Close { .. } => false,
         }
     }

@@ -38,6 +38,8 @@ impl Shard {
     pub(super) fn begin_compaction(&mut self, id: TopicPartition) -> Option<CompactionJob> {
         let partition = self.partitions.get_mut(&id)?;
         let known_end = partition.producers.gaps().first().map_or(Offset::MAX, |gap| gap.start);
+        let cut_end = partition.view.remote.lead(None, |it| it.compaction_end(self.context.now));
+        let known_end = known_end.min(cut_end.flatten().unwrap_or(Offset::MAX));
         let bounds = CompactionBounds {
             decided: partition.view.last_stable_offset().min(known_end),
             removals_max: partition.replica.removals_max(),

@@ -124,7 +124,7 @@ impl Partition {
     }
 }
 
-pub(super) fn batch(
+pub(crate) fn batch(
     producer: ProducerIdentity,
     marker: Marker,
     wall_ms: u64,

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::{Command, Shard, ShardContext, Urgency, effects, partition::Partition};
 use crate::{
     disk::{RepairJob, RepairOutcome},
-    partitions::view::PartitionView,
+    partitions::{remote::Leadership, view::PartitionView},
 };
 
 /// A step of a repair.
@@ -133,6 +133,7 @@ impl Partition {
         context: &mut ShardContext,
     ) -> Result<bool, Failure> {
         // An upload that reads the log meanwhile must notice, as it does for a compaction.
+        self.view.remote.lead(None, Leadership::abandon_pending_cut);
         self.view.remote.count_compaction();
         let installed = self.log.install_repair(done);
         self.view.remote.count_compaction();

@@ -8,6 +8,7 @@ mod marker_removal;
 mod markers;
 mod offloading;
 mod pair;
+mod pause;
 mod producers;
 mod removals;
 

@@ -127,6 +127,7 @@ fn is_for_nodes(api: Api) -> bool {
         Api::NodeStatus,
         Api::ReadReplica,
         Api::BackupProgress,
+        Api::ConsistentCut,
         Api::RecordTrims,
         Api::RestoreQueue,
         Api::ListMirrorOffsets,

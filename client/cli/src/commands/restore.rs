@@ -11,7 +11,7 @@ use clap::Args;
 use tidemark_client::{Admin, AdminError};
 use tidemark_protocol::{
     ErrorCode, PartitionIndex, TimestampMs, TopicId,
-    messages::{BackupTopic, RestoreRequest, RestoreResponse, RestoreStep},
+    messages::{BackupTopic, RestoreRequest, RestoreResponse, RestoreStep, RestoredState},
 };
 
 use self::report::{Restored, Topic};
@@ -39,8 +39,8 @@ const TOPIC_TAKEN_HINT: &str = "choose another name with --as; for a deleted top
 /// waits for that at its end. If it is interrupted, run it again: what you have changed or deleted
 /// since it was restored stays so.
 ///
-/// Group offsets, queue progress and log starts are restored as of one time, the cut, so consumers may
-/// repeat work. Users are restored only if the brokers have the key that the backup was
+/// Without --consistent, each partition gets all its records, and group offsets, queue progress and log
+/// starts are restored as of one time, the cut, so consumers may repeat work. Users are restored only if the brokers have the key that the backup was
 /// written with; otherwise the command lists the users to create again.
 ///
 /// Damage in the backup does not stop the rest. The command lists every shortfall, and then exits
@@ -48,8 +48,9 @@ const TOPIC_TAKEN_HINT: &str = "choose another name with --as; for a deleted top
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  tidemark cluster restore --dry-run
-  tidemark cluster restore
+  tidemark cluster restore --consistent --dry-run
+  tidemark cluster restore --consistent
+  tidemark cluster restore --latest
   tidemark cluster restore s3://acme/tidemark/CLUSTER_ID --at 2026-02-14T10:30:00Z")]
 pub(crate) struct ClusterArgs {
     /// The lost cluster's id, or its URL [default: the only other cluster in the bucket]
@@ -59,6 +60,15 @@ pub(crate) struct ClusterArgs {
     /// Also restore what an earlier run has restored, and you have deleted since
     #[arg(long)]
     again: bool,
+
+    /// Restore one moment, as a crash could have left it, and leave out the records after it. Kafka Connect
+    /// then skips nothing, and exactly-once applications count nothing twice
+    #[arg(long, conflicts_with_all = ["at", "latest"])]
+    consistent: bool,
+
+    /// Restore every record in the bucket. That is the default, but without the warnings about consistency
+    #[arg(long, conflicts_with = "at")]
+    latest: bool,
 
     #[command(flatten)]
     time: Time,
@@ -161,6 +171,13 @@ impl Restore {
             self.report.note_findings();
             explain(error, self.name_taken_hint, self.has_begun)
         })?;
+        if let RestoredState::Consistent { number } = &mut self.request.state {
+            let unknown = || CliError::error("the broker cannot restore a consistent cut");
+            let used = response
+                .consistent_cut
+                .ok_or_else(|| unknown().with_hint("upgrade the brokers"))?;
+            *number = Some(used);
+        }
         self.request.source = Some(response.cluster_id.clone());
         self.group_partitions = response.group_partitions;
         self.can_survey = response.can_survey;
@@ -265,7 +282,12 @@ fn warn_of_fewer_replicas(planned: &[BackupTopic]) {
 
 pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit, CliError> {
     let mut restore = Restore::begin(session, args.source, &args.time, CLUSTER_TAKEN_HINT).await?;
-    restore.request.ignores_receipts = args.again;
+    (restore.request.ignores_receipts, restore.report.consistent) = (args.again, args.consistent);
+    if args.consistent {
+        restore.request.state = RestoredState::Consistent { number: None };
+    } else if args.latest {
+        restore.request.state = RestoredState::Latest;
+    }
     let mut planned: Vec<BackupTopic> = Vec::new();
     let (catalog_ms, latest_cut_ms) = loop {
         let after = planned.last().map(|last| last.name.clone()).unwrap_or_default();
@@ -297,6 +319,8 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
             (quantity::counted(planned.len() as u64, "topic"), &restore.report.source);
         let seen = quantity::ago(catalog_ms, session::now_ms());
         output::note(format_args!("This restores {topics} of cluster {source}, last seen {seen}."));
+        let left_out = surveyed.iter().map(|topic| topic.left_out).sum();
+        restore.report.describe_consistent_cut(left_out).into_iter().for_each(output::note);
         restore.report.note_findings();
     }
     args.consent.obtain("Restore?")?;

@@ -310,6 +310,9 @@ fn bucket(all: &mut Vec<Sample>) {
     response.topics = vec![topic];
     api(all, &RestoreRequest::new(None, Some(1_700_000_000_000), step, 30_000), response);
     api(all, &BackupProgressRequest::default(), BackupProgressResponse::default());
+    let collect = CutStep::Collect { after: Some(PARTITION) };
+    api(all, &ConsistentCutRequest::new(7, collect), ConsistentCutResponse::default());
+    part(all, &CutPosition::default());
     let trims = RecordTrimsRequest::new(PARTITION, vec![(1_700_000_000_000, 42)]);
     api(all, &trims, RecordTrimsResponse::default());
     let queue = RestoreQueueRequest::new("jobs".to_owned(), PARTITION);

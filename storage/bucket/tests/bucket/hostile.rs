@@ -72,12 +72,13 @@ const CHOICES: usize = 12;
 type Target = fn(&[u8]) -> bool;
 
 /// Seeds that have every field of their documents between them.
-const SEEDS: [(&str, Target); 5] = [
+const SEEDS: [(&str, Target); 6] = [
     ("manifest/chapters", entry::manifest),
     ("manifest/marks", entry::manifest),
     ("catalog/recreated", entry::catalog),
     ("catalog/versions", entry::catalog),
     ("cut/trims", entry::cut),
+    ("cut/consistent", entry::cut),
 ];
 
 fn changed(name: &str, changes: &[(Index, usize)]) -> Vec<u8> {

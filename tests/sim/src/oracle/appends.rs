@@ -11,20 +11,24 @@ use tidemark_protocol::{
 };
 
 use super::Mark;
+use crate::sim::core::Micros;
 
 /// A batch that has just been committed.
 #[derive(Debug)]
 pub struct CommittedBatch {
     pub partition: TopicPartition,
     pub batch: Batch,
+    /// When its leader appended it.
+    pub appended_us: Micros,
 }
 
 #[derive(Debug, Default)]
 pub struct Appends {
     /// The batches that are not committed, by their last offset and their epoch.
-    pending: BTreeMap<TopicPartition, BTreeMap<(Offset, LeaderEpoch), Batch>>,
+    pending: BTreeMap<TopicPartition, BTreeMap<(Offset, LeaderEpoch), CommittedBatch>>,
     /// The committed batches that have not been scanned yet, in the order of their commits.
     pub unscanned: Vec<CommittedBatch>,
+    pub now_us: Micros,
 }
 
 impl Appends {
@@ -42,7 +46,7 @@ impl Appends {
                 && let Entry::Vacant(place) = pending.entry((last_offset, epoch))
                 && batch.verify_crc().is_ok()
             {
-                place.insert(batch);
+                place.insert(CommittedBatch { partition, batch, appended_us: self.now_us });
             }
         }
     }
@@ -53,7 +57,7 @@ impl Appends {
         while let Some(first) = pending.first_entry().filter(|first| first.key().0 <= offset) {
             let (key, batch) = first.remove_entry();
             if key == (offset, mark.epoch) {
-                self.unscanned.push(CommittedBatch { partition, batch });
+                self.unscanned.push(batch);
             }
         }
     }

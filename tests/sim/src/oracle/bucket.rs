@@ -1,9 +1,10 @@
-//! B1 to B22, the properties of the bucket. `chains` checks the store alone. `tiers` compares the
+//! B1 to B24, the properties of the bucket. `chains` checks the store alone. `tiers` compares the
 //! store and the results of fetches with the committed records in `archive`. `restores` checks
 //! restores by time against the `timeline`.
 
 mod archive;
 mod chains;
+mod consistent;
 mod late_dates;
 mod producers;
 mod restores;

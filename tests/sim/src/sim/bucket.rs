@@ -16,7 +16,7 @@ mod sync;
 
 use std::sync::{Arc, Mutex};
 
-use tidemark_bucket::Bucket;
+use tidemark_bucket::{Bucket, consistent::ConsistentCut};
 use tidemark_protocol::NodeId;
 
 use self::store::{Access, Change, Objects, SimStore, State, Write};
@@ -131,6 +131,8 @@ pub struct Backup {
     /// A snapshot of the bucket from which the new cluster is restored.
     snapshot: Option<(Objects, Source)>,
     snapshot_us: Micros,
+    /// The consistent cut that the epilogue restores, if any.
+    restored_cut: Option<Arc<ConsistentCut>>,
 }
 
 /// The manifests of a snapshot of the bucket, and its time.
@@ -161,6 +163,7 @@ impl Backup {
             damage_us: if shape.damages_objects { 0 } else { Micros::MAX },
             condition_us: if shape.has_faults { 0 } else { Micros::MAX },
             snapshot: None,
+            restored_cut: None,
             snapshot_us: if is_sudden { snapshot_us } else { Micros::MAX },
         }
     }
@@ -227,6 +230,16 @@ impl World {
                     core.note(Who::Node(node), "cut", [0, 0], || format!("{cut:?}"));
                     if has_model {
                         tiers.cut(model, chains, &cut)?;
+                    }
+                } else if let Some(cut) = chains.consistent_created(&name, objects) {
+                    core.figures.check("consistent cuts");
+                    core.note(Who::Node(node), "consistent cut", [0, 0], || format!("{cut:?}"));
+                    let mut open = cut.topics.values().flatten().flat_map(|it| &it.open);
+                    if open.any(|(it, _)| cut.committing.contains(&it.producer_id)) {
+                        core.figures.happened("consistent cuts during a commit");
+                    }
+                    if has_model {
+                        tiers.is_one_moment(model, &cut)?;
                     }
                 } else if has_model {
                     uploads.created(model, (node, failures), (&name, sent_ms))?;

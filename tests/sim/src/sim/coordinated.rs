@@ -257,7 +257,7 @@ impl World {
             keyed: id_of(KEYED),
         };
         self.model.scan.exactly_once.is_off |= is_lost;
-        for CommittedBatch { partition, batch } in committed {
+        for CommittedBatch { partition, batch, .. } in committed {
             if !self.is_scanned(partition) {
                 self.core.figures.happened("batches committed after a loss");
                 continue;

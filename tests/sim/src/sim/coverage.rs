@@ -79,6 +79,8 @@ const CLUSTER: &[&str] = &[
     // The bucket.
     "backups after a forced recovery",
     "buckets without garbage",
+    "consistent cuts during a commit",
+    "consistent restores",
     "nodes with another store",
     "offloaded producers",
     "offloads before a lost quorum",

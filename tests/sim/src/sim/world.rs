@@ -397,6 +397,7 @@ impl World {
             }
             self.model.quorum_seen(id, &status)?;
         }
+        self.model.appends.now_us = self.core.now_us();
         self.check_replicas(id, incarnation, has_rejected)?;
         self.observe_tiers(id)?;
         self.scan(id)?;

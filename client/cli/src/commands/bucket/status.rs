@@ -20,8 +20,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Show the recovery point: up to when the bucket has everything
 ///
-/// Also shows the cut, as of which a restore gives group offsets and queue progress, and the result of
-/// the continuous verification. Exits with 6 if copying fails, or if objects are missing or corrupt.
+/// Also shows the cut, as of which a restore gives group offsets and queue progress, the consistent cut,
+/// which `cluster restore --consistent` gives, and the result of the continuous verification. Exits with
+/// 6 if copying fails, or if objects are missing or corrupt.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -47,6 +48,9 @@ struct Status {
     /// A restore gives group offsets and queue progress as of this time.
     cut_ms: Option<TimestampMs>,
     cut_lag_ms: Option<i64>,
+    /// A consistent restore has everything up to this time.
+    consistent_cut_ms: Option<TimestampMs>,
+    consistent_cut_lag_ms: Option<i64>,
     /// Every object was uploaded or read back within this time.
     verified_age_ms: Option<i64>,
     damaged_objects: u64,
@@ -87,16 +91,19 @@ impl Report for Status {
             Some(ms) => format!("{} ({lag} ago)", quantity::timestamp(ms)),
             None => format!("unknown for {}", quantity::counted(self.unprotected, "partition")),
         };
-        let cut = self.cut_ms.zip(self.cut_lag_ms).map_or("unknown".to_owned(), |(ms, lag_ms)| {
-            format!("{} ({} ago)", quantity::timestamp(ms), quantity::duration(span(lag_ms)))
-        });
+        let time = |ms: Option<TimestampMs>, lag_ms| {
+            ms.zip(lag_ms).map_or("unknown".to_owned(), |(ms, lag_ms)| {
+                format!("{} ({} ago)", quantity::timestamp(ms), quantity::duration(span(lag_ms)))
+            })
+        };
         page.title(&format!("Backup in {}", self.url));
         page.fields(&[
             ("recovery point", point),
             ("bucket_lag", quantity::period(span(self.target_lag_ms))),
             ("partitions", quantity::count(self.partitions)),
             ("size", quantity::bytes(self.size_bytes)),
-            ("cut", cut),
+            ("cut", time(self.cut_ms, self.cut_lag_ms)),
+            ("consistent cut", time(self.consistent_cut_ms, self.consistent_cut_lag_ms)),
             ("verification", self.verification()),
         ]);
         self.problems.iter().for_each(|problem| page.line(&format!("  {problem}"), Tone::Bad));
@@ -137,6 +144,10 @@ pub(super) async fn run(session: &Session, args: &StatusArgs) -> Result<Exit, Cl
             problems: backup.problems,
             cut_ms: backup.cut_lag.map(|lag| asked_ms.saturating_sub(millis(lag))),
             cut_lag_ms: backup.cut_lag.map(millis),
+            consistent_cut_ms: backup
+                .consistent_lag
+                .map(|lag| asked_ms.saturating_sub(millis(lag))),
+            consistent_cut_lag_ms: backup.consistent_lag.map(millis),
             verified_age_ms: backup.verified_age.map(millis),
             damaged_objects: backup.damaged_objects,
             warnings: backup.warnings,

@@ -8,9 +8,12 @@ use tidemark_protocol::{
     messages::{BackupTopic, RestoreResponse},
 };
 
-use crate::format::{
-    output::{self, Page, Report, Rows, Tone},
-    quantity,
+use crate::{
+    format::{
+        output::{self, Page, Report, Rows, Tone},
+        quantity,
+    },
+    session,
 };
 
 #[derive(Default, Serialize)]
@@ -28,6 +31,8 @@ pub(super) struct Restored {
     pub(super) active_groups: Vec<String>,
     /// Group offsets, queue progress and log starts are as of this time.
     pub(super) cut_ms: Option<TimestampMs>,
+    /// Whether the records are as of that time too.
+    pub(super) consistent: bool,
     pub(super) queue_partitions: u64,
     pub(super) users: u64,
     pub(super) warnings: Vec<String>,
@@ -51,6 +56,8 @@ pub(super) struct Topic {
     already_restored: bool,
     /// Offsets that are back because trims after the cut were undone.
     untrimmed: u64,
+    /// Offsets after the consistent cut, which stay in the bucket.
+    left_out: u64,
     /// The limits of retention that were removed, as `NAME=VALUE`.
     suspended: Vec<String>,
 }
@@ -65,6 +72,7 @@ impl From<BackupTopic> for Topic {
             max_timestamp_ms: topic.max_timestamp_ms,
             already_restored: topic.is_restored,
             untrimmed: topic.untrimmed,
+            left_out: topic.left_out,
             suspended: topic.suspended,
         }
     }
@@ -82,6 +90,10 @@ impl Topic {
         if self.untrimmed > 0 {
             let records = quantity::counted(self.untrimmed, "record");
             remarks.push(format!("{name}: trims of {records} after the cut {are} undone"));
+        }
+        if self.left_out > 0 {
+            let records = quantity::counted(self.left_out, "record");
+            remarks.push(format!("{name}: the bucket has {records} after the cut"));
         }
         if !self.suspended.is_empty() {
             let settings = self.suspended.join(" --set ");
@@ -106,6 +118,21 @@ impl Restored {
 
     pub(super) fn is_complete(&self) -> bool {
         self.active_groups.is_empty() && self.shortfalls.is_empty()
+    }
+
+    /// `None` unless the restore is to a consistent cut, after which the bucket has `left_out` offsets.
+    pub(super) fn describe_consistent_cut(&self, left_out: u64) -> Option<String> {
+        let ms = self.cut_ms.filter(|_| self.consistent)?;
+        let (time, age) = (quantity::timestamp(ms), quantity::ago(ms, session::now_ms()));
+        let rest = match left_out {
+            0 => "the bucket has no later records of these topics".to_owned(),
+            count => format!(
+                "it leaves out {}, which `tidemark topic restore TOPIC --from {} --as NAME` can still restore",
+                quantity::counted(count, "later record"),
+                self.source
+            ),
+        };
+        Some(format!("consistent cut: {time} ({age}); {rest}"))
     }
 
     /// Prints the warnings and shortfalls so far to standard error.
@@ -165,7 +192,11 @@ impl Report for Restored {
     fn page(&self, page: &mut Page) {
         page.table(&self.rows());
         self.summary(page);
-        match self.cut_ms {
+        let left_out = self.topics.iter().map(|topic| topic.left_out).sum();
+        if let Some(line) = self.describe_consistent_cut(left_out) {
+            page.line(&line, Tone::Plain);
+        }
+        match self.cut_ms.filter(|_| !self.consistent) {
             Some(ms @ 1..) => {
                 let cut = quantity::timestamp(ms);
                 let line = format!("cut: group offsets, queues and log starts are as of {cut}");

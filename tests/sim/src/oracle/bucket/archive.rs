@@ -10,19 +10,25 @@ use tidemark_protocol::{
 };
 
 use super::timeline::Timeline;
-use crate::oracle::{Verdict, scan::marker};
+use crate::{
+    oracle::{Verdict, scan::marker},
+    sim::core::Micros,
+};
 
 #[derive(Debug)]
 pub(super) struct Committed {
     pub(super) header: BatchHeader,
     /// Empty for a transaction marker.
     records: Vec<Record>,
-    is_aborted: bool,
+    pub(super) is_aborted: bool,
+    pub(super) appended_us: Micros,
+    /// The offset of the marker that has ended its transaction.
+    pub(super) ended_at: Option<Offset>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Archive {
-    batches: Vec<Committed>,
+    pub(super) batches: Vec<Committed>,
     /// For each producer, the indexes in `batches` of its open transaction's batches.
     open: BTreeMap<i64, Vec<usize>>,
     /// Whether the topic has ever had a policy that compacts.
@@ -41,18 +47,25 @@ impl Archive {
     }
 
     /// Appends the next committed batch.
-    pub(super) fn push(&mut self, batch: &Batch) -> Verdict {
+    pub(super) fn push(&mut self, batch: &Batch, appended_us: Micros) -> Verdict {
         let (header, mut records) = (batch.header, super::decode(batch)?);
         if header.is_control() {
             let is_aborted = marker(batch).is_some_and(|marker| !marker.commit);
             for place in self.open.remove(&header.producer_id).unwrap_or_default() {
-                self.batches[place].is_aborted = is_aborted;
+                let ended = &mut self.batches[place];
+                (ended.is_aborted, ended.ended_at) = (is_aborted, Some(header.base_offset));
             }
             records.clear();
         } else if header.is_transactional() {
             self.open.entry(header.producer_id).or_default().push(self.batches.len());
         }
-        self.batches.push(Committed { header, records, is_aborted: false });
+        self.batches.push(Committed {
+            header,
+            records,
+            is_aborted: false,
+            appended_us,
+            ended_at: None,
+        });
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use serde::{Deserialize, de::DeserializeOwned};
-use tidemark_bucket::{Catalog, Cut, Entry, Manifest, layout};
+use tidemark_bucket::{Catalog, Cut, Entry, Manifest, consistent::ConsistentCut, layout};
 use tidemark_controller::Image;
 use tidemark_protocol::{Offset, TimestampMs, TopicId, TopicPartition};
 
@@ -79,6 +79,7 @@ pub struct Chains {
     chapters: BTreeMap<String, Arc<[Entry]>>,
     /// The newest cut, with its number.
     cut: (u64, Arc<Cut>),
+    pub consistent: Option<Arc<ConsistentCut>>,
 }
 
 impl Chains {
@@ -123,6 +124,21 @@ impl Chains {
         let cut = Cut::decode(name, &objects[name].0);
         self.cut = (number, Arc::new(cut.expect("the store keeps what a broker has encoded")));
         Some(Arc::clone(&self.cut.1))
+    }
+
+    /// Handles a new object, and returns it decoded if it is a consistent cut.
+    pub fn consistent_created(
+        &mut self,
+        name: &str,
+        objects: &Objects,
+    ) -> Option<Arc<ConsistentCut>> {
+        let is_cut = layout::is_in(name, &format!("{}/consistent-cuts", self.cluster_id));
+        let cut = is_cut.then(|| ConsistentCut::decode(name, &objects[name].0))?;
+        let cut = Arc::new(cut.expect("the store keeps what a broker has encoded"));
+        if self.consistent.as_ref().is_none_or(|newest| newest.number < cut.number) {
+            self.consistent = Some(Arc::clone(&cut));
+        }
+        Some(cut)
     }
 
     /// The entry of a data object in its partition's newest manifest, unless its records have been

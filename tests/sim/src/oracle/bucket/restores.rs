@@ -2,10 +2,14 @@
 //! from before its cut. B15, B16: a restore by time has the state of that time. B17: no group skips
 //! input.
 
-use std::ops::Range;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use tidemark_bucket::{Cut, Entry, restore::Plan};
-use tidemark_protocol::{Offset, TimestampMs, TopicPartition};
+use tidemark_coordinator::groups::record::{Key, OffsetValue};
+use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::Isolation};
 
 use super::{Chains, Tiers, has_retention, stored};
 use crate::{
@@ -129,6 +133,41 @@ impl Tiers {
         let stale =
             archive.stale_key(offsets, records.iter().filter(|it| offsets.contains(&it.offset)));
         stale.map_or(Ok(()), |text| Err(violation("B16", format!("{offsets:?} of {id}: {text}"))))
+    }
+
+    /// The groups' committed offsets when the offsets topic had these end offsets, and the transactions of
+    /// the `committing` producers had completed. `None` means that the offset was deleted.
+    pub fn group_offsets(
+        &self,
+        model: &Model,
+        ends: &[(TopicPartition, Offset)],
+        committing: &BTreeSet<i64>,
+    ) -> BTreeMap<(String, TopicPartition), Option<Offset>> {
+        let (mut offsets, mut pending) = (BTreeMap::new(), BTreeMap::new());
+        for &(id, end) in ends {
+            let Some(archive) = self.known(model, id, end) else { continue };
+            for record in archive.records(0..end, Isolation::ReadCommitted) {
+                let value = record.value.as_ref().and_then(|it| OffsetValue::from_bytes(it).ok());
+                let value = value.map(|it| (it.position.unwrap_or(record.offset), it.offset));
+                match record.key.as_ref().and_then(|key| Key::from_bytes(key).ok()) {
+                    Some(Key::Offset { group, topic_id, partition }) => {
+                        offsets.insert((group, TopicPartition { topic_id, partition }), value);
+                    }
+                    Some(Key::Pending { group, producer_id, topic_id, partition }) => {
+                        let of = (group, TopicPartition { topic_id, partition });
+                        pending.insert((producer_id, of), value);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        for ((producer_id, of), value) in pending {
+            if value.is_some() && committing.contains(&producer_id) {
+                let committed = offsets.entry(of).or_default();
+                *committed = value.max(*committed);
+            }
+        }
+        offsets.into_iter().map(|(of, value)| (of, value.map(|(_, offset)| offset))).collect()
     }
 
     /// Checks that the output of every input record below a group's restored offset was restored

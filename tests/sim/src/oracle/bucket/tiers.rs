@@ -12,7 +12,6 @@ use bytes::Bytes;
 use tidemark_broker::simulation::SimBroker;
 use tidemark_bucket::{Entry, Manifest, layout};
 use tidemark_controller::{BucketConfig, Image};
-use tidemark_coordinator::groups::record::{Key, OffsetValue};
 use tidemark_protocol::{
     NodeId, Offset, TimestampMs, TopicId, TopicPartition,
     batch::Record,
@@ -93,9 +92,9 @@ impl Tiers {
     /// Adds the newly committed batches to the archives.
     pub fn archive(&mut self, model: &Model) -> Verdict {
         let coordinators = model.metadata.image.topic(TRANSACTIONS).map(|topic| topic.id);
-        for CommittedBatch { partition, batch } in &model.appends.unscanned {
+        for CommittedBatch { partition, batch, appended_us } in &model.appends.unscanned {
             if Some(partition.topic_id) != coordinators {
-                self.archives.entry(*partition).or_default().push(batch)?;
+                self.archives.entry(*partition).or_default().push(batch, *appended_us)?;
             }
         }
         Ok(())
@@ -385,30 +384,5 @@ impl Tiers {
         let wrong = archive.difference((offsets, gaps), Isolation::ReadCommitted, records);
         let wrong = wrong.or_else(stale);
         wrong.map_or(Ok(()), |text| Err(violation("B12", format!("{offsets:?} of {id}: {text}"))))
-    }
-
-    /// The groups' committed offsets at the time when the offsets topic had these end offsets.
-    /// `None` means that the offset was deleted.
-    pub fn group_offsets(
-        &self,
-        model: &Model,
-        ends: &[(TopicPartition, Offset)],
-    ) -> BTreeMap<(String, TopicPartition), Option<Offset>> {
-        let mut offsets = BTreeMap::new();
-        for &(id, end) in ends {
-            let Some(archive) = self.known(model, id, end) else { continue };
-            for record in archive.records(0..end, Isolation::ReadCommitted) {
-                let key = record.key.as_ref().and_then(|key| Key::from_bytes(key).ok());
-                if let Some(Key::Offset { group, topic_id, partition }) = key {
-                    let value =
-                        record.value.as_ref().and_then(|it| OffsetValue::from_bytes(it).ok());
-                    offsets.insert(
-                        (group, TopicPartition { topic_id, partition }),
-                        value.map(|it| it.offset),
-                    );
-                }
-            }
-        }
-        offsets
     }
 }

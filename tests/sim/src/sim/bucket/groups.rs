@@ -23,7 +23,10 @@ impl World {
             let output = restored.iter().find(|it| it.source == id && !it.is_beyond_history);
             output.map(|it| it.offsets.end)
         };
-        let (mut difference, mut offsets) = (None, backup.tiers.group_offsets(&self.model, &ends));
+        let consistent = backup.restored_cut.clone();
+        let committing = consistent.as_ref().map(|it| it.committing.clone()).unwrap_or_default();
+        let (mut difference, mut offsets) =
+            (None, backup.tiers.group_offsets(&self.model, &ends, &committing));
         let committed = offsets.iter().filter(|(_, offset)| offset.is_some());
         let read: BTreeSet<_> =
             committed.map(|((group, id), _)| (group.clone(), id.topic_id)).collect();
@@ -39,6 +42,9 @@ impl World {
             self.core.figures.check("restored group offsets");
             let tiers = &self.backup.as_ref().expect("the run has a bucket").tiers;
             tiers.has_outputs(&self.model, (&group, from, found.unwrap_or(0)), end_of)?;
+            if consistent.is_some() && found == offset {
+                tiers.has_no_later_outputs(&self.model, (&group, from, found.unwrap_or(0)))?;
+            }
             let expected = offset.map(|it| it.min(target.offsets.end));
             // A group that has committed after the cut may be moved up to the log start.
             if !(expected..=expected.max(Some(target.offsets.start))).contains(&found) {
@@ -58,6 +64,9 @@ impl World {
         let Some(topic) = self.model.metadata.image.topic(GROUPS) else { return Ok(Vec::new()) };
         let ends = (0..topic.partition_count()).map(|partition| {
             let (id, cut) = (TopicPartition { topic_id: topic.id, partition }, source.chains.cut());
+            if let Some(consistent) = &backup.restored_cut {
+                return Ok((id, consistent.position(id).map_or(0, |it| it.end)));
+            }
             let plan = match cut_ms {
                 Some(ms) => backup.check_by_time(&self.model, (id, ms), (cut, source.taken_us))?,
                 None => backup.plan(id, (None, None), cut)?,

@@ -11,7 +11,7 @@ use tidemark_protocol::{
     messages::{
         Acks, ControllerCommandRequest, Durability, FetchPartition, InitProducerIdRequest,
         Isolation, OffsetQuery, ProducePartition, ProduceRequest, RestoreRequest, RestoreResponse,
-        RestoreStep,
+        RestoreStep, RestoredState,
     },
 };
 
@@ -56,6 +56,9 @@ impl World {
         let source = self.destroy_cluster()?;
         let at_ms = self.draw_time(source.taken_us);
         let at_ms = self.core.chance(300).then_some(at_ms);
+        if at_ms.is_none() && self.core.chance(400) {
+            self.choose_consistent_cut(&source)?;
+        }
         let step = |world: &mut Self, cut_ms, step| {
             world.restore_step(Some(CLUSTER_ID), (at_ms, cut_ms), step)
         };
@@ -181,6 +184,11 @@ impl World {
         // A restore by time may ask for a time before the retained history. The oracles allow for
         // that.
         (request.cut_ms, request.accepts_shortfalls) = (cut_ms, at_ms.is_some());
+        if self.backup().restored_cut.is_some() && source == Some(CLUSTER_ID) {
+            // Records that were deleted before their upload are a shortfall, and B12 knows those gaps.
+            (request.state, request.accepts_shortfalls) =
+                (RestoredState::Consistent { number: None }, true);
+        }
         self.retry(None, |world, node| world.call(node, &request))
     }
 
@@ -229,8 +237,12 @@ impl World {
         let (backup, cut) =
             (self.backup.as_ref().expect("the run has a bucket"), source.chains.cut());
         let plan = backup.plan(from, times, cut)?;
-        let offsets = plan.state.start..plan.state.end;
-        if let Some(at_ms) = times.0 {
+        let mut offsets = plan.state.start..plan.state.end;
+        if let Some(consistent) = &backup.restored_cut {
+            let position = consistent.position(from).cloned().unwrap_or_default();
+            let markers = if position.start < position.end { position.open.len() } else { 0 };
+            offsets = position.start..position.end + markers as u64;
+        } else if let Some(at_ms) = times.0 {
             backup.check_by_time(&self.model, (from, at_ms), (cut, source.taken_us))?;
         } else {
             let newest = source.chains.newest(from).map(|link| &link.manifest);

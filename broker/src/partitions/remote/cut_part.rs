@@ -1,0 +1,66 @@
+//! A leader's part in a consistent cut.
+//!
+//! Invariant: a position names a manifest only if that has the log as it was at the cut. So until the bucket
+//! reaches the position's end, no compaction looks beyond it, and a repair abandons the part, because a peer
+//! may have compacted further.
+
+use std::time::Instant;
+
+use tidemark_protocol::{Offset, messages::CutPosition};
+
+use super::Leadership;
+
+#[derive(Debug)]
+pub(crate) struct CutPart {
+    pub(crate) id: u64,
+    /// Its manifest is 0 until the bucket reaches its end.
+    pub(crate) position: CutPosition,
+    pub(crate) taken_at: Instant,
+    /// Compaction waits no longer than this.
+    pub(crate) expires_at: Instant,
+}
+
+impl CutPart {
+    pub(crate) fn is_pending(&self) -> bool {
+        self.position.manifest == 0
+    }
+}
+
+impl Leadership {
+    /// Returns whether this leader can take part.
+    pub(crate) fn join_cut(&mut self, mut part: CutPart) -> bool {
+        let Some(source) = self.source.as_ref().filter(|_| self.is_protected()) else {
+            return false;
+        };
+        part.position.start = part.position.start.max(source.manifest.start).min(part.position.end);
+        self.cut = Some(part);
+        self.note_manifest();
+        true
+    }
+
+    /// Call it after each change of the manifest.
+    pub(crate) fn note_manifest(&mut self) {
+        if let Some(part) = self.cut.as_mut().filter(|it| it.is_pending() && self.is_reconciled)
+            && let Some(source) = &self.source
+            && source.manifest.end >= part.position.end
+        {
+            part.position.manifest = source.manifest.number;
+        }
+    }
+
+    /// Whether one more upload completes its part.
+    pub(crate) fn is_cut_awaiting_upload(&self) -> bool {
+        let pending = self.cut.as_ref().filter(|it| it.is_pending());
+        pending.is_some_and(|it| it.position.end <= self.progress.decided_end())
+    }
+
+    /// The offset below which a compaction that begins now has to stay.
+    pub(crate) fn compaction_end(&mut self, now: Instant) -> Option<Offset> {
+        self.cut.take_if(|it| it.is_pending() && now >= it.expires_at);
+        self.cut.as_ref().filter(|it| it.is_pending()).map(|it| it.position.end)
+    }
+
+    pub(crate) fn abandon_pending_cut(&mut self) {
+        self.cut.take_if(|it| it.is_pending());
+    }
+}
