@@ -30,7 +30,7 @@ use tidemark_bucket::{BucketError, Cut};
 use tidemark_protocol::TopicPartition;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use self::copier::Copier;
@@ -49,6 +49,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Least time between two passes over all partitions.
 const SCAN_PAUSE: Duration = Duration::from_millis(20);
+/// Between two proofs that this broker's metadata is current.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What all parts of the backup work with.
 #[derive(Clone, Copy)]
@@ -69,7 +71,9 @@ pub(crate) async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
         let cutting = consistent::run(context, &coordinators, rounds);
         tokio::join!(biased; catalog::run(context, &report), cutting, space::run(context));
     };
-    let backing_up = async { tokio::join!(biased; writing, copy_partitions(context)) };
+    let backing_up = async {
+        tokio::join!(biased; writing, copy_partitions(context), confirm_leaderships(context))
+    };
     shutdown.or_stop(Box::pin(backing_up)).await;
 }
 
@@ -110,6 +114,22 @@ async fn check_store(context: Context<'_>) {
 async fn check_contents(context: Context<'_>) -> Result<(), BucketError> {
     outdated::check(context).await?;
     wrong_store::check(context).await
+}
+
+/// Keeps the time up to which this broker's leaders may call their manifests complete. A heartbeat would not
+/// do, because a leader can be replaced without being fenced.
+async fn confirm_leaderships(Context { node, handle }: Context<'_>) {
+    let mut assigned = node.assigned.clone();
+    while node.config.roles.is_broker() {
+        let asked_ms = node.clock.wall_ms();
+        if let Ok(index) = node.control.read_index().await
+            && let applied = assigned.wait_for(|applied| *applied >= index)
+            && timeout(CONFIRM_INTERVAL, applied).await.is_ok_and(|it| it.is_ok())
+        {
+            handle.state().unreplaced_ms = asked_ms;
+        }
+        sleep(CONFIRM_INTERVAL).await;
+    }
 }
 
 async fn copy_partitions(context: Context<'_>) {

@@ -83,9 +83,8 @@ pub(crate) struct NodeState {
     pub(crate) shared_at: BTreeMap<BrokerId, Instant>,
     /// The cluster's cut, as far as this node knows it.
     pub(crate) cut_ms: TimestampMs,
-    /// When this broker sent the last heartbeat after which the controller had not fenced it. Since then,
-    /// other brokers may have taken over its partitions.
-    pub(crate) unfenced_ms: TimestampMs,
+    /// No partition that this broker leads had a later leader at this time.
+    pub(crate) unreplaced_ms: TimestampMs,
     /// On the active controller's node.
     pub(crate) cut: Option<CutStatus>,
     /// The same for the consistent cut, with the reason why its last attempt has failed.

@@ -524,12 +524,12 @@ impl Step<'_> {
 
     /// A time before the commit of every record that this manifest lacks; 0 if none is known.
     pub(super) fn complete_ms(&self, manifest: &Manifest) -> TimestampMs {
+        // A replaced leader does not see what its successor commits. This is read first, because it holds
+        // only for the leaderships that are left afterwards.
+        let known_ms = self.context.handle.state().unreplaced_ms.max(1);
         let observed = self.copier.lead(|it| it.progress.complete_ms(manifest.end)).unwrap_or(0);
         // The cut covers a partition only if that was being copied.
-        let state = self.context.handle.state();
-        let cut_ms = if manifest.complete_ms > 0 { state.cut_ms } else { 0 };
-        // A leader that is cut off does not see what its successor commits.
-        let known_ms = state.unfenced_ms.max(1);
+        let cut_ms = if manifest.complete_ms > 0 { self.context.handle.state().cut_ms } else { 0 };
         if observed > 0 { observed.min(known_ms) } else { manifest.complete_ms.max(cut_ms) }
     }
 

@@ -88,16 +88,12 @@ impl RegistrationTask {
                         self.link = None;
                     }
                     let wait = Duration::from_millis(timeout_ms);
-                    let sent_ms = self.node.clock.wall_ms();
                     let outcome = self.heartbeat(request, wait).await;
                     self.registration.answered(self.now_ms(), &outcome);
                     if let Ok(HeartbeatResponse { fenced, .. }) = outcome {
                         self.node.monitor.evidence().lease.renew(now_ms, fenced);
                         judge_standing(&self.node, &self.node.image());
                         self.heard(fenced);
-                        if let Some(bucket) = self.node.bucket.as_ref().filter(|_| !fenced) {
-                            bucket.state().unfenced_ms = sent_ms;
-                        }
                     }
                     self.publish(outcome.err());
                 }

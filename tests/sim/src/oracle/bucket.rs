@@ -5,7 +5,6 @@
 mod archive;
 mod chains;
 mod consistent;
-mod late_dates;
 mod producers;
 mod restores;
 mod tiers;

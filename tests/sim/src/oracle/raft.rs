@@ -29,11 +29,6 @@ struct Seen {
 }
 
 impl Raft {
-    /// The last leader of an earlier term.
-    pub(super) fn leader_before(&self, term: u64) -> Option<NodeId> {
-        self.leaders.range(..term).next_back().map(|(_, leader)| *leader)
-    }
-
     /// Whether a controller that was seen before has entered a higher term since.
     pub fn is_new_term(&self, status: &QuorumStatus) -> bool {
         self.seen.get(&status.me).is_some_and(|seen| seen.term < status.term)

@@ -100,8 +100,7 @@ impl Tiers {
         check(start == end || timeline.committed_us(end - 1) < Some(last_us), "ends too late")?;
         if let Some((complete_ms, next_us)) = plan.complete_ms.zip(timeline.committed_us(end)) {
             check(
-                next_us >= self.clocks.first_us(complete_ms)
-                    || timeline.late_dates.contains(&complete_ms),
+                next_us >= self.clocks.first_us(complete_ms),
                 "lacks records from before its completion time",
             )?;
         }

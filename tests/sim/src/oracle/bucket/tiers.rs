@@ -201,11 +201,7 @@ impl Tiers {
         })?;
         self.check_start(model, commit)?;
         let timeline = &mut self.archives.entry(id).or_default().timeline;
-        let Manifest { epoch, complete_ms, .. } = commit.after.manifest;
-        timeline.copied((*end, epoch), self.now_us);
-        if super::late_dates::may_date_late(model, id, epoch) {
-            timeline.late_dates.push(complete_ms);
-        }
+        timeline.copied((*end, commit.after.manifest.epoch), self.now_us);
         let gaps = gaps(&commit.after.entries);
         let deleted = self.deleted(id);
         let is_deleted = gaps.last().is_none_or(|last| last.end <= deleted);

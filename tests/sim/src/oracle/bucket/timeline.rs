@@ -53,8 +53,6 @@ pub(super) struct Timeline {
     /// The leader's last stable offset after each of its steps.
     decisions: Vec<Point>,
     manifests: Vec<Point>,
-    /// The completion times that bug M13 may have made too late.
-    pub(super) late_dates: Vec<TimestampMs>,
 }
 
 impl Timeline {
