@@ -5,6 +5,7 @@
 //! cluster is restored.
 
 mod audit;
+mod consistent;
 mod faults;
 mod groups;
 mod plans;
@@ -17,11 +18,11 @@ mod sync;
 use std::sync::{Arc, Mutex};
 
 use tidemark_bucket::{Bucket, consistent::ConsistentCut};
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{NodeId, api::Api};
 
 use self::store::{Access, Change, Objects, SimStore, State, Write};
 use super::{
-    core::{Micros, SECOND},
+    core::{MS, Micros, SECOND},
     node::Node,
     shape::{FaultClass, GROUPS, Shape, TRANSACTIONS, is_plain},
     trace::Who,
@@ -37,6 +38,9 @@ use crate::{
 
 /// The id of the cluster that a run begins with.
 pub const CLUSTER_ID: &str = "simulated";
+
+/// Brokers begin their pauses this far apart, so that clients act in between.
+const CUT_JITTER_US: Micros = 30 * MS;
 
 /// Whether the run of this seed has a bucket.
 pub fn has_bucket(seed: u64) -> bool {
@@ -131,6 +135,8 @@ pub struct Backup {
     /// A snapshot of the bucket from which the new cluster is restored.
     snapshot: Option<(Objects, Source)>,
     snapshot_us: Micros,
+    /// A consistent cut that was stored in this step.
+    new_cut: Option<Arc<ConsistentCut>>,
     /// The consistent cut that the epilogue restores, if any.
     restored_cut: Option<Arc<ConsistentCut>>,
 }
@@ -163,6 +169,7 @@ impl Backup {
             damage_us: if shape.damages_objects { 0 } else { Micros::MAX },
             condition_us: if shape.has_faults { 0 } else { Micros::MAX },
             snapshot: None,
+            new_cut: None,
             restored_cut: None,
             snapshot_us: if is_sudden { snapshot_us } else { Micros::MAX },
         }
@@ -199,10 +206,12 @@ impl World {
         if !self.are_faults_on {
             state.bandwidth = None;
         }
+        self.net.jittered = self.are_faults_on.then_some((Api::ConsistentCut, CUT_JITTER_US));
         while let Some(write) = state.next_due() {
             self.apply(write, &mut state)?;
         }
-        Ok(())
+        drop(state);
+        self.backup().new_cut.take().map_or(Ok(()), |cut| self.audit_consistent_cut(&cut))
     }
 
     fn apply(&mut self, write: Write, state: &mut State) -> Verdict {
@@ -210,7 +219,8 @@ impl World {
         let State { objects, damaged, confirmed, .. } = state;
         let has_model = self.quorum_leaders.is_none();
         let Self { backup, core, model, .. } = self;
-        let Backup { chains, tiers, uploads, .. } = backup.as_mut().expect("the run has a bucket");
+        let Backup { chains, tiers, uploads, new_cut, .. } =
+            backup.as_mut().expect("the run has a bucket");
         let mut is_new = true;
         match change {
             Change::Create(name, _) if objects.contains_key(&name) => is_new = false,
@@ -234,13 +244,7 @@ impl World {
                 } else if let Some(cut) = chains.consistent_created(&name, objects) {
                     core.figures.check("consistent cuts");
                     core.note(Who::Node(node), "consistent cut", [0, 0], || format!("{cut:?}"));
-                    let mut open = cut.topics.values().flatten().flat_map(|it| &it.open);
-                    if open.any(|(it, _)| cut.committing.contains(&it.producer_id)) {
-                        core.figures.happened("consistent cuts during a commit");
-                    }
-                    if has_model {
-                        tiers.is_one_moment(model, &cut)?;
-                    }
+                    *new_cut = has_model.then_some(cut);
                 } else if has_model {
                     uploads.created(model, (node, failures), (&name, sent_ms))?;
                 }

@@ -136,6 +136,8 @@ pub struct Network {
     stalled: BTreeMap<(u32, u32), Micros>,
     /// The next request of this API is delayed by this much, and its sender is killed.
     to_delay: Option<(Api, Micros)>,
+    /// Each request of this API is delayed by up to this much.
+    pub jittered: Option<(Api, Micros)>,
 }
 
 impl Network {
@@ -151,6 +153,7 @@ impl Network {
             to_corrupt: 0,
             stalled: BTreeMap::new(),
             to_delay: None,
+            jittered: None,
         }
     }
 
@@ -457,6 +460,11 @@ impl Network {
         {
             (self.to_delay, at_us) = (None, at_us + late_us);
             core.after(0, Event::FaultStep(FaultStep::Crash { node: pair.0 }));
+        }
+        if let (Some((api, most_us)), Packet::Message(sent)) = (self.jittered, &packet)
+            && !message::frames(sent, FrameKind::Request, api).is_empty()
+        {
+            at_us += core.draw(0, most_us);
         }
         state.last_us = at_us;
         state.in_flight.push_back((at_us, packet));

@@ -16,7 +16,7 @@ use tidemark_bucket::{
 use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::CutPosition};
 
 use super::{
-    Backup, CLUSTER_ID, Source,
+    Backup, CLUSTER_ID,
     store::{Reply, SimStore},
 };
 use crate::{
@@ -94,27 +94,6 @@ impl World {
         backup.tiers.trim_acknowledged(id, before);
         let plan = backup.plan(id, (None, None), backup.chains.cut())?;
         backup.tiers.keeps_trims(&self.model, id, plan.state.start)
-    }
-
-    /// Makes the epilogue restore the source's consistent cut, unless the history that it needs has expired.
-    pub(super) fn choose_consistent_cut(&mut self, source: &Source) -> Verdict {
-        let backup = self.backup.as_mut().expect("the run has a bucket");
-        let Some(cut) = source.chains.consistent.clone() else { return Ok(()) };
-        backup.restored_cut = Some(Arc::clone(&cut));
-        let catalog = source.chains.catalog(&backup.store.lock().objects).unwrap_or_default();
-        for topic in catalog.topics.iter().filter(|it| !it.is_expired && cut.topic(it.id).is_some())
-        {
-            for partition in 0..topic.partitions {
-                let id = TopicPartition { topic_id: topic.id, partition };
-                if backup.plan(id, (None, None), source.chains.cut())?.history_ms.is_some() {
-                    backup.restored_cut = None;
-                    return Ok(());
-                }
-            }
-        }
-        backup.tiers.rewind(&self.model, &cut);
-        self.core.figures.check("consistent restores");
-        Ok(())
     }
 
     /// Draws a time to restore to, which is often shortly before `until_us`.

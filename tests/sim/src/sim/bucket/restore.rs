@@ -15,7 +15,7 @@ use tidemark_protocol::{
     },
 };
 
-use super::{CLUSTER_ID, Source, store::StoreCondition};
+use super::{CLUSTER_ID, Source, consistent::is_during_commit, store::StoreCondition};
 use crate::{
     oracle::{
         Verdict, Violation,
@@ -55,8 +55,9 @@ impl World {
     pub(super) fn destroy_and_restore(&mut self, awaits_sweeps: bool) -> Result<(), RunError> {
         let source = self.destroy_cluster()?;
         let at_ms = self.draw_time(source.taken_us);
-        let at_ms = self.core.chance(300).then_some(at_ms);
-        if at_ms.is_none() && self.core.chance(400) {
+        let is_during_commit = source.chains.consistent.as_deref().is_some_and(is_during_commit);
+        let at_ms = (self.core.chance(300) && !is_during_commit).then_some(at_ms);
+        if at_ms.is_none() && (self.core.chance(300) || is_during_commit) {
             self.choose_consistent_cut(&source)?;
         }
         let step = |world: &mut Self, cut_ms, step| {

@@ -1,0 +1,70 @@
+//! B16 and B23 for each consistent cut when it is stored, and the choice to restore one.
+
+use std::sync::Arc;
+
+use tidemark_bucket::consistent::ConsistentCut;
+use tidemark_protocol::TopicPartition;
+
+use super::Source;
+use crate::{
+    oracle::Verdict,
+    sim::{core::Micros, world::World},
+};
+
+/// Whether a transaction had some of its commit markers at the cut, or none yet.
+pub(super) fn is_during_commit(cut: &ConsistentCut) -> bool {
+    !cut.committing.is_empty()
+}
+
+impl World {
+    pub(super) fn audit_consistent_cut(&mut self, cut: &Arc<ConsistentCut>) -> Verdict {
+        let (partitions, now_us) = (self.copied_partitions(), self.core.now_us());
+        let Self { backup: Some(backup), model, core, .. } = self else { return Ok(()) };
+        backup.tiers.is_one_moment(model, cut)?;
+        // The archives have the later outcomes of open transactions, so those are checked by the restore.
+        let is_closed = |id| cut.position(id).is_some_and(|it| it.open.is_empty());
+        backup.restored_cut = Some(Arc::clone(cut));
+        for id in
+            partitions.into_iter().filter(|id| is_closed(*id) && !model.may_have_lost_data(*id))
+        {
+            let plan = backup.plan(id, (None, None), backup.chains.cut())?;
+            if plan.history_ms.is_none() && backup.tiers.was_compacted(id) {
+                let (offsets, entries) = (plan.state.start..plan.state.end, backup.entries(&plan)?);
+                backup.tiers.has_state(
+                    model,
+                    (id, &offsets),
+                    (&entries, &backup.store.lock().objects),
+                )?;
+            }
+        }
+        backup.restored_cut = None;
+        if is_during_commit(cut) {
+            // Such a cut is rare, so the cluster is lost now, as far as the restore can tell.
+            core.figures.happened("consistent cuts during a commit");
+            backup.snapshot_us = Micros::MAX;
+            backup.take_snapshot(now_us);
+        }
+        Ok(())
+    }
+
+    /// Makes the epilogue restore the source's consistent cut, unless the history that it needs has expired.
+    pub(super) fn choose_consistent_cut(&mut self, source: &Source) -> Verdict {
+        let backup = self.backup.as_mut().expect("the run has a bucket");
+        let Some(cut) = source.chains.consistent.clone() else { return Ok(()) };
+        backup.restored_cut = Some(Arc::clone(&cut));
+        let catalog = source.chains.catalog(&backup.store.lock().objects).unwrap_or_default();
+        for topic in catalog.topics.iter().filter(|it| !it.is_expired && cut.topic(it.id).is_some())
+        {
+            for partition in 0..topic.partitions {
+                let id = TopicPartition { topic_id: topic.id, partition };
+                if backup.plan(id, (None, None), source.chains.cut())?.history_ms.is_some() {
+                    backup.restored_cut = None;
+                    return Ok(());
+                }
+            }
+        }
+        backup.tiers.rewind(&self.model, &cut);
+        self.core.figures.check("consistent restores");
+        Ok(())
+    }
+}
