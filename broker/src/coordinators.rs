@@ -149,6 +149,8 @@ pub(crate) type DecisionOf<C> = Decision<<C as Coordinator>::Response, <C as Coo
 pub(crate) struct Start<'a, C: Coordinator> {
     pub(crate) config: &'a C::Config,
     pub(crate) leader_epoch: LeaderEpoch,
+    /// See [`crate::partitions::unconfirmed`].
+    pub(crate) unconfirmed_end: Offset,
     /// Of what it decides.
     pub(crate) first_offset: Offset,
     pub(crate) metadata_view: &'a C::MetadataView,

@@ -27,3 +27,5 @@ pub(crate) mod view;
 
 /// The internal topic of groups, their members and their offsets.
 pub(crate) const GROUPS_TOPIC: &str = "__groups";
+/// The internal topic of transactional ids and their transactions.
+pub(crate) const TRANSACTIONS_TOPIC: &str = "__transactions";

@@ -21,6 +21,7 @@ mod end;
 mod expiry;
 mod init;
 mod markers;
+mod outdated;
 pub mod record;
 pub mod request;
 
@@ -28,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{ErrorCode, Failure, Offset, TimestampMs, TopicPartition};
 
-use self::record::Change;
+use self::{outdated::Outdated, record::Change};
 pub use self::{
     record::{Transaction, TransactionState},
     request::*,
@@ -88,6 +89,8 @@ enum Timer {
     Markers { id: String },
     /// Time to look for idle ids.
     Expire,
+    /// Some ids with outdated records have yet to be retired.
+    Retire,
 }
 
 /// Time between two searches for idle ids.
@@ -109,6 +112,10 @@ pub type Transactions = BTreeMap<String, Transaction>;
 #[derive(Clone, Debug, Default)]
 pub struct TransactionLoader {
     transactions: Transactions,
+    /// The offset of the last record with each producer id.
+    written_at: BTreeMap<ProducerId, Offset>,
+    /// See [`Self::distrust_below`].
+    unconfirmed_end: Offset,
     next_offset: Offset,
 }
 
@@ -123,6 +130,7 @@ impl TransactionLoader {
             return Err(LoadError::Order { offset, expected: self.next_offset });
         }
         let change = Change::decode(record).map_err(|error| LoadError::Record { offset, error })?;
+        self.written_at.extend(change.transaction.as_ref().map(|it| (it.producer_id, offset)));
         apply(&mut self.transactions, change);
         self.next_offset = offset + 1;
         Ok(())
@@ -151,6 +159,7 @@ impl TransactionLoader {
         check(&self.transactions)?;
         let fenced_below = self.transactions.values().map(|it| it.fenced_below).max();
         let mut coordinator = TransactionCoordinator {
+            outdated: self.outdated(),
             config,
             fenced_below: fenced_below.unwrap_or(0),
             coordinator_epoch,
@@ -166,6 +175,7 @@ impl TransactionLoader {
             out: Output::new(log_end_offset),
         };
         coordinator.restore_timers(now);
+        coordinator.retire_some(now);
         let decision = coordinator.finish_decision();
         Ok((coordinator, decision))
     }
@@ -207,6 +217,7 @@ pub struct TransactionCoordinator {
     transactions: Transactions,
     /// See [`Transaction::fenced_below`].
     fenced_below: ProducerId,
+    outdated: Outdated,
     pending_markers: BTreeMap<String, PendingMarkers>,
     /// How many transactions have ended whose producers keep their epoch.
     ends_in_same_epoch: u64,
@@ -277,7 +288,7 @@ impl TransactionCoordinator {
             let message = "a newer coordinator has replaced this one".to_owned();
             Err(Failure::new(ErrorCode::NotCoordinator, message))
         } else {
-            self.dispatch(now, request)
+            self.require_retired(&request).and_then(|()| self.dispatch(now, request))
         };
         let (written, refused) = (self.out.records.len(), is_refusal(&outcome));
         assert!(!refused || written == 0, "refused after {written} records: {outcome:?}");
@@ -296,6 +307,7 @@ impl TransactionCoordinator {
                 Timer::Timeout { id } => self.transaction_expired(now, &id),
                 Timer::Markers { id } => self.send_markers(now, &id),
                 Timer::Expire => self.expire(now),
+                Timer::Retire => self.retire_some(now),
             }
         }
         self.request_producer_ids();

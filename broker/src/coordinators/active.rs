@@ -158,8 +158,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
             refuse_overloaded::<C>(reply);
             return;
         }
-        let step = C::transaction_step(&request);
-        if let Some((producer, step)) = step
+        if let Some((producer, step)) = C::transaction_step(&request)
             && let Err(failure) =
                 self.view.admit_step(producer, step, self.machine.started_transactions())
         {
@@ -179,9 +178,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         }
         let decision = self.machine.handle(now, token, request);
         self.take(decision);
-        if step.is_some() {
-            self.examine_transactions();
-        }
+        self.examine_transactions();
     }
 
     /// Publishes which unconfirmed transactions are open.
@@ -196,6 +193,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
     pub(crate) fn on_timer(&mut self, now: Now) {
         let decision = self.machine.on_timer(now);
         self.take(decision);
+        self.examine_transactions();
     }
 
     pub(crate) fn on_metadata_view(&mut self, metadata_view: &C::MetadataView) {

@@ -92,7 +92,9 @@ impl<C: Coordinator> Replay<C> {
         let Load { view, leader_epoch } = self.load;
         view.leader_epoch(Some(leader_epoch))?;
         let first_offset = active::first_offset(self.next_offset);
-        let start = Start { config, leader_epoch, first_offset, metadata_view, now };
+        let unconfirmed_end = view.unconfirmed.end();
+        let start =
+            Start { config, leader_epoch, unconfirmed_end, first_offset, metadata_view, now };
         let (machine, first) = C::finish(self.loader, start)?;
         Ok(Loaded { machine, first, records: self.records, took })
     }

@@ -14,7 +14,7 @@ use crate::node::{self, Node, formation::possible_replicas};
 /// Groups, their members and their offsets.
 pub(crate) const GROUPS: &str = crate::partitions::GROUPS_TOPIC;
 /// Transactional ids and their transactions.
-pub(crate) const TRANSACTIONS: &str = "__transactions";
+pub(crate) const TRANSACTIONS: &str = crate::partitions::TRANSACTIONS_TOPIC;
 
 /// Partitions of an internal topic. Never changed for one that exists: it decides who belongs
 /// where.

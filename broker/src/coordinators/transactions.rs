@@ -26,6 +26,7 @@ use crate::{
     memory::state::Share,
     metrics::TransactionEnd,
     node::Node,
+    partitions::unconfirmed::Started,
 };
 
 /// How long the leaders of partitions have for markers. After a while the coordinator asks for them
@@ -56,11 +57,12 @@ impl Coordinator for TransactionCoordinator {
     }
 
     fn finish(
-        loader: TransactionLoader,
+        mut loader: TransactionLoader,
         start: Start<'_, Self>,
     ) -> Result<(Self, DecisionOf<Self>), LoadError> {
         // Epochs count elections: there are not so many.
         let coordinator_epoch = i32::try_from(start.leader_epoch).unwrap_or(i32::MAX);
+        loader.distrust_below(start.unconfirmed_end);
         let (mut machine, first) = loader.finish(
             start.first_offset,
             coordinator_epoch,
@@ -69,6 +71,10 @@ impl Coordinator for TransactionCoordinator {
         )?;
         machine.keep_new_ids();
         Ok((machine, first))
+    }
+
+    fn started_transactions(&self) -> impl Iterator<Item = Started> {
+        self.outdated_producers().map(|producer| Started { producer, start: 0 })
     }
 
     fn take_memory_use(&mut self) -> MemoryUse {
@@ -118,6 +124,9 @@ impl CarryOut for TransactionCoordinator {
         let task_of = Arc::clone(coordinators);
         let shutdown = coordinators.node.tasks.shutdown().clone();
         match effect {
+            // The coordinator asks again, until an operator has released it.
+            TransactionEffect::SendMarkers(markers)
+                if is_unconfirmed(&coordinators.node, partition, &markers) => {}
             TransactionEffect::SendMarkers(markers) => {
                 coordinators.node.tasks.spawn("markers", async move {
                     shutdown.or_stop(send_markers(&task_of, partition, markers)).await;
@@ -148,6 +157,18 @@ impl CarryOut for TransactionCoordinator {
     }
 
     fn ended(_coordinators: &Coordinators, _partition: PartitionIndex) {}
+}
+
+/// Whether the markers could commit a later transaction, which the coordinator's log has lost.
+fn is_unconfirmed(node: &Node, partition: PartitionIndex, markers: &Markers) -> bool {
+    let is_listed = || {
+        let topic_id = node.image().topic(topics::TRANSACTIONS)?.id;
+        let view = node.partitions.get(TopicPartition { topic_id, partition })?;
+        let producers = view.unconfirmed.producers(view.leader_epoch(None).ok()?);
+        Some(producers.contains(&markers.producer.producer_id))
+    };
+    // After a change of leader, the successor sends them.
+    markers.commit && markers.keeps_epoch && is_listed().unwrap_or(true)
 }
 
 /// Gets a block from the controller, however long that takes, unless the coordinator ends first.

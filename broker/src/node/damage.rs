@@ -5,7 +5,9 @@ use std::sync::Arc;
 use tidemark_protocol::{TopicPartition, ids::AUDIT_TOPIC};
 
 use super::Node;
-use crate::partitions::{loss_reports::Loss, problems::ProblemKind, view::PartitionView};
+use crate::partitions::{
+    TRANSACTIONS_TOPIC, loss_reports::Loss, problems::ProblemKind, view::PartitionView,
+};
 
 /// Most quarantined ranges that a message lists.
 const RANGES_MAX: usize = 3;
@@ -138,11 +140,18 @@ fn undecided(view: &PartitionView) -> Option<String> {
     } else {
         format!("each of {count} producers")
     };
+    let file = Loss::Markers.file_of(view.id);
+    if &*view.topic == TRANSACTIONS_TOPIC {
+        return Some(format!(
+            "the log may have lost a later transaction of {which}, so the end of its last known one waits: \
+             delete the file `{file}` in the data directory to let it commit. To hide its open records \
+             instead, first run `tidemark txn hanging --producer {listed} --abort`"
+        ));
+    }
     Some(format!(
         "the open transaction of {which} may have lost its abort marker with the end of the log, so its \
          commit waits: abort it with `tidemark txn hanging --producer {listed} \
-         --abort`, or let it commit by deleting the file `{}` in the data directory",
-        Loss::Markers.file_of(view.id)
+         --abort`, or let it commit by deleting the file `{file}` in the data directory"
     ))
 }
 

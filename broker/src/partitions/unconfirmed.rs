@@ -13,6 +13,7 @@
 //! - Without an operator, a replica's unconfirmed end falls only when it has stored the markers: as a
 //!   leader that has ended the transactions, or as a follower that has caught up. An election never
 //!   lowers it, because the other logs may have lost the whole transaction.
+//! - In the log of a transaction coordinator, every producer counts as unconfirmed until it is fenced.
 //! - Nothing decides an outcome on a guess, because an abort would hide records that may be intact.
 
 use std::sync::{

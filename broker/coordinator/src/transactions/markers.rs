@@ -82,6 +82,8 @@ impl TransactionCoordinator {
             Some(false) => TransactionState::CompleteAbort,
             None => unreachable!("markers are awaited for decided transactions: {transaction:?}"),
         };
-        self.write(now, id, completed(&transaction, state));
+        let ended = completed(&transaction, state);
+        let ended = if self.outdated.ending.remove(id) { self.retired(ended) } else { ended };
+        self.write(now, id, ended);
     }
 }

@@ -4,4 +4,5 @@ mod coordinator;
 mod end_to_end;
 mod forgotten;
 mod known_bugs;
+mod outdated;
 mod partition;

@@ -4,15 +4,19 @@ use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition};
 use tidemark_replication::{FollowerFetch, StorageDurability};
 
 use super::{Shard, partition::Partition};
-use crate::partitions::{GROUPS_TOPIC, candidacy::AcceptedLoss, unconfirmed::due_end};
+use crate::partitions::{
+    GROUPS_TOPIC, TRANSACTIONS_TOPIC, candidacy::AcceptedLoss, unconfirmed::due_end,
+};
 
 impl Shard {
     /// Ends the doubt if an operator has deleted the report, or the leader has stored all markers.
     pub(super) fn refresh_unconfirmed(&self, id: TopicPartition) {
         let Some(partition) = self.partitions.get(&id) else { return };
         let unconfirmed = &partition.view.unconfirmed;
+        let end = unconfirmed.end();
         unconfirmed.refresh();
-        let Some(epoch) = partition.replica.leader_epoch() else { return };
+        // Only the leader's report releases. It counts on a follower to keep what that has stored.
+        let Some(epoch) = partition.replica.leader_epoch() else { return unconfirmed.set_end(end) };
         partition.examine_transactions(epoch);
         let is_stored = |markers_end: Offset| {
             let log = &partition.log;
@@ -70,9 +74,9 @@ impl Partition {
         }
     }
 
-    /// The groups' log has none, so only its coordinator knows its transactions.
+    /// The logs of coordinators have none, so only those know their transactions.
     fn has_markers(&self) -> bool {
-        &*self.view.topic != GROUPS_TOPIC
+        ![GROUPS_TOPIC, TRANSACTIONS_TOPIC].contains(&&*self.view.topic)
     }
 
     /// On a leader, the unconfirmed end that a follower has to store in place of `its_end`.

@@ -63,11 +63,22 @@ impl World {
 
     /// Another broker takes over. It has the log and nothing else.
     pub(crate) fn fail_over(&mut self) {
+        self.fail_over_distrusting(0);
+    }
+
+    /// The same, with a log that has lost all but its first `kept` records.
+    pub(crate) fn lose_tail(&mut self, kept: usize) {
+        self.log.truncate(kept);
+        self.fail_over_distrusting(self.end_offset);
+    }
+
+    fn fail_over_distrusting(&mut self, unconfirmed_end: Offset) {
         let config = self.coordinator.config().clone();
         let mut loader = TransactionLoader::new();
         for (offset, record) in &self.log {
             loader.replay(*offset, record).unwrap();
         }
+        loader.distrust_below(unconfirmed_end);
         self.epoch += 1;
         let loaded = loader.finish(self.end_offset, self.epoch, config, self.now);
         let (coordinator, decision) = loaded.unwrap();
