@@ -1,6 +1,8 @@
 //! S5, log matching: below its own high watermark every replica holds the committed records, so any
 //! two agree. With S1: no committed record is ever replaced.
 
+use tidemark_protocol::LeaderEpoch;
+
 use super::{Model, Observed, ReplicaKey, Verdict, require};
 
 pub(super) fn check(model: &Model, key: ReplicaKey) -> Verdict {
@@ -49,11 +51,15 @@ pub(super) fn check_truncation(model: &Model, key: ReplicaKey, seen: &Observed) 
     let is_electable = assigned.is_some_and(|it| it.isr.contains(&node) || it.elr.contains(&node));
     // A replica that still follows an earlier leader truncates as that leader tells it, and the
     // current leader does not count on it.
-    let follows_earlier =
-        |(_, epoch)| assigned.is_some_and(|assigned| epoch < assigned.leader_epoch);
+    // If its disk fails during that truncation, it has no role after the step.
+    let last_followed = model.followed.range((key, 0)..=(key, LeaderEpoch::MAX)).next_back();
+    let had_followed = replica.led.is_none() && seen.led.is_none();
+    let followed = last_followed.filter(|_| had_followed).map(|(_, epoch)| *epoch);
+    let followed = seen.followed.map(|(_, epoch)| epoch).or(followed);
+    let follows_earlier = |epoch| assigned.is_some_and(|assigned| epoch < assigned.leader_epoch);
     let has_reason = model.damaged.contains(&key)
         || replica.damaged > 0
-        || seen.followed.is_some_and(follows_earlier)
+        || followed.is_some_and(follows_earlier)
         || replica.cut.is_some()
         || seen.log_start_offset == seen.log_end_offset && misses_removals(model, key);
     if has_reason && !is_electable {
