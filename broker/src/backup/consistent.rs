@@ -21,7 +21,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidemark_bucket::consistent::ConsistentCut;
 use tidemark_controller::{Image, Topic};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TopicPartition,
+    BrokerId, ErrorCode, Failure, TopicId, TopicPartition,
     messages::{ConsistentCutRequest, ConsistentCutResponse, CutPosition, CutStep},
 };
 use tidemark_tiering::schedule::{self, Attempt, Schedule};
@@ -43,6 +43,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first and the longest interval at which brokers are asked whether the bucket has the cut.
 const COLLECT_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const COLLECT_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How much longer an operator waits for the consistent cut than for the other. It may wait for a transaction
+/// that began after the request.
+const SYNC_PATIENCE: Duration = Duration::from_secs(2);
 /// A replaced cut is kept at least this long.
 const KEPT_MIN: Duration = Duration::from_mins(10);
 
@@ -63,7 +66,7 @@ type Digests = BTreeMap<Option<BrokerId>, u64>;
 #[derive(PartialEq, Eq)]
 struct Stored {
     digests: Digests,
-    topics: usize,
+    topics: Vec<TopicId>,
 }
 
 struct Taker<'a> {
@@ -104,7 +107,7 @@ pub(super) async fn run(context: Context<'_>, coordinators: &Coordinators, round
             Attempt { began, paused: taker.paused, has_succeeded: outcome.is_ok(), is_awaited };
         let mut state = handle.state();
         if schedule.end(attempt) {
-            state.consistent_checked = Some(began);
+            state.consistent_checked = state.consistent_checked.max(Some(began));
         }
         if outcome.is_ok() {
             state.consistent = Some(CutStatus { current_at: began, is_known: true });
@@ -121,7 +124,7 @@ fn takes_part(topic: &Topic) -> bool {
 impl Stored {
     fn of(image: &Image) -> Self {
         let digests = long_scan(image.topic_count(), || digests(image, takes_part));
-        Self { digests, topics: image.topic_count() }
+        Self { digests, topics: image.topics_by_id().map(|topic| topic.id).collect() }
     }
 }
 
@@ -193,7 +196,7 @@ impl Taker<'_> {
         image: &Image,
         id: u64,
     ) -> Result<BTreeMap<TopicPartition, CutPosition>, String> {
-        let mut positions = BTreeMap::new();
+        let (mut positions, mut synced_at) = (BTreeMap::new(), None);
         for broker in running(image) {
             let (mut after, mut interval) = (None, COLLECT_INTERVAL_MIN);
             loop {
@@ -207,6 +210,7 @@ impl Taker<'_> {
                     }
                     // An open transaction can delay the upload for minutes.
                     None => {
+                        self.release_operator(&mut synced_at);
                         sleep(interval).await;
                         interval = (interval * 2).min(COLLECT_INTERVAL_MAX);
                     }
@@ -214,6 +218,17 @@ impl Taker<'_> {
             }
         }
         Ok(positions)
+    }
+
+    /// Ends the wait of `--sync` if it has waited only for this cut since `synced_at`, and for long enough.
+    fn release_operator(&self, synced_at: &mut Option<Instant>) {
+        let (now, mut state) = (self.context.node.clock.now(), self.context.handle.state());
+        let is_synced = state.awaits_check(state.consistent_checked, now)
+            && state.cut.map(|cut| cut.current_at) >= state.check_asked;
+        *synced_at = is_synced.then(|| synced_at.unwrap_or(now));
+        if synced_at.is_some_and(|at| now.duration_since(at) >= SYNC_PATIENCE) {
+            state.consistent_checked = Some(now);
+        }
     }
 
     /// A complete round shows that the catalog has the cut's topics, and that all leaders use this store.

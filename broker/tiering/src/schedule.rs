@@ -70,6 +70,7 @@ impl Schedule {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need some instant to count from")]
 mod tests {
     use super::*;
 

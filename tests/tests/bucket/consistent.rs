@@ -49,7 +49,9 @@ fn records_progress_trims_and_topics_are_those_of_the_cut() -> Result<()> {
     store.with(1, |cluster| {
         let cli = cluster.cli();
         let plan = done(&cli, "cluster restore --consistent --dry-run");
-        for words in ["leaves out 9 later records", "new\" is left out", "gone\" is back"] {
+        for words in
+            ["leaves out 9 later records", "new\" that was created after", "gone\" is back"]
+        {
             assert!(plan.text().contains(words), "{}", plan.text());
         }
         for _ in 0..2 {

@@ -64,12 +64,14 @@ pub(super) fn topics<'a>(
         if cut.topic(topic.id).is_some() {
             found.insert(topic.name.as_str(), topic);
             if is_deleted {
-                report.warn(format!("topic {name} is back, because it was deleted after the cut"));
+                report.warn(format!(
+                    "topic {name} is back as it was at the cut, although it was deleted later"
+                ));
             }
         } else if !is_deleted && !is_internal_topic(&topic.name) {
             report.warn(format!(
-                "topic {name} is left out, because it was created after the cut; `tidemark topic restore \
-                 {} --from {cluster_id}` restores it",
+                "the topic {name} that was created after the cut is left out; `tidemark topic restore {} \
+                 --from {cluster_id} --as NAME` restores it",
                 topic.id
             ));
         }

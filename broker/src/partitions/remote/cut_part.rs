@@ -1,7 +1,7 @@
 //! A leader's part in a consistent cut.
 //!
 //! Invariant: a position names a manifest only if that has the log as it was at the cut. So until the bucket
-//! reaches the position's end, no compaction looks beyond it, and a repair abandons the part, because a peer
+//! reaches the position's end, no compaction looks beyond what was decided then, and a repair abandons the part, because a peer
 //! may have compacted further.
 
 use std::time::Instant;
@@ -57,10 +57,35 @@ impl Leadership {
     /// The offset below which a compaction that begins now has to stay.
     pub(crate) fn compaction_end(&mut self, now: Instant) -> Option<Offset> {
         self.cut.take_if(|it| it.is_pending() && now >= it.expires_at);
-        self.cut.as_ref().filter(|it| it.is_pending()).map(|it| it.position.end)
+        let CutPosition { end, open, .. } =
+            &self.cut.as_ref().filter(|it| it.is_pending())?.position;
+        // A restore may abort the open transactions, so their records must not replace others.
+        Some(open.iter().map(|(_, first)| *first).fold(*end, Offset::min))
     }
 
     pub(crate) fn abandon_pending_cut(&mut self) {
         self.cut.take_if(|it| it.is_pending());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tidemark_protocol::messages::ProducerIdentity;
+
+    use super::*;
+
+    #[test]
+    fn compaction_stays_below_all_that_a_restore_may_leave_out_until_the_part_expires() {
+        let (taken_at, mut position) = (Instant::now(), CutPosition::default());
+        let expires_at = taken_at + Duration::from_secs(1);
+        (position.end, position.open) =
+            (9, vec![(ProducerIdentity { producer_id: 1, epoch: 0 }, 4)]);
+        let mut leadership = Leadership::new(1, false);
+        leadership.cut = Some(CutPart { id: 1, position, taken_at, expires_at });
+        assert_eq!(leadership.compaction_end(taken_at), Some(4));
+        assert_eq!(leadership.compaction_end(expires_at), None);
+        assert!(leadership.cut.is_none(), "the cut is abandoned");
     }
 }
