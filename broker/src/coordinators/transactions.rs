@@ -229,7 +229,16 @@ async fn tell(
 ) {
     match ask_leader(coordinators, leader, markers, ids.clone()).await {
         Ok(answer) => {
-            let results = ids.into_iter().zip(answer.partitions);
+            let is_stale = |it: &Result<(), Failure>| {
+                it.as_ref().is_err_and(|it| it.code == ErrorCode::InvalidProducerEpoch)
+            };
+            let id = markers.id.clone();
+            let visit = move |machine: &mut TransactionCoordinator| machine.is_retired_commit(&id);
+            let had_them = answer.partitions.iter().any(is_stale)
+                && coordinators.transactions.visit(partition, visit).await == Ok(true);
+            let outcomes = answer.partitions.into_iter();
+            let outcomes = outcomes.map(|it| if had_them && is_stale(&it) { Ok(()) } else { it });
+            let results = ids.into_iter().zip(outcomes);
             let results = results.filter_map(|(id, outcome)| Some((id, result(outcome)?)));
             report(coordinators, partition, markers, results.collect()).await;
         }

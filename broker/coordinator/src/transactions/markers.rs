@@ -82,8 +82,7 @@ impl TransactionCoordinator {
             Some(false) => TransactionState::CompleteAbort,
             None => unreachable!("markers are awaited for decided transactions: {transaction:?}"),
         };
-        let ended = completed(&transaction, state);
-        let ended = if self.outdated.ending.remove(id) { self.retired(ended) } else { ended };
+        let ended = self.retire_completed(id, completed(&transaction, state));
         self.write(now, id, ended);
     }
 }

@@ -2,8 +2,11 @@
 //!
 //! Such a producer may be in a later epoch or transaction than its record says. Invariant: no epoch is given
 //! out twice, because partitions would take the new producer's batches for retries, and commit the other's
-//! records with them. So its transaction ends, and its epochs are used up, which fences it and gives its
-//! successor a new producer id.
+//! records with them. One record per id ensures that, whatever happens to the coordinator afterwards:
+//!
+//! - A commit keeps its markers, and names a new producer id for the time after them.
+//! - Any other id gets the last epoch, which fences the producer. An open transaction is aborted in that
+//!   epoch, which no partition can refuse.
 //!
 //! A commit marker in the producer's own epoch could end a later transaction. The broker holds those back for
 //! the [`TransactionCoordinator::outdated_producers`].
@@ -13,18 +16,29 @@ use std::collections::BTreeSet;
 use tidemark_protocol::{ErrorCode, Failure, Offset, messages::ProducerIdentity};
 
 use super::{
-    AbortCause, Timer, Transaction, TransactionCoordinator, TransactionLoader, TransactionRequest,
+    Timer, Transaction, TransactionCoordinator, TransactionLoader, TransactionRequest,
     TransactionState,
 };
 use crate::{decision::Now, limits::DECISION_BYTES_MAX};
 
-/// The transactional ids that are not retired yet.
+/// How soon to look again for a producer id.
+const RETRY_MS: u64 = 20;
+
 #[derive(Debug)]
 pub(super) struct Outdated {
-    /// They did not fit the decisions so far.
-    waiting: Vec<String>,
-    /// They are retired when their markers are written.
-    pub(super) ending: BTreeSet<String>,
+    /// The transactional ids that are not retired yet.
+    waiting: BTreeSet<String>,
+    /// Retired ids whose commit markers are in the producer's own epoch, and are not written yet.
+    committing: BTreeSet<String>,
+}
+
+impl Transaction {
+    /// A producer that has only used up its epochs may still repeat its request.
+    fn is_retired_commit(&self) -> bool {
+        self.state == TransactionState::PrepareCommit
+            && self.next_producer_id.is_some()
+            && self.last.is_none()
+    }
 }
 
 impl TransactionLoader {
@@ -35,46 +49,78 @@ impl TransactionLoader {
     }
 
     pub(super) fn outdated(&self) -> Outdated {
-        let end = self.unconfirmed_end;
-        // A later abort may be that of a coordinator that has not finished retiring the id.
         let is_outdated = |it: &Transaction| {
-            end > 0
-                && (self.written_at[&it.producer_id] < end
-                    || it.state == TransactionState::PrepareAbort)
+            self.written_at[&it.producer_id] < self.unconfirmed_end || it.is_retired_commit()
         };
         let waiting = self.transactions.iter().filter(|(_, it)| is_outdated(it));
-        Outdated { waiting: waiting.map(|(id, _)| id.clone()).collect(), ending: BTreeSet::new() }
+        Outdated {
+            waiting: waiting.map(|(id, _)| id.clone()).collect(),
+            committing: BTreeSet::new(),
+        }
     }
 }
 
 impl TransactionCoordinator {
-    /// The producers that are not retired yet.
+    /// The producers that are not retired yet, or whose commit could end a later transaction.
     #[doc(hidden)]
     pub fn outdated_producers(&self) -> impl Iterator<Item = ProducerIdentity> {
-        let ids = self.outdated.waiting.iter().chain(&self.outdated.ending);
+        let ids = self.outdated.waiting.iter().chain(&self.outdated.committing);
         ids.filter_map(|id| self.transactions.get(id)).map(Transaction::identity)
+    }
+
+    /// Whether a partition that has seen a later epoch of this id has had its marker before the loss.
+    #[doc(hidden)]
+    pub fn is_retired_commit(&self, id: &str) -> bool {
+        self.transactions.get(id).is_some_and(Transaction::is_retired_commit)
     }
 
     pub(super) fn retire_some(&mut self, now: Now) {
         while self.out.records_bytes < DECISION_BYTES_MAX
-            && let Some(id) = self.outdated.waiting.pop()
+            && let Some(id) = self.outdated.waiting.first().cloned()
+            && self.retire(now, &id).is_ok()
         {
-            let Some(transaction) = self.transactions.get(&id).cloned() else { continue };
-            if transaction.state == TransactionState::Ongoing {
-                self.abort_open(now, &id, AbortCause::Fenced, None);
-            } else if transaction.state.decision().is_none() {
-                self.write(now, &id, self.retired(transaction));
-                continue;
-            }
-            self.outdated.ending.insert(id);
+            self.outdated.waiting.remove(&id);
         }
         if !self.outdated.waiting.is_empty() {
-            self.deadlines.set(Timer::Retire, now.mono_ms);
+            self.deadlines.set(Timer::Retire, now.mono_ms + RETRY_MS);
         }
     }
 
-    pub(super) fn retired(&self, ended: Transaction) -> Transaction {
-        Transaction { producer_epoch: self.config.epoch_max, last: None, ..ended }
+    /// Fails if it needs a producer id, and there is none yet.
+    fn retire(&mut self, now: Now, id: &str) -> Result<(), Failure> {
+        let Some(before) = self.transactions.get(id).cloned() else { return Ok(()) };
+        match before.state {
+            TransactionState::PrepareCommit => {
+                let keeps_epoch = before.keeps_epoch;
+                let next_producer_id = Some(self.take_producer_id()?);
+                self.write(now, id, Transaction { next_producer_id, last: None, ..before });
+                self.outdated.committing.extend(keeps_epoch.then(|| id.to_owned()));
+            }
+            TransactionState::Ongoing | TransactionState::PrepareAbort => {
+                let state = TransactionState::PrepareAbort;
+                self.write(
+                    now,
+                    id,
+                    self.fenced(Transaction { state, keeps_epoch: false, ..before }),
+                );
+                self.deadlines.cancel(&Timer::Timeout { id: id.to_owned() });
+                self.add_pending_markers(id);
+                self.send_markers(now, id);
+            }
+            _ => self.write(now, id, self.fenced(before)),
+        }
+        Ok(())
+    }
+
+    fn fenced(&self, before: Transaction) -> Transaction {
+        let producer_epoch = self.config.epoch_max;
+        Transaction { producer_epoch, last: None, next_producer_id: None, ..before }
+    }
+
+    /// The record of a transaction that has all its markers. That can be before its id was retired.
+    pub(super) fn retire_completed(&mut self, id: &str, completed: Transaction) -> Transaction {
+        self.outdated.committing.remove(id);
+        if self.outdated.waiting.remove(id) { self.fenced(completed) } else { completed }
     }
 
     pub(super) fn require_retired(&self, request: &TransactionRequest) -> Result<(), Failure> {

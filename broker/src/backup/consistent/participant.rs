@@ -130,7 +130,10 @@ impl Part<'_> {
             let decided = all.filter(|it| it.state == TransactionState::PrepareCommit);
             let producers: Vec<_> = decided.map(|it| it.producer_id).collect();
             let commit = (!producers.is_empty()).then(|| active.watch_commit());
-            (digest(active.view.id, active.leader_epoch), producers, commit)
+            // An operator may yet abort a commit of a log that has lost records, so that takes no part.
+            let is_confirmed = active.view.unconfirmed.end() == 0;
+            let digest = if is_confirmed { digest(active.view.id, active.leader_epoch) } else { 0 };
+            (digest, producers, commit)
         };
         for partition in 0..topic.partition_count() {
             if self.node.partitions.led(TopicPartition { topic_id: topic.id, partition }).is_some()

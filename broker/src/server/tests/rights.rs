@@ -105,7 +105,11 @@ fn codes(api: Api, frame: &Frame) -> Vec<Option<ErrorCode>> {
         Api::Fetch => each::<FetchRequest, _>(frame, |it| it.partitions),
         Api::Subscribe => each::<SubscribeRequest, _>(frame, |it| it.partitions),
         Api::ListOffsets => each::<ListOffsetsRequest, _>(frame, |it| it.partitions),
-        Api::DeleteRecords => each::<DeleteRecordsRequest, _>(frame, |it| it.partitions),
+        Api::DeleteRecords => match frame.message::<Result<IgnoredAny, Failure>>().unwrap() {
+            Ok(_) => each::<DeleteRecordsRequest, _>(frame, |it| it.partitions),
+            // A trim that keeps offloaded records is refused as a whole.
+            Err(failure) => vec![Some(failure.code)],
+        },
         Api::DescribeReplicas => each::<DescribeReplicasRequest, _>(frame, |it| it.partitions),
         // Lists leave out what the client may not see.
         Api::ListGroups => {

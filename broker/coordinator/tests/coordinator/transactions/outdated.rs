@@ -25,10 +25,12 @@ fn wherever_the_log_ends_its_producers_are_fenced_and_the_next_has_a_new_id() {
         }
         assert_eq!(world.log.len(), 12);
         world.lose_tail(kept);
-        write_markers(&mut world);
+        world.wait(20);
         assert_eq!(world.coordinator.outdated_producers().count(), 0, "{kept}");
-        // The log alone keeps them fenced.
+        // The log alone keeps them fenced, also if no marker was written.
         world.fail_over();
+        world.wait(20);
+        write_markers(&mut world);
         for producer in &issued {
             assert!(world.add("a", *producer, 0).is_err(), "{kept}: {producer:?}");
         }
@@ -38,13 +40,11 @@ fn wherever_the_log_ends_its_producers_are_fenced_and_the_next_has_a_new_id() {
 }
 
 #[test]
-fn a_producer_counts_as_outdated_until_its_markers_are_written() {
+fn an_open_transaction_is_aborted_in_an_epoch_that_no_partition_has_passed() {
     let mut world = World::new(TransactionConfig::default());
     let producer = world.init("a").unwrap();
     world.add("a", producer, 0).unwrap();
-    world.end("a", producer, true).unwrap();
-    world.lose_tail(3);
-    let outdated: Vec<_> =
-        world.coordinator.outdated_producers().map(|it| it.producer_id).collect();
-    assert_eq!(outdated, [producer.producer_id]);
+    world.lose_tail(2);
+    let markers: Vec<_> = world.markers().iter().map(|it| (it.commit, it.producer.epoch)).collect();
+    assert_eq!(markers, [(false, i16::MAX)]);
 }
