@@ -506,8 +506,15 @@ impl Copier {
             _ => None,
         };
         let is_retriable = reply.is_retriable() || reply.is_indeterminate();
+        // A partition's refusal of the epoch is followed by an abort, to which the coordinator responds.
+        let is_aborting = matches!(self.state, State::Ending { commit: false });
+        let is_fenced = match code {
+            Some(ErrorCode::ProducerFenced | ErrorCode::InvalidProducerId) => true,
+            Some(ErrorCode::InvalidProducerEpoch) => is_aborting,
+            _ => false,
+        };
         match code {
-            Some(ErrorCode::ProducerFenced | ErrorCode::InvalidProducerId) => {
+            _ if is_fenced => {
                 io.core.figures.operation("copiers fenced");
                 self.restart(None);
                 if !self.is_draining {
