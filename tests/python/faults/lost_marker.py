@@ -7,6 +7,8 @@ import re
 import struct
 import sys
 import time
+import uuid
+import zlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -46,13 +48,28 @@ def batch_positions(segment: Path) -> list[int]:
     return found
 
 
+def id_of(cluster: Cluster, topic: str) -> str:
+    return str(json.loads(done(cluster, "topic", "describe", topic, "--output=json"))["topics"][0]["id"])
+
+
+def lose_checkpoints_of(node: Node, topic: str, topic_id: str) -> None:
+    """Leaves one topic's logs as a lost `checkpoint` file does. Deleting that would also fence all producers."""
+    path, key = node.data / "checkpoint", uuid.UUID(topic_id).bytes
+    content = path.read_bytes()[:-4]
+    assert key in content
+    content = content.replace(key, key[::-1])
+    path.write_bytes(content + struct.pack(">I", zlib.crc32(content)))
+    (node.data / "clean").unlink()
+    for segment in node.data.glob(f"topics/{topic}/*/*.log"):
+        segment.with_name("checkpoint-lost").touch()
+
+
 def lose_last_batches(cluster: Cluster, topic: str, count: int) -> None:
-    """Restarts node 1 without its checkpoint, and without the end of the topic's longest log."""
-    node = cluster.nodes[0]
+    """Restarts node 1 without the topic's checkpoints, and without the end of its longest log."""
+    node, topic_id = cluster.nodes[0], id_of(cluster, topic)
     node.stop()
-    (node.data / "checkpoint").unlink()
-    segment = max(node.data.glob(f"topics/{topic}/*/*.log"), key=lambda it: len(batch_positions(it)))
-    cut(segment, -count)
+    lose_checkpoints_of(node, topic, topic_id)
+    cut(max(node.data.glob(f"topics/{topic}/*/*.log"), key=lambda it: len(batch_positions(it))), -count)
     node.start()
     report(cluster, "may have lost its abort marker")
 
@@ -62,14 +79,15 @@ def cut(segment: Path, batch: int) -> None:
     segment.write_bytes(data[:at] + bytes(len(data) - at))
 
 
-def lose_checkpoints(cluster: Cluster, orders_cut_at: Sequence[int] = ()) -> None:
-    """Restarts all nodes without their checkpoints, and each without the batches from its number on."""
+def lose_checkpoints(cluster: Cluster, topic: str = "orders", orders_cut_at: Sequence[int] = ()) -> None:
+    """Restarts all nodes without the topic's checkpoints, and each without the batches from its number on."""
+    topic_id = id_of(cluster, topic)
     for node in cluster.nodes:
         node.stop()
     for node, batch in zip(cluster.nodes, orders_cut_at, strict=False):
         cut(next(node.data.glob("topics/orders/0/*.log")), batch)
     for node in cluster.nodes:
-        (node.data / "checkpoint").unlink()
+        lose_checkpoints_of(node, topic, topic_id)
         node.start()
     report(cluster, "may lack its newest records")
     deadline = time.monotonic() + PATIENCE_S
@@ -132,6 +150,36 @@ def a_restarted_producer_ends_it(cluster: Cluster) -> None:
     write_and_abort(cluster)
     lose_last_batches(cluster, "orders", 1)
     commit_after_refusals(producer(cluster), "next")
+    assert committed(cluster) == ["first", "next"]
+
+
+def lose_the_checkpoint_file(cluster: Cluster, lost_batches: int) -> None:
+    node = cluster.nodes[0]
+    node.stop()
+    (node.data / "checkpoint").unlink()
+    cut(next(node.data.glob("topics/orders/0/*.log")), -lost_batches)
+    node.start()
+
+
+def a_coordinator_without_its_checkpoint_refuses_the_commit(cluster: Cluster) -> None:
+    writer = write_and_abort(cluster)
+    begin(writer, "lost")
+    lose_the_checkpoint_file(cluster, lost_batches=2)
+    try:
+        writer.commit_transaction(PATIENCE_S)
+    except KafkaException as error:
+        assert error.args[0].fatal(), error
+    else:
+        raise AssertionError("the producer is not fenced")
+    commit_after_refusals(producer(cluster), "next")
+    assert committed(cluster) == ["first", "next"]
+
+
+def a_producer_with_a_new_id_leaves_it_to_the_operator(cluster: Cluster) -> None:
+    write_and_abort(cluster)
+    lose_the_checkpoint_file(cluster, lost_batches=1)
+    commit_after_refusals(producer(cluster), "next")
+    abort_as_reported(cluster, "orders/0")
     assert committed(cluster) == ["first", "next"]
 
 
@@ -325,7 +373,7 @@ def a_log_that_has_led_since_its_acceptance_confirms_no_other(cluster: Cluster) 
     done(cluster, "topic", "alter", "orders", "--set=min_insync_replicas=3", "--yes")
     writer = write_and_abort(cluster)
     begin(writer, "lost")
-    topic_id = json.loads(done(cluster, "topic", "describe", "orders", "--output=json"))["topics"][0]["id"]
+    topic_id = id_of(cluster, "orders")
     lose_checkpoints(cluster, orders_cut_at=(2, 2, 3))
     *short, long = cluster.nodes
     long.stop()
@@ -352,7 +400,7 @@ def commits_of_offsets_wait_after_all_replicas_lost_their_checkpoints(cluster: C
         writer.begin_transaction()
         writer.send_offsets_to_transaction([TopicPartition("orders", 0, 90)], group.consumer_group_metadata(), PATIENCE_S)
     cluster.await_health()
-    lose_checkpoints(cluster)
+    lose_checkpoints(cluster, "__groups")
     accept(cluster.nodes)
     for writer in writers:
         writer.commit_transaction(PATIENCE_S)
@@ -364,6 +412,8 @@ def commits_of_offsets_wait_after_all_replicas_lost_their_checkpoints(cluster: C
 
 SCENARIOS: dict[Callable[[Cluster], None], int] = {
     a_restarted_producer_ends_it: 1,
+    a_coordinator_without_its_checkpoint_refuses_the_commit: 1,
+    a_producer_with_a_new_id_leaves_it_to_the_operator: 1,
     the_commit_of_a_lost_transaction_waits: 1,
     an_intact_transaction_commits_once_it_is_released: 1,
     aborted_offsets_stay_aborted: 1,
