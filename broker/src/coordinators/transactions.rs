@@ -63,6 +63,15 @@ impl Coordinator for TransactionCoordinator {
         // Epochs count elections: there are not so many.
         let coordinator_epoch = i32::try_from(start.leader_epoch).unwrap_or(i32::MAX);
         loader.distrust_below(start.unconfirmed_end);
+        for (id, transaction) in loader.outdated_open_transactions() {
+            tracing::error!(
+                transactional_id = id,
+                producer_id = transaction.producer_id,
+                started_ms = transaction.started_ms,
+                "aborting an open transaction, because the coordinator's log may have lost records; \
+                 if they had its commit, it stays committed in the partitions that have the marker"
+            );
+        }
         let (mut machine, first) = loader.finish(
             start.first_offset,
             coordinator_epoch,

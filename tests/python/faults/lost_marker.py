@@ -171,6 +171,7 @@ def a_coordinator_without_its_checkpoint_refuses_the_commit(cluster: Cluster) ->
         assert error.args[0].fatal(), error
     else:
         raise AssertionError("the producer is not fenced")
+    assert re.search("ERROR.*aborting an open transaction.*transactional_id=.bank", cluster.nodes[0].output())
     commit_after_refusals(producer(cluster), "next")
     assert committed(cluster) == ["first", "next"]
 

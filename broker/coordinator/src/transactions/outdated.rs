@@ -48,11 +48,20 @@ impl TransactionLoader {
         self.unconfirmed_end = end;
     }
 
+    /// The transactions that will be aborted, although the lost records may have committed them.
+    #[doc(hidden)]
+    pub fn outdated_open_transactions(&self) -> impl Iterator<Item = (&String, &Transaction)> {
+        let is_open = |it: &Transaction| it.state == TransactionState::Ongoing;
+        self.transactions.iter().filter(move |(_, it)| is_open(it) && self.is_outdated(it))
+    }
+
+    fn is_outdated(&self, transaction: &Transaction) -> bool {
+        self.written_at[&transaction.producer_id] < self.unconfirmed_end
+            || transaction.is_retired_commit()
+    }
+
     pub(super) fn outdated(&self) -> Outdated {
-        let is_outdated = |it: &Transaction| {
-            self.written_at[&it.producer_id] < self.unconfirmed_end || it.is_retired_commit()
-        };
-        let waiting = self.transactions.iter().filter(|(_, it)| is_outdated(it));
+        let waiting = self.transactions.iter().filter(|(_, it)| self.is_outdated(it));
         Outdated {
             waiting: waiting.map(|(id, _)| id.clone()).collect(),
             committing: BTreeSet::new(),
