@@ -39,7 +39,7 @@ pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Ve
 }
 
 impl Model {
-    /// A leader can commit and acknowledge records in the step in which its process exits, and cannot
+    /// A leader can commit and acknowledge records in the step in which its shard stops, and cannot
     /// be observed afterwards. They count as committed, so every later leader must have them.
     pub fn acknowledged_at_exit(&mut self, key: ReplicaKey, end: Offset) -> Verdict {
         let Some(replica) = self.replicas.get(&key).filter(|it| it.led.is_some()) else {

@@ -227,8 +227,8 @@ pub struct Model {
     pub replaced: BTreeSet<NodeId>,
     /// Nodes with a failed flush since their process started.
     pub unsynced: BTreeSet<NodeId>,
-    /// The offsets that a failed flush has left unflushed. If a read has quarantined them, they stay
-    /// quarantined in the next process.
+    /// The offsets that were unflushed at a failed flush, or at the loss of a checkpoint. If they are
+    /// quarantined, they stay so in the next process.
     unflushed: BTreeMap<ReplicaKey, Range<Offset>>,
     /// Replicas with damaged data on disk.
     pub damaged: BTreeSet<ReplicaKey>,
@@ -428,15 +428,20 @@ impl Model {
     /// left unflushed.
     pub fn syncs_again(&mut self, node: NodeId) {
         if self.unsynced.remove(&node) {
-            let own = self.replicas.iter().filter(|(key, _)| key.0 == node);
-            let unflushed = own.map(|(key, replica)| (*key, replica.flushed..replica.end()));
-            // What an earlier process has left stays, if this one has flushed all its records.
-            self.unflushed.extend(unflushed.filter(|(_, offsets)| !offsets.is_empty()));
+            self.note_unflushed(node);
         }
     }
 
-    /// Checks that a log's unreadable records are justified, either by a damaged disk or by a
-    /// failed flush of records after the last durable offset.
+    /// The next process cannot know that these offsets were never durable, so it may quarantine them.
+    pub fn note_unflushed(&mut self, node: NodeId) {
+        let own = self.replicas.iter().filter(|(key, _)| key.0 == node);
+        let unflushed = own.map(|(key, replica)| (*key, replica.flushed..replica.end()));
+        // What an earlier process has left stays, if this one has flushed all its records.
+        self.unflushed.extend(unflushed.filter(|(_, offsets)| !offsets.is_empty()));
+    }
+
+    /// Checks that a log's unreadable records are justified, either by a damaged disk or by
+    /// [records that were never durable](Self::note_unflushed).
     fn check_readable(&self, key: ReplicaKey, from: Offset, held: &Held) -> Verdict {
         let Some(fault) = &held.fault else { return Ok(()) };
         let (node, partition) = key;

@@ -72,6 +72,8 @@ pub(super) struct Committed {
 pub(super) struct Decision {
     pub(super) commit: bool,
     pub(super) partitions: BTreeSet<TopicPartition>,
+    /// When its first record was appended.
+    pub(super) appended_us: Micros,
 }
 
 /// The committed decisions of the transaction coordinators.
@@ -258,6 +260,7 @@ impl Scan {
         &mut self,
         partition: TopicPartition,
         batch: &Batch,
+        appended_us: Micros,
         is_intact: impl Fn(TopicPartition) -> bool,
     ) -> Verdict {
         self.advance(partition, &batch.header)?;
@@ -271,7 +274,7 @@ impl Scan {
             let (at, record) = (record.offset, Record { key, value });
             let whole = self.whole.entry(partition).or_default();
             whole.take(at, &record, Kind::Transactions, self.now_us);
-            self.coordinated(&record, &is_intact)?;
+            self.coordinated(&record, appended_us, &is_intact)?;
         }
         Ok(())
     }
@@ -279,6 +282,7 @@ impl Scan {
     fn coordinated(
         &mut self,
         record: &Record,
+        appended_us: Micros,
         is_intact: &impl Fn(TopicPartition) -> bool,
     ) -> Verdict {
         if record.is_opening() {
@@ -289,7 +293,7 @@ impl Scan {
         let said = loader.replay(0, record).and_then(|()| loader.state());
         let said = said.map_err(|error| violation("S22", error.to_string()))?;
         for (id, transaction) in said {
-            self.decided(&id, &transaction, is_intact)?;
+            self.decided(&id, &transaction, appended_us, is_intact)?;
         }
         Ok(())
     }
@@ -298,6 +302,7 @@ impl Scan {
         &mut self,
         id: &str,
         transaction: &Transaction,
+        appended_us: Micros,
         is_intact: &impl Fn(TopicPartition) -> bool,
     ) -> Verdict {
         let epoch = (transaction.producer_id, transaction.producer_epoch);
@@ -311,7 +316,9 @@ impl Scan {
         if let Some(commit) = transaction.state.decision() {
             let partitions = transaction.partitions.clone();
             atomicity::check_decision(&self.coordinated, id, epoch, commit)?;
-            self.coordinated.decisions.insert(epoch, Decision { commit, partitions });
+            let decisions = &mut self.coordinated.decisions;
+            let appended_us = decisions.get(&epoch).map_or(appended_us, |first| first.appended_us);
+            decisions.insert(epoch, Decision { commit, partitions, appended_us });
         }
         let is_complete = matches!(
             transaction.state,

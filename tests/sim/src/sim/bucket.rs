@@ -24,7 +24,7 @@ use self::store::{Access, Change, Objects, SimStore, State, Write};
 use super::{
     core::{MS, Micros, SECOND},
     node::Node,
-    shape::{FaultClass, GROUPS, Shape, TRANSACTIONS, is_plain},
+    shape::{FaultClass, GROUPS, KEYED, Shape, TRANSACTIONS, is_plain},
     trace::Who,
     world::{EPOCH_MS, World},
 };
@@ -64,6 +64,8 @@ pub struct BucketShape {
     pub(super) damages_objects: bool,
     /// Whether a node is sometimes restarted with a private, empty store.
     pub(super) has_strays: bool,
+    /// The topic whose requests the store throttles while faults are injected.
+    pub(super) throttled_topic: Option<&'static str>,
 }
 
 impl BucketShape {
@@ -102,7 +104,18 @@ impl BucketShape {
             bandwidth: random.one_in(4).then(|| *random.pick(&[500, 2_000, 8_000])),
             damages_objects: random.one_in(3),
             has_strays: random.one_in(4),
+            throttled_topic: None,
         }
+    }
+
+    /// Delays the uploads of the compacted topic, and lets leaders stay for long enough that a consistent
+    /// cut outlasts a compaction.
+    pub(super) fn throttle_compacted_topic(shape: &mut Shape) {
+        let (Some(bucket), [keyed, ..]) = (&mut shape.bucket, &mut shape.kept[..]) else { return };
+        (bucket.throttled_topic, bucket.bandwidth) = (Some(KEYED), None);
+        (bucket.has_faults, bucket.has_strays, bucket.keep_deleted_ms) = (false, false, 8_000);
+        keyed.segment_ms = 1_000;
+        shape.fault_pause_us = 60 * SECOND;
     }
 
     pub fn grace_ms(&self) -> u64 {
@@ -206,6 +219,9 @@ impl World {
         if !self.are_faults_on {
             state.bandwidth = None;
         }
+        let throttled = self.shape.bucket.and_then(|it| it.throttled_topic);
+        let throttled = throttled.and_then(|name| self.model.metadata.image.topic(name));
+        state.throttled = throttled.filter(|_| self.are_faults_on).map(|topic| topic.id);
         self.net.jittered = self.are_faults_on.then_some((Api::ConsistentCut, CUT_JITTER_US));
         while let Some(write) = state.next_due() {
             self.apply(write, &mut state)?;

@@ -257,7 +257,7 @@ impl World {
             keyed: id_of(KEYED),
         };
         self.model.scan.exactly_once.is_off |= is_lost;
-        for CommittedBatch { partition, batch, .. } in committed {
+        for CommittedBatch { partition, batch, appended_us } in committed {
             if !self.is_scanned(partition) {
                 self.core.figures.happened("batches committed after a loss");
                 continue;
@@ -268,7 +268,7 @@ impl World {
                 let is_intact = |id| {
                     metadata.partition(id).is_some() && !lossy.contains(&id) && !lost.contains(&id)
                 };
-                scan.take_coordinated(partition, &batch, is_intact)?;
+                scan.take_coordinated(partition, &batch, appended_us, is_intact)?;
             } else {
                 if let Some(backup) = &self.backup {
                     self.model.scan.deleted(partition, backup.tiers.deleted(partition));

@@ -83,6 +83,18 @@ impl World {
         self.start_later(id, 3_000 * MS);
     }
 
+    /// A shard can acknowledge records and close its logs some steps before its process exits.
+    pub(super) fn note_closed_logs(&mut self, id: NodeId) -> Verdict {
+        let process = self.nodes.get(&id).and_then(Node::process);
+        let Some(process) = process.filter(|it| it.broker.is_terminated()) else { return Ok(()) };
+        for &(partition, end) in &process.served.acknowledged {
+            if process.broker.producer_ids(partition).is_none() {
+                self.model.acknowledged_at_exit((id, partition), end)?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn crashed_midway(&mut self, id: NodeId) -> Verdict {
         if let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) {
             for (replica, followers) in process.broker.observe() {

@@ -154,6 +154,9 @@ impl Shape {
             !shape.coordinated.is_empty() && !shape.has(FaultClass::Release) && apart.one_in(2);
         shape.has_registry = !shape.coordinated.is_empty() && apart.one_in(2);
         shape.stall_timeout_ms = *apart.pick(&[2_000, 5_000, 5_000]);
+        if seed % 96 == 5 {
+            BucketShape::throttle_compacted_topic(&mut shape);
+        }
         (shape, events)
     }
 

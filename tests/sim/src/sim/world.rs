@@ -399,6 +399,7 @@ impl World {
         }
         self.model.appends.now_us = self.core.now_us();
         self.check_replicas(id, incarnation, has_rejected)?;
+        self.note_closed_logs(id)?;
         self.observe_tiers(id)?;
         self.scan(id)?;
         self.check_responses(id)

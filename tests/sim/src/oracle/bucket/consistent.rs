@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     oracle::{Model, Verdict, require},
-    sim::shape::TRANSACTIONS,
+    sim::{core::Micros, shape::TRANSACTIONS},
 };
 
 /// Above every offset of the copiers' input.
@@ -73,7 +73,11 @@ impl Tiers {
         require(last.zip(next).is_none_or(|(last, next)| last.0 <= next.0), "B23", || {
             format!("a cut has the record {last:?}, but not the earlier {next:?}")
         })?;
-        if are_decisions_known(model) { whole_transactions(cut, &known) } else { Ok(()) }
+        if !are_decisions_known(model) {
+            return Ok(());
+        }
+        whole_transactions(cut, &known)?;
+        last.map_or(Ok(()), |(last_us, ..)| has_earlier_commits(model, cut, last_us))
     }
 
     /// Hides what a restore of the cut must not deliver. The archives are useless for other checks afterwards.
@@ -132,6 +136,19 @@ fn whole_transactions(
         let listed: BTreeSet<_> = listed.map(|(producer, _)| producer.producer_id).collect();
         require(listed == open, "B23", || {
             format!("a cut has the open transactions {listed:?} at {end} of {id}, and not {open:?}")
+        })?;
+    }
+    Ok(())
+}
+
+/// A commit that was decided before the cut's last record may have caused that record.
+fn has_earlier_commits(model: &Model, cut: &ConsistentCut, last_us: Micros) -> Verdict {
+    let open = cut.topics.values().flatten().flat_map(|position| &position.open);
+    for (producer, _) in open.filter(|(it, _)| !cut.committing.contains(&it.producer_id)) {
+        let of_markers = (producer.producer_id, producer.epoch + 1);
+        let decision = model.scan.coordinated.decisions.get(&of_markers);
+        require(decision.is_none_or(|it| !it.commit || it.appended_us >= last_us), "B23", || {
+            format!("a cut with a record of {last_us} aborts {producer:?} after {decision:?}")
         })?;
     }
     Ok(())

@@ -140,7 +140,9 @@ impl World {
         let topic = self.model.metadata.image.topic_by_id(partition.topic_id);
         let topic = topic.expect("it was just listed");
         let is_off = topic.given.get("copy_to_bucket").is_some_and(|it| it == "false");
-        if self.admin.is_idle() && (is_off || self.core.chance(300)) {
+        // Each change ends the attempt of a consistent cut, which takes long if the store throttles.
+        let is_throttled = self.shape.bucket.is_some_and(|it| it.throttled_topic.is_some());
+        if !is_throttled && self.admin.is_idle() && (is_off || self.core.chance(300)) {
             let given = Some([("copy_to_bucket".to_owned(), Some(is_off.to_string()))].into());
             let (name, set, unset) = (topic.name.to_string(), [].into(), Vec::new());
             self.submit(Command::AlterTopic(AlterTopic {

@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use tidemark_bucket::{BucketError, Listed, Store, layout};
-use tidemark_protocol::{NodeId, TimestampMs};
+use tidemark_protocol::{NodeId, TimestampMs, TopicId};
 use tidemark_storage::disk::SimDisk;
 use tokio::{
     sync::oneshot,
@@ -94,6 +94,8 @@ pub(super) struct State {
     /// link becomes free.
     pub(super) bandwidth: Option<u64>,
     busy_until: BTreeMap<NodeId, Instant>,
+    /// Requests for this topic's objects stall at times, as when S3 throttles one prefix.
+    pub(super) throttled: Option<TopicId>,
     /// Rises for a node when one of its requests is about to fail, and again when it learns of that.
     failures: BTreeMap<NodeId, u64>,
     pub(super) figures: Figures,
@@ -119,6 +121,7 @@ impl SimStore {
             condition: StoreCondition::Healthy,
             bandwidth: None,
             busy_until: BTreeMap::new(),
+            throttled: None,
             failures: BTreeMap::new(),
             figures: Figures::default(),
             queued: BTreeMap::new(),
@@ -196,6 +199,15 @@ impl State {
         (takes <= UPLOAD_TIMEOUT).then_some(takes)
     }
 
+    /// How long a request for this object or directory waits before it is sent, if at all.
+    fn throttle(&mut self, name: &str) -> Option<Duration> {
+        let is_throttled = name.contains(&self.throttled?.to_string()) && self.random.one_in(25);
+        is_throttled.then(|| {
+            self.figures.fault("store requests throttled");
+            Duration::from_millis(self.random.between(STALL_MS / 4, STALL_MS))
+        })
+    }
+
     /// The object as brokers see it, including any damage.
     fn found(&self, name: &str) -> Option<&Bytes> {
         let written = || self.objects.get(name).map(|(content, _)| content);
@@ -247,6 +259,13 @@ fn failed<T>() -> Result<T, BucketError> {
 }
 
 impl Access {
+    async fn await_turn(&self, name: &str) {
+        let delay = self.store.lock().throttle(name);
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
+    }
+
     async fn read<T>(&self, query: impl FnOnce(&mut State) -> T) -> Result<T, BucketError> {
         let (request_outcome, there, back) = self.store.lock().draw(self.node);
         sleep(there).await;
@@ -316,12 +335,17 @@ type KnownResponse = Option<Result<bool, BucketError>>;
 impl Store for Access {
     fn create(&self, name: String, content: Bytes) -> Reply<'_, bool> {
         // The content is copied, because the original counts against the memory of its process.
-        Box::pin(self.write(Change::Create(name, Bytes::copy_from_slice(&content))))
+        let content = Bytes::copy_from_slice(&content);
+        Box::pin(async move {
+            self.await_turn(&name).await;
+            self.write(Change::Create(name, content)).await
+        })
     }
 
     fn get(&self, name: String, _bytes_max: u64) -> Reply<'_, Option<Bytes>> {
         Box::pin(async move {
             let _download = Arc::clone(&self.downloads);
+            self.await_turn(&name).await;
             self.read(|state| {
                 if layout::is_data(&name) && !state.damaged.contains_key(&name) {
                     state.confirmed.insert(name.clone());
@@ -337,15 +361,19 @@ impl Store for Access {
     }
 
     fn list(&self, dir: String) -> Reply<'_, Vec<Listed>> {
-        Box::pin(self.read(move |state| {
-            let is_shown =
-                |name| state.condition != StoreCondition::Blank || !layout::is_manifest(name);
-            let shown = state.below(&dir).filter(|(name, ..)| is_shown(name));
-            let listed = shown.filter_map(|(name, _, (_, ms))| {
-                Some(Listed::new(name.into(), state.found(name)?.len() as u64, *ms))
-            });
-            listed.collect()
-        }))
+        Box::pin(async move {
+            self.await_turn(&dir).await;
+            self.read(|state| {
+                let is_shown =
+                    |name| state.condition != StoreCondition::Blank || !layout::is_manifest(name);
+                let shown = state.below(&dir).filter(|(name, ..)| is_shown(name));
+                let listed = shown.filter_map(|(name, _, (_, ms))| {
+                    Some(Listed::new(name.into(), state.found(name)?.len() as u64, *ms))
+                });
+                listed.collect()
+            })
+            .await
+        })
     }
 
     fn list_dirs(&self, dir: String) -> Reply<'_, Vec<String>> {

@@ -101,6 +101,7 @@ impl World {
     fn mark_corrupt(&mut self, id: NodeId, scope: DamageScope) {
         if scope == DamageScope::Checkpoint {
             self.scripts.lost_checkpoints.insert(id);
+            self.model.note_unflushed(id);
         }
         let partitions = match scope {
             DamageScope::Nothing | DamageScope::Checkpoint | DamageScope::Metadata => Vec::new(),

@@ -72,6 +72,7 @@ fn features(seed: u64) -> BTreeSet<String> {
         ("another-store", shape.bucket.is_some_and(|it| it.has_strays)),
         ("damaged-objects", shape.bucket.is_some_and(|it| it.damages_objects)),
         ("slow-link", shape.bucket.is_some_and(|it| it.bandwidth.is_some())),
+        ("throttled-prefix", shape.bucket.is_some_and(|it| it.throttled_topic.is_some())),
         ("store-faults", shape.bucket.is_some_and(|it| it.has_faults)),
         ("retention-by-size", shape.kept.iter().any(|it| it.retention_bytes.is_some())),
         ("compaction", !shape.kept.is_empty()),
