@@ -66,7 +66,8 @@ def copy() -> int:
         consumer = Consumer({**READER, "group.id": "copy", "isolation.level": "read_committed"})
         try:
             consumer.subscribe(["numbers"])
-            producer = Producer({**BOOTSTRAP, "transactional.id": "copy"})
+            # Otherwise it can hang in `send_offsets_to_transaction`: see librdkafka#5511 in `docs/kafka.md`.
+            producer = Producer({**BOOTSTRAP, "transactional.id": "copy", "metadata.recovery.strategy": "none"})
             producer.init_transactions(PATIENCE)
             while not (written.is_set() and committed("copy") == sent):
                 copy_some(consumer, producer)
