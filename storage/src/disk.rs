@@ -119,7 +119,8 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
 
     /// Replaces a small file durably: after `Ok` the new content survives a power loss. Before
     /// that, a crash leaves either the old or the new content. The content is first written to a
-    /// file with `.tmp` appended to the name, which a crash may leave behind.
+    /// file with `.tmp` appended to the name, which a crash may leave behind. After an error that
+    /// [is a full disk](DiskError::is_full), the file has its old content for good.
     fn write_file(&self, path: &Path, bytes: &[u8]) -> Result<()>;
 
     /// Size and free space of the file system that holds `path`.

@@ -237,14 +237,15 @@ impl Disk for RealDisk {
             file.write_all(bytes)?;
             self.sync_all(&file)
         });
-        if let Err(source) = written {
+        // This precedes the rename, because a lack of file descriptors counts as a full disk.
+        let dir = parent(path);
+        let handle = written.and_then(|()| File::open(dir)).map_err(|source| {
             remove_best_effort(&temporary);
-            return Err(DiskError::from_io(Operation::Write, path, source));
-        }
+            DiskError::from_io(Operation::Write, path, source)
+        })?;
         self.rename(&temporary, path)?;
         // Never `Full`, which tells callers that nothing has changed.
-        let (operation, dir) = (Operation::SyncDir, parent(path));
-        let synced = File::open(dir).and_then(|handle| self.sync_all(&handle));
+        let (operation, synced) = (Operation::SyncDir, self.sync_all(&handle));
         synced.map_err(|source| DiskError::Io { operation, path: dir.to_owned(), source })
     }
 

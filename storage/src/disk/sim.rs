@@ -530,7 +530,12 @@ impl Disk for SimDisk {
         file.sync(0..file.len())?;
         drop(file);
         self.rename(&temporary, path)?;
-        self.sync_dir(path.parent().unwrap_or(Path::new("/")))
+        self.sync_dir(path.parent().unwrap_or(Path::new("/"))).map_err(|error| match error {
+            DiskError::Full { operation, path } => {
+                DiskError::Io { operation, path, source: std::io::ErrorKind::StorageFull.into() }
+            }
+            other => other,
+        })
     }
 
     fn space(&self, _path: &Path) -> Result<Space> {

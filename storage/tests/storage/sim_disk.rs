@@ -222,6 +222,17 @@ fn a_refused_operation_has_no_effect() {
 }
 
 #[test]
+fn a_file_that_a_full_disk_refuses_is_unchanged() {
+    for operation in [Operation::Rename, Operation::SyncDir] {
+        let (disk, path) = (overwritten(1), Path::new("/a"));
+        let before = content(&disk, "/a");
+        disk.refuse(Refusals { operations: vec![operation], per_mille: 1_000, is_full: true });
+        let error = disk.write_file(path, b"new").expect_err("it is refused");
+        assert_eq!(error.is_full(), content(&disk, "/a") == before, "{operation}");
+    }
+}
+
+#[test]
 fn an_overwritten_file_survives_a_power_loss() {
     let disk = overwritten(1);
     disk.overwrite(Path::new("/a"), b"earlier");
