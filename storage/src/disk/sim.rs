@@ -532,7 +532,7 @@ impl Disk for SimDisk {
         self.rename(&temporary, path)?;
         self.sync_dir(path.parent().unwrap_or(Path::new("/"))).map_err(|error| match error {
             DiskError::Full { operation, path } => {
-                DiskError::Io { operation, path, source: std::io::ErrorKind::StorageFull.into() }
+                DiskError::Io { operation, path, source: io::ErrorKind::StorageFull.into() }
             }
             other => other,
         })
