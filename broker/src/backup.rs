@@ -12,11 +12,11 @@ pub(crate) mod describe;
 mod import;
 mod offload;
 mod outdated;
+mod producers;
 pub(crate) mod progress;
 mod purge;
 mod reconcile;
 pub(crate) mod restore;
-mod retries;
 mod space;
 mod upload;
 mod verify;
@@ -26,10 +26,10 @@ use std::{
     collections::BTreeMap, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration,
 };
 
-use tidemark_bucket::{BucketError, Cut};
+use tidemark_bucket::{BucketError, Cut, Sweeper};
 use tidemark_protocol::TopicPartition;
 use tokio::{
-    sync::watch,
+    sync::{Notify, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
 
@@ -59,6 +59,17 @@ struct Context<'a> {
     handle: &'a BucketHandle,
 }
 
+impl Context<'_> {
+    /// Notes the other clusters that keep objects which a sweep would have deleted.
+    fn note_claimants(self, sweeper: &Sweeper) {
+        let others = sweeper.claimants().filter(|id| *id != self.node.cluster_id);
+        self.handle
+            .state()
+            .claimants
+            .extend(others.map(|id| (id.to_owned(), self.node.clock.now())));
+    }
+}
+
 /// Runs until `shutdown`. What is not copied by then is left to the next leaders.
 pub(crate) async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
     let node = &*coordinators.node;
@@ -72,7 +83,14 @@ pub(crate) async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
         tokio::join!(biased; catalog::run(context, &report), cutting, space::run(context));
     };
     let backing_up = async {
-        tokio::join!(biased; writing, copy_partitions(context), confirm_leaderships(context))
+        let lacks_producers = &Notify::new();
+        tokio::join!(
+            biased;
+            writing,
+            copy_partitions(context, lacks_producers),
+            confirm_leaderships(context),
+            producers::run(context, lacks_producers)
+        )
     };
     shutdown.or_stop(Box::pin(backing_up)).await;
 }
@@ -132,7 +150,7 @@ async fn confirm_leaderships(Context { node, handle }: Context<'_>) {
     }
 }
 
-async fn copy_partitions(context: Context<'_>) {
+async fn copy_partitions(context: Context<'_>, lacks_producers: &Notify) {
     let Context { node, handle } = context;
     // `None` while a step has the copier.
     let mut copiers: BTreeMap<TopicPartition, Option<Copier>> = BTreeMap::new();
@@ -150,7 +168,7 @@ async fn copy_partitions(context: Context<'_>) {
             biased;
             () = sleep_until(scan_at) => {
                 handle.cache.expire();
-                (urgent, regular) = scan(context, &mut copiers);
+                (urgent, regular) = scan(context, &mut copiers, lacks_producers);
                 scanned_at = Instant::now();
                 scan_at = scanned_at + handle.timing.tick;
             }
@@ -200,11 +218,15 @@ fn next_due(
 fn scan(
     context: Context<'_>,
     copiers: &mut BTreeMap<TopicPartition, Option<Copier>>,
+    lacks_producers: &Notify,
 ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
     let Context { node, handle } = context;
     copiers.retain(|_, copier| copier.as_ref().is_none_or(Copier::leads));
     let (image, began_ms) = (node.image(), node.clock.wall_ms());
     for view in node.partitions.all() {
+        if view.lacks_producers() {
+            lacks_producers.notify_one();
+        }
         if let Ok(epoch) = view.leader_epoch(None)
             && is_copyable(&view.topic)
         {

@@ -81,6 +81,8 @@ pub(crate) struct NodeState {
     pub(crate) lost_at: Option<Instant>,
     /// When each broker last saw an object of this one.
     pub(crate) shared_at: BTreeMap<BrokerId, Instant>,
+    /// When a sweep last found that a restored topic of each other cluster keeps deleted objects.
+    pub(crate) claimants: BTreeMap<String, Instant>,
     /// The cluster's cut, as far as this node knows it.
     pub(crate) cut_ms: TimestampMs,
     /// No partition that this broker leads had a later leader at this time.

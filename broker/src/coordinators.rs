@@ -79,6 +79,11 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
         start: Start<'_, Self>,
     ) -> Result<(Self, DecisionOf<Self>), LoadError>;
 
+    /// The name of a header without a value that one of its records gets.
+    fn header(&self, _record: &Record) -> Option<&'static str> {
+        None
+    }
+
     /// The open transactions that have records in this log.
     fn started_transactions(&self) -> impl Iterator<Item = Started> {
         std::iter::empty()

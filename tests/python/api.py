@@ -9,6 +9,7 @@ import io
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -33,8 +34,10 @@ LANDMARKS = ("tidemark_client::Client", "tidemark_client::Client::connect", "tid
 def documented(source: Path) -> dict[str, dict]:
     """Rustdoc's description of each crate that users get."""
     flags = "-Zunstable-options --output-format json --document-hidden-items"
-    # One for each tree: in a shared one, Cargo takes the crates of one tree for those of another.
-    build = WORK / f"build-{source.name}"
+    # The trees share their dependencies. Cargo would also take the crates of one tree for those of another.
+    build = WORK / "build"
+    for fingerprint in build.glob("debug/.fingerprint/tidemark*"):
+        shutil.rmtree(fingerprint)
     settings = {"CARGO_TARGET_DIR": str(build), "RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
     command = "cargo doc --no-deps --lib --workspace"
     command += "".join(f" --exclude tidemark-{name}" for name in TEST_CRATES)

@@ -7,6 +7,7 @@ mod cut;
 mod damage;
 mod formats;
 mod recovery;
+mod repair;
 mod repeated;
 mod restore;
 mod schemas;

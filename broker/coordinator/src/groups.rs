@@ -186,6 +186,13 @@ impl GroupCoordinator {
         &self.context.config
     }
 
+    /// Whether one of its records gets the [`record::TOPIC_EXISTS_HEADER`].
+    #[doc(hidden)]
+    pub fn deletes_in_existing_topic(&self, record: &Record) -> bool {
+        let exists = |topic_id| self.context.topics.get(topic_id).is_some();
+        record.value.is_none() && record::topic_of_progress(record).is_some_and(exists)
+    }
+
     /// Nothing expires by a wall time that is not trusted. It is trusted by default.
     #[doc(hidden)]
     pub fn trust_time(&mut self, is_trusted: bool) {

@@ -1,8 +1,9 @@
-//! Repairs corrupt logs from other replicas, whatever the role of this one.
+//! Repairs corrupt logs from other replicas, whatever the role of this one, or else from the bucket.
 //!
 //! One segment is rewritten at a time, and the corrupt partitions take turns. What cannot be
 //! repaired is reported and tried again. `docs/design/corruption.md` has the rules.
 
+mod backup;
 mod others;
 mod segment;
 

@@ -10,15 +10,13 @@ use tidemark_controller::{BucketConfig, Image, Topic};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic,
 };
-use tidemark_tiering::boundary::Below;
-use tokio::time::Instant;
-
-use super::{
-    Context,
-    compacted::Jobs,
-    progress::digest,
+use tidemark_tiering::{
+    boundary::Below,
     retries::{Retries, Work},
 };
+use tokio::time::Instant;
+
+use super::{Context, compacted::Jobs, progress::digest};
 use crate::{
     bucket::millis,
     partitions::{
@@ -56,8 +54,6 @@ pub(super) struct Copier {
     /// When limits of age and size were last applied, and when records were last dropped for space.
     pub(super) retained_at: Option<Instant>,
     pub(super) relieved_at: Option<Instant>,
-    /// Objects below it were read back for an offload that must include later ones too.
-    pub(super) intact_end: Offset,
     /// When damaged objects were last looked at.
     pub(super) repaired_at: Option<Instant>,
     /// Like [`Manifest::verifying`], which has it only from the next commit on.
@@ -126,7 +122,6 @@ impl Copier {
             lost_at: context.handle.state().lost_at,
             retained_at: None,
             relieved_at: None,
-            intact_end: 0,
             repaired_at: None,
             verifying: None,
         }
@@ -148,9 +143,8 @@ impl Copier {
     /// Whether a client may be waiting: for the manifest, or for a deletion.
     pub(super) fn is_awaited(&self) -> bool {
         let is_remote = self.view.remote_end().is_some();
-        let awaits = |it: &mut Leadership| {
-            it.awaited_start > it.confirmed_start || (is_remote && it.source.is_none())
-        };
+        let awaits =
+            |it: &mut Leadership| it.deletions.is_awaited() || (is_remote && it.source.is_none());
         self.lead(awaits).unwrap_or(false)
     }
 
@@ -178,7 +172,7 @@ impl Copier {
             || self.is_awaited()
             || self.is_upload_wanted(context)
             || self.is_check_due(context);
-        self.retries.is_step_due(is_wanted, Instant::now())
+        self.retries.is_step_due(is_wanted, Instant::now().into_std())
     }
 
     /// Whether an operator waits for a sweep.
@@ -226,7 +220,7 @@ impl Copier {
             Err(Stop::Bucket(error)) => error.to_string(),
             Err(Stop::Other(failure)) => failure.message,
         };
-        self.retries.failed(work, problem, Instant::now());
+        self.retries.failed(work, problem, Instant::now().into_std());
         false
     }
 
@@ -320,7 +314,7 @@ impl Copier {
             if self.is_reconciled {
                 it.progress.copied(manifest.end);
                 it.trimmed.forget_below(manifest.end);
-                it.deletions.retain(|deletion| deletion.start > start);
+                it.deletions.committed(start);
             } else if manifest.end < it.progress.copied_end() {
                 it.progress.copied(0);
             }
@@ -408,6 +402,11 @@ impl Step<'_> {
             let outcome = self.change_tiering(is_whole).await;
             self.note(Work::Offload, outcome);
         }
+        if self.is_due(Work::Read, true) {
+            let outcome = self.read_refused().await;
+            // Not a `Stop::Bucket`, because a failed read leaves the writer up to date.
+            self.note(Work::Read, outcome.map_err(|error| Failure::from(error).into()));
+        }
         if is_whole && !self.has_failed_request && self.is_due(Work::ReadBack, true) {
             let outcome = self.read_back().await;
             self.note(Work::ReadBack, outcome);
@@ -420,14 +419,12 @@ impl Step<'_> {
         if self.copier.retries.is_failing(Work::Offload) {
             (self.copier.retained_at, self.copier.relieved_at) = (None, None);
         }
-        if is_whole {
-            self.end_tiering().await?;
-        }
+        self.end_tiering(is_whole).await?;
         self.offload().await
     }
 
     fn is_due(&self, work: Work, is_wanted: bool) -> bool {
-        self.copier.retries.is_due(work, is_wanted, Instant::now())
+        self.copier.retries.is_due(work, is_wanted, Instant::now().into_std())
     }
 
     /// Returns whether the work has succeeded.
@@ -493,7 +490,7 @@ impl Step<'_> {
             self.copier.lead(|it| it.damaged.retain(|base, _| !repaired.contains(base)));
             handle.cache.forget_failures();
         }
-        if self.copier.lead(|it| it.awaited_start > it.confirmed_start) == Some(true) {
+        if self.copier.lead(|it| it.deletions.is_awaited()) == Some(true) {
             self.writer.confirm().await?;
             self.confirm_start();
         }
@@ -539,7 +536,7 @@ impl Step<'_> {
 
     fn confirm_start(&self) {
         let start = self.config.is_copied.then(|| self.writer.manifest().start);
-        self.copier.lead(|it| it.confirmed_start = start.unwrap_or(it.awaited_start));
+        self.copier.lead(|it| it.deletions.confirm(start));
         self.view().wake_readers();
     }
 }

@@ -11,12 +11,14 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
-    bucket::{is_copied, millis, status::Status},
+    bucket::{BucketHandle, is_copied, millis, status::Status},
     process::long_scan::long_scan,
     service::{Guarded, topic},
 };
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A claim that no sweep has found within this many grace periods is gone.
+const CLAIM_GRACES: u32 = 3;
 
 pub(crate) async fn describe_bucket(
     broker: Guarded,
@@ -141,6 +143,7 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
                        tiering; set `bucket_offload_when_full` to true or false";
         response.warnings.push(warning.to_owned());
     }
+    response.warnings.extend(claim_warnings(broker, bucket));
     response.size_bytes = status.sizes.values().sum();
     let shown = status.problems.into_iter().map(|(name, problem)| match name {
         Some(name) if !broker.may(&image, Operation::Describe, topic(&name)) => {
@@ -150,4 +153,16 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
     });
     response.problems = shown.collect();
     response
+}
+
+fn claim_warnings(broker: &Guarded, bucket: &BucketHandle) -> Vec<String> {
+    let claimants = &mut bucket.state().claimants;
+    claimants.retain(|_, at| broker.clock.since(*at) < bucket.timing.grace * CLAIM_GRACES);
+    let warning = |id| {
+        format!(
+            "cluster {id} was restored from this backup, and keeps objects that this cluster no longer \
+             needs, which may have deleted records; if it is gone, run `tidemark bucket clean URL/{id}`"
+        )
+    };
+    claimants.keys().map(warning).collect()
 }

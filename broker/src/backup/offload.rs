@@ -1,6 +1,6 @@
 //! Drops local records that the bucket has: by local retention, or because a disk is nearly full.
 //!
-//! The order is manifest, objects, floor, disk. The controller accepts a floor only from the current
+//! The order is manifest, objects, producers, floor, disk. The controller accepts a floor only from the current
 //! leader, so every later leader knows of each record that a replica may have dropped.
 
 use std::time::Duration;
@@ -16,10 +16,7 @@ use super::{
     copier::{Step, Stop},
     wrong_store,
 };
-use crate::partitions::{
-    remote::Leadership,
-    shard::{Command, Trim},
-};
+use crate::partitions::shard::{Command, Trim};
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two drops for a nearly full disk, so that the first can show in its free space.
@@ -38,15 +35,14 @@ impl Step<'_> {
         }
         if is_pressed || self.is_retention_due() {
             self.copier.retained_at = Some(Instant::now());
-            let intact_end = std::mem::take(&mut self.copier.intact_end);
             if let Some(wanted) = self.last_to_drop(is_pressed).await?
-                && self.has_all_trims()
+                && self.prepare_deletions()
                 && let Some(Entry { object, end, last_epoch, .. }) =
-                    self.last_intact(intact_end, wanted.end).await?
-                && self.passes_removals(end)
+                    self.last_intact(wanted.end).await?
             {
                 self.writer.confirm().await?;
                 self.require_shared(object).await?;
+                self.upload_producers(end).await?;
                 let floor = (end, last_epoch);
                 let change = ChangeTiering::Offload { partition, leader_epoch, floor };
                 self.submit(change, |image| image.tiering(partition).floor >= end).await?;
@@ -55,25 +51,14 @@ impl Step<'_> {
         self.drop_to_floor().await
     }
 
-    /// Whether the manifest has every acknowledged trim, and will have later ones before they are
-    /// acknowledged. A leader of an earlier release takes the start of offloaded records only from there.
-    fn has_all_trims(&mut self) -> bool {
-        let has_them = self.copier.lead(Leadership::move_trims_to_manifest) == Some(true);
-        if !has_them {
+    /// Returns whether the floor may rise. Otherwise the next step tries again, after its commit.
+    fn prepare_deletions(&mut self) -> bool {
+        let is_prepared = self.copier.lead(|it| it.deletions.prepare_offload()) == Some(true);
+        if !is_prepared {
             (self.copier.retained_at, self.copier.relieved_at) = (None, None);
             self.copier.has_more = true;
         }
-        has_them
-    }
-
-    /// Whether a floor at `end` is past the tombstones that this log has dropped while it was compacted.
-    /// Otherwise a consumer could get a value from the bucket, and not its tombstone from the disk.
-    fn passes_removals(&mut self, end: Offset) -> bool {
-        let passes = end >= self.view().reader.removals_end();
-        if !passes {
-            self.copier.intact_end = end;
-        }
-        passes
+        is_prepared
     }
 
     /// Makes the floor agree with the local start, which after a forced recovery it may not. Until it
@@ -134,16 +119,10 @@ impl Step<'_> {
         self.view().reader.log_start_offset().max(self.view().remote.tiering().floor)
     }
 
-    /// The last entry up to `end` whose object can be read back intact, like all before it. Those below
-    /// `intact_end` were read by the previous attempt.
-    async fn last_intact(
-        &mut self,
-        intact_end: Offset,
-        end: Offset,
-    ) -> Result<Option<Entry>, Stop> {
+    /// The last entry up to `end` whose object can be read back intact, like all before it.
+    async fn last_intact(&mut self, end: Offset) -> Result<Option<Entry>, Stop> {
         let (bucket, mut entries) = (&self.context.handle.bucket, Vec::<Entry>::new());
-        let is_sound = self.copier.lead(|it| it.damaged.is_empty()) == Some(true);
-        let first = self.first_kept().max(if is_sound { intact_end } else { 0 });
+        let first = self.first_kept();
         while let from = entries.last().map_or(first, |last| last.end)
             && from < end
             && entries.len() < OBJECTS_MAX
@@ -229,7 +208,6 @@ impl Step<'_> {
     async fn last_to_drop(&self, is_pressed: bool) -> Result<Option<Entry>, Stop> {
         let (view, manifest) = (self.view(), self.writer.manifest());
         let (bucket, now_ms) = (&self.context.handle.bucket, self.context.node.clock.wall_ms());
-        let tiering = view.remote.tiering();
         let from = self.first_kept();
         let mut retention =
             Retention::new(self.config.local_retention_ms, self.config.local_retention_bytes);
@@ -241,22 +219,14 @@ impl Step<'_> {
             let kept = (local - local / 4).min(local.saturating_sub(bucket.object_bytes()));
             retention.bytes = Some(retention.bytes.map_or(kept, |bytes| bytes.min(kept)));
         }
-        if !self.config.may_offload || tiering.is_importing {
-            return Ok(None);
-        }
-        // See `passes_removals`. The leader that raised the floor may have compacted less than this one.
-        let removals_end = view.reader.removals_end();
-        if removals_end > from && (is_pressed || (view.is_offloaded() && self.has_consent())) {
-            if manifest.end < removals_end {
-                return Ok(None);
-            }
-            return Ok(bucket.entries_from(manifest, removals_end - 1).await?.first().cloned());
-        }
-        if retention == Retention::default() {
+        if !self.config.may_offload
+            || view.remote.tiering().is_importing
+            || view.junction(manifest).is_err()
+            || retention == Retention::default()
+        {
             return Ok(None);
         }
         let last = retention.last_expired(bucket, manifest, from, now_ms).await?;
-        let last = last.filter(|last| last.end >= removals_end);
         // Followers have other segments, so under pressure it need not free one here.
         Ok(last.filter(|last| is_pressed || view.reader.has_segment_below(last.end)))
     }
@@ -273,12 +243,13 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Tells the controller when no record is only in the bucket any more.
-    pub(super) async fn end_tiering(&self) -> Result<(), Stop> {
+    /// Tells the controller when no record is only in the bucket any more. `is_uploaded`: the backup has
+    /// been brought up to date, which an import needs.
+    pub(super) async fn end_tiering(&self, is_uploaded: bool) -> Result<(), Stop> {
         let (partition, leader_epoch) = (self.view().id, self.copier.epoch);
         let tiering = self.view().remote.tiering();
         let is_deleted = tiering.is_remote && self.writer.manifest().start >= tiering.floor;
-        if is_deleted || tiering.is_importing {
+        if is_deleted || (tiering.is_importing && is_uploaded) {
             self.drop_to_floor().await?;
             let change = ChangeTiering::Local { partition, leader_epoch, floor: tiering.floor };
             self.submit(change, |image| image.tiering(partition) != tiering).await?;

@@ -97,7 +97,7 @@ fn add_partitions(
             handle.observe(view, &node.clock);
             view.remote.lead(Some(epoch), |it| {
                 response.is_outdated |= it.is_outdated;
-                let trims = it.trims();
+                let trims = it.deletions.trims();
                 let is_listed = trims.is_empty() || response.trims.len() < TRIMMED_MAX;
                 response.trims.extend((is_listed && !trims.is_empty()).then_some((view.id, trims)));
                 if !(it.is_protected() && is_listed) {
@@ -107,8 +107,10 @@ fn add_partitions(
                 let since = it.progress.uncopied_since();
                 let age = since.map(|since| node.clock.since(since).max(Duration::from_millis(1)));
                 lag = lag.max(age.unwrap_or_default());
-                response.changed_ms =
-                    response.changed_ms.max(it.progress.changed_ms()).max(it.trimmed_ms);
+                response.changed_ms = response
+                    .changed_ms
+                    .max(it.progress.changed_ms())
+                    .max(it.deletions.trimmed_ms());
                 response.not_before_ms = response.not_before_ms.max(it.not_before_ms);
                 let source = it.source.as_ref().filter(|_| lists_manifests);
                 response.manifests.extend(source.map(|it| (view.id, it.manifest.number)));

@@ -40,7 +40,7 @@ pub(super) async fn run(context: Context<'_>, expired: &Expired) {
 
 /// `dirs` are the directories without a topic, with the time at which each was first seen so.
 async fn purge_once(
-    Context { node, handle }: Context<'_>,
+    context @ Context { node, handle }: Context<'_>,
     expired: &Expired,
     dirs: &mut BTreeMap<TopicId, (Instant, Sweeper)>,
 ) -> Result<(), BucketError> {
@@ -63,6 +63,7 @@ async fn purge_once(
         let is_gone = is_in_charge(node) && node.image().topic_by_id(id).is_none();
         if (is_expired || is_stray) && is_gone && sweeper.is_due(timing.grace) {
             let count = sweeper.purge(bucket, &layout::topic(&node.cluster_id, id)).await?;
+            context.note_claimants(sweeper);
             // Azure keeps empty directories if its namespace is hierarchical.
             expired.send_modify(|expired| {
                 if let Some(is_purged) = expired.as_mut().and_then(|it| it.get_mut(&id)) {

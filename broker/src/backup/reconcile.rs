@@ -1,15 +1,15 @@
 //! Makes the manifest agree with the log: in the records that both have, and in those that are deleted.
 
+use std::ops::Range;
+
 use tidemark_bucket::{Entry, Manifest, Moment, Retention};
 use tidemark_controller::{FeatureLevel, settings::TopicDurability};
 use tidemark_protocol::{ErrorCode, Failure, Offset, batch::BatchHeader};
 use tidemark_storage::{EpochEnd, ReadOutcome, Residency};
+use tidemark_tiering::deletions::Deletion;
 
 use super::copier::{Step, Stop};
-use crate::{
-    bucket::millis,
-    partitions::{remote::Deletion, shard::Command},
-};
+use crate::{bucket::millis, partitions::shard::Command};
 
 impl Step<'_> {
     /// Removes from the manifest what this leader's log does not have, which is nothing unless an
@@ -36,7 +36,7 @@ impl Step<'_> {
         if let Some(start) = view.start().deleted_below.filter(|start| *start > next.start) {
             // An earlier leader has deleted them, and when is not known here.
             self.copier.lead(|it| {
-                if it.deletions.last().is_none_or(|last| last.start < start) {
+                if it.deletions.pending().last().is_none_or(|last| last.start < start) {
                     it.note_deletion(Deletion { start, at_ms: now.wall_ms, is_trim: true });
                     it.not_before_ms = now.wall_ms;
                 }
@@ -52,9 +52,13 @@ impl Step<'_> {
         let tiering = view.remote.tiering();
         // Records below the floor never change, and those below the local start cannot be compared.
         let trusted = tiering.floor.max(view.reader.log_start_offset());
+        // Damage may hide the marker of a transaction, and only a reconciled backup can repair that.
+        let hides_markers = view.reader.damaged_from().is_some() && !self.may_have_lost(manifest);
+        let compared =
+            trusted..if hides_markers { view.high_watermark() } else { view.last_stable_offset() };
         if tiering.is_importing
             || manifest.end <= trusted
-            || self.common_end(&manifest.entries, trusted).await? == Some(manifest.end)
+            || self.common_end(&manifest.entries, &compared).await? == Some(manifest.end)
         {
             return Ok(None);
         }
@@ -74,7 +78,7 @@ impl Step<'_> {
             );
             return Err(self.copier.outdated(&evidence));
         }
-        let common = self.common_end(&bucket.entries(manifest).await?, trusted).await?;
+        let common = self.common_end(&bucket.entries(manifest).await?, &compared).await?;
         Ok(Some(common.unwrap_or(0).max(tiering.floor)))
     }
 
@@ -92,12 +96,15 @@ impl Step<'_> {
 
     /// The end of the last of these entries that the log agrees with. Two logs with a record of the
     /// same epoch at the same offset are equal up to there.
-    async fn common_end(&self, entries: &[Entry], trusted: Offset) -> Result<Option<Offset>, Stop> {
-        let (view, mut known) = (self.view(), None);
-        let (partition, stable) = (view.id, view.last_stable_offset());
+    async fn common_end(
+        &self,
+        entries: &[Entry],
+        compared: &Range<Offset>,
+    ) -> Result<Option<Offset>, Stop> {
+        let (view, partition, mut known) = (self.view(), self.view().id, None);
         for entry in entries.iter().rev() {
             let (end, epoch) = (entry.end, entry.last_epoch);
-            if end <= trusted {
+            if end <= compared.start {
                 return Ok(Some(end));
             }
             if known.is_none_or(|(asked, _)| asked != epoch) {
@@ -105,7 +112,7 @@ impl Step<'_> {
                 known = Some((epoch, view.shard.ask(ask).await?));
             }
             let has_it = |it: EpochEnd| it.epoch == epoch && it.end_offset >= end;
-            if end <= stable
+            if end <= compared.end
                 && known.and_then(|(_, found)| found).is_some_and(has_it)
                 && self.has_last_batch(entry).await?
             {
@@ -133,8 +140,8 @@ impl Step<'_> {
         let asked = context.handle.state().copy_asked.map(|at| context.node.clock.since(at));
         let asked_ms = asked.map_or(0, |ago| context.node.clock.wall_ms() + 1 - millis(ago));
         let is_due = copier.lead(|it| {
-            let first = it.deletions.first();
-            it.awaited_start > it.confirmed_start
+            let first = it.deletions.pending().first();
+            it.deletions.is_awaited()
                 || first.is_some_and(|first| first.at_ms <= old_ms.max(asked_ms))
         });
         // Readers get the start of offloaded records from the manifest.
@@ -147,7 +154,8 @@ impl Step<'_> {
             return Ok(());
         }
         let (view, now) = (self.view(), self.now());
-        let deletions = self.copier.lead(|it| it.deletions.clone()).ok_or(Stop::Outdated)?;
+        let deletions =
+            self.copier.lead(|it| it.deletions.pending().to_vec()).ok_or(Stop::Outdated)?;
         for Deletion { start, at_ms, is_trim } in deletions {
             next.delete_below(start.min(next.end), Moment::new(now.store_ms, at_ms), is_trim);
         }

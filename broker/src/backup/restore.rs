@@ -17,6 +17,7 @@ pub(crate) mod queues;
 mod receipts;
 mod report;
 mod saved;
+mod schema_ids;
 mod schemas;
 mod source;
 mod topic_defaults;
@@ -103,10 +104,15 @@ async fn restore_step(
         (response.shortfalls, response.warnings) = report.take();
         Ok(response)
     };
-    let (wait, shutdown) = (timeout(request.timeout_ms), broker.tasks.shutdown());
+    // Unlike other requests, it may ask for any time, because the check of a large topic cannot be divided.
+    let (wait, shutdown) =
+        (Duration::from_millis(request.timeout_ms.into()), broker.tasks.shutdown());
     let outcome = shutdown.or_stop(tokio::time::timeout(wait, Box::pin(restoring))).await;
-    outcome.and_then(Result::ok).unwrap_or_else(|| {
-        Err(Failure::new(ErrorCode::Timeout, "a step of the restore has not finished in time"))
+    let stopping = || Failure::new(ErrorCode::NotReady, format!("node {} is stopping", broker.id));
+    outcome.ok_or_else(stopping)?.unwrap_or_else(|_elapsed| {
+        let message =
+            format!("a step of the restore has not finished within {wait:?}; raise `--timeout`");
+        Err(Failure::new(ErrorCode::Timeout, message))
     })
 }
 

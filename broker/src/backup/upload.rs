@@ -46,7 +46,8 @@ impl Step<'_> {
         let local_start = self.view().reader.log_start_offset();
         if next.entries.is_empty() && next.complete_ms == 0 && next.end < local_start {
             // They were deleted before the backup began.
-            let last = self.copier.lead(|it| it.deletions.last().map(|it| it.at_ms)).flatten();
+            let last =
+                self.copier.lead(|it| it.deletions.pending().last().map(|it| it.at_ms)).flatten();
             next.begin_at(local_start, last.unwrap_or(self.now().wall_ms), self.now());
         }
         let holes_end = self.copier.lead(|it| it.holes_end).unwrap_or(0);
@@ -58,8 +59,8 @@ impl Step<'_> {
         if is_whole && !self.view().is_offloaded() {
             return Box::pin(self.upload_compacted(next, is_due)).await;
         }
-        let has_tombstones = self.view().reader.removals_end() <= next.end;
-        if holes_end > next.end && has_tombstones && !self.view().remote.tiering().is_importing {
+        self.view().junction(next)?;
+        if holes_end > next.end && !self.view().remote.tiering().is_importing {
             // The log lacks its offloaded records, so it can only continue the backup.
             self.copier.jobs.forgo_rewrite();
             return Box::pin(self.upload_compacted(next, is_due)).await;
@@ -138,7 +139,7 @@ impl Step<'_> {
         let Self { context, copier, .. } = self;
         let known = copier.lead(|it| {
             let deletes_uncopied =
-                it.deletions.last().is_some_and(|last| last.start > manifest.end);
+                it.deletions.pending().last().is_some_and(|last| last.start > manifest.end);
             let is_pressing = !it.progress.is_settled() || it.trimmed.part_count() >= TRIMMED_PARTS;
             (is_pressing, deletes_uncopied, it.progress.uncopied_since())
         });

@@ -65,7 +65,10 @@ impl Step<'_> {
                 }
                 Ok(())
             }
-            swept => Ok(swept?),
+            swept => {
+                self.context.note_claimants(&self.copier.sweeper);
+                Ok(swept?)
+            }
         }
     }
 
@@ -171,6 +174,21 @@ impl Step<'_> {
         self.context.node.metrics.bucket().repaired(1);
         tracing::info!(partition = %view.name(), object = entry.object, "replaced a damaged object");
         Ok(true)
+    }
+
+    /// Downloads the object that a consumer could not get, so that the problem is reported until it ends.
+    pub(super) async fn read_refused(&mut self) -> Result<(), BucketError> {
+        let Some(base) = self.copier.lead(|it| it.refused).flatten() else { return Ok(()) };
+        let manifest = Arc::clone(self.writer.manifest());
+        let entries = self.context.handle.bucket.entries_from(&manifest, base).await?;
+        if let Some(entry) = entries.first().filter(|it| it.end > manifest.start) {
+            match self.read(entry).await {
+                Err(error) if error.is_damage() => self.note_damage(entry, &error),
+                outcome => outcome?,
+            }
+        }
+        self.copier.lead(|it| it.refused.take_if(|refused| *refused == base));
+        Ok(())
     }
 
     pub(super) async fn read(&self, entry: &Entry) -> Result<(), BucketError> {

@@ -13,7 +13,7 @@ use std::{
 use tidemark_coordinator::{Now, Record, Token, decision};
 use tidemark_protocol::{
     Compression, ErrorCode, Failure, LeaderEpoch, Offset,
-    batch::{Batch, BatchBuilder},
+    batch::{Batch, BatchBuilder, RecordHeader},
     messages::{Acks, Durability},
 };
 use tokio::sync::oneshot;
@@ -256,7 +256,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         let mut drafts = Vec::with_capacity(self.complete.len());
         for (base_offset, records) in std::mem::take(&mut self.complete) {
             let (view, leader_epoch) = (Arc::clone(&self.view), self.leader_epoch);
-            let batch = batch(&records, now.wall_ms)?;
+            let batch = batch(&self.machine, &records, now.wall_ms)?;
             drafts.push(Draft { view, leader_epoch, base_offset, batch });
             self.appends += 1;
         }
@@ -306,11 +306,13 @@ impl<C: Coordinator> ActiveCoordinator<C> {
     }
 }
 
-fn batch(records: &[Record], wall_ms: i64) -> Result<Batch, Failure> {
+fn batch(machine: &impl Coordinator, records: &[Record], wall_ms: i64) -> Result<Batch, Failure> {
     let bytes = records.iter().map(Record::bytes).sum::<usize>();
     let mut builder = BatchBuilder::with_capacity(Compression::None, bytes + 32 * records.len());
     for record in records {
-        builder.push(wall_ms, Some(&record.key), record.value.as_deref(), &[]);
+        let header =
+            machine.header(record).map(|key| RecordHeader { key: key.into(), value: None });
+        builder.push(wall_ms, Some(&record.key), record.value.as_deref(), header.as_slice());
     }
     let built = builder.build().and_then(|mut bytes| Batch::parse(&mut bytes));
     built.map_err(|error| {

@@ -9,6 +9,7 @@ use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
     groups::{
         CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets, ShareGroups,
+        record::TOPIC_EXISTS_HEADER,
         streams::{StreamsHeartbeat, StreamsOutcome},
     },
     memory::MemoryUse,
@@ -137,6 +138,10 @@ impl Coordinator for GroupCoordinator {
         let topics: Topics = image.topics().map(|topic| topic_view(image, topic, racks)).collect();
         let topics = topics.with_first_release(image.first_release_broker().is_some());
         Arc::new(topics.with_readers(readers(image.access())))
+    }
+
+    fn header(&self, record: &Record) -> Option<&'static str> {
+        self.deletes_in_existing_topic(record).then_some(TOPIC_EXISTS_HEADER)
     }
 
     fn replay(loader: &mut GroupLoader, offset: Offset, record: &Record) -> Result<(), LoadError> {

@@ -26,7 +26,7 @@ use tidemark_storage::{
     DiskError, OpenError, ReadError, ReadOutcome, Residency, SUMMARY_BYTES_MAX, Summary,
 };
 
-pub(crate) use self::offloaded::summary_from_leader;
+pub(crate) use self::offloaded::{has_producers, summary_from_leader};
 use self::{gaps::Gaps, limit::Limit};
 use crate::{
     disk::{Log, SummaryJob},
@@ -95,6 +95,7 @@ pub(crate) struct Producers {
     gaps: Gaps,
     /// Every batch from this offset on was seen here, and none is a barrier.
     barriers_end: Offset,
+    unknown_end: Offset,
 }
 
 impl Producers {
@@ -111,6 +112,7 @@ impl Producers {
             mark: None,
             gaps: Gaps::default(),
             barriers_end: 0,
+            unknown_end: 0,
         }
     }
 
@@ -121,7 +123,7 @@ impl Producers {
         wall_ms: u64,
     ) -> Result<Self, OpenError> {
         let mut producers = Self::new(memory, wall_ms);
-        producers.read(log).map_err(OpenError::Disk)?;
+        producers.read(log, log.summary()).map_err(OpenError::Disk)?;
         Ok(producers)
     }
 
@@ -132,13 +134,17 @@ impl Producers {
 
     /// Rebuilds the state after the log was truncated. Blocks on the disk.
     pub(crate) fn reload(&mut self, log: &Log) -> Result<(), DiskError> {
+        self.reload_after(log, log.summary())
+    }
+
+    fn reload_after(&mut self, log: &Log, summary: Option<Summary>) -> Result<(), DiskError> {
         let end = log.log_end_offset();
         // It may describe removed batches whatever its end is, because the log may have started over.
         self.prepared = None;
         self.mark = None;
         self.limit.truncated(end);
         self.states = ProducerStates::new();
-        self.read(log)
+        self.read(log, summary)
     }
 
     /// Whether the state lacks corrupt batches that have been repaired or deleted since.
@@ -161,25 +167,23 @@ impl Producers {
         self.barriers_end.max(self.gaps().last().map_or(0, |gap| gap.end))
     }
 
-    fn read(&mut self, log: &Log) -> Result<(), DiskError> {
-        let mut offset = 0;
-        (self.stored_end, self.gaps) = (0, Gaps::default());
+    fn read(&mut self, log: &Log, summary: Option<Summary>) -> Result<(), DiskError> {
+        let (mut offset, start) = (0, log.log_start_offset());
+        (self.stored_end, self.gaps, self.unknown_end) = (0, Gaps::default(), start);
         // The batches that follow an older summary are gone, and may have ended its transactions.
-        let summary = log.summary().filter(|it| it.end_offset >= log.log_start_offset());
-        if let Some(Summary { end_offset, content }) = summary {
+        if let Some(Summary { end_offset, content }) = summary.filter(|it| it.end_offset >= start) {
             let partial = offloaded::partial_snapshot(&content);
             // Compaction may have removed the marker of an open transaction since.
             let may_lack_markers = end_offset < log.removals_end();
             match ProducerStates::from_snapshot(partial.unwrap_or(&content)) {
-                Ok(states) if partial.is_some() && may_lack_markers => {
-                    self.states = states.idempotent_below(log.log_start_offset());
+                Ok(states) if may_lack_markers && states.open_transactions().next().is_some() => {
+                    (self.states, self.unknown_end) = (states.idempotent_below(start), 0);
                 }
                 Ok(states) if partial.is_some() => {
-                    self.states = states.below(log.log_start_offset());
+                    (self.states, self.unknown_end) = (states.below(start), 0);
                 }
-                Ok(states) if may_lack_markers && states.open_transactions().next().is_some() => {}
                 Ok(states) if states.next_offset() <= end_offset => {
-                    self.states = states;
+                    (self.states, self.unknown_end) = (states, 0);
                     self.forget_aborted_without_marker(log)?;
                     (offset, self.stored_end) = (end_offset, end_offset);
                     self.summary_bytes = content.len() as u64;
@@ -196,7 +200,7 @@ impl Producers {
         self.limit.adopt(&mut self.states);
         self.bytes_since = 0;
         let (reader, end) = (log.reader(), log.log_end_offset());
-        offset = offset.max(log.log_start_offset());
+        offset = offset.max(start);
         self.barriers_end = offset;
         while offset < end {
             match reader.read(offset, end, READ_BYTES, Residency::Any) {

@@ -165,6 +165,9 @@ impl Read {
         if start >= end {
             return Ok(true);
         }
+        if view.is_read_remotely(start) {
+            return self.load_remote(view, max_bytes, metrics);
+        }
         let version = view.aborted_version();
         match view.reader.slice_records(start, end, max_bytes, Residency::Hot) {
             Ok(ReadOutcome::Batches { bytes, next_offset }) => {
@@ -190,7 +193,7 @@ impl Read {
             let (version, range) = (view.aborted_version(), self.unread());
             let batches =
                 read_batches(pool, view, Reader::slice_records, range, max_bytes, metrics).await;
-            if batches.is_err() && view.is_remote(self.next_offset) {
+            if view.is_read_remotely(self.next_offset) {
                 if self.load_remote(view, max_bytes, metrics)? {
                     break;
                 }

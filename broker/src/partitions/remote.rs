@@ -18,14 +18,13 @@ use std::sync::{
 use tidemark_bucket::Manifest;
 use tidemark_controller::{Tiering, is_recovery_between};
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset};
-use tidemark_tiering::boundary::{Below, Boundary, Floor, Start};
+use tidemark_tiering::{
+    boundary::{Below, Boundary, Floor, Parts, Start},
+    deletions::Deletion,
+};
 
 pub(crate) use self::{
-    cache::Cache,
-    cut_part::CutPart,
-    extract::Extract,
-    leadership::{Deletion, Leadership},
-    progress::Sample,
+    cache::Cache, cut_part::CutPart, extract::Extract, leadership::Leadership, progress::Sample,
 };
 use super::view::PartitionView;
 
@@ -40,6 +39,8 @@ pub(crate) struct Remote {
     may_have_records: AtomicBool,
     /// A copy of the tiering state, for the data path.
     import_end: AtomicU64,
+    /// See [`super::producers::Producers::unknown_end`].
+    unknown_producers_end: AtomicU64,
     /// Incremented before and after each compaction is installed.
     compactions: AtomicU64,
     state: Mutex<State>,
@@ -112,6 +113,11 @@ impl Remote {
         let mut state = self.lock();
         state.boundary = boundary;
         self.publish(&state);
+    }
+
+    /// Called by the shard, whenever it has built the producer state.
+    pub(super) fn set_unknown_producers_end(&self, end: Offset) {
+        self.unknown_producers_end.store(end, Ordering::Release);
     }
 
     fn publish(&self, state: &State) {
@@ -192,6 +198,62 @@ impl PartitionView {
     /// Whether the record at `offset`, if it exists, is only in the bucket.
     pub(crate) fn is_remote(&self, offset: Offset) -> bool {
         self.remote_end().is_some_and(|end| offset < end)
+    }
+
+    /// Whether consumers get the record at `offset` from the bucket, even if the disk has that offset.
+    pub(crate) fn is_read_remotely(&self, offset: Offset) -> bool {
+        let Some(local_start) = self.remote_end() else { return false };
+        let junction = || {
+            let manifest = self.source().ok()?.manifest;
+            self.junction(&manifest).ok().filter(|_| self.log_start_offset() < local_start)
+        };
+        offset < local_start
+            || (offset < self.reader.removals_end() && junction().is_some_and(|at| offset < at))
+    }
+
+    /// See [`Parts::junction`].
+    pub(crate) fn junction(&self, manifest: &Manifest) -> Result<Offset, Failure> {
+        let (local_start, removals_end) =
+            (self.reader.log_start_offset(), self.reader.removals_end());
+        Parts { local_start, removals_end, listed_end: manifest.end }.junction().ok_or_else(|| {
+            let message = format!(
+                "this leader of {name} has dropped tombstones that the bucket lacks, so its offloaded \
+                 records are not served and its backup waits; elect another replica with `tidemark \
+                 partition transfer-leader {name}`, or give those records up with `tidemark topic \
+                 trim {} --partition {} --before {local_start}`",
+                self.topic,
+                self.id.partition,
+                name = self.name(),
+            );
+            Failure::new(ErrorCode::NotReady, message)
+        })
+    }
+
+    /// Why this replica, as the leader, does not serve all offloaded records.
+    pub(crate) fn remote_trouble(&self) -> Option<String> {
+        let local_start = self.remote_end().filter(|end| self.log_start_offset() < *end)?;
+        if !self.remote.has_bucket() {
+            return Some(
+                "its oldest records are in the bucket, but the broker has no `bucket_url`".into(),
+            );
+        }
+        let is_unserved = self.source().and_then(|it| self.junction(&it.manifest)).is_err();
+        self.remote.lead(None, |it| {
+            let damage = it.damaged.range(..local_start).next().map(|(_, problem)| problem);
+            damage.or(it.problem.as_ref().filter(|_| is_unserved || it.refused.is_some())).cloned()
+        })?
+    }
+
+    /// Whether this replica may not know all producers of offloaded records. Restored records have none.
+    pub(crate) fn lacks_producers(&self) -> bool {
+        let end = self.remote.unknown_producers_end.load(Ordering::Acquire);
+        let is_needed = || match self.below().1 {
+            Below::Deleted => false,
+            Below::Offloaded { from } | Below::Unclear { from } => {
+                from.max(self.remote.tiering().origin.map_or(0, |(_, end)| end)) < end
+            }
+        };
+        end > 0 && is_needed()
     }
 
     /// The first offset that consumers can read. It is too low while the manifest is not known, so that

@@ -65,7 +65,7 @@ pub(crate) use self::{
     repair::RepairCommand,
     replicate::{Assigned, FollowerPosition},
     start::Trim,
-    tiering::Import,
+    tiering::{Import, OffloadedProducers},
     verification::{Verification, Verified},
 };
 use self::{
@@ -357,6 +357,10 @@ impl Shard {
                 reply.send(()).ok();
             }
             Command::Offload { partition, reply } => drop(reply.send(self.offload(partition))),
+            Command::AdoptProducers { partition, producers, reply } => {
+                self.adopt_producers(partition, &producers);
+                reply.send(()).ok();
+            }
             Command::ProducersBelow { partition, start, reply } => {
                 drop(reply.send(self.producers_below(partition, start)));
             }

@@ -133,7 +133,7 @@ impl SimBroker {
 
     /// Whether the record at `offset`, if it exists, is only in the bucket.
     pub fn is_remote(&self, id: TopicPartition, offset: Offset) -> bool {
-        self.broker.partitions.get(id).is_some_and(|view| view.is_remote(offset))
+        self.broker.partitions.get(id).is_some_and(|view| view.is_read_remotely(offset))
     }
 
     /// Whether records were acknowledged above the high watermark. Readers wait for their fsync.

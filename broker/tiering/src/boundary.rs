@@ -12,8 +12,9 @@
 //!   Each may lag, so the highest counts.
 //! - A start without a record, as an earlier release leaves it, is judged by the floor only while that
 //!   cannot have been lost. Otherwise nothing below it is served or deleted until an operator decides.
+//! - A reader never gets a record from the bucket and then a log that has dropped its tombstone.
 //!
-//! `tests/exhaustive.rs` checks that no live record is lost, and that no deleted one returns.
+//! `tests/exhaustive/` checks that no live record is lost, and that no deleted one returns.
 
 use std::ops::Range;
 
@@ -63,6 +64,26 @@ pub enum Settlement {
     RecordDeletion,
     /// It waits for an operator to say whether the records from this offset on are deleted.
     AskOperator { from: Offset },
+}
+
+/// The two parts of a leader's log that has offloaded records, and may have been compacted earlier. Replicas
+/// compact independently, so the bucket can have values whose tombstones this disk has dropped.
+#[derive(Clone, Copy, Debug)]
+pub struct Parts {
+    pub local_start: Offset,
+    /// The disk may lack tombstones below this offset.
+    pub removals_end: Offset,
+    /// The end of the manifest.
+    pub listed_end: Offset,
+}
+
+impl Parts {
+    /// The offset at which readers change from the bucket to the disk. `None`: a tombstone may be in
+    /// neither, so the offloaded records are not served, no more are offloaded, and no upload continues them.
+    pub fn junction(self) -> Option<Offset> {
+        let Self { local_start, removals_end, listed_end } = self;
+        (removals_end <= listed_end.max(local_start)).then(|| local_start.max(removals_end))
+    }
 }
 
 impl Start {

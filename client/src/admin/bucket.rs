@@ -2,12 +2,13 @@
 
 use std::{
     collections::BTreeSet,
+    pin::pin,
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, TimestampMs,
+    BrokerId, ErrorCode, TimestampMs, TopicId,
     messages::{
         DescribeBucketRequest, DescribeBucketResponse, MetadataResponse, RestoreRequest,
         RestoreResponse, RestoreStep, TopicMetadata,
@@ -19,6 +20,10 @@ use crate::{
     cluster::Target,
     error::{AdminError, ConnectError, RequestError},
 };
+
+/// How often the broker that runs a step of a restore must show that it is running, and how fast.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The state of a cluster's backup. See [`Admin::describe_backup`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -160,7 +165,29 @@ impl Admin {
     ) -> Result<RestoreResponse, AdminError> {
         request.timeout_ms = self.timeout_ms();
         let controller = self.newest_metadata(Some(Vec::new())).await?.broker_id;
-        self.ask_alone(controller, &request).await
+        let (asking, watching) =
+            (pin!(self.ask_alone(controller, &request)), pin!(self.await_silence(controller)));
+        match select(asking, watching).await {
+            Either::Left((outcome, _)) => outcome,
+            Either::Right((error, _)) => Err(error.into()),
+        }
+    }
+
+    /// Returns when a broker no longer responds to a small request. A step of a restore may take long.
+    async fn await_silence(&self, broker: BrokerId) -> RequestError {
+        let (known, mut request) = (self.cluster.metadata(), DescribeBucketRequest::new(false));
+        request.topic = Some(TopicId::ZERO);
+        let Some(address) = known.broker(broker) else {
+            return ConnectError::UnknownBroker { broker }.into();
+        };
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
+            match self.cluster.ask_at(address, &request, deadline).await {
+                Ok(_) | Err(RequestError::Refused(_)) => {}
+                Err(error) => return error,
+            }
+        }
     }
 }
 

@@ -9,13 +9,15 @@
 //! CLUSTER/topics/TOPIC_ID/PARTITION/manifests/NUMBER.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/chapters/BASE-RANDOM.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/claims/CLUSTER+TOPIC_ID
+//! CLUSTER/topics/TOPIC_ID/PARTITION/producers/EPOCH-FLOOR
 //! CLUSTER/topics/TOPIC_ID/PARTITION/BASE-RANDOM.log
 //! ```
 
-use tidemark_protocol::{TopicId, TopicPartition};
+use tidemark_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
 
 const NAME_BYTES_MAX: usize = 512;
 const CLAIMS: &str = "/claims/";
+const PRODUCERS: &str = "/producers/";
 const MANIFESTS: &str = "manifests";
 
 pub fn topics(cluster_id: &str) -> String {
@@ -63,6 +65,15 @@ pub fn manifests(partition_dir: &str) -> String {
 
 pub fn is_manifest(name: &str) -> bool {
     name.rsplit('/').nth(1) == Some(MANIFESTS)
+}
+
+pub(crate) fn producers(partition_dir: &str, epoch: LeaderEpoch, floor: Offset) -> String {
+    format!("{partition_dir}{PRODUCERS}{epoch:020}-{floor:020}")
+}
+
+/// The floor of a snapshot of producers.
+pub(crate) fn floor_of(name: &str) -> Option<Offset> {
+    name.rsplit_once(PRODUCERS)?.1.split_once('-')?.1.parse().ok()
 }
 
 pub(crate) fn numbered(dir: &str, number: u64) -> String {

@@ -24,6 +24,8 @@ mod manifest;
 mod marks;
 mod object;
 #[doc(hidden)]
+pub mod producers;
+#[doc(hidden)]
 pub mod receipts;
 pub mod restore;
 mod retention;

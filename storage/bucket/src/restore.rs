@@ -55,7 +55,7 @@ pub struct Plan {
     markers: Option<(Entry, Bytes)>,
     /// When its manifest was read.
     read_at: Instant,
-    /// The number of the newest intact manifest at that time.
+    /// The number of the newest manifest, intact or not, at that time.
     read_number: u64,
 }
 
@@ -80,7 +80,6 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         damage.get_or_insert(BucketError::missing(&name));
     }
     let state = document.map(|(manifest, _)| manifest).unwrap_or_default();
-    let read_number = state.number;
     let mut plan = Plan {
         // A partition of which nothing is left cannot hold back the others.
         complete_ms: damage.as_ref().and(Some(state.complete_ms)).filter(|_| state.number > 0),
@@ -92,7 +91,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         left_out: 0,
         markers: None,
         read_at,
-        read_number,
+        read_number: number,
     };
     match Box::pin(plan.narrow(bucket, dir, wanted)).await {
         Ok(()) => {}
@@ -218,10 +217,12 @@ async fn is_still_referenced(
     (from, read_number): (&str, u64),
     (to, first): (&str, &Manifest),
 ) -> Result<bool, BucketError> {
-    let Some(newest) = bucket.manifest(from).await? else { return Ok(false) };
-    if newest.number == read_number {
+    let Intact { document, number, damage } = bucket.intact_manifest(from).await?;
+    // A sweep replaces a corrupt manifest before it deletes anything.
+    if number == read_number {
         return Ok(true);
     }
+    let Some((newest, _)) = document.filter(|_| damage.is_none()) else { return Ok(false) };
     let kept = bucket.referenced(from, &newest).await?;
     let needed = bucket.referenced(to, first).await?;
     Ok(needed.iter().all(|name| kept.contains(name) || layout::is_in(name, to)))

@@ -7,19 +7,26 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::{Bucket, BucketError, Entry, Listed, Writer, layout};
+use crate::{Bucket, BucketError, Entry, Listed, Writer, layout, producers};
 
 /// Remembers what the last sweep of one directory found.
 #[derive(Debug, Default)]
 pub struct Sweeper {
     unreferenced: BTreeSet<String>,
     swept_at: Option<Instant>,
+    claimants: BTreeSet<String>,
 }
 
 impl Sweeper {
     /// Whether the grace period since the last sweep is over.
     pub fn is_due(&self, grace: Duration) -> bool {
         self.swept_at.is_none_or(|at| at.elapsed() >= grace)
+    }
+
+    /// The clusters whose restored topics have kept the last sweep from deleting objects.
+    #[doc(hidden)]
+    pub fn claimants(&self) -> impl Iterator<Item = &str> {
+        self.claimants.iter().map(String::as_str)
     }
 
     /// Sweeps a partition whose writer has no upload in progress. Call it only when it is due.
@@ -42,7 +49,9 @@ impl Sweeper {
         // A later leader uploads only after its first manifest. If the last sweep has listed one of
         // its objects, this listing has a manifest of it.
         writer.confirm_among(&listed)?;
-        let mut referenced = needed.iter().map(|entry| entry.object.clone()).collect();
+        let snapshot = producers::newest(&listed, writer.manifest().start + 1);
+        let needed = needed.iter().map(|entry| entry.object.as_str()).chain(snapshot);
+        let mut referenced = needed.map(str::to_owned).collect();
         bucket.add_all_referenced(writer.dir(), writer.manifest(), &mut referenced).await?;
         self.delete_unreferenced(bucket, listed, referenced).await
     }
@@ -67,9 +76,9 @@ impl Sweeper {
         &mut self,
         bucket: &Bucket,
         listed: Vec<Listed>,
-        mut referenced: BTreeSet<String>,
+        referenced: BTreeSet<String>,
     ) -> Result<(), BucketError> {
-        let mut is_restoring = false;
+        let (mut is_restoring, mut kept, mut claimants) = (false, BTreeSet::new(), BTreeSet::new());
         for Listed { name, .. } in &listed {
             let Some(claimant) = layout::claimant(name) else { continue };
             let Some(manifest) = bucket.manifest(&claimant).await? else {
@@ -78,19 +87,24 @@ impl Sweeper {
             };
             let claimed = bucket.referenced(&claimant, &manifest).await?;
             let dir = layout::partition_of(name).unwrap_or_default();
-            if claimed.iter().any(|object| layout::is_in(object, dir)) {
-                referenced.insert(name.clone());
-                referenced.extend(claimed);
+            let here: Vec<_> = claimed.iter().filter(|it| layout::is_in(it, dir)).collect();
+            if here.iter().any(|object| !referenced.contains(*object)) {
+                claimants.extend(claimant.split('/').next().map(str::to_owned));
+            }
+            if !here.is_empty() {
+                kept.insert(name.clone());
+                kept.extend(claimed);
             }
         }
         let names = listed.into_iter().map(|listed| listed.name);
-        let unreferenced = names.filter(|name| !referenced.contains(name));
+        let unreferenced = names.filter(|name| !referenced.contains(name) && !kept.contains(name));
         let is_garbage = |name: &String| !is_restoring && self.unreferenced.contains(name);
         let (garbage, marked): (Vec<_>, Vec<_>) = unreferenced.partition(is_garbage);
         if !garbage.is_empty() {
             bucket.store().delete(garbage).await?;
         }
-        *self = Self { unreferenced: marked.into_iter().collect(), swept_at: Some(Instant::now()) };
+        let (unreferenced, swept_at) = (marked.into_iter().collect(), Some(Instant::now()));
+        *self = Self { unreferenced, swept_at, claimants };
         Ok(())
     }
 }

@@ -204,3 +204,24 @@ fn a_topic_is_restored_as_it_was_before_a_trim_and_before_later_records() -> Res
         Ok(())
     })
 }
+
+#[test]
+fn groups_that_were_deleted_before_their_topic_do_not_return_with_it() -> Result<()> {
+    Store::new()?.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        produce(&cli, "orders", 0..10);
+        for reader in ["--group kept", "--group gone", "--queue working", "--queue retired"] {
+            done(&cli, &format!("consume orders {reader} -n 4"));
+        }
+        sync(&cli);
+        done(&cli, "group delete gone retired --yes");
+        done(&cli, "topic delete orders --yes");
+        done(&cli, "topic restore orders");
+        assert_eq!(done(&cli, "group list -o name").text(), "kept\nworking\n");
+        for reader in ["--group kept", "--queue working"] {
+            assert_eq!(done(&cli, &format!("consume orders {reader} -e")).text(), records(4..10));
+        }
+        Ok(())
+    })
+}

@@ -200,3 +200,35 @@ fn a_topic_whose_schema_ids_are_taken_is_restored_with_a_shortfall() -> Result<(
         Ok(())
     })
 }
+
+#[test]
+fn an_id_that_is_reserved_for_one_source_is_not_imported_from_another() -> Result<()> {
+    let store = Store::new()?;
+    let [first, second] = [source_with_orders(&store)?, source_with_orders(&store)?];
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, &format!("topic restore plain --from {first}"));
+        let report = run(&cli, &format!("topic restore orders --from {second} --as other"));
+        assert!(report.exits(PARTIAL).text().contains("id 3 is reserved"), "{}", report.describe());
+        assert_eq!(done(&cli, "schema list -o name").text(), "");
+        done(&cli, &format!("topic restore orders --from {first}"));
+        assert_eq!(done(&cli, "consume orders --decode -e").text(), ORDER);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_dry_run_finds_an_id_with_another_schema() -> Result<()> {
+    let store = Store::new()?;
+    source_with_orders(&store)?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        register(&cli, "unrelated")?;
+        for mode in ["--dry-run", "--yes"] {
+            let refusal = run(&cli, &format!("cluster restore {mode}"));
+            refusal.exits(4).says(&["schema id 1", "another schema"]);
+        }
+        assert_eq!(done(&cli, "schema list -o name").text(), "unrelated\n");
+        Ok(())
+    })
+}

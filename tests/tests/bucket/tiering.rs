@@ -99,6 +99,40 @@ fn a_new_replica_recognizes_the_retry_of_an_offloaded_batch() -> Result<()> {
     })
 }
 
+#[test]
+fn a_replica_that_has_lost_its_producer_state_gets_it_from_the_bucket() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "1");
+        enable(&cli);
+        let topic =
+            cluster.ask(async |admin| Ok(admin.describe_topic("orders").await?.topic.id))?;
+        let batch = with_producer(&raw::batch(&[b"once"]), 7, 0, 0);
+        let send = |cluster: &Cluster| {
+            let outcome = Raw::open(cluster.broker(1)?)?.produce((topic, 0).into(), &batch)?;
+            anyhow::Ok(outcome.map(|receipt| receipt.base_offset))
+        };
+        eventually("the first append", || Ok(send(cluster)? == Ok(0)))?;
+        produce(&cli, "orders", 0..COUNT);
+        await_offloaded(cluster)?;
+        let backup = store.partitions(&cli, "orders")?.remove(0);
+        let away = backup.with_extension("away");
+        cluster.kill(1)?;
+        fs::write(cluster.files(1)?.join("topics/orders/0/summary"), "rotten")?;
+        fs::rename(&backup, &away)?;
+        cluster.start_all()?;
+        eventually("a refusal while the store lacks the partition", || {
+            let failure = send(cluster)?.expect_err("the batch must wait for the bucket");
+            Ok(failure.message.contains("loading the producers"))
+        })?;
+        fs::rename(&away, &backup)?;
+        eventually("a response", || Ok(send(cluster)?.is_ok()))?;
+        assert_eq!(send(cluster)?, Ok(0));
+        Ok(())
+    })
+}
+
 /// With this `bucket_lag`, the trim would reach the manifest only seconds after the offload.
 #[test]
 fn a_trim_just_before_the_first_offload_survives_a_crash() -> Result<()> {
@@ -133,41 +167,58 @@ fn a_leader_without_the_bucket_refuses_to_trim_offloaded_records() -> Result<()>
         let trim = run(&cli, "topic trim orders --before 10 --yes");
         assert!(!trim.is_done(), "{}", trim.text());
         trim.says(&["bucket_url"]);
+        assert!(run(&cli, "topic describe orders").text().contains("has no `bucket_url`"));
         Ok(())
     })
 }
 
+/// Node 2 drops a value and its tombstone. Node 1 has both, and offloads only the value.
 #[test]
-fn a_deleted_key_stays_deleted_when_a_compacted_topic_is_tiered() -> Result<()> {
-    Store::new()?.with(1, |cluster| {
+fn a_deleted_key_stays_deleted_on_every_leader_when_a_compacted_topic_is_tiered() -> Result<()> {
+    Store::new()?.with(3, |cluster| {
         let cli = cluster.cli();
         let write = |text: &str| {
             cli.pipe(&["produce", "orders", "-K", "=", "--tombstones"], text.as_bytes()).exits(0);
         };
         let fill = |keys| write(&records(keys).replace('\n', "=x\n"));
         let values = || done(&cli, "consume orders -e -k gone -Z --timeout 3m").text().to_owned();
-        done(&cli, "topic create orders -s segment_bytes=1MiB -s min_cleanable_dirty_ratio=0.01");
+        let lead = |node| done(&cli, &format!("partition transfer-leader orders/0 --to {node}"));
+        let restart_first = |cluster: &mut Cluster, interval| {
+            cluster.terminate(1)?;
+            cluster.set_flag(1, "retention-interval", interval)?;
+            cluster.start_all()?;
+            cluster.await_in_sync("orders")
+        };
+        done(
+            &cli,
+            "topic create orders -r 3 -s segment_bytes=1MiB -s min_cleanable_dirty_ratio=0.01",
+        );
+        restart_first(cluster, "1h")?;
+        lead(2);
         write("gone=value\n");
-        fill(0..COUNT);
+        // The second object is too large to be merged with the first.
+        fill(0..7_000);
+        sync(&cli);
+        fill(7_000..7_100);
         write("gone=\n");
-        fill(COUNT..COUNT + 3_000);
+        fill(7_100..10_000);
         sync(&cli);
         done(&cli, "topic alter orders -s cleanup_policy=compact -s delete_retention_ms=1");
         eventually("the tombstone dropped", || Ok(values().is_empty()))?;
+        done(&cli, "topic alter orders -s cleanup_policy=delete");
+        restart_first(cluster, "200ms")?;
+        lead(1);
 
         // This limit is reached between the value and its tombstone.
-        let tiered = "-s remote.storage.enable=true -s local.retention.bytes=10MiB";
-        done(&cli, &format!("topic alter orders -s cleanup_policy=delete {tiered}"));
-        // A second topic shows that retention has been applied since.
-        done(&cli, &format!("topic create other -s segment_bytes=1MiB {tiered}"));
-        produce(&cli, "other", 0..COUNT);
-        let other = cluster.files(1)?.join(FIRST_SEGMENT.replace("orders", "other"));
-        eventually("the other topic offloaded", || Ok(!fs::exists(&other)?))?;
-        assert_eq!(values(), "");
-
-        fill(2 * COUNT..3 * COUNT);
-        await_offloaded(cluster)?;
-        assert!(matches!(&*values(), "" | "value\nNULL\n"));
+        done(
+            &cli,
+            "topic alter orders -s remote.storage.enable=true -s local.retention.bytes=2MiB",
+        );
+        eventually("the first segment gone", || Ok(!has_first_segment(cluster, 1)?))?;
+        for node in [1, 2] {
+            lead(node);
+            assert_eq!(values(), "value\nNULL\n", "from node {node}");
+        }
         Ok(())
     })
 }

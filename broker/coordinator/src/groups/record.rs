@@ -41,6 +41,20 @@ impl Key {
     }
 }
 
+/// The header of a tombstone for offsets or queue progress in a topic that existed when it was written. A
+/// restore of that topic undoes only the other tombstones, which its deletion may have caused.
+#[doc(hidden)]
+pub const TOPIC_EXISTS_HEADER: &str = "topic-exists";
+
+/// The topic in which a record has a group's offset or queue progress.
+pub(crate) fn topic_of_progress(record: &Record) -> Option<TopicId> {
+    if ShareChange::is_in(record) {
+        return Some(ShareChange::decode(record).ok()?.1.partition()?.topic_id);
+    }
+    let Ok(Key::Offset { topic_id, .. }) = Key::from_bytes(&record.key) else { return None };
+    Some(topic_id)
+}
+
 impl fmt::Display for Key {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -79,20 +79,19 @@ impl LostIds {
         Ok(if self.is_unbounded { next.max(distant(source_cluster_id)) } else { next })
     }
 
-    /// An id that this cluster has assigned before the restore, and that the source may have given to another
-    /// schema. `here` has the highest id of each context.
-    pub fn ambiguous_id(
-        &self,
-        source_cluster_id: &str,
-        here: &[(String, u32)],
-    ) -> Option<SchemaId> {
-        let known = self.max_ids.as_ref()?;
+    /// Whether the default context is in a block that a restore of this source reserves. `here` has the highest
+    /// id of each context.
+    pub fn is_reserved(&self, source_cluster_id: &str, here: &[(String, u32)]) -> bool {
         let reserved = here.iter().find(|(context, _)| context.is_empty()).map(|it| block_of(it.1));
-        // An earlier run has passed this check. Damage that made it go far may have been repaired since.
+        // Damage that made an earlier run go far may have been repaired since.
         let own = [self.reservation(source_cluster_id).ok(), Some(distant(source_cluster_id))];
-        if reserved.is_some() && own.contains(&reserved) {
-            return None;
-        }
+        reserved.is_some() && own.contains(&reserved)
+    }
+
+    /// An id that this cluster has assigned before the restore, and that the source may have given to another
+    /// schema.
+    pub fn ambiguous_id(&self, here: &[(String, u32)]) -> Option<SchemaId> {
+        let known = self.max_ids.as_ref()?;
         let beyond = here.iter().find(|(context, max_id)| Some(max_id) > known.get(context));
         beyond.map(|(context, max_id)| SchemaId::new(context, *max_id))
     }

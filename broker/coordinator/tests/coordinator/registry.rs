@@ -396,17 +396,17 @@ fn an_id_that_was_assigned_before_a_restore_and_is_not_in_the_backup_is_ambiguou
     let (mut source, mut here) = (Registry::new(usize::MAX), Registry::new(usize::MAX));
     assert_eq!([source.register("a", 1), here.register("a", 1)], [1, 1]);
     let lost = LostIds::new(source.machine.state(), false);
-    assert_eq!(lost.ambiguous_id("east", &here.max_ids()), None);
+    assert_eq!(lost.ambiguous_id(&here.max_ids()), None);
     here.register(":.own:a", 2);
-    assert_eq!(lost.ambiguous_id("east", &here.max_ids()), Some(SchemaId::new(":.own:", 1)));
+    assert_eq!(lost.ambiguous_id(&here.max_ids()), Some(SchemaId::new(":.own:", 1)));
     here.register("b", 3);
-    assert_eq!(lost.ambiguous_id("east", &here.max_ids()), Some(SchemaId::new("", 2)));
+    assert_eq!(lost.ambiguous_id(&here.max_ids()), Some(SchemaId::new("", 2)));
     here.reserve(5_000_000);
-    assert!(lost.ambiguous_id("east", &here.max_ids()).is_some(), "that is no restore's block");
-    assert_eq!(LostIds::WITHOUT_REGISTRY.ambiguous_id("east", &here.max_ids()), None);
+    assert!(!lost.is_reserved("east", &here.max_ids()), "that is no restore's block");
+    assert_eq!(LostIds::WITHOUT_REGISTRY.ambiguous_id(&here.max_ids()), None);
 
     let mut restored = Registry::new(usize::MAX);
     restored.restore(source.machine.state(), "east");
     restored.register("b", 3);
-    assert_eq!(lost.ambiguous_id("east", &restored.max_ids()), None);
+    assert!(lost.is_reserved("east", &restored.max_ids()));
 }

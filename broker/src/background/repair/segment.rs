@@ -11,7 +11,7 @@ use tidemark_storage::{CompactionState, ReadError, RepairError, RepairStep, Stor
 use tidemark_tiering::boundary::Start;
 use tokio::time::sleep;
 
-use super::{OtherReplicas, pace};
+use super::{OtherReplicas, backup::Backup, pace};
 use crate::{
     disk::{RepairJob, watch::DiskState},
     node::Node,
@@ -220,6 +220,10 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
                     Err(stop) => return Err(stop),
                 }
             }
+            if let Some(backup) = Backup::of(self.node, self.view) {
+                let Err(why) = backup.find(wanted.start).await else { continue };
+                reasons.push(format!("the backup: {why}"));
+            }
             return Err(Obstacle::NoCopy { offsets: wanted, reasons }.into());
         }
         Ok(())
@@ -266,8 +270,35 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
                 Err(error) => reasons.push(format!("broker {broker}: {error}")),
             }
         }
+        // What a replica has is newer, and is taken as a whole if that is needed.
+        if compacting.is_none() && !is_compacted_further {
+            let added;
+            (job, added) = self.fetch_from_backup(job, wanted.clone()).await?;
+            match added {
+                Some(Ok(())) => return Ok((job, Ok(()))),
+                Some(Err(why)) => reasons.push(format!("the backup: {why}")),
+                None => {}
+            }
+        }
         let obstacle = compacting.unwrap_or(Obstacle::NoCopy { offsets: wanted, reasons });
         Ok((job, Err(if is_compacted_further { Stop::CompactedFurther } else { obstacle.into() })))
+    }
+
+    /// `None`: there is no backup to ask. The inner error says why it has added nothing.
+    async fn fetch_from_backup(
+        &self,
+        job: RepairJob,
+        wanted: Range<Offset>,
+    ) -> Result<(RepairJob, Option<Result<(), String>>), Failure> {
+        let Some(backup) = Backup::of(self.node, self.view) else { return Ok((job, None)) };
+        let until = wanted.end;
+        let (bytes, theirs) = match backup.read(wanted).await {
+            Ok(read) => read,
+            Err(why) => return Ok((job, Some(Err(why)))),
+        };
+        pace(bytes.len()).await;
+        let (job, added) = self.blocking(job, move |job| job.add(bytes, until, theirs)).await?;
+        Ok((job, Some(added.map_err(|error| error.to_string()))))
     }
 
     /// Asks a replica to compact its log below `end`. Returns whether it can.

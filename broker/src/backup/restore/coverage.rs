@@ -71,7 +71,6 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
         topic.settings.get("cleanup_policy").is_some_and(|it| it.contains("compact"));
     if is_ahead
         && (is_compacted || outlines.iter().any(|it| it.is_transactional))
-        && at_ms.is_none()
         && restore.request.state == RestoredState::Unspecified
     {
         let kind = if is_compacted { "compacted" } else { "transactional" };

@@ -10,11 +10,11 @@ use tidemark_coordinator::{
     ProducerId, Record,
     groups::{
         SavedQueues,
-        record::{Key, OffsetValue},
+        record::{Key, OffsetValue, TOPIC_EXISTS_HEADER},
     },
     record::RecordError,
 };
-use tidemark_protocol::{Offset, TopicPartition};
+use tidemark_protocol::{Offset, TopicId, TopicPartition};
 
 use super::{groups::Targets, positions::Offsets};
 
@@ -38,16 +38,23 @@ impl Saved {
         for batch in object.batches(offsets.start, offsets.end) {
             for record in batch.iter_records().map_err(|error| error.to_string())? {
                 let record = record.map_err(|error| error.to_string())?;
+                let topic_exists = record.headers.iter().any(|it| it.key == TOPIC_EXISTS_HEADER);
+                let is_deleted = |id| targets.get(&id).map(|it| it.is_deleted && !topic_exists);
                 let (key, value) = (record.key.unwrap_or_default(), record.value);
                 let plain = Record { key: key.to_vec(), value: value.map(|it| it.to_vec()) };
-                self.apply(record.offset, &plain, targets).map_err(|error| error.to_string())?;
+                self.apply(record.offset, &plain, is_deleted).map_err(|error| error.to_string())?;
             }
         }
         Ok(())
     }
 
-    fn apply(&mut self, at: Offset, record: &Record, targets: &Targets) -> Result<(), RecordError> {
-        let is_deleted = |id| targets.get(&id).map(|target| target.is_deleted);
+    /// `is_deleted` is as for [`SavedQueues::replay`].
+    fn apply(
+        &mut self,
+        at: Offset,
+        record: &Record,
+        is_deleted: impl Fn(TopicId) -> Option<bool>,
+    ) -> Result<(), RecordError> {
         let value = || {
             let value = record.value.as_deref().map(OffsetValue::from_bytes).transpose()?;
             Ok(value.map(|it| OffsetValue { position: it.position.or(Some(at)), ..it }))
@@ -67,7 +74,7 @@ impl Saved {
             }
             Ok(Key::Pending { group, producer_id, topic_id, partition }) => {
                 let key = (producer_id, group, TopicPartition { topic_id, partition });
-                match value()?.filter(|_| targets.contains_key(&topic_id)) {
+                match value()?.filter(|_| is_deleted(topic_id).is_some()) {
                     Some(value) => self.pending.insert(key, value),
                     None => self.pending.remove(&key),
                 };

@@ -1,22 +1,15 @@
 //! Restores the schema registry, by reading the backup of its topic and importing what that holds.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    time::Duration,
-};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use futures_util::future::try_join_all;
 use tidemark_bucket::{CatalogTopic, Object};
 use tidemark_controller::names::quote;
-use tidemark_coordinator::{
-    Record, RegistryLoader,
-    registry::{RegistryState, id_blocks::LostIds},
-};
+use tidemark_coordinator::{Record, RegistryLoader, registry::RegistryState};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
     ids::REGISTRY_TOPIC,
-    messages::{RegistryCall, RegistryResponse, SchemaId, SchemaKey, SchemaVersion},
+    messages::{RegistryCall, RegistryResponse, SchemaId, SchemaVersion},
     subject::context_of,
 };
 use tokio::time::Instant;
@@ -25,6 +18,7 @@ use super::{
     Restore,
     internal::{AsOf, Reader},
     receipts::Items,
+    schema_ids::{SourceIds, Taken},
 };
 
 /// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
@@ -33,21 +27,24 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const WHAT: &str = "the schemas";
 
 /// What can be read of a registry's backup.
-struct Backup {
-    state: RegistryState,
-    is_damaged: bool,
+pub(super) struct Backup {
+    pub(super) state: RegistryState,
+    pub(super) is_damaged: bool,
 }
 
 /// Reports what [`restore`] would find, and changes nothing.
 pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
-    reservation(restore, read(restore, AsOf::Newest).await?.as_ref()).await.map(drop)
+    let (newest, ids) = (read(restore, AsOf::Newest).await?, SourceIds::load(restore).await?);
+    ids.reservation(newest.as_ref()).await.map(drop)
 }
 
 /// Returns the number of versions. A schema of this cluster is never replaced.
 pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<u64, Failure> {
     // Whatever the time to restore to, the source's applications have seen all of its ids.
     let mut backup = read(restore, AsOf::Newest).await?;
-    if let Some(max_id) = reservation(restore, backup.as_ref()).await? {
+    let ids = SourceIds::load(restore).await?;
+    if let Some(max_id) = ids.reservation(backup.as_ref()).await? {
+        ids.take_all().await?;
         call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
         tracing::info!("schemas that are registered here now get ids above {max_id}");
     }
@@ -68,7 +65,9 @@ pub(super) async fn restore_of_topics(
 ) -> Result<(), Failure> {
     // The newest state has all versions that the records of any time can use.
     let Some(Backup { state, .. }) = read(restore, AsOf::Newest).await? else { return Ok(()) };
-    let here = call(restore, RegistryCall::Contexts).await?.contexts.into_iter().collect();
+    let ids = SourceIds::load(restore).await?;
+    let taken = ids.taken(&state).await?;
+    ids.take_free(&state).await?;
     for reservation in state.configuration().0 {
         let what =
             || "schemas that are registered later may get ids of the restored records".to_owned();
@@ -79,9 +78,14 @@ pub(super) async fn restore_of_topics(
         for (SchemaVersion { subject, version, id, .. }, addition) in
             state.imports_of_topic(&source.name, name)
         {
-            own.insert(SchemaId::new(context_of(&subject), id));
-            let outcome =
-                restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await;
+            let schema_id = SchemaId::new(context_of(&subject), id);
+            let outcome = if taken.get(&schema_id) == Some(&Taken::Reserved) {
+                let message = format!("id {id} is reserved here, so other records may use it");
+                Err(Failure::new(ErrorCode::RegistryForbids, message))
+            } else {
+                restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await
+            };
+            own.insert(schema_id);
             report_refusal(restore, outcome, || {
                 format!(
                     "records of topic {} with schema id {id} may be decoded wrongly or not at all, because \
@@ -92,37 +96,13 @@ pub(super) async fn restore_of_topics(
             })?;
         }
     }
-    if let Some(SchemaId { context, id, .. }) = other_meaning(restore, &state, &own, &here).await? {
+    if let Some(SchemaId { context, id, .. }) = taken.keys().find(|id| !own.contains(id)) {
         restore.report.warn(format!(
             "the source's schema id {context}{id}, and perhaps others, mean other schemas here. Records \
              that use no live version of TOPIC-key or TOPIC-value can be decoded wrongly"
         ));
     }
     Ok(())
-}
-
-/// The first id of the source, apart from `own`, that is another schema here. `here` has the highest id of
-/// each context.
-async fn other_meaning(
-    restore: &Restore<'_>,
-    source: &RegistryState,
-    own: &BTreeSet<SchemaId>,
-    here: &BTreeMap<String, u32>,
-) -> Result<Option<SchemaId>, Failure> {
-    let may_exist = |id: &SchemaId| here.get(&id.context).is_some_and(|max_id| id.id <= *max_id);
-    let ids: Vec<_> = source.guids().filter(|(id, _)| may_exist(id) && !own.contains(id)).collect();
-    for (id, guid) in ids {
-        let lookup =
-            RegistryCall::Schema { key: SchemaKey::Id(id.id), subject: id.context.clone() };
-        match call(restore, lookup).await {
-            Ok(found) if found.schema.as_ref().is_some_and(|it| it.guid != guid) => {
-                return Ok(Some(id.clone()));
-            }
-            Err(failure) if failure.code != ErrorCode::UnknownSchema => return Err(failure),
-            _ => {}
-        }
-    }
-    Ok(None)
 }
 
 /// A failure that another attempt could cure ends the step instead.
@@ -136,33 +116,6 @@ fn report_refusal(
             restore.report.shortfall(consequence(), failure.message)
         }
         outcome => outcome.map(drop),
-    }
-}
-
-/// The backup can have records whose schema it lacks, so no id that the source may have used is assigned
-/// again. Fails if one has been already.
-async fn reservation(
-    restore: &Restore<'_>,
-    newest: Option<&Backup>,
-) -> Result<Option<u32>, Failure> {
-    if restore.is_own_backup() {
-        return Ok(None);
-    }
-    let lost =
-        newest.map_or(LostIds::WITHOUT_REGISTRY, |it| LostIds::new(&it.state, it.is_damaged));
-    let consequence = "restored records may be decoded with the wrong schema";
-    let here = call(restore, RegistryCall::Contexts).await?.contexts;
-    if let Some(id) = lost.ambiguous_id(restore.cluster_id, &here) {
-        let message = format!(
-            "{consequence}: this cluster has already assigned schema id {}{}, which the source may have \
-             used after its last backup; restore into a cluster without schemas, and import others afterwards",
-            id.context, id.id
-        );
-        return Err(Failure::new(ErrorCode::RegistryForbids, message));
-    }
-    match lost.reservation(restore.cluster_id) {
-        Ok(max_id) => Ok(Some(max_id)),
-        Err(why) => restore.report.shortfall(consequence, why).map(|()| None),
     }
 }
 
@@ -199,7 +152,10 @@ async fn import(
     Ok(count)
 }
 
-async fn call(restore: &Restore<'_>, call: RegistryCall) -> Result<RegistryResponse, Failure> {
+pub(super) async fn call(
+    restore: &Restore<'_>,
+    call: RegistryCall,
+) -> Result<RegistryResponse, Failure> {
     restore.broker.registry.call(call, Instant::now() + CALL_TIMEOUT).await
 }
 

@@ -223,8 +223,7 @@ impl Cache {
         self.tasks.spawn("bucket-read", async move {
             let downloading = Box::pin(cache.download(wanted));
             let Some(outcome) = cache.tasks.shutdown().or_stop(downloading).await else { return };
-            let damage =
-                outcome.as_ref().err().filter(|it| it.is_damage()).map(ToString::to_string);
+            let problem = outcome.as_ref().err().map(|it| (it.is_damage(), it.to_string()));
             let slot = match outcome {
                 Ok((item, bytes)) => {
                     Slot::Ready { item, bytes, used: Instant::now(), is_released: false }
@@ -239,9 +238,11 @@ impl Cache {
             let waiting =
                 if let Some(Slot::Loading(waiting)) = before { waiting } else { Vec::new() };
             for view in waiting.iter().filter_map(Weak::upgrade) {
-                if let Some(damage) = &damage {
-                    view.remote.lead(None, |it| it.note_damage(base, damage, &cache.metrics));
-                }
+                view.remote.lead(None, |it| match &problem {
+                    Some((true, damage)) => _ = it.note_damage(base, damage, &cache.metrics),
+                    Some((false, _)) => it.refused = Some(base),
+                    None => {}
+                });
                 view.wake_readers();
             }
             cache.changed.notify_waiters();

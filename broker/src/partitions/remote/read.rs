@@ -36,6 +36,7 @@ impl PartitionView {
         max_bytes: usize,
     ) -> Result<Option<RemoteBatches>, Failure> {
         let Source { dir, manifest, cache } = self.source()?;
+        let junction = self.junction(&manifest)?;
         let pages = Entry::from_offset(&manifest.chapters, start);
         let page;
         let entries = if let Some(span) = pages.first() {
@@ -52,9 +53,8 @@ impl PartitionView {
         let object = cache.object(&dir, entry, self)?;
         // A reader that has come this far is likely to go on. One that only samples is not.
         if object.is_some() {
-            let local_start = self.reader.log_start_offset();
             let ahead = entries[1..].iter().take(READ_AHEAD);
-            ahead.filter(|it| it.base < local_start).for_each(|it| cache.prefetch(&dir, it));
+            ahead.filter(|it| it.base < junction).for_each(|it| cache.prefetch(&dir, it));
         }
         let Some(object) = object else { return Ok(None) };
         let (bytes, next_offset) = object.slice(start, end.min(entry.end), max_bytes);

@@ -12,7 +12,8 @@ use tokio::sync::oneshot;
 
 use super::{
     Adoption, AppendRequest, Assigned, CheckpointBatch, Closed, FollowerPosition, Import,
-    LeaderAnswer, Maintained, MirrorWrite, Pause, RepairCommand, Trim, Verified, WriteMarker,
+    LeaderAnswer, Maintained, MirrorWrite, OffloadedProducers, Pause, RepairCommand, Trim,
+    Verified, WriteMarker,
 };
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log},
@@ -69,7 +70,13 @@ pub(crate) enum Command {
     RefreshUnconfirmed { partition: TopicPartition, reply: oneshot::Sender<()> },
     /// Drop the local records below the partition's floor, which the bucket has.
     Offload { partition: TopicPartition, reply: oneshot::Sender<Result<(), Failure>> },
-    /// Encode the producers below the log start for a follower. `None`: the partition is not led here.
+    /// Complete the producer state with the bucket's.
+    AdoptProducers {
+        partition: TopicPartition,
+        producers: Box<OffloadedProducers>,
+        reply: oneshot::Sender<()>,
+    },
+    /// Encode the producers below an offset. `None`: the partition is not led here.
     ProducersBelow {
         partition: TopicPartition,
         start: Offset,

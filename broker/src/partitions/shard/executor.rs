@@ -57,6 +57,7 @@ impl Command {
             | Self::RaiseLogStart { .. }
             | Self::RefreshUnconfirmed { .. }
             | Self::Offload { .. }
+            | Self::AdoptProducers { .. }
             | Self::ProducersBelow { .. }
             | Self::RollLarge { .. }
             | Self::Import(_)

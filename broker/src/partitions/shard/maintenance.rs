@@ -3,14 +3,13 @@
 use tidemark_protocol::{Offset, TopicPartition};
 use tidemark_replication::Event;
 use tidemark_storage::{AbortedRange, CompactionBounds, LogConfig, RetentionStats};
-use tidemark_tiering::boundary::Start;
+use tidemark_tiering::{boundary::Start, deletions};
 
 use super::{Shard, ShardContext, partition::Partition};
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log, watch::DiskState},
     metrics::disk::Deletion,
     partitions::producers::Producers,
-    partitions::remote,
 };
 
 /// A partition to maintain.
@@ -119,8 +118,8 @@ impl Partition {
         let last_stable = self.view.last_stable_offset();
         let start = self.log.retained_start(last_stable, time_ms);
         if start > start_before {
-            self.keep_producers_below(start);
             self.record_start(Start::deleted(start));
+            self.keep_producers_below(start);
         }
         let retained = self.log.apply_retention(last_stable, time_ms);
         self.log.set_config(config);
@@ -129,7 +128,7 @@ impl Partition {
         let has_deleted = start > start_before;
         if has_deleted {
             let at_ms = context.wall_ms.cast_signed();
-            self.view.remote.note_deletion(remote::Deletion { start, at_ms, is_trim: false });
+            self.view.remote.note_deletion(deletions::Deletion { start, at_ms, is_trim: false });
         }
         match retained {
             // The replica has not heard of a rise that ended in an error.

@@ -84,6 +84,7 @@ impl Partition {
         let replica = Replica::new(replica).repaired_by_caller();
         view.set_aborted(producers.aborted());
         view.set_gaps(producers.gaps());
+        view.remote.set_unknown_producers_end(producers.unknown_end());
         view.remote.set_boundary(Boundary::new(log.offloaded()));
         Self {
             log,
@@ -171,13 +172,17 @@ impl Partition {
     /// The log's checkpoint. `is_last`: the log is about to be closed.
     pub(super) fn checkpoint(&self, is_last: bool) -> Checkpoint {
         let mut checkpoint = self.log.checkpoint();
-        checkpoint.summary = self.producers.checkpoint_summary(&self.log, is_last);
+        let summary = self.producers.checkpoint_summary(&self.log, is_last);
+        checkpoint.summary = summary.filter(|_| !self.view.lacks_producers());
         checkpoint.committed = self.replica.committed().map(|it| (it.offset, it.epoch));
         checkpoint
     }
 
     /// See [`Producers::summary_job`].
     pub(super) fn summary_job(&mut self, may_be_early: bool) -> Option<SummaryJob> {
+        if self.view.lacks_producers() {
+            return None;
+        }
         let committed = self.replica.high_watermark().min(self.log.flushed_offset());
         self.producers.summary_job(&self.log, committed, may_be_early)
     }

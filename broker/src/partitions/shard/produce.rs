@@ -301,6 +301,16 @@ impl Partition {
         guard: Option<Guard>,
         keeps_epoch: bool,
     ) -> Result<Admitted, Failure> {
+        if self.view.lacks_producers()
+            && batches.iter().any(|batch| self.producers.may_repeat_unknown(&batch.header))
+        {
+            let message = format!(
+                "{} is loading the producers of its offloaded records from the bucket; nothing was \
+                 appended, so retry, or see `tidemark bucket status`",
+                self.view.name()
+            );
+            return Err(Failure::new(ErrorCode::NotReady, message));
+        }
         let admitted = self.producers.admit(self.view.id, batches, guard, keeps_epoch);
         // Verification adds the partition to the transaction. Without that, no abort marker would come.
         if !matches!(admitted, Ok(Admitted::Repeated(_) | Admitted::Unverified(_))) {

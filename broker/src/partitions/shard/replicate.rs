@@ -11,7 +11,7 @@ use tidemark_replication::{
     Answer, Assignment, EpochEnd, Event, FetchId, Fetched, FollowerFetch, LogState, Replica,
     ReplicaId, Settings, StorageDurability,
 };
-use tidemark_storage::{AppendError, ReadError, StorageError};
+use tidemark_storage::{AppendError, DiskError, ReadError, StorageError};
 use tidemark_tiering::boundary::Start;
 
 use super::{
@@ -447,13 +447,25 @@ impl Partition {
 
     /// Rebuilds the producers' state after the log has changed. `false`: the disk has failed.
     pub(super) fn reload_producers(&mut self, attempt: &str, context: &ShardContext) -> bool {
-        if let Err(error) = self.producers.reload(&self.log) {
+        let reloaded = self.producers.reload(&self.log);
+        self.publish_producers(attempt, reloaded, context)
+    }
+
+    /// Shows readers a state that has been rebuilt. `false`: the disk has failed.
+    pub(super) fn publish_producers(
+        &mut self,
+        attempt: &str,
+        rebuilt: Result<(), DiskError>,
+        context: &ShardContext,
+    ) -> bool {
+        if let Err(error) = rebuilt {
             let topic = &self.view.topic;
             context.disk_watch.fail(&format!("reading {topic} after {attempt}: {error}"));
             return false;
         }
         self.view.set_aborted(self.producers.aborted());
         self.view.set_gaps(self.producers.gaps());
+        self.view.remote.set_unknown_producers_end(self.producers.unknown_end());
         // A transaction whose marker was cut off is open again.
         let high_watermark = self.view.high_watermark().min(self.log.log_end_offset());
         let last_stable = self.producers.last_stable_offset(high_watermark);

@@ -38,9 +38,10 @@ impl Shard {
         self.partitions.iter().map(|(id, partition)| (*id, partition.glance()))
     }
 
-    /// The ids of the producers that a partition remembers.
+    /// The ids of the producers that a partition remembers. `None` while it refuses unknown ones.
     pub(crate) fn producer_ids(&self, id: TopicPartition) -> Option<Vec<i64>> {
-        self.partitions.get(&id).map(|partition| partition.producers.ids())
+        let partition = self.partitions.get(&id).filter(|it| !it.view.lacks_producers())?;
+        Some(partition.producers.ids())
     }
 
     /// The snapshot of one partition.

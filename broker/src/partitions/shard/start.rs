@@ -3,14 +3,13 @@
 
 use tidemark_protocol::{ErrorCode, Failure, Offset};
 use tidemark_replication::Event;
-use tidemark_tiering::boundary::{Below, Boundary, Start};
+use tidemark_tiering::{
+    boundary::{Below, Boundary, Start},
+    deletions,
+};
 
 use super::{ShardContext, partition::Partition, produce::storage_failed};
-use crate::{
-    disk::watch::DiskState,
-    metrics::disk::Deletion,
-    partitions::{remote, view::check_epoch},
-};
+use crate::{disk::watch::DiskState, metrics::disk::Deletion, partitions::view::check_epoch};
 
 /// A request to delete the oldest records.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +68,7 @@ impl Partition {
         if raised.is_ok() || self.log.log_start_offset() > local_start {
             // The shard's time is that of its round, which may have begun before the request was sent.
             let at_ms = context.clock.wall_ms() + 1;
-            self.view.remote.note_deletion(remote::Deletion {
+            self.view.remote.note_deletion(deletions::Deletion {
                 start: before,
                 at_ms,
                 is_trim: true,
@@ -97,8 +96,8 @@ impl Partition {
             return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
         }
         let size_before = self.log.size_bytes();
-        self.keep_producers_below(before);
         self.record_start(start);
+        self.keep_producers_below(before);
         let trimmed = self.log.trim(before);
         let offset =
             trimmed.map_err(|error| self.storage_failure("deleting records", &error, context))?;
@@ -113,8 +112,8 @@ impl Partition {
         theirs: Start,
         context: &mut ShardContext,
     ) -> Option<Event> {
-        self.keep_producers_below(offset);
         self.record_start(theirs.up_to(offset));
+        self.keep_producers_below(offset);
         match self.log.trim(offset) {
             Ok(offset) => {
                 self.view.wake_readers();

@@ -16,7 +16,7 @@ use super::{
     partition::Partition,
     produce::{Awaiting, ProduceOutcome},
 };
-use crate::partitions::view::unknown_partition;
+use crate::partitions::{producers::summary_from_leader, view::unknown_partition};
 
 /// Batches of a restored partition that continue its log. They have their offsets and their epoch.
 #[derive(Debug)]
@@ -30,6 +30,13 @@ pub(crate) struct Import {
     pub(crate) reply: oneshot::Sender<ProduceOutcome>,
 }
 
+/// What the bucket has for a log that starts at `start`.
+#[derive(Debug)]
+pub(crate) struct OffloadedProducers {
+    pub(crate) start: Offset,
+    pub(crate) snapshot: Option<Batch>,
+}
+
 impl Shard {
     /// Raises the local start of a partition that is led here to its floor. Followers do the same.
     pub(super) fn offload(&mut self, id: TopicPartition) -> Result<(), Failure> {
@@ -41,7 +48,8 @@ impl Shard {
         Ok(())
     }
 
-    /// See [`crate::partitions::producers::Producers::batch_below`]. `None` unless the partition is led here.
+    /// See [`crate::partitions::producers::Producers::batch_below`]. `None` unless the partition is led here,
+    /// and empty if they are not all known.
     pub(super) fn producers_below(&self, id: TopicPartition, start: Offset) -> Option<Bytes> {
         let partition =
             self.partitions.get(&id).filter(|it| it.replica.leader_epoch().is_some())?;
@@ -50,6 +58,29 @@ impl Shard {
         } else {
             Bytes::new()
         })
+    }
+
+    /// Does nothing if the log has changed since the bucket was asked, which is then asked again.
+    pub(super) fn adopt_producers(&mut self, id: TopicPartition, found: &OffloadedProducers) {
+        let Some(partition) = self.partitions.get_mut(&id) else { return };
+        if !partition.view.lacks_producers()
+            || partition.log.log_start_offset() != found.start
+            || partition.replica.has_ended()
+        {
+            return;
+        }
+        let summary = summary_from_leader(found.snapshot.as_slice(), found.start);
+        let summary = summary.unwrap_or_else(|problem| {
+            let name = partition.view.name();
+            tracing::error!(partition = %name, problem, "cannot use the producers in the bucket");
+            None
+        });
+        let adopted = partition.producers.adopt(&partition.log, summary);
+        if partition.publish_producers("loading its producers", adopted, &self.context) {
+            partition.keep_producers_below(found.start);
+        } else {
+            partition.step(Event::StorageFailed, &mut self.context);
+        }
     }
 
     /// Rolls the segments of at least `bytes` that are being written, so that they can be offloaded.
@@ -98,7 +129,8 @@ impl Partition {
     /// Whether the producers below the log start are stored. A state that was built across damage may
     /// refuse a producer's next batch, which is worth the risk only if records may be offloaded.
     fn keeps_producers(&self) -> bool {
-        self.producers.gaps().is_empty() || self.view.remote.has_bucket()
+        (self.producers.gaps().is_empty() || self.view.remote.has_bucket())
+            && !self.view.lacks_producers()
     }
 
     /// Stores the producers below a log start.

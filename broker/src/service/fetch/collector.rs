@@ -173,7 +173,7 @@ impl<'a> Collector<'a> {
         let stale = read.filter_map(|(place, (&slot, outcome))| {
             let view = self.set.view(slot)?;
             // A download may have ended, which moves no offset.
-            let is_stale = view.is_remote(self.wanted(place).offset);
+            let is_stale = view.is_read_remotely(self.wanted(place).offset);
             (!is_current(view, outcome.as_ref().ok()?) || is_stale).then_some(place)
         });
         stale.collect()
@@ -314,7 +314,7 @@ impl<'a> Collector<'a> {
         }
         if let ReadFrom::InSyncReplica { rack, redirects: Some(redirects) } = self.fetch.from
             && !is_local(self.fetch.broker, rack)
-            && !view.is_remote(offset)
+            && !view.is_read_remotely(offset)
             && let now = self.fetch.broker.clock.now()
             && let Some(follower) = redirects.choose((pass.image, view), rack, offset, now)
         {

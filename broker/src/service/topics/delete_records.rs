@@ -161,13 +161,11 @@ async fn record_in_cut(
     (view, epoch): (&PartitionView, LeaderEpoch),
     start: Offset,
 ) -> Option<()> {
-    // The start of offloaded records is stored only in the manifest, and earlier releases read no cut.
-    let is_possible = !view.remote.tiering().is_remote
-        && node.image().feature_level() >= FeatureLevel::V4
+    // Earlier releases read no cut.
+    let is_possible = node.image().feature_level() >= FeatureLevel::V4
         && bucket.state().trimmed_partitions < BATCHED_PARTITIONS_MAX;
-    let trims = view.remote.lead(Some(epoch), |it| it.may_trim_in_cut().then(|| it.trims()))??;
-    // Retention may have deleted these records first, and the cut has only trims.
-    trims.last().filter(|(_, trimmed_to)| *trimmed_to >= start)?;
+    let is_remote = view.remote.tiering().is_remote;
+    let trims = view.remote.lead(Some(epoch), |it| it.deletions.for_cut(start, is_remote))??;
     let request = RecordTrimsRequest::new(view.id, trims);
     match node.control.leader().filter(|_| is_possible)? {
         id if id == node.id => {
@@ -219,12 +217,12 @@ async fn delete_from_bucket(
 ) -> Result<(), Failure> {
     let waiter = Arc::new(Waiter::default());
     let _watching = view.watch(&waiter, 0);
-    view.remote.lead(Some(epoch), |it| it.awaited_start = it.awaited_start.max(start));
+    view.remote.lead(Some(epoch), |it| it.deletions.await_manifest(start));
     bucket.wake.notify_one();
     loop {
-        match view.remote.lead(Some(epoch), |it| it.confirmed_start) {
-            Some(confirmed) if confirmed >= start => return Ok(()),
-            Some(_) if !view.is_deleted() => drop(waiter.changed().await),
+        match view.remote.lead(Some(epoch), |it| it.deletions.is_confirmed(start)) {
+            Some(true) => return Ok(()),
+            Some(false) if !view.is_deleted() => drop(waiter.changed().await),
             _ => return Err(leader_changed(view)),
         }
     }

@@ -76,5 +76,6 @@ fn trouble(broker: &Broker, view: &PartitionView) -> Option<String> {
             "data from offset {offset} is corrupt on disk and intact only in the page cache"
         ))
     };
-    damaged.or_else(only_in_memory).or_else(|| broker.disk_watch.failure().map(str::to_owned))
+    let of_disk = || broker.disk_watch.failure().map(str::to_owned);
+    damaged.or_else(only_in_memory).or_else(of_disk).or_else(|| view.remote_trouble())
 }

@@ -5,7 +5,7 @@ mod catch_up;
 mod downloads;
 mod report;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use tidemark_client::{Admin, AdminError};
@@ -24,6 +24,7 @@ use crate::{
 };
 
 const STEP_TIMEOUT: Duration = Duration::from_mins(5);
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 /// Partitions of one step, unless a single topic has more.
 const STEP_PARTITIONS: u32 = 512;
 const CLUSTER_TAKEN_HINT: &str =
@@ -128,6 +129,7 @@ fn parse_time(text: &str) -> Result<TimestampMs, String> {
 /// A restore in progress.
 struct Restore {
     admin: Admin,
+    step_timeout: Duration,
     /// What the next step is sent with: the source's id once a step has found it, and the cut once the
     /// survey is complete.
     request: RestoreRequest,
@@ -149,8 +151,10 @@ impl Restore {
         time: &Time,
         name_taken_hint: &'static str,
     ) -> Result<Self, CliError> {
+        let step_timeout = session.timeout.unwrap_or(STEP_TIMEOUT);
         Ok(Self {
-            admin: session.admin().await?.with_timeout(session.timeout.unwrap_or(STEP_TIMEOUT)),
+            admin: session.admin().await?.with_timeout(step_timeout),
+            step_timeout,
             request: RestoreRequest::new(source, time.at, RestoreStep::Access, 0),
             report: Restored { at_ms: time.at, ..Restored::default() },
             downloads: Vec::new(),
@@ -166,7 +170,7 @@ impl Restore {
         self.has_begun |= !matches!(step, Plan { .. } | PlanTopic { .. } | Survey { .. });
         let mut request = self.request.clone();
         (request.step, request.accepts_shortfalls) = (step, true);
-        let response = self.admin.send_restore(request).await.map_err(|error| {
+        let response = send(&self.admin, &request, self.step_timeout).await.map_err(|error| {
             // The report is not printed after an error.
             self.report.note_findings();
             explain(error, self.name_taken_hint, self.has_begun)
@@ -227,11 +231,32 @@ impl Restore {
     }
 
     async fn end(mut self, session: &Session) -> Result<Exit, CliError> {
-        let stall_timeout = session.timeout.unwrap_or(STEP_TIMEOUT);
-        downloads::await_all(&self.admin, self.downloads, stall_timeout, &mut self.report).await;
+        downloads::await_all(&self.admin, self.downloads, self.step_timeout, &mut self.report)
+            .await;
         session.output.print(&self.report)?;
         Ok(if self.report.is_complete() { Exit::Success } else { Exit::Partial })
     }
+}
+
+/// Repeats a step after a failure that may pass, such as a failed request to the store or a lost node.
+async fn send(
+    admin: &Admin,
+    request: &RestoreRequest,
+    step_timeout: Duration,
+) -> Result<RestoreResponse, AdminError> {
+    let began = Instant::now();
+    for pause in RETRY_PAUSES {
+        match admin.send_restore(request.clone()).await {
+            Err(error)
+                if matches!(error.code(), Some(ErrorCode::NotReady) | None)
+                    && began.elapsed() < step_timeout / 2 =>
+            {
+                tokio::time::sleep(pause).await;
+            }
+            outcome => return outcome,
+        }
+    }
+    admin.send_restore(request.clone()).await
 }
 
 /// Divides topics among steps. There is at least one page, so that a survey always finds a cut.

@@ -8,6 +8,7 @@ mod cuts;
 mod damage;
 mod history;
 mod hostile;
+mod producers;
 mod receipts;
 mod requests;
 mod rig;

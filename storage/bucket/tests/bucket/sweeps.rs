@@ -127,6 +127,32 @@ async fn a_slow_plan_is_refused_only_if_the_source_has_dropped_its_objects() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_plan_from_an_older_manifest_is_accepted_while_the_newest_stays_corrupt() {
+    let (bucket, store) = bucket();
+    let mut source = lead(&bucket, DIR, 1).await;
+    append(&bucket, &mut source, 2).await;
+    append(&bucket, &mut source, 1).await;
+    store.edit(&source.name(), |content| content.truncate(50));
+    let planned = plan(&bucket, DIR, Wanted::default()).await.unwrap();
+    pass(GRACE_MS).await;
+    assert_eq!(planned.commit(&bucket, DIR, CHILD).await.unwrap().end, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweep_names_the_clusters_that_keep_deleted_objects() {
+    let (bucket, _store) = bucket();
+    let (mut source, mut sweeper) = (lead(&bucket, DIR, 1).await, Sweeper::default());
+    append(&bucket, &mut source, 4).await;
+    borrow(&bucket, DIR, CHILD, None).await.unwrap();
+    for (start, claimants) in [(1, &[][..]), (4, &["new"])] {
+        trim(&mut source, start).await;
+        expire(&bucket, &mut source).await;
+        sweeper.sweep(&bucket, &mut source).await.unwrap();
+        assert_eq!(sweeper.claimants().collect::<Vec<_>>(), claimants);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_sweep_deletes_nothing_while_a_page_is_unreadable() {
     let (bucket, store) = bucket();
     let (mut writer, mut sweeper) = (lead(&bucket, DIR, 1).await, Sweeper::default());

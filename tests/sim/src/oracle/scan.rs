@@ -48,9 +48,6 @@ pub(super) struct Committed {
     start: Offset,
     /// Offloaded records are not deleted, so this may be below `start`.
     deleted_end: Offset,
-    /// The exemption for bug M10: a replica may have lost the `summary` file that had the producers
-    /// below this offset. It does not apply to records on local disks.
-    lost_summary_end: Offset,
     /// How far any replica has been compacted.
     pub(super) compacted_end: Offset,
     pub(super) producers: BTreeMap<i64, Producer>,
@@ -127,13 +124,6 @@ impl Scan {
     pub fn compacted(&mut self, partition: TopicPartition, end: Offset) {
         let committed = self.partitions.entry(partition).or_default();
         committed.compacted_end = committed.compacted_end.max(end);
-    }
-
-    /// Exempts bug M10: a replica's `summary` file is damaged or cannot be written, so it forgets those
-    /// of the present producers whose records are offloaded.
-    pub fn exempt_m10(&mut self, partition: TopicPartition) {
-        let committed = self.partitions.entry(partition).or_default();
-        committed.lost_summary_end = committed.end;
     }
 
     /// Passes over the next offset, whose record was deleted before it could be read.
@@ -432,7 +422,7 @@ impl Committed {
     /// Like [`Self::known`], for a producer without transactions. It must also be known while its
     /// last batch is offloaded.
     pub(super) fn known_idempotent(&self, producer_id: i64) -> Option<&Producer> {
-        let from = self.deleted_end.max(self.lost_summary_end).min(self.start);
+        let from = self.deleted_end.min(self.start);
         self.producers.get(&producer_id).filter(|producer| producer.last_offset >= from)
     }
 

@@ -236,14 +236,6 @@ impl Node {
         now.failed_syncs > before.failed_syncs
     }
 
-    /// Whether the disk has rejected an operation since [`Self::count_faults`].
-    pub fn has_rejected(&self) -> bool {
-        let (before, now) = (self.fault_counts, self.disk.fault_counts());
-        self.disk.refused() > self.refused
-            || now.refused_full > before.refused_full
-            || now.failed_syncs > before.failed_syncs
-    }
-
     /// Puts an empty disk in place of the old one.
     pub fn wipe(&mut self, core: &mut Core) {
         let disk = SimDisk::new(core.random.next_u64());

@@ -343,7 +343,6 @@ impl World {
             return self.after_node_in_epilogue(id);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let has_rejected = node.has_rejected();
         if node.count_faults(&mut self.core) {
             self.flush_failed(id);
             self.suspect(id);
@@ -398,15 +397,15 @@ impl World {
             self.model.quorum_seen(id, &status)?;
         }
         self.model.appends.now_us = self.core.now_us();
-        self.check_replicas(id, incarnation, has_rejected)?;
+        self.check_replicas(id, incarnation)?;
         self.note_closed_logs(id)?;
         self.observe_tiers(id)?;
         self.scan(id)?;
         self.check_responses(id)
     }
 
-    /// Checks what a step has changed of a node's replicas. `has_rejected`: a disk operation has failed in it.
-    fn check_replicas(&mut self, id: NodeId, incarnation: u64, has_rejected: bool) -> Verdict {
+    /// Checks what a step has changed of a node's replicas.
+    fn check_replicas(&mut self, id: NodeId, incarnation: u64) -> Verdict {
         let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) else {
             return Ok(());
         };
@@ -421,11 +420,6 @@ impl World {
             let before = self.model.replicas.get(&(id, partition));
             if let Some(before) = before {
                 coverage::note_replica(before, &observed, &mut self.core.figures);
-                let stores_summary = observed.log_start_offset > before.start
-                    || observed.log_end_offset < before.end();
-                if has_rejected && stores_summary && before.is_running {
-                    self.model.scan.exempt_m10(partition);
-                }
             }
             has_truncated |= before.is_some_and(|it| observed.log_end_offset < it.end());
             // The journal may still have entries of a deleted log with this name.

@@ -96,6 +96,17 @@ impl ShareChange {
         record.key_starts_with(PREFIX)
     }
 
+    /// The partition whose progress it changes.
+    pub(crate) const fn partition(&self) -> Option<TopicPartition> {
+        match self {
+            Self::Epoch(_) | Self::Member(..) => None,
+            Self::Head(id, _)
+            | Self::Page(id, ..)
+            | Self::Redrive(id, _)
+            | Self::RedrivenLater(id, _) => Some(*id),
+        }
+    }
+
     pub(crate) fn encode(&self, group: &str) -> Record {
         let group = group.to_owned();
         let (key, value) = match *self {

@@ -87,8 +87,8 @@ impl SavedQueue {
 }
 
 impl SavedQueues {
-    /// Applies the next record, which may be of any kind. `is_deleted` says whether a topic has been
-    /// deleted, and returns `None` for one that is not wanted.
+    /// Applies the next record, which may be of any kind. `is_deleted` says whether the deletion of a
+    /// topic may have caused it, and returns `None` for a topic that is not wanted.
     pub fn replay(
         &mut self,
         record: &Record,
@@ -98,13 +98,7 @@ impl SavedQueues {
             return Ok(());
         }
         let (group, change) = ShareChange::decode(record)?;
-        let (ShareChange::Head(id, _)
-        | ShareChange::Page(id, ..)
-        | ShareChange::Redrive(id, _)
-        | ShareChange::RedrivenLater(id, _)) = change
-        else {
-            return Ok(());
-        };
+        let Some(id) = change.partition() else { return Ok(()) };
         let Some(is_deleted) = is_deleted(id.topic_id) else { return Ok(()) };
         let key = (group, id);
         match change {

@@ -29,7 +29,7 @@ fn deleted_to(pair: &Pair) -> Offset {
     pair[1]
         .view
         .remote
-        .lead(None, |it| it.deletions.last().map_or(0, |last| last.start))
+        .lead(None, |it| it.deletions.pending().last().map_or(0, |last| last.start))
         .expect("it leads")
 }
 

@@ -286,12 +286,22 @@ impl Chains {
     ) -> Option<&'a str> {
         objects.keys().map(String::as_str).find(|name| {
             let Some(id) = partition_of(name) else { return false };
-            let is_needed = self.newest(id).is_some_and(|link| link.names.contains(*name));
+            let is_needed = self.newest(id).is_some_and(|link| {
+                link.names.contains(*name) || is_newest_snapshot(name, objects, link.manifest.start)
+            });
             let counts = |last| !layout::is_manifest(name) || layout::number_of(name) <= Some(last);
             self.image.partition(id).is_none()
                 || (swept.get(&id).is_some_and(|last| counts(*last)) && !is_needed)
         })
     }
+}
+
+/// Whether it is the newest snapshot of a partition's producers whose floor is above `start`.
+fn is_newest_snapshot(name: &str, objects: &Objects, start: Offset) -> bool {
+    let Some((dir, _)) = name.split_once("/producers/") else { return false };
+    let floor = |name: &str| name.rsplit_once('-')?.1.parse::<Offset>().ok();
+    let mut all = objects.range(format!("{dir}/producers/")..format!("{dir}/producers0"));
+    all.rfind(|(it, _)| floor(it) > Some(start)).is_some_and(|(newest, _)| newest == name)
 }
 
 pub(super) fn partition_of(name: &str) -> Option<TopicPartition> {

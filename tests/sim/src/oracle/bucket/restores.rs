@@ -1,6 +1,6 @@
 //! Checks what a restore would produce. B9: acknowledged trims hold. B14: the bucket has everything
 //! from before its cut. B15, B16: a restore by time has the state of that time. B17: no group skips
-//! input.
+//! input. B25: a restore says so if the backup was far behind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,6 +114,24 @@ impl Tiers {
         // Compaction may have replaced records before their upload, so compacted topics are exempt.
         let dated_end = || timeline.dated_end((first_us, copied_us), lag_us);
         check(archive.is_compacted || end >= dated_end(), "ends too early")
+    }
+
+    /// Checks what a restore to `at_ms` reports of a partition whose backup ends at `end`.
+    pub fn admits_lack(
+        &self,
+        model: &Model,
+        (id, end): (TopicPartition, Offset),
+        (at_ms, allowed_us): (TimestampMs, Micros),
+        findings: &[String],
+    ) -> Verdict {
+        let archive = self.known(model, id, 0).filter(|_| !self.was_uncopied(id));
+        let next_us = archive.and_then(|it| it.timeline.committed_us(end));
+        let is_behind = next_us.is_some_and(|us| us + allowed_us < self.clocks.first_us(at_ms));
+        require(!is_behind || findings.iter().any(|it| it.contains("may lack")), "B25", || {
+            format!(
+                "{id} as of {at_ms} lacks {end} of {next_us:?} us, but reports only {findings:?}"
+            )
+        })
     }
 
     /// Checks that a compacted partition is restored with the last record of each key before its end.

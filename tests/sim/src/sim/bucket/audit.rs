@@ -26,7 +26,8 @@ impl World {
             let Some((partition, leader, epoch)) = self.pick_led() else { continue };
             self.audit_restore(partition)?;
             match self.core.draw(0, 99) {
-                0..60 => self.audit_fetch(partition, leader, epoch)?,
+                0..58 => self.audit_fetch(partition, leader, epoch)?,
+                58..60 => self.lose_summary(partition, leader),
                 60..70 => self.audit_start(partition, leader)?,
                 70..80 => self.audit_search(partition, leader)?,
                 80..90 => self.audit_lag(leader)?,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use tidemark_bucket::Entry;
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{NodeId, TopicPartition};
 use tidemark_storage::disk::Disk as _;
 
 use super::{
@@ -167,6 +167,24 @@ impl World {
         self.restart_with(id, shared);
         self.backup().stray = None;
         Ok(())
+    }
+
+    /// Kills the leader of a partition with offloaded records, and corrupts the summary of its producers.
+    pub(super) fn lose_summary(&mut self, partition: TopicPartition, leader: NodeId) {
+        let is_throttled = self.shape.bucket.is_some_and(|it| it.throttled_topic.is_some());
+        let is_remote = self.model.metadata.image.tiering(partition).is_remote;
+        let Some(path) = self.log_dir(partition).map(|dir| dir.join("summary")) else { return };
+        let disk = self.nodes[&leader].disk.clone();
+        if !self.has_random_faults() || is_throttled || !is_remote {
+            return;
+        }
+        self.crash(leader);
+        if disk.exists(&path).unwrap_or(false) {
+            self.core.figures.fault("summaries of offloaded records lost");
+            self.core.note(Who::Node(leader), "loses", [0, 0], || path.display().to_string());
+            disk.overwrite(&path, b"rotten");
+        }
+        self.start_later(leader, 500 * MS);
     }
 
     /// Transfers the partitions without offloaded records to a node. The restart has taken its

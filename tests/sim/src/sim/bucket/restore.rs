@@ -54,7 +54,12 @@ pub(super) type Times = (Option<TimestampMs>, Option<TimestampMs>);
 impl World {
     pub(super) fn destroy_and_restore(&mut self, awaits_sweeps: bool) -> Result<(), RunError> {
         let source = self.destroy_cluster()?;
-        let at_ms = self.draw_time(source.taken_us);
+        let at_ms = if self.core.chance(400) {
+            // For all that the bucket shows, the store has refused every write since the snapshot.
+            (EPOCH_MS + source.taken_us / MS + self.core.draw(0, 40_000)).cast_signed()
+        } else {
+            self.draw_time(source.taken_us)
+        };
         let is_during_commit = source.chains.consistent.as_deref().is_some_and(is_during_commit);
         let at_ms = (self.core.chance(300) && !is_during_commit).then_some(at_ms);
         if at_ms.is_none() && (self.core.chance(300) || is_during_commit) {
@@ -65,7 +70,9 @@ impl World {
         };
         let plan = step(self, None, RestoreStep::Plan { after: String::new() })?;
         let topics: Vec<_> = plan.topics.iter().map(|it| (it.id, it.name.clone())).collect();
-        let cut_ms = step(self, None, RestoreStep::Survey { topics: topics.clone() })?.cut_ms;
+        let survey = step(self, None, RestoreStep::Survey { topics: topics.clone() })?;
+        at_ms.map_or(Ok(()), |at_ms| self.check_survey(&source, at_ms, &survey))?;
+        let cut_ms = survey.cut_ms;
         self.core.note(Who::World, "restore", [0, 0], || format!("at {at_ms:?}, cut {cut_ms:?}"));
         step(self, cut_ms, RestoreStep::Schemas)?;
         self.register_after_restore()?;
@@ -107,6 +114,32 @@ impl World {
         self.check_new_cluster(&restored)?;
         self.core.figures.check("restored clusters");
         if awaits_sweeps { self.outlive_source(&restored) } else { Ok(()) }
+    }
+
+    /// B25: compares the findings of a survey with the records that the bucket lacks.
+    fn check_survey(
+        &mut self,
+        source: &Source,
+        at_ms: TimestampMs,
+        survey: &RestoreResponse,
+    ) -> Result<(), RunError> {
+        let Self { backup: Some(backup), model, core, .. } = self else { return Ok(()) };
+        let allowed_us = backup.shape.lag_ms * MS * 5 / 4 + 10 * SECOND;
+        for topic in &survey.topics {
+            let is_about_it =
+                |it: &&String| it.contains(&topic.name) || it.contains("partitions may");
+            let findings = survey.shortfalls.iter().chain(&survey.warnings);
+            let findings: Vec<_> = findings.filter(is_about_it).cloned().collect();
+            for partition in 0..topic.partitions {
+                let id = TopicPartition { topic_id: topic.id, partition };
+                let end = source.chains.newest(id).map_or(0, |link| link.manifest.end);
+                core.figures.check("surveyed partitions");
+                let checked =
+                    backup.tiers.admits_lack(model, (id, end), (at_ms, allowed_us), &findings);
+                checked.map_err(RunError::Safety)?;
+            }
+        }
+        Ok(())
     }
 
     /// Destroys all disks and starts a new cluster on empty ones. Returns the manifests of the old

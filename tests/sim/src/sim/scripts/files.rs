@@ -63,11 +63,6 @@ impl World {
 
     /// Tells the oracles that a file or a directory is about to be damaged.
     pub(super) fn set_file_damaged(&mut self, id: NodeId, path: &Path, needs_start: bool) {
-        for partition in self.model.kept_by(id) {
-            if self.log_dir(partition).is_some_and(|dir| dir.join("summary").starts_with(path)) {
-                self.model.scan.exempt_m10(partition);
-            }
-        }
         self.set_damaged(id, scope_of(&self.nodes[&id].disk, path), needs_start);
     }
 

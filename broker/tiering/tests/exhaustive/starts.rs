@@ -1,12 +1,10 @@
-//! Visits every state of three replicas, a manifest and a floor, under deletions, uploads, offloads,
+//! The local starts of three replicas, a manifest and a floor, under deletions, uploads, offloads,
 //! elections, crashes, failed writes, lost files, leaders that explain nothing, and a forced recovery.
-
-#![expect(clippy::disallowed_types, reason = "the set of visited states is never iterated")]
-
-use std::collections::HashSet;
 
 use tidemark_protocol::Offset;
 use tidemark_tiering::boundary::{Below, Boundary, Floor, Settlement, Start};
+
+use crate::{Violation, visit_all};
 
 const LOG_END: Offset = 2;
 
@@ -42,13 +40,6 @@ struct World {
     /// Records below it must never be served again.
     acknowledged: Offset,
     faults_left: u8,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Violation {
-    LiveRecordLost,
-    DeletedRecordReturns,
-    OperatorNeeded,
 }
 
 impl World {
@@ -182,16 +173,9 @@ impl World {
     }
 }
 
-/// Returns the number of states, or the first violation with its state.
 fn explore(rule: Rule, faults: u8) -> Result<usize, (Violation, Box<World>)> {
-    let first = World { faults_left: faults, ..World::default() };
-    let (mut seen, mut open) = (HashSet::from([first]), vec![first]);
-    while let Some(world) = open.pop() {
-        let may_ask = world.faults_left < faults;
-        world.check(rule(&world), may_ask).map_err(|violation| (violation, Box::new(world)))?;
-        open.extend(world.successors(rule).into_iter().filter(|next| seen.insert(*next)));
-    }
-    Ok(seen.len())
+    let check = |it: &World| it.check(rule(it), it.faults_left < faults);
+    visit_all(World { faults_left: faults, ..World::default() }, |it| it.successors(rule), check)
 }
 
 #[test]

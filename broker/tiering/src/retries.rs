@@ -6,28 +6,32 @@
 //! - No kind of work is attempted before its pause has passed, and its pause delays no other kind. The
 //!   exception is [`Work::Manifest`], which all others depend on.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use tidemark_protocol::backoff::Schedule;
-use tokio::time::Instant;
 
 /// The pause after the first failure in a row.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// A kind of work, in the order in which problems are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Work {
+pub enum Work {
     /// Loading and committing the manifest, and importing a restored partition.
     Manifest,
     Upload,
     Repair,
     Offload,
+    /// Downloading an object that a consumer could not get.
+    Read,
     Sweep,
     ReadBack,
 }
 
 #[derive(Debug)]
-pub(super) struct Retries {
+pub struct Retries {
     schedule: Schedule,
     /// Keeps partitions that fail together from retrying together.
     seed: u64,
@@ -43,54 +47,55 @@ struct Failing {
 
 impl Retries {
     /// Pauses double up to `pause_max`, or to a second if that is longer.
-    pub(super) fn new(pause_max: Duration, seed: u64) -> Self {
+    pub fn new(pause_max: Duration, seed: u64) -> Self {
         let schedule = Schedule::doubling(PAUSE_MIN, pause_max.max(PAUSE_MIN * 10));
         Self { schedule, seed, failing: BTreeMap::new() }
     }
 
-    pub(super) fn succeeded(&mut self, work: Work) {
+    pub fn succeeded(&mut self, work: Work) {
         self.failing.remove(&work);
     }
 
-    pub(super) fn failed(&mut self, work: Work, problem: String, now: Instant) {
+    pub fn failed(&mut self, work: Work, problem: String, now: Instant) {
         let count = self.failing.get(&work).map_or(1, |it| it.count.saturating_add(1));
         let retry_at = now + self.schedule.pause(count, self.seed);
         self.failing.insert(work, Failing { count, retry_at, problem });
     }
 
     /// Forgets the failures of work that a partition without a backup no longer has.
-    pub(super) fn stop_copying(&mut self) {
+    pub fn stop_copying(&mut self) {
         self.failing.retain(|work, _| matches!(work, Work::Manifest | Work::Sweep));
     }
 
-    pub(super) fn is_failing(&self, work: Work) -> bool {
+    pub fn is_failing(&self, work: Work) -> bool {
         self.failing.contains_key(&work)
     }
 
     /// Whether to attempt the work. After a failure, only the pause decides, so that no problem outlasts
     /// its cause.
-    pub(super) fn is_due(&self, work: Work, is_wanted: bool, now: Instant) -> bool {
+    pub fn is_due(&self, work: Work, is_wanted: bool, now: Instant) -> bool {
         self.failing.get(&work).map_or(is_wanted, |it| now >= it.retry_at)
     }
 
     /// Whether to begin a step.
-    pub(super) fn is_step_due(&self, is_wanted: bool, now: Instant) -> bool {
+    pub fn is_step_due(&self, is_wanted: bool, now: Instant) -> bool {
         let has_retry = self.failing.values().any(|it| now >= it.retry_at);
         self.is_due(Work::Manifest, is_wanted || has_retry, now)
     }
 
-    pub(super) fn problem(&self) -> Option<&str> {
+    pub fn problem(&self) -> Option<&str> {
         self.failing.values().next().map(|it| it.problem.as_str())
     }
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need some instant to count from")]
 mod tests {
     use super::*;
 
     const PAUSE_MAX: Duration = Duration::from_secs(10);
-    const OTHERS: [Work; 5] =
-        [Work::Upload, Work::Repair, Work::Offload, Work::Sweep, Work::ReadBack];
+    const OTHERS: [Work; 6] =
+        [Work::Upload, Work::Repair, Work::Offload, Work::Read, Work::Sweep, Work::ReadBack];
 
     #[test]
     fn work_that_keeps_failing_backs_off_and_stays_reported_while_all_other_work_succeeds() {
