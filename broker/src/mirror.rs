@@ -10,8 +10,10 @@ mod client;
 mod connection;
 mod copier;
 mod fetch;
+pub(crate) mod findings;
 mod inventory;
 mod leaders;
+mod log;
 mod membership;
 pub(crate) mod offsets;
 mod pace;
@@ -30,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-use tidemark_controller::{ChangeMirror, Image, Submission};
+use tidemark_controller::{ChangeMirror, Image, Submission, mirror_facts::FactChange};
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, TopicPartition};
 
 use self::{
@@ -102,6 +104,16 @@ impl Mirrors {
         let (submission, images) =
             (Submission::ChangeMirror(change.clone()), self.node.images.clone());
         self.node.control.submit_until(&submission, (images, is_done), CONTROLLER_TIMEOUT).await
+    }
+
+    /// Like [`Self::submit`], but it does not ask the controller for what this node's metadata has.
+    async fn store(&self, change: FactChange) -> Result<(), Failure> {
+        let change = ChangeMirror::Facts(change);
+        if self.node.image().has_mirror_change(&change)? {
+            Ok(())
+        } else {
+            self.submit(change).await
+        }
     }
 }
 

@@ -383,6 +383,14 @@ groups:
           summary: "The copy of {{ $labels.topic }} is {{ $value | humanizeDuration }} behind its source"
           description: This is expected during the first copy. Otherwise the throttle, the network or the disks are too slow.
 
+      - alert: TidemarkMirrorSchemasUnread
+        expr: tidemark_mirror_schemas_unread_seconds > 600
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} has not read its source's schemas for {{ $value | humanizeDuration }}"
+          description: Records are still copied, and may lack their schemas after a failover. `tidemark mirror status` names the cause.
+
   - name: tidemark-traffic
     rules:
       - alert: TidemarkQueueStalled

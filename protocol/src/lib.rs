@@ -13,6 +13,8 @@ pub mod backoff;
 pub mod batch;
 pub mod compression;
 pub mod error;
+#[doc(hidden)]
+pub mod findings;
 pub mod frame;
 pub mod ids;
 #[cfg(feature = "kafka")]

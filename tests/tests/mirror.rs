@@ -1,6 +1,7 @@
 //! A Tidemark cluster as the standby of another. `.ci/long migration` mirrors a real Kafka.
 
 mod cutover;
+mod fail_back;
 
 use std::{
     fs::{self, Permissions},

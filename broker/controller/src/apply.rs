@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tidemark_protocol::{
-    BrokerId, Failure, PartitionIndex, TopicId, limits::TOPIC_PARTITIONS_MAX,
+    BrokerId, Failure, LeaderEpoch, PartitionIndex, TopicId, limits::TOPIC_PARTITIONS_MAX,
     messages::TopicSettings,
 };
 
@@ -80,8 +80,9 @@ impl Image {
                 self.apply_partitions(index, *topic_id, *first_partition, replicas)?;
             }
             Record::PartitionsChanged { topic_id, changes } => {
+                let promoted_in = self.promotion(*topic_id).map(|it| it.epoch);
                 let topic = self.topic_mut(index, *topic_id)?;
-                changes.iter().try_for_each(|change| apply_change(index, topic, change))?;
+                changes.iter().try_for_each(|it| apply_change(index, topic, it, promoted_in))?;
                 self.note_losses(*topic_id, changes);
             }
             Record::TopicSettingsChanged { topic_id, settings, given } => {
@@ -252,6 +253,7 @@ impl Image {
         self.names.remove(&topic.name);
         self.forget_tiering(&topic);
         self.forget_mirroring(&topic);
+        self.mirrors.facts.forget_promotion(id);
         self.forget_losses(&topic);
         Arc::make_mut(&mut self.balancing).forget(&topic);
         self.partition_count -= topic.partition_count();
@@ -310,8 +312,13 @@ impl Image {
 }
 
 /// Replaces a partition's state. The change must follow the present state: on any other it would
-/// not have been decided.
-fn apply_change(index: u64, topic: &mut Topic, change: &PartitionChange) -> Result<(), ApplyError> {
+/// not have been decided. Only a promotion skips leader epochs, up to `promoted_in`.
+fn apply_change(
+    index: u64,
+    topic: &mut Topic,
+    change: &PartitionChange,
+    promoted_in: Option<LeaderEpoch>,
+) -> Result<(), ApplyError> {
     let (name, PartitionChange { partition, state, .. }) = (topic.name.clone(), change);
     let refuse = |why: &str| Err(contradiction(index, format!("changes {name}/{partition}{why}")));
     let Some(before) = topic.partitions.get_mut(*partition as usize) else {
@@ -320,7 +327,8 @@ fn apply_change(index: u64, topic: &mut Topic, change: &PartitionChange) -> Resu
     if Some(state.partition_epoch) != before.partition_epoch.checked_add(1) {
         return refuse(" out of order");
     }
-    if !matches!(state.leader_epoch.checked_sub(before.leader_epoch), Some(0 | 1)) {
+    let step = state.leader_epoch.checked_sub(before.leader_epoch);
+    if !step.is_some_and(|step| step <= 1 || Some(state.leader_epoch) == promoted_in) {
         return refuse(" to a leader epoch that does not follow the current one");
     }
     if state.leader != before.leader && state.leader_epoch == before.leader_epoch {

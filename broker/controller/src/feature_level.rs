@@ -20,8 +20,10 @@ impl FeatureLevel {
     pub const V3: Self = Self(3);
     /// Typed metadata records, and the record of accepted losses.
     pub const V4: Self = Self(4);
+    /// The findings of mirrors, and promotions that begin a leader epoch.
+    pub const V5: Self = Self(5);
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self::V4;
+    pub const LATEST: Self = Self::V5;
 
     /// The level with this number, which a newer node may have sent. There is no level 0.
     pub const fn new(number: u8) -> Option<Self> {

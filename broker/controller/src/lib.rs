@@ -67,7 +67,10 @@ pub use machine::{
     refusal::{leader_hint, not_controller},
 };
 #[doc(hidden)]
-pub use mirror::{AccessPlan, Fences, SourceSetting, defaults_of_source, settings_of_copy};
+pub use mirror::{
+    AccessPlan, Fences, Reverted, SourceSetting, defaults_of_source, facts as mirror_facts,
+    settings_of_copy,
+};
 pub use mirror::{
     COPIED_USERS, ChangeMirror, CopiedAccess, FollowTopic, Mirror, MirrorPhase, MirroredTopic,
     is_mirrored_setting,

@@ -2,6 +2,8 @@
 
 mod access;
 mod decide;
+pub mod facts;
+mod promotion;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -18,10 +20,11 @@ use tidemark_protocol::{
     messages::{MirrorConfig, Quota, QuotaEntity, Rule},
 };
 
+use self::facts::{FACTS, Fact, Facts};
 pub use self::users::COPIED_USERS;
 pub(crate) use self::users::CopiedUsers;
 pub use self::{
-    access::{AccessPlan, Fences},
+    access::{AccessPlan, Fences, Reverted},
     decide::{ChangeMirror, FollowTopic},
     settings::{SourceSetting, defaults_of_source, is_mirrored_setting, settings_of_copy},
 };
@@ -101,6 +104,7 @@ pub(crate) struct Mirrors {
     pub(crate) history: Arc<BTreeMap<String, History>>,
     /// It has a section of its own in a snapshot.
     pub(crate) users: Arc<CopiedUsers>,
+    pub(crate) facts: Facts,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,12 +125,14 @@ pub(crate) enum MirrorRecord {
     },
     /// Changes [`History::fences`], in this order.
     Fences(String, Vec<(Rule, Option<TimestampMs>)>),
+    Fact(Fact),
 }
 
 impl MirrorRecord {
     pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
             Self::Mirror(_, Some(mirror)) if !mirror.config.groups.is_empty() => HISTORY_LEVEL,
+            Self::Fact(_) => FACTS.level(),
             Self::Users(..) => COPIED_USERS.level(),
             Self::PromotedDeleted { .. } | Self::Fences(..) => HISTORY_LEVEL,
             Self::Mirror(..) | Self::Topic(..) | Self::Halted(..) | Self::Access(..) => {
@@ -241,11 +247,13 @@ impl Image {
                 Arc::make_mut(&mut self.mirrors.access).remove(&name);
                 Arc::make_mut(&mut self.mirrors.history).remove(&name);
                 Arc::make_mut(&mut self.mirrors.users).retain(|_, (its, _)| *its != name);
+                self.mirrors.facts.forget_mirror(&name);
                 let before = self.mirrors.topics.clone();
                 for (id, _) in before.iter().filter(|(_, state)| state.mirror == name) {
                     self.mirrors.topics.remove(id);
                 }
             }
+            MirrorRecord::Fact(fact) => self.apply_fact(fact)?,
             MirrorRecord::Users(name, notes) => self.note_copied_users(&name, notes),
             MirrorRecord::Topic(id, state) => self.set_mirror_state(id, state)?,
             MirrorRecord::Halted(partition, reason) => {
@@ -296,6 +304,7 @@ impl Image {
     pub(crate) fn forget_mirroring(&mut self, topic: &Topic) {
         if self.mirrors.topics.remove(&topic.id).is_some() {
             self.set_inherited_at_source(topic.id, BTreeSet::new());
+            self.mirrors.facts.forget_copy(topic);
             for partition in 0..topic.partition_count() {
                 self.mirrors.halted.remove(&TopicPartition { topic_id: topic.id, partition });
             }
@@ -307,7 +316,8 @@ impl Image {
         fn cloned<K: Clone, V: Clone>((key, value): (&K, &V)) -> (K, V) {
             (key.clone(), value.clone())
         }
-        let Mirrors { by_name, access, topics, halted, history: _, users: _ } = &self.mirrors;
+        let Mirrors { by_name, access, topics, halted, history: _, users: _, facts: _ } =
+            &self.mirrors;
         (!by_name.is_empty()).then(|| SnapshotMirrors {
             by_name: by_name.iter().map(cloned).collect(),
             access: access.iter().map(cloned).collect(),

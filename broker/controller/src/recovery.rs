@@ -104,9 +104,13 @@ impl Image {
             broker.fenced = true;
         }
         for topic in self.topics() {
+            // The lost quorum may have promoted it.
+            let promoted_in = self.epoch_of_promotion(topic).unwrap_or(0);
             let topic = Arc::make_mut(image.topics.get_mut(&topic.id).expect("it is a clone"));
             for partition in &mut topic.partitions {
-                *partition = Arc::new(recovered(partition, survivor, lost));
+                let leader_epoch = partition.leader_epoch.max(promoted_in);
+                let before = Partition { leader_epoch, ..Partition::clone(partition) };
+                *partition = Arc::new(recovered(&before, survivor, lost));
             }
         }
         let epochs = image.partitions().map(|(topic, partition, state)| {

@@ -30,7 +30,7 @@ use crate::{
     feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
     listeners::Listeners,
-    mirror::{CopiedUsers, History, SnapshotMirrors},
+    mirror::{CopiedUsers, History, SnapshotMirrors, facts::Fact},
     settings::{self, TopicConfig},
     tiering::Tiering,
     topic_defaults::TopicDefaults,
@@ -89,6 +89,8 @@ enum Section<'a> {
     TopicDefaults(Cow<'a, TopicDefaults>),
     InheritedAtSource(Vec<(TopicId, BTreeSet<String>)>),
     Balancing(SnapshotBalancing),
+    /// It is repeated if there are more facts than fit a list.
+    MirrorFacts(Vec<Fact>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -178,6 +180,9 @@ impl Image {
         let copies: Vec<_> = inherited_at_source.iter().map(|(id, it)| (*id, it.clone())).collect();
         sections.extend((!copies.is_empty()).then_some(Section::InheritedAtSource(copies)));
         sections.extend(balancing.to_snapshot().map(Section::Balancing));
+        let facts = mirrors.facts.all();
+        sections
+            .extend(facts.chunks(LIST_ELEMENTS_MAX).map(|it| Section::MirrorFacts(it.to_vec())));
         sections
     }
 
@@ -225,6 +230,11 @@ impl Image {
                 }
             }
             Section::Balancing(state) => self.balancing = Arc::new(Balancing::from_snapshot(state)),
+            Section::MirrorFacts(facts) => {
+                let applied = facts.into_iter().try_for_each(|fact| self.apply_fact(fact));
+                applied
+                    .ok_or(SnapshotError::Damaged("a fact is about an unknown mirror or topic"))?;
+            }
             Section::LossEpochs(partitions) => {
                 for (id, epoch) in partitions {
                     let problem = "has an accepted loss in a partition that does not exist";

@@ -4,6 +4,16 @@
 //! side is new or a fetch has failed, the copy fetches its last batch again and checks that the source still has it.
 //! Without topic ids and leader epochs, no response shows that the log is still the same. The copy of
 //! such an *anonymous* source checks its last batch before every append.
+//!
+//! Invariants:
+//!
+//! 1. An append continues the local log without a gap, so nothing is truncated or overwritten.
+//! 2. Nothing is appended before the copy is compared with the source's leader. Where there is nothing to
+//!    compare, the copy stops or has a finding.
+//! 3. A copy whose keys are unchecked does not become complete.
+//! 4. A pending check of keys ends only with an audit that covers it.
+
+mod keys;
 
 use bytes::Bytes;
 use tidemark_protocol::{
@@ -11,6 +21,7 @@ use tidemark_protocol::{
     batch::{Batch, BatchError, BatchHeader, NO_PRODUCER_ID, fillers, is_barrier},
 };
 
+use self::keys::KeyChecks;
 use crate::{Halt, compare::Comparison, kafka::Fetched};
 
 /// The widest gap that is filled. It takes 16,384 empty batches.
@@ -65,6 +76,13 @@ impl Append {
     pub fn bytes(&self) -> usize {
         self.batches.iter().map(|batch| batch.bytes().len()).sum()
     }
+
+    fn end(&self) -> Offset {
+        self.batches.iter().fold(self.skip_to, |end, Batch { header, .. }| {
+            assert_eq!(header.base_offset, end, "invariant 1");
+            header.next_offset()
+        })
+    }
 }
 
 /// The last batch of a copy, as a fetch names it.
@@ -113,15 +131,11 @@ pub struct PartitionCopy {
     accepted: Option<Substitute>,
     /// When the first records of an empty log were asked for. They cannot lack an earlier tombstone.
     began_ms: Option<TimestampMs>,
-    /// The end of the last append that may have missed a tombstone, until the keys are checked.
-    unchecked_to: Option<Offset>,
-    /// Whether an end of the source has been committed here since that append.
-    has_caught_up: bool,
-    /// When the source last responded, and its end after the last interruption.
+    keys: KeyChecks,
+    /// When the source last responded.
     heard_ms: Option<TimestampMs>,
-    unseen_to: Offset,
-    /// The end of the last append with a gap below `unseen_to`, until the keys are checked.
-    suspect_to: Option<Offset>,
+    /// Whether the next fetch asks for the position, to learn if the source's log ends before it.
+    probes_end: bool,
     /// The last offset at which the source could not be compared with the copy.
     pub unverified_at: Option<Offset>,
     /// The last offsets that the source deleted before they were copied.
@@ -143,11 +157,9 @@ impl PartitionCopy {
             doubted: None,
             accepted: None,
             began_ms: None,
-            unchecked_to: None,
-            has_caught_up: false,
+            keys: KeyChecks::default(),
             heard_ms: None,
-            unseen_to: 0,
-            suspect_to: None,
+            probes_end: false,
             unverified_at: None,
             missed: None,
         }
@@ -173,15 +185,16 @@ impl PartitionCopy {
 
     /// Where to fetch from a leader of this epoch.
     pub fn fetch_offset(&self, source_epoch: i32) -> Offset {
-        let unverified = self.last.filter(|_| !self.is_verified_in(source_epoch));
+        let unverified =
+            self.last.filter(|_| !self.is_verified_in(source_epoch) && !self.probes_end);
         unverified.map_or(self.position.max(self.source_start), |last| last.last_offset())
     }
 
     /// The local high watermark has risen.
     pub fn committed(&mut self, high_watermark: Offset) {
         if let Some((_, ms)) = self.mark.take_if(|(end, _)| *end <= high_watermark) {
-            self.has_caught_up = true;
-            self.complete_ms = self.unchecked_to.is_none().then_some(ms).or(self.complete_ms);
+            self.keys.has_caught_up = true;
+            self.complete_ms = self.keys.unchecked_to.is_none().then_some(ms).or(self.complete_ms);
         }
     }
 
@@ -225,17 +238,13 @@ impl PartitionCopy {
             let from = self.last.map(|last| last.base_offset);
             return (high_watermark >= self.position).then_some(Audit::Records(from));
         }
-        match self.unchecked_to {
-            Some(to) => (self.has_caught_up && to <= high_watermark).then_some(Audit::DeletedKeys),
-            None => (self.suspect_to?.max(self.unseen_to) <= high_watermark)
-                .then_some(Audit::PurgedKeys),
-        }
+        self.keys.audit(high_watermark).filter(|_| self.verified_in.is_some())
     }
 
     /// Whether [`Audit::PurgedKeys`] has yet to pass.
     #[doc(hidden)]
     pub fn is_suspect(&self) -> bool {
-        self.suspect_to.is_some()
+        self.keys.suspect_to.is_some()
     }
 
     /// Whether fetching waits for [`Audit::Records`].
@@ -247,7 +256,7 @@ impl PartitionCopy {
     /// Whether the copy is known to be a prefix of the source's log, without keys that it has deleted.
     #[doc(hidden)]
     pub fn is_audited(&self) -> bool {
-        self.doubted.is_none() && self.unchecked_to.is_none()
+        self.doubted.is_none() && self.keys.unchecked_to.is_none()
     }
 
     /// Takes the outcome of [`Audit::Records`]. Only equal records of the last batch count.
@@ -265,13 +274,6 @@ impl PartitionCopy {
         Ok(())
     }
 
-    /// An audit of the keys has found no deleted one below this offset.
-    #[doc(hidden)]
-    pub fn keys_checked(&mut self, end: Offset) {
-        self.unchecked_to = self.unchecked_to.filter(|to| *to > end);
-        self.suspect_to = self.suspect_to.filter(|to| *to > end);
-    }
-
     /// The fetch offset was out of range, and afterwards the source's log began at `log_start`.
     pub fn out_of_range(
         &mut self,
@@ -280,6 +282,7 @@ impl PartitionCopy {
         standing: Standing,
     ) -> Result<(), Halt> {
         let offset = self.fetch_offset(source_epoch);
+        let was_probe = std::mem::take(&mut self.probes_end);
         if log_start <= offset {
             // The offset is beyond the log end. An epoch can have a lower start than the one before.
             if offset > self.position {
@@ -287,6 +290,9 @@ impl PartitionCopy {
                 return Ok(());
             }
             return Err(Halt::Diverged(offset));
+        }
+        if was_probe {
+            return Ok(());
         }
         if !self.is_verified_in(source_epoch) && self.last.is_some() {
             self.give_up_comparing(offset, log_start < self.position, standing)?;
@@ -308,7 +314,10 @@ impl PartitionCopy {
         self.source_end = Some(high_watermark);
         let was_unseen = self.heard_ms.replace(now_ms).is_none_or(|ms| now_ms - ms > UNSEEN_MS);
         if was_unseen && self.last.is_some() && standing.tombstones_kept_ms.is_some() {
-            self.unseen_to = self.unseen_to.max(high_watermark);
+            self.keys.interrupted(high_watermark);
+        }
+        if std::mem::take(&mut self.probes_end) {
+            return Ok(None);
         }
         if offset > self.position && log_start < offset {
             // This leader still has records that the one before had deleted.
@@ -323,6 +332,8 @@ impl PartitionCopy {
         }
         let batches = parse(records, offset)?;
         if !is_verified && !self.verify(&batches, log_start, standing)? {
+            // The high watermark of a new leader may only be late, but the end of its log is not.
+            self.probes_end = batches.is_empty() && high_watermark < self.position;
             return Ok(None);
         }
         if !is_verified && standing.complete_ms.is_none() {
@@ -330,10 +341,10 @@ impl PartitionCopy {
         }
         let is_stale = self.is_stale(now_ms, standing);
         let is_inherited =
-            self.began_ms.is_none() && !self.has_caught_up && self.complete_ms.is_none();
+            self.began_ms.is_none() && !self.keys.has_caught_up && self.complete_ms.is_none();
         if is_stale && standing.is_first_copy && is_inherited {
             // An earlier leader may have filled gaps without checking the keys.
-            self.unchecked_to.get_or_insert(self.position);
+            self.keys.unchecked_to.get_or_insert(self.position);
         }
         if self.position == 0 {
             self.began_ms = Some(asked_ms);
@@ -351,6 +362,7 @@ impl PartitionCopy {
             }
         }
         *self = copy;
+        assert_eq!(append.end(), self.position, "invariant 1");
         // A leader whose high watermark is behind the copy does not know yet what is committed.
         if high_watermark >= self.position {
             self.mark.get_or_insert((high_watermark, asked_ms));
@@ -366,8 +378,14 @@ impl PartitionCopy {
         standing: Standing,
     ) -> Result<bool, Halt> {
         let Some(last) = self.last else {
-            let has_more = standing.is_anonymous && log_start < self.position;
-            return Ok(!has_more || self.is_accepted((log_start, 0)));
+            if log_start < self.position && standing.is_anonymous {
+                return Ok(self.is_accepted((log_start, 0)));
+            }
+            // An adopted log stops instead, in `match_empty_end`.
+            if log_start < self.position && standing.complete_ms.is_some() {
+                self.unverified_at = Some(self.position - 1);
+            }
+            return Ok(true);
         };
         let Some(Batch { header: theirs, .. }) = batches.first() else { return Ok(false) };
         // The epochs of a topic that is created again start from zero too.
@@ -492,14 +510,14 @@ impl PartitionCopy {
                 self.skip(append, self.source_start.min(start))?;
             }
             let is_compacted = start > self.position || is_thinned(&header);
-            if is_compacted && self.position < self.unseen_to {
-                self.suspect_to = Some(header.next_offset());
+            if is_compacted {
+                self.keys.passed_gap(self.position..header.next_offset());
             }
             if is_stale && is_compacted {
                 if !standing.is_first_copy || self.complete_ms.is_some() {
                     return Err(Halt::Stale(self.position));
                 }
-                (self.unchecked_to, self.has_caught_up) = (Some(header.next_offset()), false);
+                self.keys.passed_stale_gap(header.next_offset(), self.source_end.unwrap_or(0));
             }
             if start - self.position > GAP_MAX {
                 return Err(Halt::Gap(start));

@@ -52,10 +52,13 @@ impl Sources {
         let [java, own] = ["properties", "toml"].map(|form| dir.join(format!("{name}.{form}")));
         let (path, source) = match (files.find(&java)?, files.find(&own)?) {
             (Some(text), None) => (java, kafka::parse(&text, &mut files)),
-            (None, Some(text)) => (own, toml::parse(&text, &mut files)),
-            (Some(_), Some(_)) => {
-                let (java, own) = (java.display(), own.display());
-                return Err(format!("both {java} and {own} describe this source; remove one"));
+            (ignored, Some(text)) => {
+                // 0.3.0 reads only the TOML file.
+                let mut source = toml::parse(&text, &mut files);
+                if let Ok(source) = &mut source {
+                    source.ignored_file = ignored.map(|_| java);
+                }
+                (own, source)
             }
             (None, None) => {
                 let own = own.display();

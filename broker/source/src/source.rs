@@ -26,6 +26,8 @@ pub struct Source {
     pub(crate) passwords: Vec<Password>,
     pub(crate) client_id: Option<String>,
     pub(crate) registry: Option<Endpoint>,
+    /// A `NAME.properties` beside the TOML file.
+    pub(crate) ignored_file: Option<std::path::PathBuf>,
     /// How often the source has refused a password.
     refusals: AtomicUsize,
     form: Form,
@@ -77,8 +79,20 @@ impl fmt::Debug for Source {
 
 impl Source {
     pub(crate) fn new(form: Form, bootstrap: Vec<(String, u16)>, hosts: Hosts) -> Self {
-        let (tls, oauth, passwords, client_id, registry, refusals) = Default::default();
-        Self { bootstrap, tls, oauth, hosts, passwords, client_id, registry, refusals, form }
+        let (tls, oauth, passwords, client_id, registry, ignored_file, refusals) =
+            Default::default();
+        Self {
+            bootstrap,
+            tls,
+            oauth,
+            hosts,
+            passwords,
+            client_id,
+            registry,
+            ignored_file,
+            refusals,
+            form,
+        }
     }
 
     /// A source without a file, TLS or a login, which may advertise any host. For the simulator.
@@ -160,6 +174,12 @@ impl Source {
                 )
             }));
         }
+        warnings.extend(self.ignored_file.iter().map(|path| {
+            format!(
+                "{} is ignored, because the source has a TOML file too; remove one",
+                path.display()
+            )
+        }));
         let tokens = self.oauth.as_ref().and_then(OAuth::endpoint);
         warnings.extend(tokens.into_iter().chain(&self.registry).flat_map(Endpoint::warnings));
         warnings

@@ -53,6 +53,7 @@ actions! {
     QuotaConfigure = "quota.configure",
     MirrorStart = "mirror.start",
     MirrorPromote = "mirror.promote",
+    MirrorAccept = "mirror.accept",
     MirrorDelete = "mirror.delete",
     BucketRestore = "bucket.restore",
     BrokerConfigure = "broker.configure",

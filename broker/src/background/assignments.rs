@@ -66,6 +66,7 @@ pub(crate) struct Opening {
     pub(crate) tiering: (u64, Tiering),
     pub(crate) accepted_loss: AcceptedLoss,
     pub(crate) is_mirrored: bool,
+    pub(crate) skipped_epochs: tidemark_protocol::LeaderEpoch,
 }
 
 impl Opening {
@@ -74,7 +75,8 @@ impl Opening {
         let tiering = (image.metadata_index(), image.tiering(placed.id));
         let accepted_loss = roles::accepted_loss(image, placed.id);
         let is_mirrored = image.mirrored(placed.id.topic_id).is_some();
-        Self { placed, assignment, tiering, accepted_loss, is_mirrored }
+        let skipped_epochs = image.skipped_epochs(placed.id);
+        Self { placed, assignment, tiering, accepted_loss, is_mirrored, skipped_epochs }
     }
 }
 
@@ -126,6 +128,7 @@ impl Assignments {
             match partitions.get(placed.id) {
                 Some(view) => {
                     view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
+                    view.remote.set_skipped_epochs(image.skipped_epochs(placed.id));
                     view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
                     let is_only_source = is_only_source(&placed.partition, self.broker_id);
                     let is_mirrored = image.mirrored(placed.id.topic_id).is_some();

@@ -16,8 +16,8 @@ use tidemark_storage::EpochEnd;
 
 use super::signed;
 use crate::{
-    partitions::{reads::in_sync, shard::Command},
-    service::Guarded,
+    partitions::reads::in_sync,
+    service::{Guarded, offset_for_epoch::end_for_clients},
 };
 
 enum Mismatch {
@@ -66,14 +66,14 @@ pub(super) async fn find(
 
 /// `None` also if the partition cannot be read at that offset: the fetch then returns the error.
 async fn check(broker: &Guarded, asked: &FetchPartition, epoch: LeaderEpoch) -> Option<Mismatch> {
-    let view = broker.find_partition(&broker.image(), Operation::Read, asked.partition).ok()?;
+    let image = broker.image();
+    let view = broker.find_partition(&image, Operation::Read, asked.partition).ok()?;
     let is_current = in_sync::epoch(&view, asked.leader_epoch).ok()? == epoch;
     let is_in_log = asked.offset <= view.reader.log_end_offset();
-    if (is_current && is_in_log) || asked.offset < view.reader.log_start_offset() {
+    if (is_current && is_in_log) || asked.offset < view.log_start_offset() {
         return None;
     }
-    let partition = asked.partition;
-    match view.shard.ask(|reply| Command::EpochEnd { partition, epoch, reply }).await.ok()? {
+    match end_for_clients(&image, &view, epoch).await.ok()? {
         Some(end) if end.end_offset >= asked.offset => None,
         Some(end) if view.leader_epoch(asked.leader_epoch).is_ok() => Some(Mismatch::Diverges(end)),
         // A follower may only be behind. It refuses an offset that is out of range as `NotLeader`.

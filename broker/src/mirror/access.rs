@@ -7,13 +7,19 @@ use tidemark_controller::{
     access::{ANY, CHANGES_MAX, check_user_name},
     names::quote,
 };
-use tidemark_mirror::kafka::{DescribeAcls, DescribeQuotas};
+use tidemark_mirror::{
+    kafka::{DescribeAcls, DescribeQuotas, code},
+    rights::Right,
+};
 use tidemark_protocol::{
     Failure,
     messages::{ANONYMOUS, Operation, Pattern, Permission, Quota, QuotaEntity, ResourceKind, Rule},
 };
 
-use super::{Mirrors, client::Client, first_of, inventory, some_of, standby, supervisor::Findings};
+use super::{
+    Mirrors, client::Client, connection::error_name, first_of, inventory, some_of, standby,
+    supervisor::Findings,
+};
 use crate::inventory::State;
 
 /// Most ACLs or quotas that a warning names. The operator may have to change each of them.
@@ -39,8 +45,17 @@ async fn read(client: &mut Client, image: &Image) -> Result<SourceAccess, String
     let hint = |why| {
         format!("{why}; the source's user needs `Describe` and `DescribeConfigs` on the cluster")
     };
-    let acls = client.call_any(DescribeAcls).await.map_err(hint)?;
-    let quotas = client.call_optional(DescribeQuotas).await.map_err(hint)?;
+    let (acls, quotas) =
+        (client.call_any(DescribeAcls).await, client.call_optional(DescribeQuotas).await);
+    for (right, error) in [
+        (Right::DescribeCluster, acls.as_ref().err()),
+        (Right::DescribeClusterConfigs, quotas.as_ref().err()),
+    ] {
+        if error.is_some_and(|why| why.contains(&error_name(code::CLUSTER_AUTHORIZATION_FAILED))) {
+            client.missing_rights.add(right, "");
+        }
+    }
+    let (acls, quotas) = (acls.map_err(hint)?, quotas.map_err(hint)?);
     let mut access = SourceAccess::default();
     if quotas.is_none() {
         let warning = "the source does not support DescribeClientQuotas, so quotas are not copied";
@@ -64,7 +79,7 @@ async fn read(client: &mut Client, image: &Image) -> Result<SourceAccess, String
             access.quotas.insert(one.entity, one.quota);
         }
     }
-    let Findings { problems, warnings } = &mut access.findings;
+    let Findings { problems, warnings, .. } = &mut access.findings;
     let unsupported = "name a principal type, resource or operation that Tidemark does not have";
     if !denying.is_empty() {
         let who = some_of(denying);
@@ -113,7 +128,7 @@ pub(super) async fn inspect(
     let source = read(client, image).await?;
     let mut findings = source.findings.clone();
     findings.warnings.extend(surprises(image, &source));
-    findings.warnings.extend(only_here(&source.plan(image, mirror, client)));
+    report_only_here(&source.plan(image, mirror, client), &mut findings);
     let denies_all = |it: &&Rule| {
         (it.permission, it.user.as_str(), it.resource)
             == (Permission::Deny, ANY, ResourceKind::Topic)
@@ -154,23 +169,21 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
 }
 
 /// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
-fn only_here(plan: &AccessPlan) -> Vec<String> {
-    let mut warnings = Vec::new();
+fn report_only_here(plan: &AccessPlan, findings: &mut Findings) {
     if !plan.local_rules.is_empty() {
-        warnings.push(format!(
+        findings.add_local_access(format!(
             "the source lacks these ACLs of this cluster, which stay in effect; remove any that \
              were revoked there: {}",
             rules(&plan.local_rules)
         ));
     }
     if !plan.local_quotas.is_empty() {
-        warnings.push(format!(
+        findings.warnings.push(format!(
             "the source lacks or has changed these quotas of this cluster, which stay in effect; \
              remove one to have it copied: {}",
             first_of(NAMED_MAX, plan.local_quotas.iter().map(entity))
         ));
     }
-    warnings
 }
 
 /// Does nothing unless the mirror copies access. Returns the warnings that matter at a promotion.
@@ -191,7 +204,7 @@ pub(super) async fn copy(
         return Ok(Vec::new());
     }
     let plan = source.plan(&image, mirror, client);
-    findings.warnings.extend(only_here(&plan));
+    report_only_here(&plan, findings);
     if !plan.skipped.is_empty() {
         findings.warnings.push(format!(
             "these differences from the source are not copied, because applications that write \
@@ -280,8 +293,8 @@ pub(super) fn describe_fences(fences: &Fences) -> impl Iterator<Item = String> {
     });
     let kept = (!fences.kept.is_empty()).then(|| {
         format!(
-            "these recent changes at the source stay in effect after a forced promotion; revert any \
-             that were meant to fence it: {}",
+            "these recent changes at the source stay in effect after the promotion; revert any that \
+             were meant to fence it: {}",
             changes(&fences.kept)
         )
     });

@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_mirror::{Audit, DeletedKeys, Halt, compare::Comparison};
+use tidemark_mirror::{Audit, DeletedKeys, Halt, compare::Comparison, kafka::Limit};
 use tidemark_protocol::{Failure, Offset, batch::Batch};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Mirrors, source_failure,
-    verify::{Part, Sides, read_local},
+    Mirrors, log, source_failure,
+    verify::{Part, Sides},
 };
 use crate::partitions::view::PartitionView;
 
@@ -49,7 +49,7 @@ fn throttled() -> Failure {
 }
 
 async fn source_start(sides: &mut Sides<'_>) -> Result<Offset, Failure> {
-    sides.source_start(Instant::now() + QUOTA_TIMEOUT).await?.ok_or_else(throttled)
+    sides.source_limit(Limit::Start, Instant::now() + QUOTA_TIMEOUT).await?.ok_or_else(throttled)
 }
 
 async fn read(sides: &mut Sides<'_>, from: Offset) -> Result<Part, Failure> {
@@ -109,7 +109,7 @@ async fn deleted_keys(
             (ours, Some(theirs))
         } else {
             await_commit(&view, from).await?;
-            (read_local(mirrors, &view, from).await?, None)
+            (log::read(&mirrors.node, &view, from).await?, None)
         };
         let next = ours.last().map_or(from + 1, |it| it.header.next_offset());
         let adding = move || {

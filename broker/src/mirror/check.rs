@@ -1,6 +1,7 @@
 //! Inspects a source before it is mirrored, and starts the mirror.
 
 mod adoption;
+mod fail_back;
 mod options;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -16,6 +17,7 @@ use tidemark_mirror::{
         Config, DescribeConfigs, Fetch, Limit, ListGroups, OffsetFetch, SourceTopic, Wanted, code,
     },
     parse,
+    rights::Right,
 };
 use tidemark_protocol::{
     ErrorCode, Failure, PartitionIndex,
@@ -76,32 +78,63 @@ struct Check<'a> {
     partitions: Vec<(Key, i32, Wanted)>,
     blockers: Named,
     warnings: Named,
+    /// Warnings that need no action.
+    notes: Named,
     response: ChangeMirrorResponse,
     /// The source's schemas.
     catalog: Catalog,
 }
 
+/// What becomes of the topics that exist in both clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Existing {
+    Refused,
+    Adopted,
+    /// They are adopted if the source has promoted its copies of them.
+    FailedBack,
+}
+
 /// With `starts`, also starts the mirror unless something blocks that.
 pub(crate) async fn check(
     mirrors: &Mirrors,
-    (name, config): (&str, MirrorConfig),
-    adopts: bool,
+    (name, mut config): (&str, MirrorConfig),
+    existing: Existing,
     starts: bool,
 ) -> Result<ChangeMirrorResponse, Failure> {
-    let (node, image) = (&mirrors.node, mirrors.node.image());
+    let (node, image, adopts) =
+        (&mirrors.node, mirrors.node.image(), existing != Existing::Refused);
     let cluster_id = image.mirror(name).map(|mirror| mirror.cluster_id.clone());
     let client = mirrors.client(name, Origin { name: config.source.clone(), cluster_id });
-    let (topics, partitions, blockers, warnings, response, catalog) = Default::default();
-    let mut check =
-        Check { mirrors, client, image, topics, partitions, blockers, warnings, response, catalog };
-    if let Err(problem) = Box::pin(check.inspect(name, &config, adopts)).await {
+    let (topics, partitions, blockers, warnings, notes, response, catalog) = Default::default();
+    let mut check = Check {
+        mirrors,
+        client,
+        image,
+        topics,
+        partitions,
+        blockers,
+        warnings,
+        notes,
+        response,
+        catalog,
+    };
+    let inspecting = async {
+        check.inspect_source().await?;
+        if existing == Existing::FailedBack {
+            check.inspect_fail_back(name, &mut config).await?;
+        }
+        check.inspect(name, &config, adopts).await
+    };
+    if let Err(problem) = Box::pin(inspecting).await {
         check.response.blockers.push(problem);
     }
+    check.response.grants = super::source::grants(&mut check.client).await;
     check.response.warnings.splice(..0, super::source::warnings(node, &config.source).await);
-    let Check { mut client, topics, blockers, warnings, mut response, catalog, .. } = check;
+    let Check { mut client, topics, blockers, warnings, notes, mut response, catalog, .. } = check;
     let describe = |(why, names): (String, Vec<String>)| format!("{}: {why}", some_of(names));
     response.blockers.extend(blockers.into_iter().map(describe));
     response.warnings.extend(warnings.into_iter().map(describe));
+    response.add_notes(notes.into_iter().map(describe));
     response.topics = topics.into_values().take(REQUEST_PARTITIONS_MAX).collect();
     if starts && response.blockers.is_empty() {
         ensure(node, GROUPS, crate::node::TIMEOUT_MS_MAX).await?;
@@ -129,6 +162,7 @@ pub(crate) async fn check(
     }
     response.blockers.truncate(100);
     response.warnings.truncate(100);
+    response.notes.retain(|note| response.warnings.contains(note));
     Ok(response)
 }
 
@@ -140,18 +174,22 @@ fn note(named: &mut Named, name: &str, finding: impl Into<String>) {
 }
 
 impl Check<'_> {
+    async fn inspect_source(&mut self) -> Result<(), String> {
+        self.client.refresh().await?;
+        self.response.cluster_id.clone_from(&self.client.cluster.id);
+        if self.client.cluster.id == self.mirrors.node.cluster_id {
+            return Err("the source is this cluster; correct its `bootstrap`".to_owned());
+        }
+        Ok(())
+    }
+
     async fn inspect(
         &mut self,
         mirror: &str,
         config: &MirrorConfig,
         adopts: bool,
     ) -> Result<(), String> {
-        self.client.refresh().await?;
         let cluster = Arc::clone(&self.client.cluster);
-        self.response.cluster_id.clone_from(&cluster.id);
-        if cluster.id == self.mirrors.node.cluster_id {
-            return Err("the source is this cluster; correct its `bootstrap`".to_owned());
-        }
         for pattern in &config.topics {
             if !cluster.topics.keys().any(|name| wildcard::matches(pattern, name)) {
                 note(
@@ -198,8 +236,9 @@ impl Check<'_> {
         self.response.warnings.extend(findings.problems.into_iter().map(blocks));
         self.response.warnings.extend(findings.warnings);
         self.catalog = catalog;
-        let left_behind = inventory::left_behind(&mut self.client, &self.image, config).await;
-        self.response.warnings.extend(left_behind);
+        inventory::left_behind(&mut self.client, &self.image, config)
+            .await
+            .add_to(&mut self.response);
         self.inspect_security(mirror, config.copies_access).await?;
         self.inspect_running(mirror, blocks).await;
         Ok(())
@@ -266,6 +305,7 @@ impl Check<'_> {
             match checked {
                 Ok(configs) => {
                     configs_of_topic(&configs, |finding| note(&mut self.warnings, &name, finding));
+                    ignored_settings(&configs, |finding| note(&mut self.notes, &name, finding));
                 }
                 Err(why) => note(&mut self.blockers, &name, why),
             }
@@ -322,11 +362,11 @@ impl Check<'_> {
                         note(&mut self.blockers, name, format!("{halt}; exclude it"));
                     }
                 }
-                Some(Err(code::TOPIC_AUTHORIZATION_FAILED)) => note(
-                    &mut self.blockers,
-                    name,
-                    "the source's user may not read it; grant the ACL `Read` there",
-                ),
+                Some(Err(code::TOPIC_AUTHORIZATION_FAILED)) => {
+                    self.client.missing_rights.add(Right::ReadTopic, name);
+                    let finding = "the source's user may not read it; grant the ACL `Read` there";
+                    note(&mut self.blockers, name, finding);
+                }
                 Some(Err(_)) => {}
             }
         }
@@ -335,13 +375,14 @@ impl Check<'_> {
 
     /// Fails if the source lacks a request that copying needs, and warns of what old versions omit.
     async fn inspect_versions(&mut self) -> Result<(), String> {
-        let (client, warnings) = (&mut self.client, &mut self.response.warnings);
+        let (client, response) = (&mut self.client, &mut self.response);
         let detour = client.detour.as_ref();
-        warnings.extend(detour.map(|why| format!("another broker was asked instead: {why}")));
+        response.add_notes(detour.map(|why| format!("another broker was asked instead: {why}")));
         if client.version(&Fetch::new(&[], 0, 0)).await?? < 7 {
             let warning = "the source has no fetch sessions, so idle partitions cause traffic too";
-            warnings.push(warning.to_owned());
+            response.add_notes([warning.to_owned()]);
         }
+        let warnings = &mut response.warnings;
         if client.version(&ListGroups).await?? < 4 {
             let warning = "the source does not tell which groups have members, so a promotion cannot \
                            warn of consumers that still run there";
@@ -369,8 +410,9 @@ impl Check<'_> {
             let warning = "the source's user may not describe the cluster, so sizes are unknown, and only \
                            the groups that it may describe are copied";
             self.response.warnings.push(warning.to_owned());
+            self.client.missing_rights.add(Right::DescribeCluster, "");
         }
-        self.response.warnings.extend(hidden(&self.client.cluster, config, &sizes));
+        self.response.warnings.extend(hidden(&mut self.client, config, &sizes));
         let mut needed = 0_u64;
         for (name, topic) in &mut self.topics {
             topic.size_bytes = sizes
@@ -395,8 +437,11 @@ impl Check<'_> {
     async fn inspect_security(&mut self, mirror: &str, copies_access: bool) -> Result<(), String> {
         let broker = self.client.brokers().first().copied().unwrap_or(-1);
         let described = self.client.call(broker, DescribeConfigs::Broker(broker)).await.ok();
-        let described = described.and_then(|mut all| all.pop()?.1.ok());
-        match described {
+        let described = described.and_then(|mut all| Some(all.pop()?.1));
+        if described == Some(Err(code::CLUSTER_AUTHORIZATION_FAILED)) {
+            self.client.missing_rights.add(Right::DescribeClusterConfigs, "");
+        }
+        match described.and_then(Result::ok) {
             None => {
                 let warning = "the source's broker settings were not inspected; that needs `DescribeConfigs` on its cluster";
                 self.response.warnings.push(warning.to_owned());
@@ -431,9 +476,6 @@ fn configs_of_topic(configs: &[Config], mut report: impl FnMut(String)) {
     {
         report("copying stops if it falls behind by delete.retention.ms, which is below an hour; raise it at the source".to_owned());
     }
-    if value("compression.type").is_some_and(|it| it != "producer") {
-        report("compression.type has no effect here; compress in the producer".to_owned());
-    }
     if value("remote.storage.enable") == Some("true") {
         report(
             "its size lacks the tiered part, which is copied to local disks too; see `bucket_url`"
@@ -461,6 +503,14 @@ fn configs_of_topic(configs: &[Config], mut report: impl FnMut(String)) {
                 "validates records, so its schemas must be in this cluster's registry".to_owned(),
             );
         }
+    }
+}
+
+/// Reports the settings of a topic that have no effect here.
+fn ignored_settings(configs: &[Config], mut report: impl FnMut(String)) {
+    let compression = configs.iter().find(|it| it.name == "compression.type");
+    if compression.and_then(|it| it.value.as_deref()).is_some_and(|it| it != "producer") {
+        report("compression.type has no effect here; compress in the producer".to_owned());
     }
     for config in configs.iter().filter(|it| !it.is_default && settings::find(&it.name).is_err()) {
         report(format!("the setting {} does not exist here", quote(&config.name)));

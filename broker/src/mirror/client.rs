@@ -10,8 +10,12 @@ use std::{
 };
 
 use tidemark_controller::{Image, Mirror, MirroredTopic, Topic};
-use tidemark_mirror::kafka::{
-    Call, Config, DescribeConfigs, Limit, ListOffsets, Metadata, SourceCluster, SourceTopic, Wanted,
+use tidemark_mirror::{
+    kafka::{
+        Call, Config, DescribeConfigs, Limit, ListOffsets, Metadata, SourceCluster, SourceTopic,
+        Wanted,
+    },
+    rights::MissingRights,
 };
 use tidemark_protocol::{Offset, PartitionIndex, TopicPartition, limits::REQUEST_PARTITIONS_MAX};
 use tokio::time::Instant;
@@ -84,6 +88,7 @@ pub(super) struct Client {
     only_broker: Option<i32>,
     /// Why the last metadata is not from the first address that was asked.
     pub(super) detour: Option<String>,
+    pub(super) missing_rights: MissingRights,
     known: Arc<Mutex<Option<Known>>>,
     /// `None`: every answer is fresh.
     pace: Option<Pace>,
@@ -104,6 +109,7 @@ impl Client {
             candidates: Vec::new(),
             only_broker: None,
             detour: None,
+            missing_rights: MissingRights::default(),
             known,
             pace: None,
             traffic_bytes: 0,

@@ -192,7 +192,7 @@ impl Copier<'_> {
         self.pass_at = now + IDLE_PAUSE;
         let mut copies = lock(&state.copies);
         let mut rounds: BTreeMap<i32, (Vec<_>, bool)> = BTreeMap::new();
-        let mut needs_source = false;
+        let (mut needs_source, image) = (false, node.image());
         for copy in copies.values_mut() {
             if copy.phase == MirrorPhase::Promoting {
                 self.jobs.extend(copy.begin_sealing(now).map(|it| jobs::seal(node, it).boxed()));
@@ -202,6 +202,9 @@ impl Copier<'_> {
             copy.begin_rechecking();
             self.jobs.extend(copy.begin_reading(now).map(|it| jobs::read_end(node, it).boxed()));
             self.jobs.extend(copy.begin_trimming().map(|(it, to)| jobs::trim(it, to).boxed()));
+            if let Some((ticket, report)) = copy.begin_storing(&image) {
+                self.jobs.push(jobs::store(self.mirrors, ticket, report, None).boxed());
+            }
             if self.audits < AUDITS_MAX
                 && let Some(audit) = copy.begin_auditing(now)
             {
@@ -367,9 +370,19 @@ impl Copier<'_> {
                 self.links.insert(broker, Link { connection, session, free_at });
                 self.pass_within(pause);
                 for (ticket, append) in appends {
-                    // Sent from here, so that the appends of a partition reach its shard in order.
-                    let committed = jobs::append(&self.mirrors.node, ticket, append).await;
-                    self.jobs.push(committed.boxed());
+                    self.append(ticket, append).await;
+                }
+            }
+            Event::Released(ticket, append) => {
+                let id = ticket.view.id;
+                let is_current = lock(&self.state.copies)
+                    .get_mut(&id)
+                    .filter(|it| it.has(&ticket))
+                    .map(|it| it.is_busy = false)
+                    .is_some();
+                if is_current {
+                    self.append(ticket, append).await;
+                    self.pass_within(PASS_PAUSE);
                 }
             }
             Event::Local(ticket, done) => {
@@ -386,6 +399,12 @@ impl Copier<'_> {
         }
     }
 
+    /// Sent from the copier's task, so that the appends of a partition reach its shard in order.
+    async fn append(&mut self, ticket: Ticket, append: Append) {
+        let committed = jobs::append(&self.mirrors.node, ticket, append).await;
+        self.jobs.push(committed.boxed());
+    }
+
     /// Returns what to append, and the pause before the next fetch from that broker.
     fn fetched(
         &mut self,
@@ -400,7 +419,8 @@ impl Copier<'_> {
         let is_late =
             round.due_at.elapsed() > STALL + Duration::from_secs((received / SMALL_BYTES) as u64);
         let linger = self.linger(&outcomes, received, is_sessionless);
-        let (mut copies, mut appends) = (lock(&state.copies), Vec::new());
+        let (mut copies, mut appends, mut bytes) = (lock(&state.copies), Vec::new(), 0);
+        let image = self.mirrors.node.image();
         self.counter += 1;
         for (Part { ticket, wanted, is_anonymous, .. }, outcome) in
             round.parts.into_iter().zip(outcomes)
@@ -414,14 +434,24 @@ impl Copier<'_> {
             let (mut standing, times) = (standing(&self.image, id), (round.asked_ms, now_ms));
             standing.is_anonymous = is_anonymous;
             match copy.fetched(outcome, wanted.leader_epoch, times, standing) {
-                Ok(append) => appends.extend(append.map(|append| (ticket, append))),
+                Ok(None) => {}
+                Ok(Some(append)) => {
+                    bytes += append.bytes();
+                    if let Some(report) = copy.unstored(&image) {
+                        // Busy, so that no later append overtakes this one.
+                        copy.is_busy = true;
+                        self.jobs
+                            .push(jobs::store(self.mirrors, ticket, report, Some(append)).boxed());
+                    } else {
+                        appends.push((ticket, append));
+                    }
+                }
                 Err(halt) => self.halt(&ticket, &halt),
             }
             if is_late {
                 copy.interrupted();
             }
         }
-        let bytes: usize = appends.iter().map(|(_, append)| append.bytes()).sum();
         state.copied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         if let Some(rate) = self.rate {
             // Time that was not used, up to a second, pays for this response.

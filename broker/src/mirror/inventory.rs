@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidemark_controller::{FeatureLevel, Image, names::quote};
 use tidemark_mirror::kafka::{Call, DescribeAcls, DescribeQuotas, ListUsers};
-use tidemark_protocol::messages::MirrorConfig;
+use tidemark_protocol::messages::{ChangeMirrorResponse, MirrorConfig};
 
 use super::{client::Client, some_of};
 use crate::inventory::State;
@@ -49,9 +49,25 @@ fn not_copied(config: &MirrorConfig) -> impl Iterator<Item = State> {
     State::ALL.iter().copied().filter(|state| !is_copied(*state, config))
 }
 
-/// The warning when the source cannot be asked.
-pub(super) fn uninspected(config: &MirrorConfig) -> String {
-    not_inspected(not_copied(config))
+/// The kinds of state that the mirror does not copy.
+pub(super) struct LeftBehind {
+    /// One for each kind that the source has.
+    warnings: Vec<String>,
+    /// Those for which it was not inspected.
+    unknown: Vec<State>,
+}
+
+impl LeftBehind {
+    /// For a source that cannot be asked.
+    pub(super) fn uninspected(config: &MirrorConfig) -> Self {
+        Self { warnings: Vec::new(), unknown: not_copied(config).collect() }
+    }
+
+    pub(super) fn add_to(self, response: &mut ChangeMirrorResponse) {
+        response.warnings.extend(self.warnings);
+        response
+            .add_notes((!self.unknown.is_empty()).then(|| not_inspected(self.unknown.into_iter())));
+    }
 }
 
 fn not_inspected(states: impl Iterator<Item = State>) -> String {
@@ -59,13 +75,12 @@ fn not_inspected(states: impl Iterator<Item = State>) -> String {
     format!("the source was not inspected for these, which the mirror does not copy: {kinds}")
 }
 
-/// A warning for each kind of state that the source has and the mirror does not copy. The client must
-/// have the source's metadata.
+/// The client must have the source's metadata.
 pub(super) async fn left_behind(
     client: &mut Client,
     image: &Image,
     config: &MirrorConfig,
-) -> Vec<String> {
+) -> LeftBehind {
     let (mut warnings, mut unknown) = (Vec::new(), Vec::new());
     for state in not_copied(config) {
         match Box::pin(inspect(state, client, image)).await {
@@ -74,8 +89,7 @@ pub(super) async fn left_behind(
             Err(_refused) => unknown.push(state),
         }
     }
-    warnings.extend((!unknown.is_empty()).then(|| not_inspected(unknown.into_iter())));
-    warnings
+    LeftBehind { warnings, unknown }
 }
 
 /// The warning about a kind that is not copied. `None`: the source has nothing of it.
@@ -143,6 +157,9 @@ mod tests {
     #[test]
     fn a_forced_promotion_names_every_kind_that_is_not_copied() {
         let mut config = MirrorConfig::default();
+        let uninspected = |config: &MirrorConfig| {
+            not_inspected(LeftBehind::uninspected(config).unknown.into_iter())
+        };
         assert!(uninspected(&config).ends_with("transactional ids, quotas, users, ACLs"));
         config.copies_access = true;
         let kinds = ": transactional ids";

@@ -14,8 +14,9 @@ use tidemark_coordinator::{
     groups::{GroupResponse, MirrorOffsets},
     limits::{GROUP_NAME_BYTES_MAX, OFFSET_METADATA_BYTES_MAX},
 };
-use tidemark_mirror::kafka::{
-    GroupOffset, Limit, ListGroups, OffsetFetch, SourceGroup, Wanted, code,
+use tidemark_mirror::{
+    kafka::{GroupOffset, Limit, ListGroups, OffsetFetch, SourceGroup, Wanted, code},
+    rights::Right,
 };
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
@@ -105,6 +106,9 @@ pub(super) async fn read<K: Clone>(
                         quote(&group.name)
                     ));
                 }
+                if topics.as_ref().is_err_and(|it| *it == code::GROUP_AUTHORIZATION_FAILED) {
+                    client.missing_rights.add(Right::DescribeGroup, &group.name);
+                }
                 match reading.add(group, topics, &keys) {
                     Ok(added) => bytes += added,
                     Err(why) => drop(failed.entry(why).or_default().insert(quote(&group.name))),
@@ -188,7 +192,7 @@ pub(super) async fn copy(
     let partitions = copied_partitions(&image, &Arc::clone(&client.cluster), copying);
     let patterns = &image.require_mirror(name).map_err(|failure| failure.message)?.config.groups;
     let mut reading = read(mirrors, client, (&partitions, patterns), false).await?;
-    let mut findings = Findings { problems: reading.problems.clone(), warnings: Vec::new() };
+    let mut findings = Findings { problems: reading.problems.clone(), ..Findings::default() };
     let waited_for = if reading.groups.is_empty() { &[][..] } else { &partitions };
     let ends = client.limits(waited_for, Limit::HighWatermark).await?;
     let ends = ends.into_iter().filter_map(|(id, end)| Some((id, end.ok()?))).collect();
@@ -305,7 +309,7 @@ pub(super) async fn store(
     let local: BTreeSet<_> = local.iter().flatten().map(|group| quote(group)).collect();
     Ok((!local.is_empty()).then(|| {
         format!(
-            "these groups keep offsets that were committed here and differ from the source's; \
+            "these groups are used here, and keep offsets that differ from the source's; \
              `tidemark group delete` replaces them with the source's: {}",
             some_of(local)
         )
@@ -360,11 +364,12 @@ pub(crate) async fn receive(
             MirrorOffsets::new(group, offsets.into_iter().filter_map(since).collect())
         });
         let mut calls: Vec<_> = stored.collect();
-        for (group, id) in removed.into_iter().filter(|(_, id)| since_ms(*id).is_some()) {
+        for (group, id) in removed {
+            let Some(since_ms) = since_ms(id) else { continue };
             if calls.last().is_none_or(|last| last.group != group) {
                 calls.push(MirrorOffsets::new(group, Vec::new()));
             }
-            calls.last_mut().expect("one was pushed").removed.push(id);
+            calls.last_mut().expect("one was pushed").removed.push((id, since_ms));
         }
         for offsets in calls {
             let group = offsets.group.clone();

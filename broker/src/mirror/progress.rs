@@ -19,7 +19,7 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Mirrors, State, lock, some_of, supervisor::supervisor};
+use super::{Mirrors, State, findings, lock, some_of, supervisor::supervisor};
 use crate::metrics::{Scrape, table};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,16 +70,7 @@ fn add_findings(state: &State, response: &mut MirrorProgressResponse) {
             by_problem.entry(problem.to_owned()).or_default().push(name.to_string());
         }
         let Some(machine) = &copy.machine else { continue };
-        let missed = machine.missed.map(|(from, to)| {
-            format!(
-                "{name}: the source deleted offsets {from} to {} before they were copied",
-                to - 1
-            )
-        });
-        let unverified = machine.unverified_at.map(|offset| {
-            format!("{name}: unverified, because the source has removed offset {offset}, the last one copied before an interruption; run `tidemark mirror verify`")
-        });
-        response.warnings.extend(missed.into_iter().chain(unverified));
+        response.warnings.extend(findings::describe(&name.to_string(), machine.findings()));
     }
     let report = lock(&state.report);
     for findings in report.findings.values() {
@@ -147,6 +138,8 @@ async fn ask_brokers(mirrors: &Mirrors, name: &str, rechecks: bool) -> Gathered 
     let brokers: Vec<_> = node.image().brokers().filter(|it| !it.fenced).map(|it| it.id).collect();
     let pages = join_all(brokers.into_iter().map(ask)).await;
     let (image, mut gathered) = (node.image(), Gathered::default());
+    let stored = findings::stored(&image, name);
+    gathered.warnings.clone_from(&stored);
     for page in pages.into_iter().flatten() {
         let is_current = |(id, progress): &(TopicPartition, CopyProgress)| {
             image.partition(*id).is_some_and(|it| it.leader_epoch == progress.leader_epoch)
@@ -154,7 +147,7 @@ async fn ask_brokers(mirrors: &Mirrors, name: &str, rechecks: bool) -> Gathered 
         gathered.partitions.extend(page.partitions.into_iter().filter(is_current));
         gathered.offsets_age_ms = gathered.offsets_age_ms.or(page.offsets_age_ms);
         gathered.problems.extend(page.problems);
-        gathered.warnings.extend(page.warnings);
+        gathered.warnings.extend(page.warnings.into_iter().filter(|it| !stored.contains(it)));
     }
     gathered
 }
@@ -197,7 +190,9 @@ pub(super) fn summary(image: &Image, topic: &Topic, gathered: &Gathered) -> Mirr
         image.mirrored(topic.id).is_some_and(|it| it.phase == MirrorPhase::Promoting);
     summary.lag_records = Some(0);
     for partition in 0..summary.partitions {
-        let progress = gathered.partitions.get(&TopicPartition { topic_id: topic.id, partition });
+        let id = TopicPartition { topic_id: topic.id, partition };
+        let progress = gathered.partitions.get(&id);
+        summary.is_stopped |= image.halted(id).is_some();
         summary.lag_records = summary
             .lag_records
             .zip(progress.and_then(lag_records))
@@ -275,6 +270,10 @@ impl Mirrors {
                 scrape.gauge_f64(&table::MIRROR_LAG_SECONDS, &[name, topic], seconds);
             }
             scrape.gauge(&table::MIRROR_PROBLEMS, &[name], count_problems(&image, state) as u64);
+            if supervisor(&image, name).is_some_and(|(broker, _)| broker == self.node.id) {
+                let seconds = findings::unread_seconds(&image, name, now_ms).unwrap_or(0);
+                scrape.gauge(&table::MIRROR_SCHEMAS_UNREAD, &[name], seconds);
+            }
             let report = lock(&state.report);
             scrape.counter(
                 &table::MIRROR_BYTES,

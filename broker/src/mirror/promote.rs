@@ -8,23 +8,31 @@ use std::{
 };
 
 use futures_util::future::join;
-use tidemark_controller::{ChangeMirror, Image, MirrorPhase, MirroredTopic, Topic};
-use tidemark_mirror::kafka::{Limit, Wanted};
+use tidemark_controller::{
+    AccessChange, ChangeMirror, Fences, Image, MirrorPhase, MirroredTopic, Reverted, Topic,
+    mirror_facts::FactChange, names::quote,
+};
+use tidemark_mirror::{
+    drain::{self, SourceLog},
+    kafka::{Limit, Wanted},
+};
 use tidemark_protocol::{
-    ErrorCode, Failure, Offset, TopicPartition, limits::REQUEST_PARTITIONS_MAX,
-    messages::ChangeMirrorResponse, wildcard,
+    ErrorCode, Failure, Offset, TimestampMs, TopicId, TopicPartition,
+    limits::REQUEST_PARTITIONS_MAX,
+    messages::{ChangeMirrorResponse, PromotionOptions, RestoredWrites},
+    wildcard,
 };
 use tokio::time::{sleep, timeout};
 
 use super::{
     Mirrors, access,
     client::{Client, Origin, copied_partitions, source_of},
-    inventory,
+    inventory::{self, LeftBehind},
     leaders::Assumed,
     offsets::{self, Reading},
     progress::{FINDINGS_MAX, Gathered, gather, halted, recheck, stopped, summary},
     some_of, standby, stored,
-    supervisor::own_epoch,
+    supervisor::{Findings, own_epoch},
     topics,
 };
 
@@ -32,21 +40,22 @@ use super::{
 const QUIET: Duration = Duration::from_secs(1);
 /// How long the response waits for the list of what the source keeps.
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
-/// An aborted transaction loses the output of a Flink checkpoint, so waiting for its timeout is no cure.
-const OPEN_TRANSACTION: &str = "a transaction is open at the source; let its producer finish it \
-                                (a Flink job: restore it there, then run `flink stop`)";
 const LOST_TRANSACTIONS: &str = "the last transactions may be lost, so restore Flink jobs with an \
                                  exactly-once sink from a checkpoint that is older than the lag";
 
 type Partitions = Vec<(TopicPartition, i32, Wanted)>;
 type Ends = BTreeMap<TopicPartition, Result<Offset, String>>;
 
+/// Begins the audit event of a change of the ACLs in this image.
+pub(crate) type AuditChange<'a> = &'a (dyn Fn(&Image, &AccessChange) -> EndAudit + Sync);
+/// Ends it, with the failure if there was one.
+pub(crate) type EndAudit = Box<dyn FnOnce(Option<&Failure>) + Send>;
+
 struct Promotion<'a> {
     mirrors: &'a Mirrors,
     name: &'a str,
-    /// Empty: all topics.
-    patterns: &'a [String],
-    is_dry: bool,
+    options: &'a PromotionOptions,
+    audit: AuditChange<'a>,
     response: ChangeMirrorResponse,
 }
 
@@ -58,25 +67,50 @@ struct Drained {
     deleted: BTreeSet<Arc<str>>,
 }
 
-pub(crate) async fn promote(
-    mirrors: &Mirrors,
-    (name, patterns): (&str, &[String]),
-    force: bool,
-    is_dry: bool,
-) -> Result<ChangeMirrorResponse, Failure> {
-    let image = mirrors.node.image();
-    let mirror = image.require_mirror(name)?;
+/// Fails unless each pattern matches a topic of the mirror, promoted or not.
+pub(super) fn require_matches(
+    image: &Image,
+    name: &str,
+    patterns: &[String],
+) -> Result<(), Failure> {
     let is_own =
         |topic: &&Arc<Topic>| image.mirror_state(topic.id).is_some_and(|it| it.mirror == name);
     let names = |pattern: &&String| {
         image.topics().filter(is_own).any(|it| wildcard::matches(pattern, &it.name))
     };
-    if let Some(pattern) = patterns.iter().find(|pattern| !names(pattern)) {
-        let message = format!("no topic of mirror {name} matches {pattern:?}");
-        return Err(Failure::new(ErrorCode::UnknownTopicOrPartition, message));
+    let Some(pattern) = patterns.iter().find(|pattern| !names(pattern)) else { return Ok(()) };
+    let message = format!("no topic of mirror {name} matches {pattern:?}");
+    Err(Failure::new(ErrorCode::UnknownTopicOrPartition, message))
+}
+
+/// The mirror's copies that match a pattern, or all without any.
+pub(super) fn chosen<'i>(
+    image: &'i Image,
+    name: &str,
+    patterns: &[String],
+) -> Vec<(&'i Arc<Topic>, &'i MirroredTopic)> {
+    let is_named = |topic: &Topic| {
+        patterns.is_empty() || patterns.iter().any(|it| wildcard::matches(it, &topic.name))
+    };
+    let copies = image.topics().filter_map(|topic| Some((topic, image.mirrored(topic.id)?)));
+    copies.filter(|(topic, state)| state.mirror == name && is_named(topic)).collect()
+}
+
+pub(crate) async fn promote(
+    mirrors: &Mirrors,
+    name: &str,
+    options: &PromotionOptions,
+    audit: AuditChange<'_>,
+) -> Result<ChangeMirrorResponse, Failure> {
+    let PromotionOptions { topics: ref patterns, force, dry_run: is_dry, .. } = *options;
+    let image = mirrors.node.image();
+    let mirror = image.require_mirror(name)?;
+    require_matches(&image, name, patterns)?;
+    if matches!(options.restored_writes, RestoredWrites::Users(_)) {
+        image.require_mirror_facts()?;
     }
     let mut promotion =
-        Promotion { mirrors, name, patterns, is_dry, response: ChangeMirrorResponse::default() };
+        Promotion { mirrors, name, options, audit, response: ChangeMirrorResponse::default() };
     promotion.response.cluster_id.clone_from(&mirror.cluster_id);
     let mut client = mirrors.client(name, Origin::of(mirror));
     let mut drained = None;
@@ -99,9 +133,12 @@ pub(crate) async fn promote(
         }
     }
     if force && !mirror.is_ending {
-        promotion.response.warnings.push(standby::abandon(mirrors, is_dry).await?);
+        promotion.response.add_notes([standby::abandon(mirrors, is_dry).await?]);
     }
-    promotion.open(drained.as_ref(), force).await?;
+    promotion.open(drained.as_ref()).await?;
+    if !is_dry && !promotion.response.blockers.is_empty() {
+        return Ok(promotion.response);
+    }
     if let Some(Drained { partitions, ends, .. }) = drained.as_ref().filter(|_| !is_dry) {
         promotion.look_back(&mut client, partitions, ends).await;
     }
@@ -113,26 +150,27 @@ pub(crate) async fn promote(
         if patterns.is_empty() {
             let sizes = timeout(INVENTORY_TIMEOUT, stored::sizes(&mut client)).await;
             let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
-            let hidden = stored::hidden(&client.cluster, &mirror.config, &sizes);
+            let hidden = stored::hidden(&mut client, &mirror.config, &sizes);
             promotion.response.warnings.extend(hidden);
         }
     }
-    let left_behind = left_behind.unwrap_or_else(|| vec![inventory::uninspected(&mirror.config)]);
+    let left_behind = left_behind.unwrap_or_else(|| LeftBehind::uninspected(&mirror.config));
     let (mut response, mut seen) = (promotion.response, BTreeSet::new());
-    response.warnings.extend(left_behind);
+    left_behind.add_to(&mut response);
     response.warnings.retain(|warning| seen.insert(warning.clone()));
     response.topics.truncate(REQUEST_PARTITIONS_MAX);
     Ok(response)
 }
 
 impl Promotion<'_> {
-    fn chosen<'i>(&self, image: &'i Image) -> Vec<(&'i Arc<Topic>, &'i MirroredTopic)> {
-        let is_named = |topic: &Topic| {
-            self.patterns.is_empty()
-                || self.patterns.iter().any(|it| wildcard::matches(it, &topic.name))
-        };
-        let copies = image.topics().filter_map(|topic| Some((topic, image.mirrored(topic.id)?)));
-        copies.filter(|(topic, state)| state.mirror == self.name && is_named(topic)).collect()
+    /// Takes the warnings of a final round. Returns the blockers.
+    fn take(&mut self, Findings { mut problems, warnings, local_access }: Findings) -> Vec<String> {
+        self.response.warnings.extend(warnings);
+        if self.options.refuses_local_access {
+            self.response.warnings.retain(|it| !local_access.contains(it));
+            problems.extend(local_access);
+        }
+        problems
     }
 
     /// Copies topics, settings and ACLs once more. Returns the blockers.
@@ -140,12 +178,12 @@ impl Promotion<'_> {
         client.refresh().await?;
         let mut findings = topics::follow(self.mirrors, self.name, client, false).await?;
         let surprises = access::copy(self.mirrors, self.name, client, &mut findings).await?;
-        self.response.warnings = [findings.warnings, surprises].concat();
-        if !self.patterns.is_empty() {
+        findings.warnings.extend(surprises);
+        if !self.options.topics.is_empty() {
             // They may be about other topics.
-            self.response.warnings.append(&mut findings.problems);
+            findings.warnings.append(&mut findings.problems);
         }
-        Ok(findings.problems)
+        Ok(self.take(findings))
     }
 
     /// Stores the final offsets, or says why the source is not drained.
@@ -157,7 +195,7 @@ impl Promotion<'_> {
         let config = &image.require_mirror(name).map_err(|it| one(it.message))?.config;
         let groups = &config.groups;
         let deleted = topics::absent(client, &image, name).await.map_err(one)?.deleted;
-        let mut chosen = self.chosen(&image);
+        let mut chosen = chosen(&image, name, &self.options.topics);
         chosen.retain(|(topic, state)| {
             state.phase == MirrorPhase::Copying && !deleted.contains(&topic.name)
         });
@@ -180,7 +218,7 @@ impl Promotion<'_> {
         let ends = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
         let before = offsets::read(mirrors, client, (&partitions, groups), true).await;
         let before = before.map_err(one)?;
-        if blockers.is_empty() || self.is_dry {
+        if blockers.is_empty() || self.options.dry_run {
             // Equal ends do not show that a topic without an id is still the one that was copied.
             join(sleep(QUIET), recheck(mirrors, name, ends.keys().copied().collect())).await;
         }
@@ -208,10 +246,9 @@ impl Promotion<'_> {
         self.response.warnings.extend(reading.members_warning());
         self.response.groups = reading.groups.len().try_into().unwrap_or(u32::MAX);
         // After the records, whose schemas were registered before them.
-        if blockers.is_empty() || self.is_dry {
+        if blockers.is_empty() || self.options.dry_run {
             let found = Box::pin(standby::drain(mirrors, (name, config), client, names)).await;
-            blockers.extend(found.problems);
-            self.response.warnings.extend(found.warnings);
+            blockers.extend(self.take(found));
         }
         if !blockers.is_empty() {
             return Err(blockers);
@@ -224,11 +261,11 @@ impl Promotion<'_> {
 
     /// Describes the promotion. Unless it is a dry run, begins it and waits for its end; with `drained`,
     /// only if that has all the topics.
-    async fn open(&mut self, drained: Option<&Drained>, is_forced: bool) -> Result<(), Failure> {
-        let (mirrors, name) = (self.mirrors, self.name);
+    async fn open(&mut self, drained: Option<&Drained>) -> Result<(), Failure> {
+        let (mirrors, name, is_forced) = (self.mirrors, self.name, self.options.force);
         let gathered = gather(mirrors, name).await;
         let (image, now_ms) = (mirrors.node.image(), mirrors.node.clock.wall_ms());
-        let mut chosen = self.chosen(&image);
+        let mut chosen = chosen(&image, name, &self.options.topics);
         chosen.sort_by_key(|(topic, _)| &topic.name);
         let is_drained = |(topic, state): &(&Arc<Topic>, &MirroredTopic)| {
             let last =
@@ -247,8 +284,10 @@ impl Promotion<'_> {
         let names: BTreeSet<_> = chosen.iter().map(|(topic, _)| &*topic.name).collect();
         self.response.topics =
             chosen.iter().map(|(topic, _)| summary(&image, topic, &gathered)).collect();
+        let copying = chosen.iter().filter(|(_, state)| state.phase == MirrorPhase::Copying);
+        let fences =
+            self.describe_fences(&image, &copying.map(|(it, _)| &*it.name).collect(), now_ms);
         let warnings = &mut self.response.warnings;
-        warnings.extend(access::describe_fences(&image.fences(name, &names, is_forced, now_ms)));
         // Those about a partition, such as offsets that the source deleted before they were copied. A
         // planned promotion has newer findings about everything else.
         let concerns = |warning: &String| {
@@ -262,18 +301,22 @@ impl Promotion<'_> {
             warnings.extend(problems.map(|it| format!("the mirror had a problem: {it}")));
             warnings.push(LOST_TRANSACTIONS.to_owned());
         }
-        if self.is_dry {
+        if self.options.dry_run {
+            return Ok(());
+        }
+        if self.options.restored_writes == RestoredWrites::Ask && !fences.reverted.is_empty() {
+            self.response.blockers.push("the ACLs to restore are not confirmed".to_owned());
             return Ok(());
         }
         let ids: Vec<_> = chosen.iter().map(|(topic, _)| topic.id).collect();
-        let (mirror, topics) = (name.to_owned(), (!self.patterns.is_empty()).then(|| ids.clone()));
-        let is_ending = topics.is_none();
-        let begin = if image.has_mirror_history() {
-            ChangeMirror::Promote { mirror, topics, is_forced, now_ms }
-        } else {
-            ChangeMirror::BeginPromotion { mirror, topics }
-        };
-        mirrors.submit(begin).await?;
+        let is_ending = self.options.topics.is_empty();
+        let events: Vec<_> = fences.changes().iter().map(|it| (self.audit)(&image, it)).collect();
+        let begun =
+            mirrors.submit(self.beginning(&image, (!is_ending).then(|| ids.clone()), now_ms)).await;
+        for end in events {
+            end(begun.as_ref().err());
+        }
+        begun?;
         let is_open = |image: &Arc<Image>| {
             ids.iter().all(|id| image.mirrored(*id).is_none())
                 && !(is_ending && image.mirror(name).is_some_and(|it| it.is_ending))
@@ -281,6 +324,52 @@ impl Promotion<'_> {
         // An error means that the broker is stopping, and the next supervisor goes on.
         let opened = mirrors.node.images.clone().wait_for(is_open).await.map(drop);
         opened.map_err(|_| Failure::new(ErrorCode::NotReady, "the broker is stopping"))
+    }
+
+    /// Says which of the source's restrictions of writes are reverted, and which stay.
+    fn describe_fences(
+        &mut self,
+        image: &Image,
+        topics: &BTreeSet<&str>,
+        now_ms: TimestampMs,
+    ) -> Fences {
+        let (reverted, named) = match &self.options.restored_writes {
+            RestoredWrites::Users(users) => (Reverted::Of(users), &users[..]),
+            _ => (Reverted::by_default(self.options.force), &[][..]),
+        };
+        let fences = image.fences(self.name, topics, reverted, now_ms);
+        self.response.warnings.extend(access::describe_fences(&fences));
+        let unknown =
+            named.iter().filter(|user| !fences.reverted.iter().any(|it| it.user == **user));
+        let unknown: Vec<_> = unknown.map(|user| quote(user)).collect();
+        self.response.warnings.extend((!unknown.is_empty()).then(|| {
+            format!(
+                "nothing is restored for {}, because the mirror has copied no restriction of their writes in \
+                 the last 24 hours",
+                some_of(unknown)
+            )
+        }));
+        self.response.restored_acls.clone_from(&fences.reverted);
+        fences
+    }
+
+    /// The change that begins the promotion, in the form of the cluster's feature level.
+    fn beginning(
+        &self,
+        image: &Image,
+        topics: Option<Vec<TopicId>>,
+        now_ms: TimestampMs,
+    ) -> ChangeMirror {
+        let (mirror, is_forced) = (self.name.to_owned(), self.options.force);
+        match self.options.restored_writes.clone() {
+            RestoredWrites::Users(users) => {
+                ChangeMirror::Facts(FactChange::BeginPromotion { mirror, topics, users, now_ms })
+            }
+            _ if image.has_mirror_history() => {
+                ChangeMirror::Promote { mirror, topics, is_forced, now_ms }
+            }
+            _ => ChangeMirror::BeginPromotion { mirror, topics },
+        }
     }
 
     /// Nothing keeps producers from writing to the source after the check, so this looks once more.
@@ -309,25 +398,10 @@ fn undrained(
 ) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (id, _, wanted) in partitions {
-        let reason = match (&ends[id], gathered.partitions.get(id)) {
-            (Err(why), _) => why.as_str(),
-            (end, _) if *end != later[id] && topics::is_of_platform(&wanted.topic) => {
-                "the source writes it by itself; promote it first, with --force --topics"
-            }
-            (end, _) if *end != later[id] => "the source still gets records; stop its producers",
-            (Ok(end), Some(it)) if it.is_following && it.last_stable_offset == *end => {
-                match &starts[id] {
-                    Err(why) => why.as_str(),
-                    Ok(start) if it.log_start.is_some_and(|ours| ours < *start) => {
-                        "the copy still has records that the source has deleted"
-                    }
-                    Ok(_) if it.is_suspect => "its keys are being compared after an interruption",
-                    Ok(_) => continue,
-                }
-            }
-            (Ok(end), Some(it)) if it.is_following && it.high_watermark == *end => OPEN_TRANSACTION,
-            _ => "the copy has not caught up",
-        };
+        let is_of_platform = topics::is_of_platform(&wanted.topic);
+        let source =
+            SourceLog { start: &starts[id], end: &ends[id], later_end: &later[id], is_of_platform };
+        let Some(reason) = drain::obstacle(source, gathered.partitions.get(id)) else { continue };
         by_reason.entry(reason).or_default().push(format!("{}/{}", wanted.topic, id.partition));
     }
     let causes = if by_reason.is_empty() { &[][..] } else { &gathered.problems };

@@ -4,6 +4,7 @@ use std::{ops::Deref, sync::Arc};
 
 use tidemark_controller::names::{check_topic_name, quote};
 
+use super::client::Client;
 use crate::node::Node;
 
 #[derive(Clone, Debug)]
@@ -58,4 +59,17 @@ impl Source {
 pub(super) async fn warnings(node: &Node, name: &str) -> Vec<String> {
     // A file that cannot be read is reported by the attempt to connect.
     Source::read(node, name).await.map(|source| source.warnings()).unwrap_or_default()
+}
+
+/// The commands that grant the rights which the source has denied to this client.
+pub(super) async fn grants(client: &mut Client) -> Vec<String> {
+    let Ok(source) = Source::read(&client.node, &client.origin.name).await else {
+        return Vec::new();
+    };
+    let Some((host, port)) = source.bootstrap.first() else { return Vec::new() };
+    let address =
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    // The id of a delegation token is a credential, and no principal.
+    let user = source.password().filter(|it| !it.is_delegation_token).map(|it| it.user.as_str());
+    client.missing_rights.commands(&address, user)
 }

@@ -1,6 +1,7 @@
 //! Copies what a standby needs besides records, offsets and ACLs: schemas, the settings and the progress
 //! of share groups, topic defaults, and users. See `docs/design/mirroring.md`.
 
+mod queue_doubts;
 mod queue_source;
 pub(crate) mod queue_store;
 mod queues;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_controller::names::quote;
-use tidemark_mirror::kafka::{DescribeLogDirs, SourceCluster};
+use tidemark_mirror::{kafka::DescribeLogDirs, rights::Right};
 use tidemark_protocol::{PartitionIndex, messages::MirrorConfig};
 use tokio::time::timeout;
 
@@ -39,22 +39,22 @@ pub(super) async fn sizes(client: &mut Client) -> Result<Sizes, String> {
 }
 
 /// A warning about the selected topics that the source's user may not describe.
-pub(super) fn hidden(
-    cluster: &SourceCluster,
-    config: &MirrorConfig,
-    sizes: &Sizes,
-) -> Option<String> {
+pub(super) fn hidden(client: &mut Client, config: &MirrorConfig, sizes: &Sizes) -> Option<String> {
     let is_hidden = |name: &&String| {
-        !cluster.topics.contains_key(name.as_str())
+        !client.cluster.topics.contains_key(name.as_str())
             && !KAFKA_INTERNAL.contains(&name.as_str())
             && topics::is_selected(config, name)
     };
-    let names: Vec<_> = sizes.keys().filter(is_hidden).map(|name| quote(name)).collect();
+    let names: Vec<_> = sizes.keys().filter(is_hidden).collect();
+    for name in &names {
+        client.missing_rights.add(Right::ReadTopic, name);
+        client.missing_rights.add(Right::DescribeTopicConfigs, name);
+    }
     (!names.is_empty()).then(|| {
         format!(
             "{}: the source's user may not describe it, so it is not copied; grant the ACLs `Read` \
              and `DescribeConfigs` there, or exclude it",
-            some_of(names)
+            some_of(names.iter().map(|name| quote(name)))
         )
     })
 }

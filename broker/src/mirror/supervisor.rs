@@ -6,14 +6,17 @@
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use tidemark_controller::{ChangeMirror, Image, MirrorPhase};
-use tidemark_protocol::{BrokerId, LeaderEpoch, TopicPartition};
+use tidemark_controller::{
+    ChangeMirror, Image, MirrorPhase,
+    mirror_facts::{FACTS, FactChange, Seal},
+};
+use tidemark_protocol::{BrokerId, LeaderEpoch, TopicId, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use super::{
     Mirrors, access,
     client::{Client, Origin},
-    lock, offsets, pace,
+    findings, lock, offsets, pace,
     progress::gather,
     standby::{self, Part},
     topics,
@@ -34,6 +37,15 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Findings {
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// Those of the warnings that name users and ACLs which the source lacks.
+    pub(super) local_access: Vec<String>,
+}
+
+impl Findings {
+    pub(super) fn add_local_access(&mut self, warning: String) {
+        self.warnings.push(warning.clone());
+        self.local_access.push(warning);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -169,6 +181,7 @@ async fn round(
     let mut findings = topics::follow(mirrors, name, client, false).await?;
     access::copy(mirrors, name, client, &mut findings).await?;
     findings.warnings.extend(client.watch_controller().await?);
+    findings.warnings.extend(findings::written_after_promotion(mirrors, name, client).await);
     Ok(findings)
 }
 
@@ -194,19 +207,24 @@ async fn complete_promotions(mirrors: &Mirrors, name: &str) -> Infallible {
             };
             let mut changes = Vec::new();
             for (topic, _) in promoting {
-                let epoch = |partition| {
-                    let progress =
-                        progress.get(&TopicPartition { topic_id: topic.id, partition })?;
-                    progress.is_sealed.then_some(progress.leader_epoch)
+                let seal = |partition| {
+                    let it = progress.get(&TopicPartition { topic_id: topic.id, partition })?;
+                    let seal = Seal { leader_epoch: it.leader_epoch, end: it.high_watermark };
+                    it.is_sealed.then_some(seal)
                 };
-                let epochs: Option<Vec<_>> = (0..topic.partition_count()).map(epoch).collect();
-                changes.extend(
-                    epochs.map(|epochs| ChangeMirror::EndPromotion { topic: topic.id, epochs }),
-                );
+                let seals: Option<Vec<_>> = (0..topic.partition_count()).map(seal).collect();
+                changes.extend(seals.map(|seals| end_of_promotion(&image, topic.id, seals)));
             }
             let submitted = stream::iter(changes).map(|change| mirrors.submit(change));
             submitted.buffer_unordered(CHANGES_IN_FLIGHT).for_each(async |_| ()).await;
         }
         sleep(PROMOTION_PAUSE).await;
     }
+}
+
+fn end_of_promotion(image: &Image, topic: TopicId, seals: Vec<Seal>) -> ChangeMirror {
+    if image.has_feature(&FACTS) {
+        return ChangeMirror::Facts(FactChange::EndPromotion { topic, seals });
+    }
+    ChangeMirror::EndPromotion { topic, epochs: seals.iter().map(|it| it.leader_epoch).collect() }
 }

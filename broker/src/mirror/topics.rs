@@ -7,10 +7,14 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use tidemark_controller::{
-    ChangeMirror, CreateTopic, FollowTopic, Image, MirrorPhase, SourceSetting, settings,
-    settings_of_copy,
+    ChangeMirror, CreateTopic, FollowTopic, Image, MirrorPhase, SourceSetting,
+    mirror_facts::{FACTS, FactChange},
+    settings, settings_of_copy,
 };
-use tidemark_mirror::kafka::{Config, DescribeConfigs, SourceCluster, SourceTopic, code};
+use tidemark_mirror::{
+    kafka::{Config, DescribeConfigs, SourceCluster, SourceTopic, code},
+    rights::Right,
+};
 use tidemark_protocol::{
     TopicId, TopicPartition, is_internal_topic,
     messages::{MirrorConfig, TopicSettings},
@@ -27,7 +31,7 @@ use super::{
 };
 use crate::node::{Node, TIMEOUT_MS_MAX};
 
-/// Topics whose completeness one change records.
+/// Topics whose completeness or epochs one change records.
 const NOTED_MAX: usize = 10_000;
 /// A compacted topic's `complete_ms` is raised this many times in its `delete.retention.ms`.
 const NOTES_PER_RETENTION: u64 = 8;
@@ -84,6 +88,9 @@ pub(super) async fn describe(
     };
     let mut described = BTreeMap::new();
     for (name, configs) in client.topic_settings(names).await? {
+        if configs == Err(code::TOPIC_AUTHORIZATION_FAILED) {
+            client.missing_rights.add(Right::DescribeTopicConfigs, &name);
+        }
         let configs = configs
             .map_err(|error| format!("the source does not tell its settings; {}", explain(error)));
         described.insert(name, configs);
@@ -234,12 +241,34 @@ pub(super) async fn follow(
     }
     let submitted = stream::iter(changes).map(|change| mirrors.submit(change));
     let outcomes: Vec<_> = submitted.buffered(CHANGES_IN_FLIGHT).collect().await;
+    note_epochs(mirrors, mirror, &cluster).await?;
     confirmed?;
     findings.problems.extend(outcomes.into_iter().filter_map(|it| Some(it.err()?.message)));
     let failed = failed.into_iter().map(|(why, names)| format!("{}: {why}", some_of(names)));
     findings.problems.extend(failed);
     absent(client, &image, mirror).await?.report(mirror, &mut findings);
     Ok(findings)
+}
+
+/// Stores how high the source's leader epochs are, because a forced promotion cannot ask.
+async fn note_epochs(
+    mirrors: &Mirrors,
+    mirror: &str,
+    cluster: &SourceCluster,
+) -> Result<(), String> {
+    let image = mirrors.node.image();
+    if !image.has_feature(&FACTS) {
+        return Ok(());
+    }
+    let highest = image.topics_of_mirror(mirror).filter_map(|(topic, _)| {
+        let epochs = cluster.topics.get(&topic.name)?.partitions.iter().map(|it| it.leader_epoch);
+        Some((topic.id, epochs.max()?.try_into().ok()?))
+    });
+    for some in highest.collect::<Vec<_>>().chunks(NOTED_MAX) {
+        let stored = mirrors.store(FactChange::SourceEpochs(some.to_vec())).await;
+        stored.map_err(|failure| format!("cannot store the source's leader epochs: {failure}"))?;
+    }
+    Ok(())
 }
 
 fn new_copy(node: &Node, name: &str, source: &SourceTopic, given: TopicSettings) -> CreateTopic {

@@ -9,8 +9,8 @@ use tidemark_mirror::{
 };
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
-    batch::{Batch, batches},
-    messages::{Isolation, VerifyMirrorRequest, VerifyMirrorResponse},
+    batch::Batch,
+    messages::{VerifyMirrorRequest, VerifyMirrorResponse},
 };
 use tokio::time::Instant;
 
@@ -18,14 +18,12 @@ use super::{
     Mirrors,
     client::{Client, Origin, source_of, wanted},
     connection::error_name,
-    fetch, lock, source_failure,
+    fetch, lock,
+    log::{self, PART_BYTES},
+    source_failure,
 };
-use crate::partitions::{
-    reads::{self, Wanted},
-    view::{PartitionView, Waiter},
-};
+use crate::partitions::view::PartitionView;
 
-const PART_BYTES: u32 = 4 << 20;
 /// As many as the CLI compares at a time. Each knows for how long the source's quota holds it back.
 const SPARE_CLIENTS_MAX: usize = 8;
 
@@ -37,8 +35,15 @@ pub(crate) async fn verify(
     let deadline = Instant::now() + Duration::from_millis((request.timeout_ms / 2).into());
     let view = mirrors.node.find_partition(request.partition)?;
     view.leader_epoch(None)?;
+    let image = mirrors.node.image();
+    let is_halted = image.halted(request.partition).is_some();
+    if !is_halted && image.findings(request.partition).has_unchecked_keys() {
+        let message = "it may have keys that the source has deleted; wait until the mirror has \
+                       compared them";
+        return Err(Failure::new(ErrorCode::NotReady, message));
+    }
     let mut sides = Sides::open(mirrors, view).await?;
-    let mut response = Box::pin(verify_part(&mut sides, request.from, deadline)).await?;
+    let mut response = Box::pin(verify_part(&mut sides, request.from, is_halted, deadline)).await?;
     sides.close();
     // A halted copy may have equal records, and still keys that the source has deleted.
     if response.next >= response.end && mirrors.node.image().halted(request.partition).is_some() {
@@ -50,19 +55,32 @@ pub(crate) async fn verify(
 async fn verify_part(
     sides: &mut Sides<'_>,
     from: Offset,
+    is_halted: bool,
     deadline: Instant,
 ) -> Result<VerifyMirrorResponse, Failure> {
     let mut response = VerifyMirrorResponse::default();
     (response.next, response.end) = (from, sides.view.latest_offset()?);
     // Read before the source's log start, so that a trim in between does not look like lost records.
     let local_start = sides.view.known_log_start_offset()?;
-    let Some(start) = sides.source_start(deadline).await? else { return Ok(response) };
+    let Some(start) = sides.source_limit(Limit::Start, deadline).await? else {
+        return Ok(response);
+    };
     response.next = from.max(start);
     if response.next < local_start.min(response.end) {
         response.difference = Some(response.next);
     }
     if response.next >= response.end || response.difference.is_some() {
         return Ok(response);
+    }
+    if is_halted {
+        // Otherwise a source that ends before the copy may only have a new leader.
+        let Some(end) = sides.source_limit(Limit::HighWatermark, deadline).await? else {
+            return Ok(response);
+        };
+        if end <= response.next {
+            response.difference = Some(response.next);
+            return Ok(response);
+        }
     }
     let part = match sides.read(response.next, deadline).await {
         // The next request finds out whether the source has deleted these records, too.
@@ -74,12 +92,15 @@ async fn verify_part(
         part => part?,
     };
     let Some(part) = part else { return Ok(response) };
+    // The first batch may begin below the log start.
+    let first = part.ours.first().map(|it| it.header).filter(|it| it.record_count > 0);
+    let trimmed = first.map_or(0, |it| response.next.saturating_sub(it.base_offset));
     response.next = part.end;
     let comparison = sides.compare(part).await?;
     // Each side compacts on its own schedule.
     let one_sided = comparison.one_sided.filter(|_| !sides.is_compacted);
     response.difference = comparison.different.into_iter().chain(one_sided).min();
-    response.equal_records = comparison.equal;
+    response.equal_records = comparison.equal.saturating_sub(trimmed);
     Ok(response)
 }
 
@@ -142,16 +163,17 @@ impl<'a> Sides<'a> {
     }
 
     /// `None`: the source has throttled until the deadline.
-    pub(super) async fn source_start(
+    pub(super) async fn source_limit(
         &mut self,
+        limit: Limit,
         deadline: Instant,
     ) -> Result<Option<Offset>, Failure> {
         if !fetch::await_quota(self.client.pause(self.leader), deadline).await {
             return Ok(None);
         }
         let asked = [((), self.leader, self.wanted.clone())];
-        let mut starts = self.client.limits(&asked, Limit::Start).await.map_err(source_failure)?;
-        starts.remove(&()).transpose().map_err(source_failure)
+        let mut limits = self.client.limits(&asked, limit).await.map_err(source_failure)?;
+        limits.remove(&()).transpose().map_err(source_failure)
     }
 
     /// Reads from an offset below the copy's high watermark. `None`: the source has throttled until the
@@ -170,7 +192,7 @@ impl<'a> Sides<'a> {
         let theirs = fetch::converted(&self.mirrors.node, fetched.records, from).await;
         let theirs = theirs.map_err(source_failure)?.and_then(|records| parse(records, from));
         let theirs = theirs.map_err(|halt| source_failure(halt.to_string()))?;
-        let ours = read_local(self.mirrors, &self.view, from).await?;
+        let ours = log::read(&self.mirrors.node, &self.view, from).await?;
         let next_of = |all: &[Batch]| all.last().map(|batch| batch.header.next_offset());
         let end = next_of(&ours).zip(next_of(&theirs)).map(|(ours, theirs)| ours.min(theirs));
         let empty = || source_failure(format!("the source has no records at offset {from}"));
@@ -187,25 +209,5 @@ impl<'a> Sides<'a> {
         node.memory.decompress(&node.tasks, comparing).await?.map_err(|error| {
             Failure::new(ErrorCode::CorruptData, format!("{}: {error}", self.view.name()))
         })
-    }
-}
-
-pub(super) async fn read_local(
-    mirrors: &Mirrors,
-    view: &Arc<PartitionView>,
-    offset: Offset,
-) -> Result<Vec<Batch>, Failure> {
-    let (node, waiter) = (&mirrors.node, Arc::new(Waiter::default()));
-    let _watching = view.watch(&waiter, 0);
-    let max_bytes = PART_BYTES as usize;
-    let wanted =
-        Wanted { leader_epoch: None, offset, max_bytes, isolation: Isolation::ReadUncommitted };
-    loop {
-        let read = reads::read(&node.cold_reads, view, wanted, &node.metrics).await?;
-        if !read.bytes.is_empty() {
-            return Ok(batches(read.bytes.bytes().clone()).map_while(Result::ok).collect());
-        }
-        // They are being downloaded from the bucket.
-        waiter.changed().await;
     }
 }

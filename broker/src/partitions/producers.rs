@@ -7,6 +7,7 @@
 mod gaps;
 mod limit;
 mod offloaded;
+mod refusal;
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
@@ -27,6 +28,7 @@ use tidemark_storage::{
 };
 
 pub(crate) use self::offloaded::{has_producers, summary_from_leader};
+pub(super) use self::refusal::refusal;
 use self::{gaps::Gaps, limit::Limit};
 use crate::{
     disk::{Log, SummaryJob},
@@ -575,29 +577,4 @@ fn content(batch: &Batch) -> Content {
         Marker::decode(&key, &value).ok().flatten()
     });
     marker.map_or(Content::OtherControl, Content::Marker)
-}
-
-/// The error for refused batches. Nothing was appended.
-pub(super) fn refusal(code: ErrorCode, id: TopicPartition) -> Failure {
-    let why = match code {
-        ErrorCode::OutOfOrderSequence => {
-            "out-of-order sequence number: an earlier batch from this producer is missing or \
-             failed"
-        }
-        ErrorCode::InvalidProducerEpoch => "the producer was fenced by a newer epoch",
-        ErrorCode::InvalidRequest => {
-            "only some of the batches are duplicates, or the duplicates are not contiguous; send \
-             them one at a time"
-        }
-        ErrorCode::InvalidTransactionState => {
-            "the producer has an open transaction in this partition, and the batch is not part \
-             of it"
-        }
-        ErrorCode::TransactionCoordinatorFenced => "fenced by a newer coordinator epoch",
-        ErrorCode::TransactionUnverified => {
-            "the partition has not been verified as part of the batch's transaction"
-        }
-        _ => "invalid producer id, epoch or sequence number",
-    };
-    Failure::new(code, format!("{id}: {why}; nothing was appended"))
 }

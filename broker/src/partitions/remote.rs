@@ -55,6 +55,8 @@ struct State {
     has_bucket: bool,
     /// Whether this broker has led it since a forced recovery.
     is_recovered: bool,
+    /// The leader epochs that promotions have skipped, which show no recovery.
+    skipped_epochs: LeaderEpoch,
     boundary: Boundary,
     /// `None` unless this broker leads the partition.
     leadership: Option<Box<Leadership>>,
@@ -90,6 +92,11 @@ impl Remote {
         }
     }
 
+    /// Called before the shard gets the assignment.
+    pub(crate) fn set_skipped_epochs(&self, skipped_epochs: LeaderEpoch) {
+        self.lock().skipped_epochs = skipped_epochs;
+    }
+
     /// See [`Tiering::import_end`].
     pub(crate) fn import_end(&self) -> Offset {
         self.import_end.load(Ordering::Acquire)
@@ -97,10 +104,10 @@ impl Remote {
 
     /// Forgets what was known in another leader epoch: an unclean election reuses offsets.
     pub(super) fn set_leader_epoch(&self, epoch: Option<LeaderEpoch>, is_empty: bool) {
-        let leadership = epoch.map(|epoch| Box::new(Leadership::new(epoch, is_empty)));
         let mut state = self.lock();
-        state.leadership = leadership;
-        state.is_recovered |= epoch.is_some_and(|epoch| is_recovery_between(0, epoch));
+        let is_recovered = epoch.is_some_and(|it| is_recovery_between(state.skipped_epochs, it));
+        state.leadership = epoch.map(|it| Box::new(Leadership::new(it, is_recovered, is_empty)));
+        state.is_recovered |= is_recovered;
         self.publish(&state);
     }
 

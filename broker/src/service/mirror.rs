@@ -1,6 +1,6 @@
 //! Checks, starts, describes, verifies, promotes and deletes mirrors.
 
-use tidemark_controller::ChangeMirror;
+use tidemark_controller::{AccessChange, ChangeMirror, Image};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
@@ -9,10 +9,20 @@ use tidemark_protocol::{
     },
 };
 
-use super::{Guarded, audit, timeout};
+use super::{
+    Guarded,
+    audit::{self, NONE},
+    timeout,
+};
 use crate::{
     access::CLUSTER,
-    mirror::{access, check::check, progress, promote::promote, verify::verify},
+    mirror::{
+        access,
+        check::{Existing, check},
+        findings, progress,
+        promote::{EndAudit, promote},
+        verify::verify,
+    },
 };
 
 /// A mirror acts with the source's credentials, so even a check needs an administrator.
@@ -30,19 +40,26 @@ async fn change(
     let ChangeMirrorRequest { name, action, timeout_ms, .. } = request;
     let (mirrors, name) = (&*broker.mirrors, name.as_str());
     let changing = async {
+        if let Some(options) = action.promotion() {
+            let audit = |image: &Image, change: &AccessChange| -> EndAudit {
+                let attempt = audit::access::begin(&broker, image.access(), change);
+                let attempt = attempt.with("mirror", NONE, Some(name));
+                Box::new(|failure| attempt.end(failure))
+            };
+            return promote(mirrors, name, &options, &audit).await;
+        }
+        let existing = |adopt| if adopt { Existing::Adopted } else { Existing::Refused };
         match action {
             MirrorAction::Check { config, adopt } => {
-                check(mirrors, (name, config), adopt, false).await
+                check(mirrors, (name, config), existing(adopt), false).await
             }
             MirrorAction::Start { config, adopt } => {
-                check(mirrors, (name, config), adopt, true).await
+                check(mirrors, (name, config), existing(adopt), true).await
             }
-            MirrorAction::Promote { topics, force } => {
-                promote(mirrors, (name, &topics), force, false).await
+            MirrorAction::FailBack { config, dry_run } => {
+                check(mirrors, (name, config), Existing::FailedBack, !dry_run).await
             }
-            MirrorAction::CheckPromotion { topics, force } => {
-                promote(mirrors, (name, &topics), force, true).await
-            }
+            MirrorAction::Accept { topics } => findings::accept(mirrors, name, &topics).await,
             MirrorAction::Delete | MirrorAction::DeleteWithAccess => {
                 let started_ms = broker.image().require_mirror(name)?.started_ms;
                 let mut response = ChangeMirrorResponse::default();

@@ -299,6 +299,13 @@ fn admit(
     }
     broker.require_unreplaced(topic, id.partition, ErrorCode::NotLeader)?;
     let view = led.map_or_else(|| broker.find_partition(image, Operation::Write, id), Ok)?;
+    if let Some(promoted) = image.promoted_at(id)
+        && view.leader_epoch(None)? < promoted.epoch
+    {
+        // Clients are told that the earlier epochs have ended.
+        let message = format!("{} is just being promoted", view.name());
+        return Err(Failure::new(ErrorCode::NotLeader, message).into());
+    }
     let is_stamped = topic.config.timestamp_type == TimestampType::LogAppend;
     let now_ms = if is_stamped { broker.clock.append_ms() } else { broker.clock.wall_ms() };
     let batches = validate(&data.batches, &topic.config, protocol, now_ms, expansion)?;

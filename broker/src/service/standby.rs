@@ -6,8 +6,8 @@ use tidemark_controller::Image;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        CatalogEntry, Operation, RegistryCall, STATE_SCHEMAS_MAX, SchemaId, SchemaKey,
-        StateRequest, StateResponse, TopicSettings, state_digest,
+        CatalogEntry, Operation, PromotedTopic, RegistryCall, STATE_SCHEMAS_MAX, SchemaId,
+        SchemaKey, StateRequest, StateResponse, TopicSettings, state_digest,
     },
 };
 use tokio::time::Instant;
@@ -43,8 +43,21 @@ pub(crate) async fn read_state(
         }
         StateRequest::GroupSettings { known } => Ok(group_settings(broker, &image, known)),
         StateRequest::Users { known } => users(broker, &image, known, is_encrypted),
+        StateRequest::Promotions => Ok(promotions(broker, &image)),
         _ => Err(Failure::new(ErrorCode::UnsupportedApi, "upgrade the source")),
     }
+}
+
+fn promotions(broker: &Guarded, image: &Image) -> StateResponse {
+    let promoted = image.topics().filter_map(|it| Some((&it.name, image.promotion(it.id)?)));
+    let visible = promoted.filter(|(name, _)| broker.may(image, Operation::Describe, topic(name)));
+    let described = visible.map(|(name, it)| PromotedTopic {
+        name: name.to_string(),
+        source: it.source.clone(),
+        epoch: it.epoch,
+        copied_access: it.copied_access,
+    });
+    StateResponse::Promotions(described.collect())
 }
 
 /// The next page that is not empty for the caller, who continues after its last entry.

@@ -52,11 +52,7 @@ impl Admin {
     ) -> Result<ChangeMirrorResponse, AdminError> {
         let metadata = self.newest_metadata(Some(Vec::new())).await?;
         let mut broker = metadata.broker_id;
-        if matches!(
-            action,
-            MirrorAction::Promote { force: false, .. }
-                | MirrorAction::CheckPromotion { force: false, .. }
-        ) {
+        if action.promotion().is_some_and(|options| !options.force) {
             let status = self.mirrors_of(&metadata).await?.into_iter().find(|it| it.name == name);
             broker = status.and_then(|it| it.supervisor).unwrap_or(broker);
         }

@@ -7,11 +7,17 @@ use tidemark_protocol::messages::MetadataResponse;
 use crate::admin::Admin;
 
 /// Each protection, with the feature level that it needs.
-pub const PROTECTIONS: &[(u8, &str)] = &[(
-    4,
-    "followers refuse to truncate committed records unless the metadata records the loss as \
+pub const PROTECTIONS: &[(u8, &str)] = &[
+    (
+        4,
+        "followers refuse to truncate committed records unless the metadata records the loss as \
      accepted",
-)];
+    ),
+    (
+        5,
+        "running consumers skip no record after a mirror's promotion, and its findings survive restarts",
+    ),
+];
 
 /// Time limit for the level: without a majority of controllers there is no response.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition, messages::OffsetToCommit, wildcard,
+    BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition,
+    messages::{OffsetToCommit, Rule},
+    wildcard,
 };
 
 /// What a mirror copies, and from where.
@@ -98,6 +100,55 @@ pub enum MirrorAction {
     CheckPromotion { topics: Vec<String>, force: bool },
     /// Like `Delete`, and removes the copied ACLs and quotas that no promoted topic may need.
     DeleteWithAccess,
+    /// Like `Promote` and `CheckPromotion`, with further options. It requires feature level 5.
+    PromoteWith(PromotionOptions),
+    /// Like `Start` with `adopt`, for a source that was promoted from this cluster. It also copies access
+    /// if the source's mirror did. It requires feature level 5.
+    FailBack { config: MirrorConfig, dry_run: bool },
+    /// Forgets the stored findings about these topics, or all of the mirror's if `topics` is empty. It
+    /// requires feature level 5.
+    Accept { topics: Vec<String> },
+}
+
+impl MirrorAction {
+    /// The options of an action that promotes, or checks a promotion.
+    #[doc(hidden)]
+    pub fn promotion(&self) -> Option<PromotionOptions> {
+        match self {
+            Self::Promote { topics, force } | Self::CheckPromotion { topics, force } => {
+                let (topics, force) = (topics.clone(), *force);
+                let dry_run = matches!(self, Self::CheckPromotion { .. });
+                Some(PromotionOptions { topics, force, dry_run, ..PromotionOptions::default() })
+            }
+            Self::PromoteWith(options) => Some(options.clone()),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PromotionOptions {
+    /// Empty: all topics.
+    pub topics: Vec<String>,
+    pub force: bool,
+    pub dry_run: bool,
+    pub restored_writes: RestoredWrites,
+    /// Whether users and ACLs that the source lacks block a planned promotion.
+    pub refuses_local_access: bool,
+}
+
+/// Which of the source's restrictions of writes in the last 24 hours a promotion reverts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RestoredWrites {
+    /// All of them; in a forced promotion only a DENY for all users.
+    #[default]
+    Recent,
+    /// If `Recent` would revert any, they are listed in `restored_acls` and block the promotion.
+    Ask,
+    /// Those of these principals.
+    Users(Vec<String>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +163,26 @@ pub struct ChangeMirrorResponse {
     /// Why the action was not carried out.
     pub blockers: Vec<String>,
     pub warnings: Vec<String>,
+    /// Those of the warnings that need no action.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    /// Shell commands that grant the source's user the rights that it lacks.
+    #[serde(default)]
+    pub grants: Vec<String>,
+    /// The ACLs that a promotion adds again, or removes if they deny.
+    #[serde(default)]
+    pub restored_acls: Vec<Rule>,
+}
+
+impl ChangeMirrorResponse {
+    /// Adds warnings that need no action.
+    #[doc(hidden)]
+    pub fn add_notes(&mut self, notes: impl IntoIterator<Item = String>) {
+        for note in notes {
+            self.warnings.push(note.clone());
+            self.notes.push(note);
+        }
+    }
 }
 
 /// A topic of a mirror.
@@ -133,6 +204,9 @@ pub struct MirrorTopic {
     /// Whether the source may lack some of its records: a partition is not known to follow it.
     #[serde(default)]
     pub may_have_own_records: bool,
+    /// Whether a partition has stopped until a `resync`. In a check: whether one will.
+    #[serde(default)]
+    pub is_stopped: bool,
 }
 
 /// Asks any broker about all mirrors.

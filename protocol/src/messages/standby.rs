@@ -38,6 +38,7 @@ pub enum StateRequest {
     Queue { group: String, partition: TopicPartition, from: Offset },
     GroupSettings { known: Option<u64> },
     Users { known: Option<u64> },
+    Promotions,
 }
 
 /// Each variant answers the [`StateRequest`] of its name, with what the caller may see.
@@ -67,6 +68,19 @@ pub enum StateResponse {
         revision: u64,
         users: Vec<(String, Vec<Verifier>)>,
     },
+    Promotions(Vec<PromotedTopic>),
+}
+
+/// The latest promotion of a topic.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PromotedTopic {
+    pub name: String,
+    /// The id of the cluster of which it was a copy.
+    pub source: String,
+    /// The leader epoch that began with the promotion.
+    pub epoch: LeaderEpoch,
+    pub copied_access: bool,
 }
 
 /// Where a share group's progress in a partition comes from.

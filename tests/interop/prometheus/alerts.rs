@@ -147,6 +147,7 @@ const NODE_FAULTS: &[Fault] = &[
     ("AuditEventsDropped", "tidemark_audit_dropped_events_total", "0 1", 1),
     ("MirrorStopped", "tidemark_mirror_problems", "1", 5),
     ("MirrorBehind", "tidemark_mirror_lag_seconds", "301", 15),
+    ("MirrorSchemasUnread", "tidemark_mirror_schemas_unread_seconds", "601", 5),
     ("QueueStalled", "tidemark_queue_stalled", "1", 10),
     ("QueueDiscardsRecords", DISCARDED, "0+0x15 1", 16),
     ("QueueDiscardsRecords", DISCARDED, "_ _ 3 3", 3),

@@ -154,7 +154,7 @@ def restarts(site: Site) -> None:
         nodes.cli("cluster", "upgrade", "--yes")
         found = report(nodes)
         assert "before the cluster reached feature level 4" in found["gaps"][0], found
-        assert [changes(event) for event in found["events"]] == [{"feature_level": ("3", "4")}]
+        assert [changes(event) for event in found["events"]] == [{"feature_level": ("3", "5")}]
         since = ["--since", str(time.time_ns() // 1_000_000 + 1)]
 
         nodes.create_topic("kept")

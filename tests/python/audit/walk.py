@@ -126,7 +126,7 @@ def native_cluster(steps: Walk) -> None:
     cli("topic_defaults", "cluster defaults --set max_batch_bytes=2MiB --yes", "cluster.defaults", "cluster", values)
     cli("balancer", "cluster balancer --max-moves 5", "cluster.balancer", "cluster")
     cli("change_broker", "broker undrain 1", "broker.undrain", "1")
-    with steps.expect("native raise_level", "cluster.upgrade", "cluster", {"feature_level": ("4", "4")}):
+    with steps.expect("native raise_level", "cluster.upgrade", "cluster", {"feature_level": ("5", "5")}):
         steps.native(124, [4, 30_000])
     with steps.expect("native change_quorum", "controller.remove", "1", None, "failure"):
         steps.native(43, [1, None, 30_000])
@@ -337,5 +337,6 @@ def mirrors(steps: Walk, source: Nodes) -> None:
     steps.cli("change_mirror", "mirror delete m --yes", "mirror.delete", "m", {"source": ("east", None)})
     assert search(steps.nodes, "--action", "topic.delete", "--resource", "mirrored")
     steps.nodes.cli("mirror", "start", "m", "--source", "east")
+    steps.cli("change_mirror", "mirror accept m", "mirror.accept", "m", {"topics": (None, "*")})
     with steps.expect("native change_mirror", "mirror.promote", "m", {"force": (None, "true")}):
         wait_until("the promotion", lambda: steps.nodes.run("mirror", "promote", "m", "--force", "--yes").returncode == 0)

@@ -15,7 +15,7 @@ from pathlib import Path
 from cutover import connect, consumers, flink
 from migration import page
 from mirror_rig import Rig
-from moved_address import dns, failover_consumers
+from moved_address import dns, failover_consumers, switch
 from source_kinds import kafka_2_6, kafka_3_9, kafka_4_4, oauth
 from standby import failover, failover_behind, failover_unanswered
 from third_party import ROOT
@@ -32,7 +32,11 @@ SCENARIOS = {
     "failover-behind": failover_behind,
     "failover-unanswered": failover_unanswered,
     "failover-consumers": failover_consumers,
+    "failover-ahead": lambda rig: failover_consumers(rig, is_ahead=True),
+    "switch": switch,
+    "switch-to-higher-epochs": lambda rig: switch(rig, is_copy_higher=True),
     "dns": dns,
+    "dns-to-higher-epochs": lambda rig: dns(rig, is_copy_higher=True),
     "kafka-2.6": kafka_2_6,
     "kafka-3.9": kafka_3_9,
     "kafka-4.4": kafka_4_4,

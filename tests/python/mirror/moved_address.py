@@ -7,7 +7,7 @@ from collections import Counter
 
 from applications import PARTITIONS, await_values, write
 from clusters import NODES, Kafka, Settings, Tidemark
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient
 from cutover import orders
 from mirror_rig import Rig
@@ -15,37 +15,49 @@ from processes import HOST, reserve_port, wait_until
 from standby import Failover, Java, Librdkafka, Relay, send, write_batches
 from third_party import class_path, java_scenarios
 
+MODES = ("subscribe", "assign")
+
 
 class Followers:
-    """A Java and a librdkafka consumer. By default, both skip to the end if they find their position invalid."""
+    """Java's and librdkafka's consumers, subscribed and assigned. By default, all skip to the end if they find their position invalid."""
 
     def __init__(self, rig: Rig, bootstrap: str) -> None:
-        self.java = rig.start("follow", [*java_scenarios(), "follow", bootstrap, "orders"])
-        self.librdkafka: list[str] = []
-        self.ended: set[int] = set()
-        stop = threading.Event()
-        thread = threading.Thread(target=self.follow, args=(bootstrap, stop), daemon=True)
-        thread.start()
-        rig.stack.callback(thread.join)
-        rig.stack.callback(stop.set)
-        self.java.await_output("ready\n")
-        wait_until("librdkafka's consumer", lambda: len(self.ended) == PARTITIONS)
+        self.java = {
+            f"java-{mode}": rig.start(f"follow-{mode}", [*java_scenarios(), "follow", bootstrap, "orders", f"follow-java-{mode}", mode])
+            for mode in MODES
+        }
+        self.librdkafka: dict[str, list[str]] = {f"librdkafka-{mode}": [] for mode in MODES}
+        self.ended: set[tuple[str, int]] = set()
+        for mode in MODES:
+            stop = threading.Event()
+            thread = threading.Thread(target=self.follow, args=(bootstrap, mode, stop), daemon=True)
+            thread.start()
+            rig.stack.callback(thread.join)
+            rig.stack.callback(stop.set)
+        for java in self.java.values():
+            java.await_output("ready\n")
+        wait_until("librdkafka's consumers", lambda: len(self.ended) == len(MODES) * PARTITIONS)
 
-    def follow(self, bootstrap: str, stop: threading.Event) -> None:
-        settings = {"bootstrap.servers": bootstrap, "group.id": "follow-librdkafka", "enable.partition.eof": True, "log_level": 2}
+    def follow(self, bootstrap: str, mode: str, stop: threading.Event) -> None:
+        name = f"librdkafka-{mode}"
+        settings = {"bootstrap.servers": bootstrap, "group.id": f"follow-{name}", "enable.partition.eof": True, "log_level": 2}
         with contextlib.closing(Consumer(settings)) as consumer:
-            consumer.subscribe(["orders"])
+            if mode == "assign":
+                consumer.assign([TopicPartition("orders", partition) for partition in range(PARTITIONS)])
+            else:
+                consumer.subscribe(["orders"])
             while not stop.is_set():
                 if (message := consumer.poll(0.2)) is None:
                     continue
                 if not message.error():
-                    self.librdkafka.append(message.value().decode())
+                    self.librdkafka[name].append(message.value().decode())
                 elif message.error().code() == KafkaError._PARTITION_EOF:
-                    self.ended.add(message.partition())
+                    self.ended.add((mode, message.partition()))
 
     def received(self) -> dict[str, list[str]]:
-        assert self.java.process.poll() is None, "the Java consumer has ended"
-        return {"java": [words[0] for words in self.java.lines("record")], "librdkafka": list(self.librdkafka)}
+        assert all(java.process.poll() is None for java in self.java.values()), "a Java consumer has ended"
+        of_java = {name: [words[0] for words in java.lines("record")] for name, java in self.java.items()}
+        return of_java | {name: list(values) for name, values in self.librdkafka.items()}
 
     def await_received(self, expected: list[str]) -> None:
         def missing() -> dict[str, list[str]]:
@@ -80,14 +92,46 @@ def write_directly(settings: Settings, label: str) -> list[str]:
     return [value for _, value in records]
 
 
-def failover_consumers(rig: Rig) -> None:
-    """The consumers' positions have the primary's leader epochs, and the standby has new records when they arrive."""
+def raise_epochs(cluster: Tidemark) -> None:
+    """Moves the leader of each partition more often than the source's has moved."""
+    for _ in range(2):
+        for node in NODES:
+            cluster.cli("partition", "transfer-leader", "orders", "--to", str(node))
+
+
+def switch(rig: Rig, is_copy_higher: bool = False) -> None:
+    """A planned switch between two Tidemark clusters. The standby has new records when the consumers arrive."""
+    pair = Failover(rig)
+    if is_copy_higher:
+        raise_epochs(pair.standby)
+    followers = Followers(rig, pair.bootstrap)
+    committed = write_batches(pair.old, "third")
+    followers.await_received(committed)
+    followers.await_committed(pair.reader, len(pair.expected + committed))
+    for relay in pair.relays.values():
+        relay.move(reserve_port())
+    backlog = write_directly({"bootstrap.servers": ",".join(pair.primary.brokers), "log_level": 2}, "backlog")
+    pair.standby.cli("mirror", "promote", "east")
+    waiting = write_directly(pair.reader, "waiting")
+    pair.move_address()
+    followers.await_received(committed + backlog + waiting + write_batches(pair.old, "fourth"))
+    followers.check_not_repeated(committed)
+
+
+def failover_consumers(rig: Rig, is_ahead: bool = False) -> None:
+    """The consumers' positions have the primary's leader epochs. If they are ahead, the standby has other records there."""
     pair = Failover(rig)
     followers = Followers(rig, pair.bootstrap)
     committed = write_batches(pair.old, "third")
     followers.await_received(committed)
     followers.await_committed(pair.reader, len(pair.expected + committed))
+    if is_ahead:
+        for node in NODES:
+            pair.standby.kill(node)
+        followers.await_received(write_batches(pair.old, "uncopied"))
     pair.kill_primary()
+    if is_ahead:
+        pair.standby.start(*NODES)
     pair.standby.cli("mirror", "promote", "east", "--force", "--yes")
     waiting = write_directly(pair.reader, "waiting")
     pair.move_address()
@@ -103,7 +147,7 @@ class BehindRelay(Kafka):
         return {"advertised.listeners": f"CLIENT://{self.relay.address},BROKER://{HOST}:{self.ports[1][1]}"}
 
 
-def dns(rig: Rig) -> None:
+def dns(rig: Rig, is_copy_higher: bool = False) -> None:
     """A planned cutover from Kafka, during which the address leads nowhere. The responses to the last batches are lost."""
     kafka, ports = BehindRelay(rig.directory, class_path("kafka"), rig.stack, (1,)), {node: reserve_port() for node in NODES}
     kafka.create({"orders": {}}, PARTITIONS)
@@ -117,6 +161,8 @@ def dns(rig: Rig) -> None:
     producers: list[Librdkafka | Java] = [Librdkafka("librdkafka", kafka.relay.address), Java(rig, kafka.relay.address)]
     first = write_batches(producers, "first")
     tidemark.cli("mirror", "start", "kafka")
+    if is_copy_higher:
+        raise_epochs(tidemark)
     followers = Followers(rig, kafka.relay.address)
     committed = write_batches(producers, "second")
     followers.await_received(committed)

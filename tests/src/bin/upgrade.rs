@@ -132,17 +132,17 @@ impl Run<'_> {
         self.roll(Some(earlier))?;
         self.roll(None)?;
         self.expect_level(self.arguments.level)?;
-        if self.arguments.level < 4 { self.lock_out(earlier) } else { Ok(()) }
+        self.lock_out(earlier)
     }
 
     /// Raises the feature level above that of the earlier release.
     fn lock_out(&mut self, earlier: &Path) -> Result<()> {
         allow_from(self.cluster, ADDRESS_RANGE).context("use a feature of level 3")?;
-        self.expect_level(3)?;
+        self.expect_level(self.arguments.level.max(3))?;
         self.inject_round()?;
         self.await_in_sync()?;
-        self.cluster.ask(async |admin| Ok(admin.raise_feature_level(4).await?))?;
-        self.expect_level(4)?;
+        self.cluster.ask(async |admin| Ok(admin.raise_feature_level(5).await?))?;
+        self.expect_level(5)?;
         configure_queue(self.cluster, 3);
         self.inject_round()?;
         for node in self.cluster.ids() {
@@ -150,11 +150,11 @@ impl Run<'_> {
             self.cluster.terminate(node)?;
             let output = self.cluster.start_refused(node, earlier)?;
             let said = String::from_utf8_lossy(&output.stderr);
-            let is_refused = !output.status.success() && said.contains("format version 4");
+            let is_refused = !output.status.success() && said.contains("format version 5");
             ensure!(is_refused, "the earlier release does not refuse node {node}: {said}");
             self.cluster.start_node(node)?;
         }
-        println!("at level 4 the earlier release refuses every data directory");
+        println!("at level 5 the earlier release refuses every data directory");
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl Run<'_> {
             if self.arguments.level >= 3 {
                 configure_queue(self.cluster, 4 + node);
             }
-            if !left.is_empty() && self.arguments.level < 4 {
+            if !left.is_empty() {
                 self.expect_refusals()?;
             }
         }
@@ -189,8 +189,10 @@ impl Run<'_> {
             let refused = allow_from(self.cluster, ADDRESS_RANGE).err();
             println!("  refused: {}", refused.context("a mixed cluster has used level 3")?);
         }
-        let refused = self.cluster.ask(async |admin| Ok(admin.raise_feature_level(4).await?)).err();
-        println!("  refused: {}", refused.context("a mixed cluster has reached level 4")?);
+        let next = self.arguments.level.max(3) + 1;
+        let refused =
+            self.cluster.ask(async |admin| Ok(admin.raise_feature_level(next).await?)).err();
+        println!("  refused: {}", refused.context("a mixed cluster has raised its level")?);
         Ok(())
     }
 

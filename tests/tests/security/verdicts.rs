@@ -40,6 +40,7 @@ const OTHER_COMMANDS: &str = "access, bench, broker list, broker remove, broker 
     cluster enforce-access, cluster info, cluster quorum, cluster remove-controller, cluster restore, \
     cluster secure, cluster upgrade, completion, consume, group alter, group delete, group history, \
     group kick, group records, group redrive, group seek, group skip, group undo, mirror alter, mirror check, \
+    mirror accept, mirror failback, \
     mirror delete, mirror promote, mirror resync, mirror start, mirror status, mirror verify, \
     partition balance, partition elect, partition list, partition move, partition transfer-leader, produce, \
     profile, quota, schema, topic add-partitions, topic alter, topic copy, topic create, topic delete, \

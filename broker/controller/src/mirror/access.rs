@@ -48,10 +48,46 @@ pub struct AccessPlan {
 pub struct Fences {
     /// Those that the promotion reverts.
     pub reverted: Vec<Rule>,
-    /// Those that stay in effect after a forced promotion.
+    /// Those that stay in effect.
     pub kept: Vec<Rule>,
     /// Other `Deny` rules for writes to the topics.
     pub denials: Vec<Rule>,
+}
+
+/// Which of the recent restrictions a promotion reverts.
+#[derive(Clone, Copy, Debug)]
+pub enum Reverted<'a> {
+    All,
+    /// A forced promotion follows a failure and not a cutover, so it reverts only a DENY for all users.
+    DenialsOfAll,
+    /// Those of the principals that the operator has named.
+    Of(&'a [String]),
+}
+
+impl Reverted<'_> {
+    /// For a promotion that names no principals.
+    pub fn by_default(is_forced: bool) -> Self {
+        if is_forced { Self::DenialsOfAll } else { Self::All }
+    }
+
+    fn includes(self, rule: &Rule) -> bool {
+        match self {
+            Self::All => true,
+            Self::DenialsOfAll => rule.permission == Permission::Deny && rule.user == ANY,
+            Self::Of(users) => users.contains(&rule.user),
+        }
+    }
+}
+
+impl Fences {
+    /// The changes that revert them.
+    pub fn changes(&self) -> Vec<AccessChange> {
+        let revert = |rule: &Rule| match rule.permission {
+            Permission::Allow => AccessChange::AddRule(rule.clone()),
+            Permission::Deny => AccessChange::RemoveRule(rule.clone()),
+        };
+        self.reverted.iter().map(revert).collect()
+    }
 }
 
 /// Whether a rule is about one of these topics.
@@ -155,14 +191,13 @@ impl Image {
         plan
     }
 
-    /// The restrictions that concern a promotion of these topics. A forced promotion follows a failure
-    /// and not a cutover, so it reverts only a DENY for all users.
+    /// The restrictions that concern a promotion of these topics.
     #[doc(hidden)]
     pub fn fences(
         &self,
         mirror: &str,
         topics: &BTreeSet<&str>,
-        is_forced: bool,
+        reverted: Reverted<'_>,
         now_ms: TimestampMs,
     ) -> Fences {
         let recorded = self.mirrors.history.get(mirror).into_iter().flat_map(|it| &it.fences);
@@ -172,9 +207,7 @@ impl Image {
                 && (is_of_producer || covers(rule, topics))
         });
         let (reverted, kept): (Vec<_>, Vec<_>) =
-            concerning.map(|(rule, _)| rule.clone()).partition(|rule| {
-                !is_forced || (rule.permission == Permission::Deny && rule.user == ANY)
-            });
+            concerning.map(|(rule, _)| rule.clone()).partition(|rule| reverted.includes(rule));
         let recent: BTreeSet<_> = reverted.iter().chain(&kept).collect();
         let denials = self.access().rules.iter().filter(|rule| {
             rule.permission == Permission::Deny
@@ -279,19 +312,7 @@ impl Image {
         Ok(note.map(Record::MirrorChanged).into_iter().collect())
     }
 
-    pub(super) fn revert_fences(
-        &self,
-        mirror: &str,
-        rules: Vec<Rule>,
-    ) -> Result<Vec<Record>, Failure> {
-        let revert = |rule: Rule| match rule.permission {
-            Permission::Allow => AccessChange::AddRule(rule),
-            Permission::Deny => AccessChange::RemoveRule(rule),
-        };
-        self.change_copied_access(mirror, &rules.into_iter().map(revert).collect::<Vec<_>>(), None)
-    }
-
-    fn change_copied_access(
+    pub(super) fn change_copied_access(
         &self,
         mirror: &str,
         changes: &[AccessChange],

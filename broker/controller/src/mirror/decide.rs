@@ -11,7 +11,8 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Mirror, MirrorPhase, MirrorRecord, MirroredTopic, is_mirrored_setting, settings::followed,
+    Mirror, MirrorPhase, MirrorRecord, MirroredTopic, Reverted, facts::FactChange,
+    is_mirrored_setting, settings::followed,
 };
 use crate::{
     access::AccessChange,
@@ -102,6 +103,9 @@ pub enum ChangeMirror {
         mirror: String,
         changes: Vec<AccessChange>,
     },
+    /// Only controllers of level 5 decode it.
+    #[doc(hidden)]
+    Facts(FactChange),
 }
 
 /// Makes a topic like its source: creates it, or changes its settings and adds partitions.
@@ -191,8 +195,9 @@ impl Image {
                 self.copy_access(mirror, changes, Some(*now_ms))?
             }
             ChangeMirror::Promote { mirror, topics, is_forced, now_ms } => {
-                self.promote(mirror, topics.as_deref(), *is_forced, *now_ms)?
+                self.promote(mirror, topics.as_deref(), Reverted::by_default(*is_forced), *now_ms)?
             }
+            ChangeMirror::Facts(change) => self.decide_facts(change)?,
             ChangeMirror::AdoptAccess { mirror, changes } => self.adopt_access(mirror, changes)?,
             ChangeMirror::Users { mirror, users } => self.copy_users(mirror, users)?,
             ChangeMirror::BeginPromotion { mirror, topics } => {
@@ -276,6 +281,8 @@ impl Image {
         if known.is_ending || (is_excluded && !is_copy) || (is_deleted && !adopts) {
             return Ok(Vec::new());
         }
+        let mut create = wanted.clone();
+        let restored = self.restore_own_settings(mirror, &mut create);
         let forgotten = is_deleted.then(|| {
             let (mirror, topic) = (mirror.clone(), wanted.name.clone());
             Record::MirrorChanged(MirrorRecord::PromotedDeleted {
@@ -284,6 +291,7 @@ impl Image {
                 is_deleted: false,
             })
         });
+        let forgotten = forgotten.into_iter().chain(restored);
         let new_state = |complete_ms| MirroredTopic {
             mirror: mirror.clone(),
             source_id: *source_id,
@@ -292,7 +300,7 @@ impl Image {
             complete_ms,
         };
         let Some(topic) = self.topic(&wanted.name) else {
-            let create = Command::CreateTopic(wanted.clone());
+            let create = Command::CreateTopic(create);
             let (mut records, _) = self.with_defaults_of_copies().dispatch(&create)?;
             records.push(topic_record(wanted.id, new_state(Some(*now_ms))));
             records.extend(self.note_inherited(wanted.id, inherited));
@@ -361,10 +369,14 @@ impl Image {
         Ok(records)
     }
 
-    /// The record that keeps a mirror from copying a promoted topic again once that is deleted.
+    /// The record that keeps a mirror from copying a promoted topic again once that is deleted, or that
+    /// keeps the own settings of a copy.
     pub(crate) fn remember_deletion(&self, topic: &Topic) -> Option<Record> {
-        let state = self.mirror_state(topic.id).filter(|it| it.phase != MirrorPhase::Copying)?;
+        let state = self.mirror_state(topic.id)?;
         let mirror = self.mirror(&state.mirror).filter(|mirror| !mirror.is_ending)?;
+        if state.phase == MirrorPhase::Copying {
+            return self.keep_own_settings(&state.mirror, topic);
+        }
         let (name, topic) = (state.mirror.clone(), topic.name.to_string());
         Some(Record::MirrorChanged(if self.has_mirror_history() {
             MirrorRecord::PromotedDeleted { mirror: name, topic, is_deleted: true }
@@ -379,11 +391,11 @@ impl Image {
         }))
     }
 
-    fn promote(
+    pub(super) fn promote(
         &self,
         name: &str,
         only: Option<&[TopicId]>,
-        is_forced: bool,
+        reverted: Reverted<'_>,
         now_ms: TimestampMs,
     ) -> Decided {
         let only_ids: Option<BTreeSet<_>> = only.map(|ids| ids.iter().collect());
@@ -392,8 +404,8 @@ impl Image {
                 && only_ids.as_ref().is_none_or(|ids| ids.contains(&topic.id))
         });
         let chosen = chosen.map(|(topic, _)| &*topic.name).collect();
-        let fences = self.fences(name, &chosen, is_forced, now_ms);
-        let mut records = self.revert_fences(name, fences.reverted)?;
+        let fences = self.fences(name, &chosen, reverted, now_ms);
+        let mut records = self.change_copied_access(name, &fences.changes(), None)?;
         records.extend(self.begin_promotion(name, only));
         Ok(records)
     }
@@ -417,7 +429,7 @@ impl Image {
     }
 
     /// A later leader may have been elected before it knew of the promotion, and have copied more.
-    fn end_promotion(&self, id: TopicId, epochs: &[LeaderEpoch]) -> Decided {
+    pub(super) fn end_promotion(&self, id: TopicId, epochs: &[LeaderEpoch]) -> Decided {
         let Some((topic, state)) = self.topic_by_id(id).zip(self.mirrored(id)) else {
             return Ok(Vec::new());
         };

@@ -1,5 +1,7 @@
 //! The decisions about promoted topics, ACLs and quotas.
 
+mod facts;
+
 use tidemark_protocol::{
     DirectoryId,
     messages::{Operation, Pattern, Permission, ResourceKind, TopicSettings},
@@ -209,7 +211,12 @@ fn revocations_stay_if_they_are_old_or_the_promotion_is_forced() {
         standby.source_has(&[denied]);
         standby.now_ms += age_ms;
         standby.source_has(&[denied, DENY_ALL]);
-        let fences = standby.image.fences(EAST, &["orders"].into(), is_forced, standby.now_ms);
+        let fences = standby.image.fences(
+            EAST,
+            &["orders"].into(),
+            Reverted::by_default(is_forced),
+            standby.now_ms,
+        );
         assert_eq!(fences.kept.len(), if is_forced { 2 } else { 0 });
         standby.promote(None, is_forced);
         standby.assert_has(&[denied]);

@@ -1,16 +1,17 @@
-//! The formats of entries and snapshots at levels 3 and 4.
+//! The formats of entries and snapshots at levels 3 to 5.
 //!
 //! Commit f786c966 wrote `tests/data/metadata-3.entries`, a log with every kind of record, and
 //! `metadata-3.snapshot`, its result. The files of level 4 hold the same history after a raise to
 //! that level, followed by an unclean election. The `metadata-4-mirror` files continue that history with
-//! what level 4 adds to mirrors, and the `metadata-4-balancing` files with the balancer's records. Each
-//! entry is preceded by its length.
+//! what level 4 adds to mirrors, and the `metadata-4-balancing` files with the balancer's records. The
+//! `metadata-5` files continue it with the facts of mirrors. Each entry is preceded by its length.
 
-use std::{env, fs, path::PathBuf};
+use std::{env, fs, path::PathBuf, sync::Arc};
 
 use proptest::prelude::*;
 use tidemark_protocol::{
     TopicId, TopicPartition,
+    findings::Findings,
     messages::{Operation, Pattern, Permission, ResourceKind, Rule},
 };
 
@@ -18,6 +19,7 @@ use super::*;
 use crate::{
     balancing::{Cancellation, Settings},
     image::Image,
+    mirror::facts::{Fact, PromotedPartition, Promotion, UnreadSchemas},
     plan::{Goal, Kind, Step},
 };
 
@@ -172,6 +174,37 @@ fn level_4_keeps_the_settings_and_the_moves_of_the_balancer() {
     let opened = Image::from_snapshot(&fs::read(path("metadata-4-balancing.snapshot")).unwrap());
     assert_eq!(opened.unwrap(), image);
     assert_eq!(image.status_of_move(image.balancing().moves().next().unwrap()), "cancelled");
+}
+
+#[test]
+fn level_5_keeps_the_facts_of_mirrors() {
+    let mut image = replay(4);
+    let topic = Arc::clone(image.topic("copy").unwrap());
+    let (missed, unchecked_to) = (Some((3, 5)), Some(9));
+    let findings = Findings { missed, unverified_at: Some(2), unchecked_to, suspect_to: Some(11) };
+    let partitions = vec![PromotedPartition { offset: 12, skipped_epochs: 2_000 }];
+    let promotion =
+        Promotion { source: "id".into(), copied_access: true, epoch: 2_000, partitions };
+    let facts = [
+        Fact::Findings(TopicPartition { topic_id: topic.id, partition: 0 }, findings),
+        Fact::SourceEpochs(topic.id, 101_000),
+        Fact::Promotion(ORDERS.topic_id, promotion),
+        Fact::UnreadSchemas("east".into(), Some(UnreadSchemas { since_ms: 7, is_accepted: true })),
+    ];
+    let mut records = vec![Record::LevelRaised { level: FeatureLevel::V5 }];
+    let mut raised = image.clone();
+    commit(&mut raised, records.clone());
+    records.extend(facts.map(Record::from).into_iter().chain(raised.remember_deletion(&topic)));
+    let (entry, snapshot) = (commit(&mut image, records.clone()), image.to_snapshot());
+    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-5.entries").exists() {
+        let length = u32::try_from(entry.len()).unwrap().to_be_bytes();
+        fs::write(path("metadata-5.entries"), [&length[..], &entry].concat()).unwrap();
+        fs::write(path("metadata-5.snapshot"), &snapshot).unwrap();
+    }
+    assert_eq!(LogEntry::decode(&stored_entries(5)[0]).unwrap().records, records);
+    let opened = Image::from_snapshot(&fs::read(path("metadata-5.snapshot")).unwrap());
+    assert_eq!(opened.unwrap(), image);
+    assert_eq!(image.mirrors.facts.all().len(), 5);
 }
 
 #[test]

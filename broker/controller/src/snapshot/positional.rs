@@ -64,8 +64,9 @@ impl<'a> From<Snapshot<'a>> for Positional<'a> {
                 | Section::TopicDefaults(_)
                 | Section::InheritedAtSource(_)
                 | Section::Balancing(_)
+                | Section::MirrorFacts(_)
                 | Section::CopiedUsers(_) => {
-                    unreachable!("it needs level 4")
+                    unreachable!("it needs level 4 or later")
                 }
             }
         }

@@ -12,6 +12,7 @@ use tidemark_protocol::{
 };
 
 use super::{Call, DescribeConfigs, Reader, ResponseError, Writer};
+use crate::shares::ShareState;
 
 /// Asks any broker of a Tidemark source. Both bodies are MessagePack.
 #[derive(Debug)]
@@ -102,7 +103,8 @@ impl Call for GroupConfigs<'_> {
     }
 }
 
-/// Asks their coordinator for the start offsets of share groups. Kafka serves it since 4.1.
+/// Asks their coordinator for the start offsets of share groups. Kafka serves it since 4.1, and the lag
+/// since 4.2.
 #[derive(Debug)]
 pub struct ShareOffsets<'a>(&'a [String]);
 
@@ -112,13 +114,13 @@ impl<'a> ShareOffsets<'a> {
     }
 }
 
-/// By topic, the partitions in which a share group has started, each with its start offset.
-pub type StartOffsets = Vec<(TopicId, Vec<(PartitionIndex, Offset)>)>;
+/// A share group's partitions by topic.
+pub type StartOffsets = Vec<(TopicId, Vec<(PartitionIndex, ShareState)>)>;
 
 impl Call for ShareOffsets<'_> {
     const NAME: &'static str = "DescribeShareGroupOffsets";
     const KEY: i16 = 90;
-    const VERSIONS: RangeInclusive<i16> = 0..=0;
+    const VERSIONS: RangeInclusive<i16> = 0..=1;
     const FLEXIBLE_FROM: i16 = 0;
     /// By group: its offsets, or the first error code of the group or a partition.
     type Response = Vec<(String, Result<StartOffsets, i16>)>;
@@ -139,10 +141,11 @@ impl Call for ShareOffsets<'_> {
                 let (_name, id) = (topic.string()?, topic.id()?);
                 let starts = topic.array(|it| {
                     let (index, start, _leader_epoch) = (it.index()?, it.unsigned()?, it.i32()?);
+                    let lag = it.since(1, Reader::unsigned)?.flatten();
                     errors.push(it.i16()?);
-                    it.string().map(|_message| start.map(|start| (index, start)))
+                    it.string().map(|_message| (index, ShareState { start, lag }))
                 })?;
-                Ok((id, starts.into_iter().flatten().collect()))
+                Ok((id, starts))
             })?;
             let (error, _message) = (group.i16()?, group.string()?);
             let error = std::iter::once(error).chain(errors).find(|code| *code != 0);

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod copy;
+mod decisions;
 mod formats;
 mod session;
 mod wire;

@@ -131,7 +131,8 @@ fn errors_in_toml_name_the_cause() {
         assert_fails(toml(text), cause);
     }
     assert_warns(&toml(&format!("tls = false\n{plain}")).unwrap(), &["the password (PLAIN)"]);
-    assert_fails(read(&[("kafka.toml", b""), ("kafka.properties", b"")]), "remove one");
+    let both = read(&[("kafka.toml", b"bootstrap = [\"localhost:1\"]"), ("kafka.properties", b"")]);
+    assert_warns(&both.unwrap(), &["kafka.properties is ignored"]);
     assert_fails(read(&[]), "is missing");
 }
 
@@ -254,7 +255,7 @@ fn a_source_is_read_again_when_any_of_its_files_changes() {
         assert!(Arc::ptr_eq(&read().unwrap(), &read().unwrap()));
     }
     write("kafka.toml", "");
-    assert_fails(read(), "remove one");
+    assert_fails(read(), "kafka.toml");
 }
 
 proptest! {

@@ -157,6 +157,7 @@ impl Logs<'_> {
             tiering,
             accepted_loss,
             is_mirrored,
+            skipped_epochs,
         } = opening;
         let shard = owner(self.shards, id);
         let metrics = self.metrics.topic(&topic.name);
@@ -170,6 +171,7 @@ impl Logs<'_> {
         view.unconfirmed = Unconfirmed::new(id, reports);
         view.unconfirmed.set_mirrored(is_mirrored);
         view.remote.set_tiering(tiering.0, tiering.1);
+        view.remote.set_skipped_epochs(skipped_epochs);
         if self.has_bucket && !is_internal_topic(&topic.name) {
             view.remote.set_has_bucket();
         }

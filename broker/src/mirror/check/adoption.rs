@@ -19,11 +19,13 @@ use tokio::time::{Instant, timeout};
 
 use super::{Check, SAMPLING_TIME, note};
 use crate::{
-    mirror::{Mirrors, fetch, verify::read_local},
+    mirror::{Mirrors, fetch, log},
     node::Node,
 };
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a leader may take to get the last batch from the bucket.
+const DOWNLOAD_WAIT_MS: u32 = 4_000;
 const UNINSPECTED: &str = "was not compared with the source, so its copy may stop";
 
 /// Partitions of this cluster by their leaders.
@@ -70,6 +72,7 @@ impl Check<'_> {
             match verdict {
                 Some(Ok(())) => {}
                 Some(Err(_)) => {
+                    self.topics.entry(wanted.topic.clone()).and_modify(|it| it.is_stopped = true);
                     let finding = "the source does not continue the records that it has here, so its \
                                    copy will stop; check that the source is the cluster in use";
                     note(&mut self.warnings, &wanted.topic, finding);
@@ -145,12 +148,12 @@ async fn last_batch(mirrors: &Mirrors, id: TopicPartition, end: Offset) -> Optio
     let (node, offset) = (&mirrors.node, end - 1);
     let leader = node.image().partition(id)?.leader?;
     if leader == node.id {
-        let batches = read_local(mirrors, &node.partitions.get(id)?, offset).await.ok()?;
-        return Some(batches.first()?.header);
+        let view = node.partitions.get(id)?;
+        return log::last_batch(node, &view, view.leader_epoch(None).ok()?, end).await.ok()?;
     }
     let request = FetchRequest {
-        max_wait_ms: 0,
-        min_bytes: 0,
+        max_wait_ms: DOWNLOAD_WAIT_MS,
+        min_bytes: 1,
         max_bytes: 1,
         partitions: vec![FetchPartition {
             partition: id,

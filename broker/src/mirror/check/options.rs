@@ -35,13 +35,13 @@ impl Check<'_> {
             if image.topic(name).is_none() {
                 let finding =
                     "the source's platform writes it, so it is copied only if --topics names it";
-                note(&mut self.warnings, name, finding);
+                note(&mut self.notes, name, finding);
             }
         }
         let writable = image.topics().filter(|it| adopts && image.mirrored(it.id).is_none());
         for topic in writable.filter(|it| topics::is_selected(config, &it.name)) {
             let finding = if cluster.topics.contains_key(&topic.name) {
-                "--adopt makes it read-only here, so its producers must have moved to the source"
+                "the mirror makes it read-only here, so its producers must have moved to the source"
             } else {
                 "exists only here, and stays writable; delete it if the source has deleted it"
             };

@@ -2,10 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_controller::{FeatureLevel, Image, MirrorPhase, MirroredTopic};
+use tidemark_controller::{FeatureLevel, Image, MirrorPhase, MirroredTopic, mirror_facts::FACTS};
 use tidemark_mirror::{Append, Audit, Halt, PartitionCopy, Standing};
 use tidemark_protocol::{
-    Failure, LeaderEpoch, Offset, TimestampMs, TopicPartition, messages::CopyProgress,
+    Failure, LeaderEpoch, Offset, TimestampMs, TopicPartition, findings::Report,
+    messages::CopyProgress,
 };
 use tokio::time::Instant;
 
@@ -48,6 +49,8 @@ pub(in crate::mirror) struct Copy {
     is_absent: bool,
     is_halted: bool,
     is_auditing: bool,
+    /// Whether findings are being stored that no append waits for.
+    is_storing: bool,
     /// When an audit may be repeated, and why the last one has failed.
     audit_problem: Option<(Instant, String)>,
     /// See [`Standing::is_anonymous`]. It is known after the first fetch.
@@ -98,6 +101,7 @@ impl Copy {
             is_absent: false,
             is_halted: false,
             is_auditing: false,
+            is_storing: false,
             audit_problem: None,
             is_anonymous: false,
             must_recheck: false,
@@ -156,6 +160,18 @@ impl Copy {
         let is_due = self.machine.is_none() && self.is_due(now);
         self.is_busy |= is_due;
         is_due.then(|| self.ticket())
+    }
+
+    /// The findings that the metadata lacks, from feature level 5 on.
+    pub(super) fn unstored(&mut self, image: &Image) -> Option<Report> {
+        let machine = self.machine.as_mut().filter(|_| image.has_feature(&FACTS))?;
+        machine.reconcile(image.findings(self.view.id))
+    }
+
+    pub(super) fn begin_storing(&mut self, image: &Image) -> Option<(Ticket, Report)> {
+        let report = self.unstored(image).filter(|_| !self.is_storing)?;
+        self.is_storing = true;
+        Some((self.ticket(), report))
     }
 
     pub(super) fn begin_auditing(&mut self, now: Instant) -> Option<(Ticket, Audit)> {
@@ -330,6 +346,10 @@ impl Copy {
             Done::Sealed(Ok(())) => {
                 (self.is_sealed, self.is_busy, self.problem) = (true, false, None);
             }
+            Done::Stored => {
+                self.is_storing = false;
+                return false;
+            }
             Done::Trimmed(to) => {
                 (self.is_trimming, self.trimmed_to) = (false, to.unwrap_or(self.trimmed_to));
                 return false;
@@ -348,6 +368,7 @@ impl Copy {
                 // The batches may or may not be in the log, so its end is read again.
                 (self.number, self.machine, self.uncommitted_bytes) = (next_number, None, 0);
                 (self.is_busy, self.is_trimming, self.is_auditing) = (false, false, false);
+                self.is_storing = false;
                 self.fail(failure.message, false);
             }
         }
@@ -373,7 +394,9 @@ impl Copy {
         progress.source_end = self.machine.as_ref().and_then(|machine| machine.source().1);
         let is_audited = self.machine.as_ref().is_none_or(PartitionCopy::is_audited);
         progress.complete_ms = self.complete_ms.filter(|_| is_audited);
-        progress.is_sealed = self.is_sealed;
+        // The high watermark of a sealed log is the offset of its promotion.
+        progress.is_sealed =
+            self.is_sealed && progress.high_watermark == self.view.reader.log_end_offset();
         progress.log_start = Some(self.view.log_start_offset().max(self.trimmed_to));
         progress.is_suspect = self.machine.as_ref().is_some_and(PartitionCopy::is_suspect);
         progress.is_following = self.followed_at.is_some()

@@ -1,10 +1,10 @@
-//! What the copier waits for, apart from fetches: the shards, and audits.
+//! What the copier waits for, apart from fetches: the shards, the controller, and audits.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use tidemark_controller::mirror_facts::FactChange;
 use tidemark_mirror::{Append, Audit, PartitionCopy};
-use tidemark_protocol::{ErrorCode, Failure, Offset, batch::BatchHeader};
+use tidemark_protocol::{ErrorCode, Failure, Offset, findings::Report};
 use tokio::sync::oneshot;
 
 use super::{
@@ -17,17 +17,13 @@ use crate::{
         audit::{self, Verdict},
         client::Client,
         connection::Connection,
+        log,
     },
     node::Node,
-    partitions::{
-        reads::read_to_log_end,
-        shard::{Command, MirrorWrite, Trim},
-    },
+    partitions::shard::{Command, MirrorWrite, Trim},
 };
 
 const COMMIT_TIMEOUT_MS: u64 = 30_000;
-/// Most empty batches at the end of a log that are passed in search of one with records.
-const EMPTY_BATCHES_MAX: usize = 64;
 
 pub(super) enum Event {
     Refreshed(Box<Client>, Result<(), String>),
@@ -36,6 +32,8 @@ pub(super) enum Event {
     /// With an outcome for each partition.
     Fetched(Box<Round>, Option<Box<Connection>>, Result<Vec<Outcome>, String>),
     Audited(Ticket, Result<Verdict, Failure>),
+    /// The findings of this append are in the metadata.
+    Released(Ticket, Append),
     Local(Ticket, Done),
     Reported,
 }
@@ -47,6 +45,7 @@ pub(super) enum Done {
     /// `None`: it has failed.
     Trimmed(Option<Offset>),
     Sealed(Result<(), Failure>),
+    Stored,
 }
 
 pub(super) async fn audit(
@@ -63,32 +62,28 @@ pub(super) async fn read_end(node: &Node, ticket: Ticket) -> Event {
     let view = &ticket.view;
     let reading = async {
         view.shard.ask(|reply| Command::Barrier { reply }).await?;
-        let (start, end) = (view.reader.log_start_offset(), view.reader.log_end_offset());
-        let mut before = end;
-        for _ in 0..EMPTY_BATCHES_MAX {
-            if before <= start {
-                break;
-            }
-            let header = last_header(node, &ticket, before).await?;
-            if header.record_count > 0 {
-                return Ok(PartitionCopy::new(end, Some(header)));
-            }
-            before = header.base_offset;
-        }
-        Ok(PartitionCopy::new(end, None))
+        let end = view.reader.log_end_offset();
+        Ok(PartitionCopy::new(end, log::last_batch(node, view, ticket.leader_epoch, end).await?))
     };
     let read = reading.await.map(Box::new);
     Event::Local(ticket, Done::Read(read))
 }
 
-async fn last_header(node: &Node, ticket: &Ticket, end: Offset) -> Result<BatchHeader, Failure> {
-    let (view, epoch) = (&ticket.view, ticket.leader_epoch);
-    let batch =
-        read_to_log_end(&node.cold_reads, view, epoch, (end - 1, 1), &node.metrics, |read| {
-            read.lasting().map(|read| Bytes::clone(read.bytes.bytes()))
-        });
-    BatchHeader::parse(&batch.await?)
-        .map_err(|error| Failure::new(ErrorCode::CorruptData, error.to_string()))
+/// Stores findings in the metadata, and holds the append that has caused them until then.
+pub(super) async fn store(
+    mirrors: &Mirrors,
+    ticket: Ticket,
+    report: Report,
+    held: Option<Append>,
+) -> Event {
+    let (partition, leader_epoch) = (ticket.view.id, ticket.leader_epoch);
+    let stored = mirrors.store(FactChange::Report { partition, leader_epoch, report }).await;
+    match (stored, held) {
+        (Ok(()), Some(append)) => Event::Released(ticket, append),
+        (Err(failure), Some(_)) => Event::Local(ticket, Done::Appended(Err(failure))),
+        // After a failure, the next pass finds the same report due.
+        (_, None) => Event::Local(ticket, Done::Stored),
+    }
 }
 
 /// Sends the append to the shard. The returned future waits for its commit.

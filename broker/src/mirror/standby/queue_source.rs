@@ -3,16 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::names::quote;
-use tidemark_mirror::kafka::{GroupConfigs, ListGroups, ShareOffsets, StartOffsets, code};
+use tidemark_mirror::{
+    kafka::{GroupConfigs, ListGroups, ShareOffsets, StartOffsets, code},
+    rights::Right,
+    shares::ShareState,
+};
 use tidemark_protocol::{
-    TopicId, TopicPartition,
+    Offset, TopicId, TopicPartition,
     messages::{GroupQueues, QueuePage, QueueSummary, StateRequest, StateResponse},
     queue::{SHARE, setting::DEAD_LETTER_TOPIC},
 };
 use tokio::time::Instant;
 
 use super::{KAFKA_INTERVAL, Mode, Obstacle, Round, settings::DESCRIBED_MAX, unexpected};
-use crate::mirror::{connection::error_name, some_of};
+use crate::mirror::{client::source_of, connection::error_name, progress::gather, some_of};
 
 /// Most pages that are copied of one partition, and that a round keeps in memory before it stores them.
 pub(super) const PAGES_MAX: usize = 32_768;
@@ -27,6 +31,8 @@ pub(super) struct SourceQueues {
     pub(super) hidden_topics: BTreeSet<TopicId>,
     /// Such groups of Kafka, whose topics are unknown.
     pub(super) hidden_groups: BTreeSet<String>,
+    /// What Kafka has told of each group, by the source's partitions.
+    pub(super) states: BTreeMap<String, BTreeMap<TopicPartition, ShareState>>,
 }
 
 impl SourceQueues {
@@ -54,6 +60,7 @@ impl SourceQueues {
         if !has_request && round.mode == Mode::Follow {
             return Ok(read);
         }
+        let earlier_ends = copied_ends(round).await;
         for broker in round.client.brokers() {
             let mut listed = round.client.call(broker, ListGroups).await?;
             listed.retain(|it| it.protocol_type == SHARE && round.config.groups.includes(&it.name));
@@ -70,7 +77,10 @@ impl SourceQueues {
                 let first = read.groups.len();
                 for (group, starts) in round.client.call(broker, ShareOffsets::new(some)).await? {
                     let has_members = has_members.get(&group) == Some(&true);
-                    read.add(group, starts, has_members)?;
+                    if starts == Err(code::GROUP_AUTHORIZATION_FAILED) {
+                        round.client.missing_rights.add(Right::DescribeGroup, &group);
+                    }
+                    read.add(group, starts, has_members, &earlier_ends)?;
                 }
                 for (group, configs) in round.client.call_any(GroupConfigs::new(some)).await? {
                     let letters =
@@ -87,12 +97,12 @@ impl SourceQueues {
         Ok(read)
     }
 
-    /// Everything from a start offset on is delivered again.
     fn add(
         &mut self,
         group: String,
         starts: Result<StartOffsets, i16>,
         has_members: bool,
+        earlier_ends: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), String> {
         let starts = match starts {
             Ok(starts) => starts,
@@ -104,17 +114,21 @@ impl SourceQueues {
                 return Err(format!("{} for share group {}", error_name(code), quote(&group)));
             }
         };
-        let summary = |(partition, start)| {
-            let mut summary = QueueSummary::default();
-            (summary.partition, summary.frontier) = (partition, Some(start));
-            summary
-        };
-        let mut one = GroupQueues::default();
+        let (mut one, states) =
+            (GroupQueues::default(), self.states.entry(group.clone()).or_default());
         (one.group, one.has_members) = (group, has_members);
-        one.topics = starts
-            .into_iter()
-            .map(|(id, it)| (id, it.into_iter().map(summary).collect()))
-            .collect();
+        for (topic_id, partitions) in starts {
+            let summaries = partitions.into_iter().map(|(partition, state)| {
+                let (id, mut summary) =
+                    (TopicPartition { topic_id, partition }, QueueSummary::default());
+                states.insert(id, state);
+                summary.partition = partition;
+                summary.frontier =
+                    Some(state.frontier(earlier_ends.get(&id).copied().unwrap_or(0)));
+                summary
+            });
+            one.topics.push((topic_id, summaries.collect()));
+        }
         self.groups.push(one);
         Ok(())
     }
@@ -135,6 +149,18 @@ impl SourceQueues {
         };
         Ok(answers.iter().any(|(_, it)| *it == Err(code::GROUP_AUTHORIZATION_FAILED)))
     }
+}
+
+/// Ends that the source's partitions have had, because their copies have reached them.
+async fn copied_ends(round: &mut Round<'_>) -> BTreeMap<TopicPartition, Offset> {
+    let progress = gather(round.mirrors, round.name).await.partitions;
+    let image = round.mirrors.node.image();
+    let ends = progress.into_iter().filter(|(_, it)| it.is_following).filter_map(|(id, it)| {
+        let (topic, state) = image.topic_by_id(id.topic_id).zip(image.mirrored(id.topic_id))?;
+        let topic_id = source_of(&round.client.cluster, (topic, state))?.id?;
+        Some((TopicPartition { topic_id, ..id }, it.high_watermark))
+    });
+    ends.collect()
 }
 
 /// A group's progress with its pages. If it changes between two responses, or is too large, the result

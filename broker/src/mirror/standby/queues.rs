@@ -21,7 +21,7 @@ use tidemark_protocol::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Mode, Obstacle, Round, is_copying,
+    Mode, Obstacle, Round, is_copying, queue_doubts,
     queue_source::{PAGES_MAX, SourceQueues, read_pages},
     queue_store,
 };
@@ -49,9 +49,9 @@ pub(super) struct Memory {
 }
 
 /// A copied topic.
-struct Copied<'a> {
-    topic: &'a Arc<Topic>,
-    state: &'a MirroredTopic,
+pub(super) struct Copied<'a> {
+    pub(super) topic: &'a Arc<Topic>,
+    pub(super) state: &'a MirroredTopic,
 }
 
 /// What is to change in one group.
@@ -155,6 +155,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     }
     store(round, batch).await?;
     report_groups(round, own, active);
+    queue_doubts::report(round, source, &here, &copies).await;
     Ok(())
 }
 
@@ -229,6 +230,7 @@ impl Update {
         let dead_letter_topic = theirs.and_then(|it| it.dead_letter_topic.clone());
         let mut update = Self { group: group.to_owned(), dead_letter_topic, ..Self::default() };
         let (their_group, our_group) = (theirs, ours);
+        let has_members = ours.is_some_and(|it| it.has_members);
         let (is_listed, theirs, ours, none) =
             (theirs.is_some(), by_topic(theirs), by_topic(ours), BTreeMap::new());
         for (source_id, Copied { topic, state }) in copies {
@@ -252,7 +254,7 @@ impl Update {
                 // Without progress in this partition, a worker would start at its end.
                 summary.frontier.get_or_insert(0);
                 match ours.origin {
-                    Some(origin @ QueueOrigin::Copied(_)) if !has_started => {
+                    Some(origin @ QueueOrigin::Copied(_)) if !has_started && !has_members => {
                         update.removed.push((id, origin));
                     }
                     // The source may have deleted it after a promotion, or may never have got it.

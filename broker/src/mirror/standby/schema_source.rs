@@ -13,7 +13,7 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::{Obstacle, Round, remote_registry::RemoteRegistry, unexpected};
-use crate::mirror::source::Source;
+use crate::mirror::{source::Source, topics};
 
 /// Where Confluent's registry and compatible ones keep their schemas.
 const KAFKA_REGISTRY_TOPIC: &str = "_schemas";
@@ -109,7 +109,7 @@ impl SchemaSource {
         let has = |topic: &str| round.client.cluster.topics.contains_key(topic);
         // An operator who mirrors that topic keeps running the registry.
         if has(REGISTRY_TOPIC)
-            || has(KAFKA_REGISTRY_TOPIC) && !round.topics.contains(KAFKA_REGISTRY_TOPIC)
+            || has(KAFKA_REGISTRY_TOPIC) && !topics::is_selected(round.config, KAFKA_REGISTRY_TOPIC)
         {
             let cure = "name the source's registry in its file, with `schema.registry.url`, or run \
                         `tidemark schema import`";

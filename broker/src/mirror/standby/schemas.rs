@@ -4,7 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use tidemark_controller::{Image, names::quote};
+use tidemark_controller::{
+    Image,
+    mirror_facts::{FACTS, FactChange},
+    names::quote,
+};
 use tidemark_coordinator::registry::{Catalog, Plan, Reach};
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -88,6 +92,11 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
             Some(warning) => round.findings.warnings.push(warning),
             None => memory.reserved_for = Some(revision),
         }
+    }
+    if round.mode != Mode::Check && round.mirrors.node.image().has_feature(&FACTS) {
+        let since_ms = read.is_err().then(|| round.mirrors.node.clock.wall_ms());
+        let mirror = round.name.to_owned();
+        round.mirrors.store(FactChange::UnreadSchemas { mirror, since_ms }).await?;
     }
     if !read? {
         return Ok(());
@@ -263,7 +272,7 @@ fn describe(round: &Round<'_>, image: &Image, (plan, refusals): (Plan, Refusals)
             .is_none_or(|it| round.topics.contains(it))
     };
     let mut findings = Findings::default();
-    let Findings { problems, warnings } = &mut findings;
+    let Findings { problems, warnings, .. } = &mut findings;
     let (serious, other): (Vec<_>, Vec<_>) = plan.id_conflicts.iter().partition(matters);
     for (versions, findings) in [(serious, &mut *problems), (other, &mut *warnings)] {
         let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::{ChangeGroupSettings, Image, Submission, names::quote};
 use tidemark_coordinator::limits::GROUP_NAME_BYTES_MAX;
-use tidemark_mirror::kafka::{Config, GroupConfigs, ListConfiguredGroups, Refusable};
+use tidemark_mirror::{
+    kafka::{Config, GroupConfigs, ListConfiguredGroups, Refusable, code},
+    rights::Right,
+};
 use tidemark_protocol::messages::{StateRequest, StateResponse, TopicSettings, state_digest};
 use tokio::time::Instant;
 
@@ -123,8 +126,12 @@ fn report(round: &mut Round<'_>, memory: &Memory, kept: BTreeSet<String>) {
         let names = some_of(&memory.unsupported);
         warnings.push(format!("these group settings, or their values, do not exist here: {names}"));
     }
-    warnings
-        .extend(memory.hidden.iter().map(|why| format!("not copying all group settings: {why}")));
+    warnings.extend(memory.hidden.iter().map(|why| {
+        format!(
+            "not copying all group settings, so `read_committed` workers may get aborted jobs: {why}; \
+             grant that ACL at the source"
+        )
+    }));
 }
 
 impl Definition for Memory {
@@ -134,6 +141,7 @@ impl Definition for Memory {
         match round.ask(StateRequest::GroupSettings { known: round.known(self.revision) }).await? {
             Some(StateResponse::GroupSettings { revision, groups, hidden }) => {
                 let hidden = (hidden > 0).then(|| {
+                    round.client.missing_rights.add(Right::DescribeGroupConfigs, "*");
                     format!("the source's user lacks `DescribeConfigs` on {hidden} groups")
                 });
                 let (revision, groups) = (Some(revision), groups.into_iter().collect());
@@ -163,18 +171,23 @@ async fn read_kafka(round: &mut Round<'_>) -> Result<Memory, Obstacle> {
     let mut groups = match listed {
         Some(Ok(groups)) => groups,
         Some(Err(code)) => {
+            round.client.missing_rights.add(Right::DescribeClusterConfigs, "");
             let error = error_name(code);
-            memory.hidden =
-                Some(format!("{error}; they need `DescribeConfigs` on the source's cluster"));
+            memory.hidden = Some(format!("{error}, for lack of `DescribeConfigs` on the cluster"));
             Vec::new()
         }
         // Before 4.1, Kafka has no share groups for production.
         None => Vec::new(),
     };
     groups.retain(|group| round.config.groups.includes(group));
+    let mut denied = Vec::new();
     for some in groups.chunks(DESCRIBED_MAX) {
         for (group, configs) in round.client.call_any(GroupConfigs::new(some)).await? {
             let configs = configs.unwrap_or_else(|code| {
+                if code == code::GROUP_AUTHORIZATION_FAILED {
+                    round.client.missing_rights.add(Right::DescribeGroupConfigs, &group);
+                    denied.push(quote(&group));
+                }
                 memory.hidden = Some(format!("{} for group {}", error_name(code), quote(&group)));
                 Vec::new()
             });
@@ -188,6 +201,11 @@ async fn read_kafka(round: &mut Round<'_>) -> Result<Memory, Obstacle> {
             }
             memory.groups.extend((!given.is_empty()).then_some((group, given)));
         }
+    }
+    if !denied.is_empty() {
+        let groups = some_of(denied);
+        memory.hidden =
+            Some(format!("the source's user lacks `DescribeConfigs` on group {groups}"));
     }
     Ok(memory)
 }

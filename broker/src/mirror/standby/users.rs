@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_controller::{COPIED_USERS, ChangeMirror, access::CHANGES_MAX, names::quote};
-use tidemark_mirror::kafka::{ListUsers, Refusable};
+use tidemark_controller::{COPIED_USERS, ChangeMirror, Image, access::CHANGES_MAX, names::quote};
+use tidemark_mirror::kafka::{ListUsers, ReadState, Refusable};
 use tidemark_protocol::messages::{Mechanism, StateRequest, StateResponse, Verifier};
 
 use super::{Definition, Mode, Obstacle, Round, unexpected};
@@ -42,18 +42,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
             kept.insert(quote(user));
         }
     }
-    let copied: BTreeSet<_> = image.copied_users(round.name).collect();
-    let own = image.access().users.keys().map(|user| &**user);
-    let own: Vec<_> = own
-        .filter(|it| !memory.users.contains_key(*it) && !copied.contains(it))
-        .map(quote)
-        .collect();
-    if !own.is_empty() {
-        round.findings.warnings.push(format!(
-            "the source lacks these users, which stay; delete those that it has deleted: {}",
-            some_of(own)
-        ));
-    }
+    report_own(round, &image, |user| memory.users.contains_key(user));
     if !kept.is_empty() {
         round.findings.warnings.push(format!(
             "these users differ from the source's, and stay as they are, because they were created or \
@@ -102,6 +91,20 @@ impl Definition for Memory {
     }
 }
 
+/// Names the users that were not copied and that the source lacks.
+fn report_own(round: &mut Round<'_>, image: &Image, is_at_source: impl Fn(&str) -> bool) {
+    let copied: BTreeSet<_> = image.copied_users(round.name).collect();
+    let own = image.access().users.keys().map(|user| &**user);
+    let own: Vec<_> =
+        own.filter(|it| !is_at_source(it) && !copied.contains(it)).map(quote).collect();
+    if !own.is_empty() {
+        round.findings.add_local_access(format!(
+            "the source lacks these users, which stay; delete those that it has deleted: {}",
+            some_of(own)
+        ));
+    }
+}
+
 /// Names the source's users that are missing here. The supervisor only warns if copies may be outdated,
 /// because `check` and `promote` say the rest.
 async fn report_missing(round: &mut Round<'_>, why: &str) -> Result<(), Obstacle> {
@@ -114,6 +117,11 @@ async fn report_missing(round: &mut Round<'_>, why: &str) -> Result<(), Obstacle
     }
     let listed = round.client.call_optional(Refusable::new(ListUsers::default())).await?;
     let Some(Ok(mut users)) = listed else { return Err(Obstacle::Unavailable(why.to_owned())) };
+    // Kafka lists only those with SCRAM, so users that were created for a migration would be named too.
+    if round.client.version(&ReadState::new(StateRequest::Promotions)).await?.is_ok() {
+        let listed: BTreeSet<_> = users.iter().map(String::as_str).collect();
+        report_own(round, &image, |user| listed.contains(user));
+    }
     users.retain(|user| !image.access().users.contains_key(user));
     if users.is_empty() {
         return Ok(());

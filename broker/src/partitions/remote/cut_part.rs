@@ -82,7 +82,7 @@ mod tests {
         let expires_at = taken_at + Duration::from_secs(1);
         (position.end, position.open) =
             (9, vec![(ProducerIdentity { producer_id: 1, epoch: 0 }, 4)]);
-        let mut leadership = Leadership::new(1, false);
+        let mut leadership = Leadership::new(1, false, false);
         leadership.cut = Some(CutPart { id: 1, position, taken_at, expires_at });
         assert_eq!(leadership.compaction_end(taken_at), Some(4));
         assert_eq!(leadership.compaction_end(expires_at), None);

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use tidemark_controller::is_recovery_between;
 use tidemark_protocol::{LeaderEpoch, Offset, TimestampMs};
 use tidemark_tiering::deletions::{Deletion, Deletions};
 
@@ -42,8 +41,8 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    pub(super) fn new(epoch: LeaderEpoch, is_empty: bool) -> Self {
-        let deletions = Deletions::new(is_recovery_between(0, epoch));
+    pub(super) fn new(epoch: LeaderEpoch, is_recovered: bool, is_empty: bool) -> Self {
+        let deletions = Deletions::new(is_recovered);
         Self { epoch, deletions, progress: Progress::new(is_empty), ..Self::default() }
     }
 

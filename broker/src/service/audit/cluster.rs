@@ -8,8 +8,9 @@ use tidemark_protocol::{
     messages::{
         AuditCall, AuditStoreRequest, BrokerChange, ChangeBrokerRequest, ChangeMirrorRequest,
         ChangeMirrorResponse, ChangeQuorumRequest, ElectLeadersRequest, ElectLeadersResponse,
-        MirrorAction, MirrorConfig, ReassignPartitionsRequest, ReassignPartitionsResponse,
-        RestoreRequest, RestoreResponse, RestoreStep, WriteMarkersRequest,
+        MirrorAction, MirrorConfig, PromotionOptions, ReassignPartitionsRequest,
+        ReassignPartitionsResponse, RestoreRequest, RestoreResponse, RestoreStep,
+        WriteMarkersRequest,
     },
 };
 use tokio::time::timeout;
@@ -192,16 +193,26 @@ where
     let (image, name) = (broker.image(), &request.name);
     let before = image.mirror(name).map(|mirror| &mirror.config);
     let mut has_credentials = false;
+    let patterns =
+        |topics: &[String]| if topics.is_empty() { "*".to_owned() } else { list(topics) };
     let mut attempt = match &request.action {
         MirrorAction::Start { config, adopt } => {
             has_credentials = config.source.contains('@');
             let attempt = configure(broker.audit(Action::MirrorStart, name), before, Some(config));
             attempt.with("adopt", NONE, Some(adopt))
         }
-        MirrorAction::Promote { topics, force } => {
-            let topics = if topics.is_empty() { "*".to_owned() } else { list(topics) };
+        MirrorAction::FailBack { config, dry_run: false } => {
+            has_credentials = config.source.contains('@');
+            let attempt = configure(broker.audit(Action::MirrorStart, name), before, Some(config));
+            attempt.with("fail_back", NONE, Some(true))
+        }
+        MirrorAction::Promote { topics, force }
+        | MirrorAction::PromoteWith(PromotionOptions { topics, force, dry_run: false, .. }) => {
             let attempt = broker.audit(Action::MirrorPromote, name);
-            attempt.with("topics", NONE, Some(topics)).with("force", NONE, Some(force))
+            attempt.with("topics", NONE, Some(patterns(topics))).with("force", NONE, Some(force))
+        }
+        MirrorAction::Accept { topics } => {
+            broker.audit(Action::MirrorAccept, name).with("topics", NONE, Some(patterns(topics)))
         }
         action @ (MirrorAction::Delete | MirrorAction::DeleteWithAccess) => {
             let attempt = configure(broker.audit(Action::MirrorDelete, name), before, None);

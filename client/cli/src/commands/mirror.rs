@@ -1,6 +1,8 @@
 //! `tidemark mirror`: copy topics from Kafka or another Tidemark, with their offsets.
 
+mod accept;
 mod alter;
+mod fail_back;
 mod promote;
 mod remove;
 mod start;
@@ -42,6 +44,8 @@ enum Verb {
     Status(status::StatusArgs),
     Verify(verify::VerifyArgs),
     Promote(promote::PromoteArgs),
+    Failback(fail_back::FailBackArgs),
+    Accept(accept::AcceptArgs),
     Resync(remove::ResyncArgs),
     Delete(remove::DeleteArgs),
 }
@@ -55,14 +59,38 @@ pub(crate) async fn run(session: &Session, args: MirrorArgs) -> Result<Exit, Cli
         Verb::Status(args) => status::run(session, &admin, &args).await,
         Verb::Verify(args) => verify::run(session, &admin, &args).await,
         Verb::Promote(args) => promote::run(session, &admin, &args).await,
+        Verb::Failback(args) => fail_back::run(session, &admin, &args).await,
+        Verb::Accept(args) => accept::run(session, &admin, args).await,
         Verb::Resync(args) => remove::resync(session, &admin, &args).await,
         Verb::Delete(args) => remove::delete(session, &admin, &args).await,
     }
 }
 
+async fn look_up(admin: &Admin, name: &str) -> Result<Option<MirrorStatus>, CliError> {
+    let described = match admin.describe_mirrors().await {
+        // The broker that was asked may have stopped.
+        Err(error) if error.code().is_none() => admin.describe_mirrors().await?,
+        described => described?,
+    };
+    Ok(described.into_iter().find(|it| it.name == name))
+}
+
+/// Whether the cluster has feature level 5, from which on the metadata stores the facts of mirrors.
+async fn has_facts(admin: &Admin) -> Result<bool, AdminError> {
+    Ok(admin.feature_levels().await?.is_some_and(|levels| levels.cluster >= 5))
+}
+
+/// Brokers of earlier releases cannot decode the requests that need that level.
+async fn require_facts(admin: &Admin, what: &str) -> Result<(), CliError> {
+    if has_facts(admin).await? {
+        return Ok(());
+    }
+    Err(CliError::new(Exit::Conflict, format!("feature level 5 is required for {what}"))
+        .with_hint("upgrade all nodes, and run `tidemark cluster upgrade`"))
+}
+
 async fn find(admin: &Admin, name: &str) -> Result<MirrorStatus, CliError> {
-    let found = admin.describe_mirrors().await?.into_iter().find(|it| it.name == name);
-    found.ok_or_else(|| {
+    look_up(admin, name).await?.ok_or_else(|| {
         CliError::new(Exit::NotFound, format!("there is no mirror `{name}`"))
             .with_hint("`tidemark mirror status` lists the mirrors")
     })
@@ -108,4 +136,11 @@ fn list(page: &mut Page, label: &str, findings: &[String], tone: Tone) {
     for finding in findings {
         page.line(&format!("{label}: {finding}"), tone);
     }
+}
+
+/// Lists the notes, and then the other warnings, which may need an action.
+fn list_warnings(page: &mut Page, warnings: &[String], notes: &[String]) {
+    list(page, "note", notes, Tone::Plain);
+    let others: Vec<_> = warnings.iter().filter(|it| !notes.contains(it)).cloned().collect();
+    list(page, "warning", &others, Tone::Plain);
 }

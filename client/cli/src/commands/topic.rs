@@ -10,6 +10,7 @@ mod describe;
 mod export;
 mod import;
 mod list;
+mod tail;
 mod transfer;
 mod trim;
 
@@ -23,6 +24,7 @@ use tidemark_protocol::{
     messages::{DescribeTopicResponse, PartitionReplicas, TopicMetadata, TopicSettings},
 };
 
+pub(crate) use self::tail::Tail;
 use crate::{
     commands::restore,
     exit::{CliError, Exit},

@@ -356,6 +356,7 @@ fn mirrors(all: &mut Vec<Sample>) {
     api(all, &DescribeMirrorsRequest::new(30_000), described);
     api(all, &VerifyMirrorRequest::new(partition, 42, 30_000), VerifyMirrorResponse::default());
     part(all, &MirrorConfig::default());
+    part(all, &PromotionOptions::default());
     part(all, &GroupPatterns::default());
     part(all, &MirrorTopic::default());
     part(all, &MirrorStatus::default());

@@ -108,6 +108,28 @@ impl BucketShape {
         }
     }
 
+    /// A bucket without faults, for runs whose oracles are about something else.
+    pub(super) fn reliable() -> Self {
+        Self {
+            lag_ms: 800,
+            keep_deleted_ms: 8_000,
+            object_bytes: 60_000,
+            chapter_entries: 16,
+            latency_ms: 10,
+            skew_ms: 0,
+            has_faults: false,
+            offload_when_full: "false",
+            bandwidth: None,
+            damages_objects: false,
+            has_strays: false,
+            throttled_topic: None,
+        }
+    }
+
+    pub(super) fn new_store(&self, random: Random) -> SimStore {
+        SimStore::new(random, self.latency_ms, EPOCH_MS.cast_signed() + self.skew_ms)
+    }
+
     /// Delays the uploads of the compacted topic, and lets leaders stay for long enough that a consistent
     /// cut outlasts a compaction.
     pub(super) fn throttle_compacted_topic(shape: &mut Shape) {
@@ -167,10 +189,9 @@ impl Backup {
         random: &mut Random,
         seconds: u64,
     ) -> Self {
-        let now_ms = EPOCH_MS.cast_signed() + shape.skew_ms;
         let is_sudden = random.one_in(2);
         let snapshot_us = random.between(seconds * SECOND / 3, seconds * SECOND + 1);
-        let store = SimStore::new(random.fork(), shape.latency_ms, now_ms);
+        let store = shape.new_store(random.fork());
         store.lock().bandwidth = shape.bandwidth;
         Self {
             shape,

@@ -1,9 +1,11 @@
-//! Runs with two clusters, of which one mirrors the other. They check M1 to M14 of `docs/simulator.md`.
+//! Runs with two clusters, of which one mirrors the other. They check M1 to M15 of `docs/simulator.md`.
 //!
 //! An operator's script writes to the source and promotes the copy, while faults hit both clusters.
 
 pub(super) mod calls;
+mod consumer;
 mod ledger;
+mod outages;
 mod outdated;
 pub(super) mod pair;
 mod script;
@@ -18,9 +20,13 @@ use super::{
     trace::Trace,
 };
 
-/// Runs one seed. Even ones end with a planned promotion, and odd ones with a forced one.
+/// Runs one seed. Even ones end with a planned promotion, and odd ones with a forced one. In half of
+/// each, both clusters have a bucket and tiered topics.
 pub(super) fn run(seed: u64, options: &Options, timers: Timers) -> Outcome {
     let mut pair = Pair::new(2, seed, Trace::new(options.verbosity), timers);
+    if seed % 4 >= 2 {
+        pair.add_bucket();
+    }
     let failed: Option<Failed> =
         caught(|| script::migrate(&mut pair, options.seconds, seed.is_multiple_of(2)));
     pair.outcome(seed, failed)

@@ -54,16 +54,16 @@ fn await_format(cluster: &Cluster, version: u8) -> Result<()> {
 #[test]
 fn the_level_rises_only_while_all_nodes_are_up_and_marks_their_directories() -> Result<()> {
     cluster::with(ClusterConfig::apart(1, 2).flag("initial-feature-level", "1"), |cluster| {
-        await_levels(cluster, 1, [Some(4); 3])?;
+        await_levels(cluster, 1, [Some(5); 3])?;
         cluster.kill(3)?;
-        await_levels(cluster, 1, [Some(4), Some(4), None])?;
+        await_levels(cluster, 1, [Some(5), Some(5), None])?;
         let refused = add_cidr_acl(cluster).err().context("the level has risen")?.to_string();
         ensure!(refused.contains("broker 3 is down"), "{refused}");
 
         cluster.start_node(3)?;
-        await_levels(cluster, 1, [Some(4); 3])?;
+        await_levels(cluster, 1, [Some(5); 3])?;
         add_cidr_acl(cluster)?;
-        await_levels(cluster, 3, [Some(4); 3])?;
+        await_levels(cluster, 3, [Some(5); 3])?;
         await_format(cluster, 3)?;
 
         let health =
@@ -71,21 +71,21 @@ fn the_level_rises_only_while_all_nodes_are_up_and_marks_their_directories() -> 
         let before = health(cluster).text().to_owned();
         ensure!(before.contains("`tidemark cluster upgrade` raises"), "{before}");
         cluster.kill(3)?;
-        await_levels(cluster, 3, [Some(4), Some(4), None])?;
+        await_levels(cluster, 3, [Some(5), Some(5), None])?;
         ensure!(!cluster.cli().run(&["cluster", "upgrade", "--dry-run"]).is_done());
         let refused = cluster.ask(async |admin| Ok(admin.raise_feature_level(4).await?));
         let refused = refused.err().context("the level has risen")?.to_string();
         ensure!(refused.contains("broker 3 is down"), "{refused}");
 
         cluster.start_node(3)?;
-        await_levels(cluster, 3, [Some(4); 3])?;
+        await_levels(cluster, 3, [Some(5); 3])?;
         let preview = cluster.cli().done(&["cluster", "upgrade", "--dry-run"]);
-        ensure!(preview.text().contains("would rise from 3 to 4"), "{}", preview.text());
+        ensure!(preview.text().contains("would rise from 3 to 5"), "{}", preview.text());
         ensure!(!cluster.cli().run(&["cluster", "upgrade"]).is_done(), "it needs consent");
-        await_levels(cluster, 3, [Some(4); 3])?;
+        await_levels(cluster, 3, [Some(5); 3])?;
         cluster.cli().done(&["cluster", "upgrade", "--yes"]);
-        await_levels(cluster, 4, [Some(4); 3])?;
-        await_format(cluster, 4)?;
+        await_levels(cluster, 5, [Some(5); 3])?;
+        await_format(cluster, 5)?;
         ensure!(!health(cluster).text().contains("cluster upgrade"));
         Ok(())
     })
@@ -96,6 +96,6 @@ fn a_new_cluster_has_the_latest_level_as_soon_as_it_is_ready() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         cluster.kill(3)?;
         add_cidr_acl(cluster)?;
-        await_levels(cluster, 4, [Some(4), Some(4), None])
+        await_levels(cluster, 5, [Some(5), Some(5), None])
     })
 }

@@ -3,7 +3,7 @@
 //! Commit f786c966 wrote the directory `metadata` at level 3. It has an additional listener, a mirror
 //! with the topic `copy`, settings of the share group `jobs`, and the topic `orders`, whose records
 //! are only in the bucket beside it. The directory of level 4 is the same after `cluster upgrade`
-//! and another change of each kind.
+//! and another change of each kind, and that of level 5 after one more `cluster upgrade`.
 
 use std::{fs, path::Path};
 
@@ -52,13 +52,16 @@ fn all_kinds_of_metadata_of_level_3_open_and_survive_the_raise() -> Result<()> {
         cli.done(&["cluster", "upgrade", "--yes"]);
         cli.done(&["group", "alter", "jobs", "--attempts", "4"]);
     })?;
-    check(&config, (4, 110, "4"), |_| {})
+    check(&config, (5, 110, "4"), |_| {})
 }
 
 #[test]
-fn data_directory_4_opens_with_all_that_it_holds() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let config = unpack_with_bucket("4", dir.path())?;
-    // The broker starts twice, so that the second start reads what the first one wrote.
-    (0..2).try_for_each(|_| check(&config, (4, 120, "7"), |_| {}))
+fn data_directories_4_and_5_open_with_all_that_they_hold() -> Result<()> {
+    for level in [4, 5] {
+        let dir = tempfile::tempdir()?;
+        let config = unpack_with_bucket(&level.to_string(), dir.path())?;
+        // The broker starts twice, so that the second start reads what the first one wrote.
+        (0..2).try_for_each(|_| check(&config, (level, 120, "7"), |_| {}))?;
+    }
+    Ok(())
 }

@@ -13,6 +13,7 @@ use crate::{
     groups::{
         State, check_group_name,
         record::{Change, OffsetValue},
+        state::Group,
     },
 };
 
@@ -23,9 +24,10 @@ pub struct MirrorOffsets {
     pub group: String,
     /// Each with the time at which its topic became a copy. The group's own commits since then stay.
     pub offsets: Vec<(OffsetToCommit, TimestampMs)>,
-    /// Partitions in which the source has no offset. Only copied offsets are removed.
+    /// Partitions in which the source has no offset, likewise with a time. Only copied offsets are removed,
+    /// and none of a group that has members here or has committed here since then.
     #[doc(hidden)]
-    pub removed: Vec<TopicPartition>,
+    pub removed: Vec<(TopicPartition, TimestampMs)>,
 }
 
 impl MirrorOffsets {
@@ -90,10 +92,16 @@ impl OffsetManager<'_> {
             Ok(())
         };
         let mut outcomes: Vec<_> = offsets.iter().map(store).collect();
-        for partition in removed {
+        let is_in_use = |since_ms| {
+            let has_committed =
+                |it: &Group| it.offsets.values().any(|it| is_own(&it.value, since_ms));
+            self.context.state.group(group).is_some_and(|it| it.has_members() || has_committed(it))
+        };
+        let is_in_use = removed.iter().map(|(_, since_ms)| *since_ms).min().is_some_and(is_in_use);
+        for (partition, _) in removed {
             let known = self.context.state.group(group).and_then(|it| it.offsets.get(partition));
             outcomes.push(match known.map(|it| it.value.position) {
-                Some(Some(0)) => {
+                Some(Some(0)) if !is_in_use => {
                     self.context.write(Change::Offset(group.clone(), *partition, None));
                     Ok(())
                 }

@@ -1,17 +1,23 @@
 //! `tidemark mirror promote`: make the copies writable.
 
-use std::time::{Duration, Instant};
+use std::{
+    io::{self, IsTerminal as _},
+    time::{Duration, Instant},
+};
 
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
     ErrorCode,
-    messages::{ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic},
+    messages::{
+        ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic, Permission,
+        PromotionOptions, RestoredWrites, Rule,
+    },
 };
 
 use super::{
-    RETRY_PAUSE, choose, explain, find, list, may_pass,
+    RETRY_PAUSE, choose, explain, find, has_facts, list, list_warnings, may_pass, require_facts,
     status::{Topic, lags},
 };
 use crate::{
@@ -36,11 +42,15 @@ const PREVIEW_TIME: Duration = Duration::from_secs(15);
 ///
 /// Promoting all topics also ends the mirror. --dry-run makes the same checks once, and exits with 4 if
 /// something blocks the promotion now.
+///
+/// With `start --access`, the mirror copies the ACLs that fence the source. Name the users that may write
+/// again with --restore-writes. Otherwise a planned promotion lists all restrictions of writes of the
+/// last 24 hours, asks on a terminal, and reverts them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark mirror promote kafka
-  tidemark mirror promote kafka --topics 'orders*'
+  tidemark mirror promote kafka --topics 'orders*' --restore-writes shop
   tidemark mirror promote east --force --dry-run")]
 pub(crate) struct PromoteArgs {
     /// The mirror
@@ -52,16 +62,30 @@ pub(crate) struct PromoteArgs {
     topics: Vec<String>,
 
     /// Do not ask the source, because it is gone. What is not copied yet is left behind, and open
-    /// transactions are aborted. Only this asks for confirmation
+    /// transactions are aborted. It asks for confirmation
     #[arg(long)]
     force: bool,
+
+    /// Revert the source's recent restrictions of writes only for these users; * is `User:*`
+    #[arg(long, value_name = "USER")]
+    restore_writes: Vec<String>,
+
+    /// Revert none of them
+    #[arg(long, conflicts_with = "restore_writes")]
+    restore_no_writes: bool,
 
     #[command(flatten)]
     consent: Consent,
 }
 
+/// The principals of `--restore-writes`, which may be spelled as in Kafka's ACLs.
+pub(super) fn named_users(users: &[String]) -> RestoredWrites {
+    let bare = |user: &String| user.strip_prefix("User:").unwrap_or(user).to_owned();
+    RestoredWrites::Users(users.iter().map(bare).collect())
+}
+
 #[derive(Serialize)]
-struct Promotion {
+pub(super) struct Promotion {
     mirror: String,
     promoted: bool,
     forced: bool,
@@ -70,24 +94,53 @@ struct Promotion {
     groups: u32,
     blockers: Vec<String>,
     warnings: Vec<String>,
+    /// Those of the warnings that need no action.
+    notes: Vec<String>,
+    restored_acls: Vec<String>,
 }
 
 impl Promotion {
-    fn of(args: &PromoteArgs, topics: Vec<MirrorTopic>) -> Self {
+    fn new(mirror: &str, forced: bool, response: ChangeMirrorResponse) -> Self {
+        let ChangeMirrorResponse {
+            topics, groups, blockers, warnings, notes, restored_acls, ..
+        } = response;
         Self {
-            mirror: args.name.clone(),
+            mirror: mirror.to_owned(),
             promoted: false,
-            forced: args.force,
+            forced,
             topics: topics.into_iter().map(Topic::from).collect(),
-            groups: 0,
-            blockers: Vec::new(),
-            warnings: Vec::new(),
+            groups,
+            blockers,
+            warnings,
+            notes,
+            restored_acls: restored_acls.iter().map(describe_restored).collect(),
         }
     }
 
-    fn from_response(args: &PromoteArgs, response: ChangeMirrorResponse) -> Self {
-        let ChangeMirrorResponse { topics, groups, blockers, warnings, .. } = response;
-        Self { groups, blockers, warnings, ..Self::of(args, topics) }
+    /// Before the broker has said more.
+    pub(super) fn of(mirror: &str, forced: bool, topics: Vec<MirrorTopic>) -> Self {
+        let mut response = ChangeMirrorResponse::default();
+        response.topics = topics;
+        Self::new(mirror, forced, response)
+    }
+
+    /// Takes the outcome of [`attempt`].
+    pub(super) fn conclude(mut self, response: Option<ChangeMirrorResponse>) -> Self {
+        match response {
+            Some(response) => self = Self::new(&self.mirror, self.forced, response),
+            None if self.forced => {}
+            None => self.topics.iter_mut().for_each(|topic| topic.lag_records = None),
+        }
+        self.promoted = self.blockers.is_empty();
+        self
+    }
+
+    pub(super) fn exit(&self) -> Exit {
+        match self.left_behind() {
+            _ if !self.promoted => Exit::Conflict,
+            Some(1..) if !self.forced => Exit::Partial,
+            _ => Exit::Success,
+        }
     }
 
     fn left_behind(&self) -> Option<u64> {
@@ -125,7 +178,7 @@ impl Report for Promotion {
     const SCHEMA: &'static str = "tidemark/mirror.promote/1";
 
     fn page(&self, page: &mut Page) {
-        list(page, "warning", &self.warnings, Tone::Plain);
+        list_warnings(page, &self.warnings, &self.notes);
         if !self.blockers.is_empty() {
             list(page, "blocker", &self.blockers, Tone::Bad);
             return page.line("nothing was promoted", Tone::Bad);
@@ -149,19 +202,39 @@ impl Report for Promotion {
     }
 }
 
+fn describe_restored(rule: &Rule) -> String {
+    let verb = if rule.permission == Permission::Allow { "allow" } else { "no longer deny" };
+    let star =
+        if rule.pattern == tidemark_protocol::messages::Pattern::Prefixed { "*" } else { "" };
+    let (operation, resource) = (rule.operation.name(), rule.resource.name());
+    format!("{verb} {:?} {operation} {resource} {:?}", rule.user, rule.name.clone() + star)
+}
+
+/// In the form that earlier releases decode, if that suffices.
+fn action(options: &PromotionOptions) -> MirrorAction {
+    let (topics, force) = (options.topics.clone(), options.force);
+    match options.restored_writes {
+        RestoredWrites::Recent if options.dry_run => MirrorAction::CheckPromotion { topics, force },
+        RestoredWrites::Recent => MirrorAction::Promote { topics, force },
+        _ => MirrorAction::PromoteWith(options.clone()),
+    }
+}
+
 /// Repeats the request until nothing blocks it, or time is up. `None`: the topics were promoted, but
 /// the response was lost.
-async fn attempt(
+pub(super) async fn attempt(
     session: &Session,
     admin: &Admin,
-    args: &PromoteArgs,
+    name: &str,
+    options: &PromotionOptions,
 ) -> Result<Option<ChangeMirrorResponse>, CliError> {
-    let action = MirrorAction::Promote { topics: args.topics.clone(), force: args.force };
     let deadline = Instant::now() + session.timeout.unwrap_or(DRAIN_TIME);
     let (waiting, mut is_unsure) = (progress::Status::new(), false);
-    let is_done = |mirrors: Vec<MirrorStatus>| !mirrors.iter().any(|it| it.name == args.name);
+    let is_done = |mirrors: Vec<MirrorStatus>| !mirrors.iter().any(|it| it.name == name);
     loop {
-        match admin.change_mirror(&args.name, action.clone()).await {
+        match admin.change_mirror(name, action(options)).await {
+            // It has ended its checks, and waits for a confirmation at most.
+            Ok(response) if !response.restored_acls.is_empty() => return Ok(Some(response)),
             Ok(response) => match response.blockers.first() {
                 Some(blocker) if Instant::now() < deadline => waiting.show(blocker.clone()),
                 _ => return Ok(Some(response)),
@@ -183,12 +256,12 @@ async fn attempt(
 /// Has the broker make the checks of a promotion. `None`: its release cannot.
 async fn preview(
     admin: &Admin,
-    args: &PromoteArgs,
+    name: &str,
+    options: &PromotionOptions,
 ) -> Result<Option<ChangeMirrorResponse>, CliError> {
-    let action = MirrorAction::CheckPromotion { topics: args.topics.clone(), force: args.force };
     let deadline = Instant::now() + PREVIEW_TIME;
     loop {
-        match admin.change_mirror(&args.name, action.clone()).await {
+        match admin.change_mirror(name, action(options)).await {
             Ok(response) => return Ok(Some(response)),
             Err(error)
                 if matches!(
@@ -205,15 +278,43 @@ async fn preview(
     }
 }
 
+/// Lists the ACLs that a promotion would restore, and returns what it may restore.
+fn confirm_restored(args: &PromoteArgs, rules: &[Rule]) -> Result<RestoredWrites, CliError> {
+    output::note("the promotion reverts the source's recent restrictions of writes:");
+    for rule in rules {
+        output::note(format_args!("  {}", describe_restored(rule)));
+    }
+    if args.force {
+        return Ok(RestoredWrites::Recent);
+    }
+    // Scripts have never had to confirm a planned promotion.
+    if io::stdin().is_terminal() {
+        output::note("if one of them is a revocation, name the other users with --restore-writes");
+        args.consent.obtain("Revert them all?")?;
+    }
+    let users: std::collections::BTreeSet<_> = rules.iter().map(|it| it.user.clone()).collect();
+    Ok(RestoredWrites::Users(users.into_iter().collect()))
+}
+
 pub(super) async fn run(
     session: &Session,
     admin: &Admin,
     args: &PromoteArgs,
 ) -> Result<Exit, CliError> {
-    let mut report = Promotion::of(args, choose(find(admin, &args.name).await?, &args.topics)?);
-    if args.consent.dry_run {
-        match preview(admin, args).await? {
-            Some(response) => report = Promotion::from_response(args, response),
+    let (name, mirror) = (&args.name, find(admin, &args.name).await?);
+    let mut options = PromotionOptions::default();
+    (options.topics, options.force) = (args.topics.clone(), args.force);
+    options.dry_run = args.consent.dry_run;
+    if args.restore_no_writes || !args.restore_writes.is_empty() {
+        require_facts(admin, "naming the writes to restore").await?;
+        options.restored_writes = named_users(&args.restore_writes);
+    } else if !options.dry_run && has_facts(admin).await.unwrap_or(false) {
+        options.restored_writes = RestoredWrites::Ask;
+    }
+    let mut report = Promotion::of(name, args.force, choose(mirror, &args.topics)?);
+    if options.dry_run {
+        match preview(admin, name, &options).await? {
+            Some(response) => report = Promotion::new(name, args.force, response),
             None => report.warnings.push(
                 "the broker runs an earlier release, so nothing was checked for blockers"
                     .to_owned(),
@@ -226,16 +327,14 @@ pub(super) async fn run(
         report.losses().filter(|_| !args.consent.yes).into_iter().for_each(output::note);
         args.consent.obtain("Promote without the source?")?;
     }
-    match attempt(session, admin, args).await? {
-        Some(response) => report = Promotion::from_response(args, response),
-        None if args.force => {}
-        None => report.topics.iter_mut().for_each(|topic| topic.lag_records = None),
+    let mut response = attempt(session, admin, name, &options).await?;
+    if options.restored_writes == RestoredWrites::Ask
+        && let Some(asking) = response.take_if(|it| !it.restored_acls.is_empty())
+    {
+        options.restored_writes = confirm_restored(args, &asking.restored_acls)?;
+        response = attempt(session, admin, name, &options).await?;
     }
-    report.promoted = report.blockers.is_empty();
+    let report = report.conclude(response);
     session.output.print(&report)?;
-    Ok(match report.left_behind() {
-        _ if !report.promoted => Exit::Conflict,
-        Some(1..) if !args.force => Exit::Partial,
-        _ => Exit::Success,
-    })
+    Ok(report.exit())
 }

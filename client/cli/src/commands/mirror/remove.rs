@@ -5,7 +5,7 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::messages::{MirrorAction, MirrorTopic};
 
-use super::{choose, explain, find, list};
+use super::{choose, explain, find, has_facts, list};
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
@@ -22,7 +22,8 @@ const NAMED_MAX: usize = 20;
 /// Delete the copies of topics, so that the mirror copies them again
 ///
 /// Use it after a copy has stopped because the source diverged or re-created the topic. Records that
-/// only the copy has are lost; `tidemark topic export` saves them.
+/// only the copy has are lost; `tidemark topic export` saves them. The new copies keep the
+/// settings that the mirror does not copy.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -135,7 +136,12 @@ pub(super) async fn resync(
     args: &ResyncArgs,
 ) -> Result<Exit, CliError> {
     let topics = choose(find(admin, &args.name).await?, &args.topics)?;
-    let plan = Removal::plan((&args.name, false), topics, Vec::new(), args.consent)?;
+    let dropped = (!has_facts(admin).await?).then(|| {
+        "below feature level 5, the new copies lack this cluster's own settings of the topics, such as \
+         `copy_to_bucket` and tiered storage"
+            .to_owned()
+    });
+    let plan = Removal::plan((&args.name, false), topics, Vec::from_iter(dropped), args.consent)?;
     if !plan.dry_run {
         // A topic that was promoted while the question was open must stay.
         for topic in choose(find(admin, &args.name).await?, &plan.topics)? {

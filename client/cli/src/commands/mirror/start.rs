@@ -7,7 +7,7 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::messages::{MirrorAction, MirrorConfig};
 
-use super::{explain, list};
+use super::{explain, list, list_warnings};
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
@@ -29,6 +29,10 @@ Examples:
 pub(crate) struct CheckArgs {
     #[command(flatten)]
     mirror: Mirror,
+
+    /// Check for `start --adopt`
+    #[arg(long)]
+    adopt: bool,
 }
 
 /// Start a mirror, or replace the options of a running one
@@ -48,16 +52,21 @@ pub(crate) struct StartArgs {
     #[command(flatten)]
     mirror: Mirror,
 
+    /// Make existing topics of the same names copies. Their records are kept; one that the source does
+    /// not continue stops with a reason
+    #[arg(long)]
+    adopt: bool,
+
     /// On a terminal, do not ask before adopting topics or dropping options of a running mirror
     #[arg(short = 'y', long)]
     yes: bool,
 }
 
 #[derive(Debug, Args)]
-struct Mirror {
+pub(super) struct Mirror {
     /// The mirror's name
     #[arg(value_name = "NAME")]
-    name: String,
+    pub(super) name: String,
 
     /// The file in the brokers' `sources_dir`, without its extension [default: NAME]
     #[arg(long, value_name = "SOURCE")]
@@ -86,11 +95,6 @@ struct Mirror {
     /// Also copy ACLs and quotas
     #[arg(long)]
     access: bool,
-
-    /// Make existing topics of the same names copies, as for a fail-back. Their records are kept; one
-    /// that the source does not continue stops with a reason
-    #[arg(long)]
-    adopt: bool,
 }
 
 #[derive(Serialize)]
@@ -102,6 +106,10 @@ struct Checked {
     groups: u32,
     blockers: Vec<String>,
     warnings: Vec<String>,
+    /// Those of the warnings that need no action.
+    notes: Vec<String>,
+    /// Commands that grant the source's user the rights that it lacks.
+    grants: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -129,8 +137,12 @@ impl Report for Checked {
         if !self.topics.is_empty() {
             page.table(&rows);
         }
-        list(page, "warning", &self.warnings, Tone::Plain);
+        list_warnings(page, &self.warnings, &self.notes);
         list(page, "blocker", &self.blockers, Tone::Bad);
+        if !self.grants.is_empty() {
+            page.line("these commands grant the rights that the source's user lacks:", Tone::Plain);
+            self.grants.iter().for_each(|command| page.line(&format!("  {command}"), Tone::Plain));
+        }
         let copied = format!(
             "{} and the offsets of {} from cluster {}",
             quantity::counted(self.topics.len() as u64, "topic"),
@@ -152,7 +164,7 @@ impl Report for Checked {
 }
 
 impl Mirror {
-    fn config(&self) -> MirrorConfig {
+    pub(super) fn config(&self) -> MirrorConfig {
         let mut config = MirrorConfig::default();
         config.source.clone_from(self.source.as_ref().unwrap_or(&self.name));
         (config.topics, config.exclude) = (self.topics.clone(), self.exclude.clone());
@@ -167,16 +179,16 @@ impl Mirror {
 pub(super) async fn check(
     session: &Session,
     admin: &Admin,
-    CheckArgs { mirror }: CheckArgs,
+    CheckArgs { mirror, adopt }: CheckArgs,
 ) -> Result<Exit, CliError> {
     let config = mirror.config();
-    submit(session, admin, (mirror.name, config), mirror.adopt, false).await
+    submit(session, admin, (mirror.name, config), adopt, false).await
 }
 
 pub(super) async fn start(
     session: &Session,
     admin: &Admin,
-    StartArgs { mirror, yes }: StartArgs,
+    StartArgs { mirror, adopt, yes }: StartArgs,
 ) -> Result<Exit, CliError> {
     let config = mirror.config();
     // Scripts get the broker's warnings instead: they have never had to confirm this command.
@@ -189,12 +201,12 @@ pub(super) async fn start(
             output::note("`tidemark mirror alter` changes only the options that are given");
             consent.obtain(&format!("Drop {} of the running mirror?", dropped.join(" ")))?;
         }
-        if mirror.adopt {
+        if adopt {
             let source = &config.source;
             consent.obtain(&format!("Make the topics that {source} also has read-only here?"))?;
         }
     }
-    submit(session, admin, (mirror.name, config), mirror.adopt, true).await
+    submit(session, admin, (mirror.name, config), adopt, true).await
 }
 
 /// Checks a configuration, perhaps starts the mirror with it, and prints the findings.
@@ -234,6 +246,8 @@ pub(super) async fn submit(
         groups: response.groups,
         blockers: response.blockers,
         warnings: response.warnings,
+        notes: response.notes,
+        grants: response.grants,
     })?;
     Ok(if is_possible { Exit::Success } else { Exit::Conflict })
 }

@@ -100,7 +100,7 @@ impl Report for Verified {
 }
 
 /// Compares up to where the copy ended at first. Returns the equal records and the first difference.
-async fn compare(
+pub(super) async fn compare(
     admin: &Admin,
     partition: (&str, PartitionIndex),
 ) -> Result<(u64, Option<Offset>), CliError> {

@@ -132,6 +132,24 @@ impl SimStore {
         })))
     }
 
+    /// Applies the writes that are due, in a run whose oracles do not watch them.
+    pub(in crate::sim) fn apply_due_writes(&self) {
+        let mut state = self.lock();
+        while let Some(Write { change, done, .. }) = state.next_due() {
+            let (now_ms, mut is_new) = (state.now_ms(), true);
+            match change {
+                Change::Create(name, _) if state.objects.contains_key(&name) => is_new = false,
+                Change::Create(name, content) => {
+                    drop(state.objects.insert(name, (content, now_ms)));
+                }
+                Change::Delete(names) => state.objects.retain(|name, _| !names.contains(name)),
+                Change::Refused(_) => {}
+            }
+            // An error means that the writer's process has ended.
+            done.send(is_new).ok();
+        }
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("nothing panics under this lock")
     }

@@ -186,7 +186,7 @@ fn fetch(request: &FetchOffsetsRequest) -> OffsetFetchRequest {
         .with_require_stable(request.require_stable)
 }
 
-fn frame<R: Request>(header: RequestHeader, version: i16, request: &R) -> Bytes {
+pub(in crate::sim) fn frame<R: Request>(header: RequestHeader, version: i16, request: &R) -> Bytes {
     let header = header.with_request_api_key(R::KEY).with_request_api_version(version);
     let mut bytes = BytesMut::new();
     header.encode(&mut bytes, R::header_version(version)).expect("a short name");
@@ -195,7 +195,7 @@ fn frame<R: Request>(header: RequestHeader, version: i16, request: &R) -> Bytes 
     [&length.to_be_bytes(), &bytes[..]].concat().into()
 }
 
-fn response<R: Decodable + HeaderVersion>(version: i16, mut bytes: Bytes) -> R {
+pub(in crate::sim) fn response<R: Decodable + HeaderVersion>(version: i16, mut bytes: Bytes) -> R {
     let header = ResponseHeader::decode(&mut bytes, R::header_version(version));
     let response = header.and_then(|_| R::decode(&mut bytes, version));
     assert!(bytes.is_empty(), "a response ends with its last field");

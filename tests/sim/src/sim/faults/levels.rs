@@ -5,9 +5,9 @@ use tidemark_controller::{Feature, FeatureLevel};
 use super::{FaultClass, NodeId, Verdict, World};
 
 /// The levels of the earlier releases that a node is downgraded to.
-const EARLIER: [FeatureLevel; 2] = [FeatureLevel::V2, FeatureLevel::V3];
+const EARLIER: [FeatureLevel; 3] = [FeatureLevel::V2, FeatureLevel::V3, FeatureLevel::V4];
 /// The levels that brokers request.
-const REQUESTED: [FeatureLevel; 2] = [FeatureLevel::V3, FeatureLevel::V4];
+const REQUESTED: [FeatureLevel; 3] = [FeatureLevel::V3, FeatureLevel::V4, FeatureLevel::V5];
 const RAISE_TIMEOUT_MS: u32 = 4_000;
 
 impl World {

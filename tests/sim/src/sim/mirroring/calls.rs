@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
-use tidemark_controller::Command;
+use tidemark_controller::{Command, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId, Offset, PartitionIndex, TopicPartition,
     api::Request,
     batch::Record,
     frame::{Frame, FrameKind, Preface, encode_head},
+    kafka::messages::RequestHeader,
     messages::{
         Acks, ControllerCommandRequest, Durability, FetchPartition, FetchRequest, FetchResponse,
         InitProducerIdRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, OffsetQuery,
@@ -20,6 +21,7 @@ use crate::{
     oracle::{bucket::delivered, violation},
     sim::{
         calls::OPERATOR,
+        client::kafka,
         core::{MS, Micros, SECOND},
         heal::RunError,
         message::all_frames,
@@ -41,8 +43,10 @@ pub(in crate::sim) type Called<T> = Result<Result<T, Failure>, RunError>;
 pub(in crate::sim) type NamedPartition<'a> = (&'a str, PartitionIndex);
 
 pub(in crate::sim) struct Call {
-    request: Bytes,
-    response: Option<Result<Frame, Failure>>,
+    /// What is sent once the connection is open.
+    messages: Vec<Bytes>,
+    /// The first message of the broker that has more than its preface.
+    response: Option<Result<Bytes, Failure>>,
 }
 
 pub(in crate::sim) fn not_yet<T>(why: impl Into<String>) -> Result<T, Failure> {
@@ -179,8 +183,14 @@ impl Pair {
                 let (max_bytes, isolation) = (1 << 20, Isolation::ReadCommitted);
                 let partitions =
                     vec![FetchPartition { partition, leader_epoch: None, offset, max_bytes }];
-                let fetch =
-                    FetchRequest { max_wait_ms: 0, min_bytes: 0, max_bytes, partitions, isolation };
+                // It waits for a download from the bucket.
+                let fetch = FetchRequest {
+                    max_wait_ms: 500,
+                    min_bytes: 1,
+                    max_bytes,
+                    partitions,
+                    isolation,
+                };
                 let frame =
                     pair.exchange(node, (FetchRequest::API.number(), TIMEOUT_MS), &fetch, &[])?;
                 Ok(frame.and_then(|it| {
@@ -201,6 +211,12 @@ impl Pair {
         Ok(Ok(records))
     }
 
+    /// The batches of a fetch from one partition.
+    pub(super) fn fetch(&mut self, node: NodeId, fetch: &FetchRequest) -> Called<Bytes> {
+        let frame = self.exchange(node, (FetchRequest::API.number(), TIMEOUT_MS), fetch, &[])?;
+        Ok(frame.map(|it| it.payload))
+    }
+
     fn exchange(
         &mut self,
         node: NodeId,
@@ -209,13 +225,34 @@ impl Pair {
         payload: &[u8],
     ) -> Called<Frame> {
         let connection = self.begin(node, api, request, payload);
+        self.await_end(connection, timeout_ms)?;
+        Ok(self.end(connection))
+    }
+
+    /// Makes one request in Kafka's protocol.
+    pub(super) fn call_kafka<R: kafka_protocol::protocol::Request>(
+        &mut self,
+        node: NodeId,
+        version: i16,
+        request: &R,
+    ) -> Called<R::Response> {
+        let connection =
+            self.dial(node, vec![kafka::frame(RequestHeader::default(), version, request)]);
+        self.await_end(connection, TIMEOUT_MS)?;
+        Ok(self.close(connection).map(|message| {
+            let (_, body) = kafka::responses(message).next().expect("a message has a response");
+            kafka::response(version, body)
+        }))
+    }
+
+    fn await_end(&mut self, connection: ConnectionId, timeout_ms: u32) -> Result<(), RunError> {
         let deadline_us = self.core.now_us() + Micros::from(timeout_ms + 500) * MS;
         while !self.has_ended(connection)
             && let Some(event) = self.core.next(deadline_us)
         {
             self.step(event).map_err(RunError::Safety)?;
         }
-        Ok(self.end(connection))
+        Ok(())
     }
 
     /// Sends a request on a new connection, and does not wait.
@@ -228,8 +265,12 @@ impl Pair {
     ) -> ConnectionId {
         let head = encode_head(FrameKind::Request, api, 1, request, payload.len());
         let request = [&head.expect("requests are small"), payload].concat().into();
+        self.dial(node, vec![Bytes::copy_from_slice(&Preface::OURS.encode()), request])
+    }
+
+    fn dial(&mut self, node: NodeId, messages: Vec<Bytes>) -> ConnectionId {
         let connection = self.net.dial(&mut self.core, Address::Client(OPERATOR), node);
-        self.calls.insert(connection, Call { request, response: None });
+        self.calls.insert(connection, Call { messages, response: None });
         connection
     }
 
@@ -239,6 +280,10 @@ impl Pair {
 
     /// Closes the connection, and returns the response if one has arrived.
     pub(in crate::sim) fn end(&mut self, connection: ConnectionId) -> Result<Frame, Failure> {
+        Ok(all_frames(&self.close(connection)?).next().expect("a message has a frame"))
+    }
+
+    fn close(&mut self, connection: ConnectionId) -> Result<Bytes, Failure> {
         self.net.close(&mut self.core, connection, Address::Client(OPERATOR));
         self.calls.remove(&connection).and_then(|call| call.response).unwrap_or_else(unanswered)
     }
@@ -252,13 +297,12 @@ impl Pair {
         };
         match packet {
             Packet::Accepted => {
-                for message in
-                    [Bytes::copy_from_slice(&Preface::OURS.encode()), call.request.clone()]
-                {
+                for message in call.messages.clone() {
                     self.net.send(&mut self.core, connection, to, message);
                 }
             }
-            Packet::Message(message) => call.response = all_frames(&message).next().map(Ok),
+            Packet::Message(message) if *message == Preface::OURS.encode() => {}
+            Packet::Message(message) => call.response = Some(Ok(message)),
             Packet::Closed | Packet::Open => call.response = Some(unanswered()),
         }
     }
@@ -271,9 +315,19 @@ pub(in crate::sim) fn submit(
     command: &Command,
     repeated: ErrorCode,
 ) -> Result<(), RunError> {
-    let request = ControllerCommandRequest { command: command.encode(), timeout_ms: TIMEOUT_MS };
+    submit_at(pair, Side::East, command, repeated)
+}
+
+pub(super) fn submit_at(
+    pair: &mut Pair,
+    side: Side,
+    command: &Command,
+    repeated: ErrorCode,
+) -> Result<(), RunError> {
+    let command = Submission::Command(command.clone()).encode();
+    let request = ControllerCommandRequest { command, timeout_ms: TIMEOUT_MS };
     pair.retry(("L1", "a command"), |pair| {
-        let node = pair.any(Side::East);
+        let node = pair.any(side);
         let is_done = |it: Failure| if it.code == repeated { Ok(()) } else { Err(it) };
         Ok(pair.call(node, &request, &[])?.map(drop).or_else(is_done))
     })
@@ -311,7 +365,7 @@ pub(super) fn init_at(pair: &mut Pair, side: Side, id: Option<&str>) -> Called<P
     })
 }
 
-fn unanswered() -> Result<Frame, Failure> {
+fn unanswered() -> Result<Bytes, Failure> {
     Err(Failure::new(ErrorCode::Timeout, "no response"))
 }
 

@@ -35,6 +35,8 @@ struct Partition {
     successions: BTreeMap<Offset, Vec<[Entry; 2]>>,
     /// The first offset that clients of the copy may write to.
     local_from: Option<Offset>,
+    /// The copy's records. A leader's disk may lack the one before those that it commits.
+    copied: BTreeMap<Offset, Entry>,
 }
 
 #[derive(Default)]
@@ -85,14 +87,26 @@ impl Ledger {
                 format!("{target:?} has a filler at {offset}")
             })?;
             for entry in entries(&batch) {
-                let previous = before.replace(entry.clone()).filter(|_| is_whole);
+                let offset = entry.record.offset;
+                let previous = before.replace(entry.clone());
                 match side {
-                    Side::East => known.add(previous, entry),
-                    Side::West => known.check(target, previous, &entry)?,
+                    Side::East => known.add(previous.filter(|_| is_whole), entry),
+                    Side::West => {
+                        let earlier = offset.checked_sub(1).and_then(|it| known.copied.get(&it));
+                        let previous = previous.or(earlier.cloned()).filter(|_| is_whole);
+                        known.check(target, previous, &entry)?;
+                        known.copied.insert(offset, entry);
+                    }
                 }
             }
         }
         Ok(())
+    }
+
+    /// The offset after the last record that the copy has committed.
+    pub(super) fn copied_end(&self, target: NamedPartition<'_>) -> Offset {
+        let known = self.0.get(&(target.0.to_owned(), target.1));
+        known.and_then(|it| it.copied.keys().last()).map_or(0, |last| last + 1)
     }
 
     /// Checks the records that a `read_committed` consumer of the copy has received.

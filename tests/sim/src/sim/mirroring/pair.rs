@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use tidemark_controller::Image;
+use tidemark_controller::{FeatureLevel, Image};
 use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::VoterId};
 
 use super::{calls::Call, ledger::Ledger};
@@ -11,6 +11,7 @@ use crate::{
     oracle::{Observed, Verdict, violation},
     random::Random,
     sim::{
+        bucket::{BucketShape, store::SimStore},
         core::{Core, Event, FaultStep, MS, Micros, SECOND},
         network::{Address, ConnectionId, Network},
         node::{Input, Node, Process},
@@ -62,6 +63,8 @@ pub(in crate::sim) struct Pair {
     pub(in crate::sim) are_faults_on: bool,
     /// Nodes that stay down.
     pub(in crate::sim) gone: Vec<NodeId>,
+    /// Both clusters use it, each under its own id.
+    store: Option<SimStore>,
 }
 
 impl Pair {
@@ -99,7 +102,25 @@ impl Pair {
             read: BTreeMap::new(),
             are_faults_on: false,
             gone: Vec::new(),
+            store: None,
         }
+    }
+
+    /// Call it before the first step.
+    pub(super) fn add_bucket(&mut self) {
+        let bucket = BucketShape::reliable();
+        self.store = Some(bucket.new_store(self.core.random.fork()));
+        self.shapes.iter_mut().for_each(|shape| shape.bucket = Some(bucket));
+        self.nodes.values_mut().for_each(|node| node.store.clone_from(&self.store));
+    }
+
+    pub(super) fn has_bucket(&self) -> bool {
+        self.store.is_some()
+    }
+
+    /// Call it before the first step.
+    pub(super) fn set_initial_level(&mut self, side: Side, level: FeatureLevel) {
+        self.shapes[side as usize].initial_level = level;
     }
 
     /// The newest metadata of a running broker.
@@ -140,6 +161,7 @@ impl Pair {
     }
 
     pub(in crate::sim) fn step(&mut self, event: Event) -> Verdict {
+        self.store.iter().for_each(SimStore::apply_due_writes);
         let Self { core, net, .. } = self;
         match event {
             Event::Arrive { connection, lane } => match net.arrive(core, connection, lane) {

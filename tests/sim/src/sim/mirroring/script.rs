@@ -2,19 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{
     Offset,
     batch::Record,
     messages::{
         ChangeMirrorRequest, DescribeMirrorsRequest, FetchOffsetsRequest, MirrorAction,
-        MirrorConfig, OffsetQuery,
+        MirrorConfig, OffsetQuery, RaiseLevelRequest,
     },
     partitioner::partition_for_key,
 };
 
 use super::{
     calls::{LONG_TIMEOUT_MS, NamedPartition, init_at, not_yet},
-    outdated,
+    consumer::Consumer,
+    outages, outdated,
     pair::{Pair, Side},
     state::State,
     survivor::Survivor,
@@ -34,7 +36,16 @@ const GROUPS: &str = "__groups";
 const LOCAL_GROUP: &str = "auditing";
 
 pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result<(), RunError> {
+    // A copy that an earlier release has begun is promoted at its level, or after an upgrade.
+    let level = *pair.core.random.pick(&[
+        FeatureLevel::V3,
+        FeatureLevel::V4,
+        FeatureLevel::V5,
+        FeatureLevel::V5,
+    ]);
+    pair.set_initial_level(Side::West, level);
     let mut workload = Workload::open(pair)?;
+    let mut consumer = Consumer::new(PARTITIONS[0]);
     let (mut survivor, mut state) = (Survivor::start(pair)?, State::default());
     let mut work = |workload: &mut Workload, pair: &mut Pair, time_us| {
         let until_us = pair.core.now_us() + time_us;
@@ -42,6 +53,7 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
             match pair.core.draw(0, 19) {
                 0 => state.work(pair)?,
                 1..5 => survivor.work(pair)?,
+                5 => consumer.poll(pair, Side::East)?,
                 _ => workload.work(pair)?,
             }
         }
@@ -54,22 +66,32 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
     for (side, offset) in [(Side::West, 0), (Side::East, 1)] {
         pair.retry(("L10", "a commit"), |pair| commit(pair, side, LOCAL_GROUP, offset))?;
     }
-    work(&mut workload, pair, seconds * SECOND)?;
-    if pair.core.chance(500) {
-        outdated::run(pair, &mut workload)?;
+    if pair.has_bucket() {
+        offload_copies(pair)?;
     }
+    work(&mut workload, pair, seconds * SECOND)?;
+    let has_facts = level == FeatureLevel::V5 || pair.core.chance(700);
+    if has_facts {
+        upgrade(pair, Side::West)?;
+    }
+    disturb(pair, &mut workload, has_facts && is_planned)?;
     let early = workload.write(pair, Side::West, PARTITIONS[0], None)?;
     ensure(early.is_err(), "M4", || "a mirrored topic has accepted a client's record".to_owned())?;
 
     if is_planned {
         promote_as_planned(pair)?;
     } else {
+        read_ahead(pair, &mut workload, &mut consumer)?;
         pair.gone = Side::East.nodes().into();
         Side::East.nodes().into_iter().for_each(|id| pair.kill(id));
         promote(pair, Side::West, &[], true)?;
     }
     check_groups(pair, &workload, is_planned)?;
+    let promoted_at = end_of_first(pair, Side::West)?;
     check_local_writes(pair, &mut workload)?;
+    if has_facts {
+        consumer.follow_address(pair, Side::West, promoted_at, is_planned)?;
+    }
     survivor.fail_over(pair)?;
     state.check(pair, is_planned)?;
     if is_planned && pair.core.chance(500) {
@@ -78,6 +100,55 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
     pair.are_faults_on = false;
     await_in_sync(pair, Side::West)?;
     if is_planned { await_in_sync(pair, Side::East) } else { Ok(()) }
+}
+
+fn end_of_first(pair: &mut Pair, side: Side) -> Result<Offset, RunError> {
+    pair.retry(("L3", "the end"), |pair| pair.offset(side, PARTITIONS[0], OffsetQuery::Latest))
+}
+
+fn upgrade(pair: &mut Pair, side: Side) -> Result<(), RunError> {
+    let request = RaiseLevelRequest::new(FeatureLevel::LATEST.number(), LONG_TIMEOUT_MS);
+    pair.retry(("L1", "an upgrade"), |pair| pair.call_slow(side, &request)).map(drop)
+}
+
+/// Tiering is each cluster's own setting.
+fn offload_copies(pair: &mut Pair) -> Result<(), RunError> {
+    let settings = [("remote.storage.enable", "true"), ("local.retention.ms", "1")];
+    [PLAIN, TRUNCATED]
+        .into_iter()
+        .try_for_each(|it| outages::alter(pair, Side::West, it, &settings))
+}
+
+/// Runs one of the scripts that need the random faults to pause, or none.
+fn disturb(pair: &mut Pair, workload: &mut Workload, checks_keys: bool) -> Result<(), RunError> {
+    let script = match pair.core.draw(0, 5) {
+        0 | 1 => return outdated::run(pair, workload),
+        2 | 3 if pair.has_bucket() => outages::truncate_offloaded,
+        2..=4 if checks_keys => outages::purge_key,
+        _ => return Ok(()),
+    };
+    pair.are_faults_on = false;
+    // Until the last fault has ended.
+    pair.wait(5 * SECOND).map_err(RunError::Safety)?;
+    script(pair, workload)?;
+    pair.are_faults_on = true;
+    Ok(())
+}
+
+/// Cuts the link between the clusters. The consumer then reads records that the standby never gets.
+fn read_ahead(
+    pair: &mut Pair,
+    workload: &mut Workload,
+    consumer: &mut Consumer,
+) -> Result<(), RunError> {
+    let links =
+        Side::East.nodes().into_iter().flat_map(|east| Side::West.nodes().map(|west| (east, west)));
+    pair.net.block(&links.collect::<Vec<_>>());
+    for _ in 0..pair.core.draw(0, 4) {
+        drop(workload.write(pair, Side::East, PARTITIONS[0], None)?);
+        consumer.poll(pair, Side::East)?;
+    }
+    Ok(())
 }
 
 pub(super) fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), RunError> {
@@ -230,9 +301,7 @@ pub(super) fn group_offset(
 
 fn check_groups(pair: &mut Pair, workload: &Workload, is_planned: bool) -> Result<(), RunError> {
     let copied = group_offset(pair, Side::West, GROUP)?;
-    let end = pair.retry(("L3", "the end"), |pair| {
-        pair.offset(Side::West, PARTITIONS[0], OffsetQuery::Latest)
-    })?;
+    let end = end_of_first(pair, Side::West)?;
     // The barrier is the last offset.
     let most = workload.committed.min(end.saturating_sub(1));
     ensure(copied <= Some(most), "M7", || format!("{GROUP} is at {copied:?}, beyond {most}"))?;
@@ -274,9 +343,7 @@ fn check_local_writes(pair: &mut Pair, workload: &mut Workload) -> Result<(), Ru
 
 fn fail_back(pair: &mut Pair) -> Result<(), RunError> {
     pair.ledger = None;
-    let moved = pair.retry(("L3", "the end"), |pair| {
-        pair.offset(Side::West, PARTITIONS[0], OffsetQuery::Latest)
-    })?;
+    let moved = end_of_first(pair, Side::West)?;
     pair.retry(("L10", "a commit"), |pair| commit(pair, Side::West, GROUP, moved))?;
     start(pair, Side::East, &[PLAIN, LEDGER])?;
     promote(pair, Side::East, &[], false)?;

@@ -241,7 +241,7 @@ fn create(pair: &mut Pair, name: &str) -> Result<(), RunError> {
         retention_bytes: None,
         // With the shorter time, a copy becomes stale during an outage.
         delete_retention_ms: (name == KEYED).then(|| *pair.core.random.pick(&[1_501, 600_001])),
-        local_retention: None,
+        local_retention: (name == PLAIN && pair.has_bucket()).then_some(("local.retention.ms", 1)),
     };
     let mut command = shape.command(&mut pair.core);
     if name == TRUNCATED {

@@ -1,0 +1,116 @@
+//! `mirror failback`, named fences, and findings that survive a restart.
+
+use anyhow::Result;
+use tidemark_tests::{
+    cli::Cli,
+    rigs::bucket::{produce, records},
+    wait::eventually,
+};
+
+use super::{all, await_last, joined, status, with_pair};
+
+fn may_write(cli: &Cli, user: &str) -> bool {
+    cli.run(&["user", "can", user, "write", "orders"]).text().starts_with("yes")
+}
+
+#[test]
+fn a_fail_back_saves_the_diverged_tail_and_cannot_be_run_the_wrong_way() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
+        old.done(&["topic", "create", "orders", "same", "--set", "copy_to_bucket=false"]);
+        produce(&old, "orders", 0..100);
+        produce(&old, "same", 0..10);
+        new.done(&["mirror", "start", "east"]);
+        await_last(&new, "orders", 99)?;
+        await_last(&new, "same", 9)?;
+        old.run(&["mirror", "failback", "west", "--yes"]).exits(4);
+        west.kill(1)?;
+        produce(&old, "orders", 100..110);
+        east.kill(1)?;
+        west.start_all()?;
+        new.done(&["mirror", "promote", "east", "--force", "--yes"]);
+        produce(&new, "orders", 101..200);
+        east.start_all()?;
+        east.await_formed()?;
+
+        let lost = dir.path().display().to_string();
+        new.run(&["mirror", "failback", "east", "--yes", "--export-dir", &lost]).exits(4);
+        old.run(&["mirror", "failback", "west", "--yes"]).exits(4);
+        old.run(&["mirror", "failback", "west", "--export-dir", &lost]).exits(4);
+        old.done(&["mirror", "failback", "west", "--export-dir", &lost, "--dry-run"]);
+        assert_eq!(all(&old, "orders"), records(0..110));
+        let command = ["mirror", "failback", "west", "--yes", "--export-dir", &lost, "-o", "json"];
+        let replaced = old.done(&command).json()["replaced"].take();
+        assert_eq!(replaced.as_array().map(Vec::len), Some(1), "{replaced}");
+        old.done(&["topic", "import", replaced[0]["file"].as_str().unwrap(), "lost"]);
+        assert_eq!(all(&old, "lost"), records(100..110));
+        assert!(old.done(&["topic", "describe", "orders"]).text().contains("copy_to_bucket"));
+
+        produce(&old, "orders", 201..210);
+        old.run(&command).exits(4);
+        assert_eq!(all(&old, "orders"), joined(&[0..100, 101..200, 201..210]));
+        Ok(())
+    })
+}
+
+#[test]
+fn only_named_writes_are_restored_and_a_fail_back_revives_no_user() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        old.done(&["topic", "create", "orders"]);
+        for user in ["shop", "eve", "gone"] {
+            old.done(&["user", "create", user, "--produce", "orders"]);
+            new.done(&["user", "create", user]);
+        }
+        new.done(&["mirror", "start", "east", "--access"]);
+        eventually("the ACLs", || Ok(may_write(&new, "eve")))?;
+        for user in ["shop", "eve"] {
+            old.done(&["user", "revoke", user, "--produce", "orders"]);
+        }
+        new.done(&["mirror", "promote", "east", "--restore-writes", "User:shop"]);
+        assert!(may_write(&new, "shop") && !may_write(&new, "eve"));
+        let events =
+            || new.run(&["audit", "--action", "acl.create", "-o", "json"]).text().to_owned();
+        eventually("the audit event", || Ok(events().contains("shop")))?;
+
+        new.done(&["user", "delete", "gone", "--yes"]);
+        let command = ["mirror", "failback", "west", "--yes", "--timeout", "10s"];
+        let refused = old.run(&command);
+        assert!(refused.exits(4).text().contains("\"gone\""), "{}", refused.text());
+        old.done(&["user", "delete", "gone", "--yes"]);
+        old.done(&command);
+        assert!(may_write(&old, "shop") && !may_write(&old, "eve"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_gap_is_reported_across_restarts_until_it_is_accepted() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        let warns = |words: &str| status(&new)["warnings"].to_string().contains(words);
+        old.done(&["topic", "create", "orders", "other"]);
+        produce(&old, "orders", 0..10);
+        new.done(&["mirror", "start", "east"]);
+        await_last(&new, "orders", 9)?;
+        west.kill(1)?;
+        produce(&old, "orders", 10..30);
+        old.done(&["topic", "trim", "orders", "--before", "30", "--yes"]);
+        produce(&old, "orders", 30..31);
+        for _ in 0..2 {
+            west.start_all()?;
+            await_last(&new, "orders", 30)?;
+            west.kill(1)?;
+        }
+        west.start_all()?;
+        eventually("the finding", || Ok(warns("offsets 10 to 29")))?;
+        let forced = new.done(&["mirror", "promote", "east", "--force", "--dry-run"]);
+        assert!(forced.text().contains("offsets 10 to 29"), "{}", forced.text());
+        assert!(new.done(&["mirror", "accept", "east"]).text().contains("offsets 10 to 29"));
+        assert!(!warns("offsets 10 to 29"));
+
+        new.done(&["mirror", "promote", "east", "--topics", "orders"]);
+        produce(&old, "orders", 31..32);
+        eventually("the forgotten producer", || Ok(warns("still writes there")))
+    })
+}
