@@ -13,7 +13,7 @@ use super::{
     calls::NamedPartition,
     pair::Side,
     survivor::is_of_survivor,
-    workload::{KEYED, LOCAL, TRIMMED},
+    workload::{KEYED, LOCAL, PLAIN, TRIMMED},
 };
 use crate::oracle::{Verdict, require, violation};
 
@@ -90,7 +90,12 @@ impl Ledger {
                 let offset = entry.record.offset;
                 let previous = before.replace(entry.clone());
                 match side {
-                    Side::East => known.add(previous.filter(|_| is_whole), entry),
+                    Side::East => {
+                        // The source offloads this topic, which has one history.
+                        let earlier = offset.checked_sub(1).filter(|_| target.0 == PLAIN);
+                        let earlier = earlier.and_then(|it| known.source.get(&it)?.first());
+                        known.add(previous.or(earlier.cloned()).filter(|_| is_whole), entry);
+                    }
                     Side::West => {
                         let earlier = offset.checked_sub(1).and_then(|it| known.copied.get(&it));
                         let previous = previous.or(earlier.cloned()).filter(|_| is_whole);
