@@ -55,6 +55,11 @@ fn an_adoption_stops_at_records_that_the_source_lacks_and_every_command_says_so(
 }
 
 #[test]
+fn a_fail_back_saves_a_transaction_that_only_the_former_primary_has_committed() -> Result<()> {
+    fail_back("spanning_transaction")
+}
+
+#[test]
 fn a_dry_run_lists_the_groups_and_schemas_that_only_the_former_primary_has() -> Result<()> {
     fail_back("deleted_state")
 }

@@ -200,7 +200,7 @@ impl Keeper {
             topic.set_deletion(cut_ms, context.node.clock.wall_ms());
         }
         let is_purged = |id| expired.borrow().as_ref().and_then(|it| it.get(&id).copied());
-        next.topics.retain(|topic| !topic.is_expired || is_purged(topic.id) != Some(true));
+        next.forget_expired(|id| is_purged(id) == Some(true));
         if (next != *before || is_stale) && image.metadata_index() >= before.metadata_index {
             next.metadata_index = image.metadata_index();
             self.writer.commit(next).await?;

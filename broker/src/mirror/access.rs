@@ -128,7 +128,7 @@ pub(super) async fn inspect(
     let source = read(client, image).await?;
     let mut findings = source.findings.clone();
     findings.warnings.extend(surprises(image, &source));
-    report_only_here(&source.plan(image, mirror, client), &mut findings);
+    report_only_here(&source.plan(image, mirror, client), &[], &mut findings);
     let denies_all = |it: &&Rule| {
         (it.permission, it.user.as_str(), it.resource)
             == (Permission::Deny, ANY, ResourceKind::Topic)
@@ -169,13 +169,23 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
 }
 
 /// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
-fn report_only_here(plan: &AccessPlan, findings: &mut Findings) {
-    if !plan.local_rules.is_empty() {
-        findings.add_local_access(format!(
-            "the source lacks these ACLs of this cluster, which stay in effect; remove any that \
-             were revoked there: {}",
-            rules(&plan.local_rules)
-        ));
+/// The operator has named `writers`, whose ACLs for writes may be missing because they fence the source.
+fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
+    let is_named = |rule: &Rule| {
+        writers.contains(&rule.user)
+            && matches!(rule.operation, Operation::Write | Operation::Describe | Operation::All)
+    };
+    let warning = |all: &[Rule]| {
+        (!all.is_empty()).then(|| format!(
+            "the source lacks these ACLs of this cluster, which stay in effect; remove any that were \
+             revoked there: {}",
+            rules(all)
+        ))
+    };
+    let (named, others): (Vec<_>, Vec<_>) = plan.local_rules.iter().cloned().partition(is_named);
+    findings.warnings.extend(warning(&named));
+    if let Some(warning) = warning(&others) {
+        findings.add_local_access(warning);
     }
     if !plan.local_quotas.is_empty() {
         findings.warnings.push(format!(
@@ -191,6 +201,7 @@ pub(super) async fn copy(
     mirrors: &Mirrors,
     mirror: &str,
     client: &mut Client,
+    writers: &[String],
     findings: &mut Findings,
 ) -> Result<Vec<String>, String> {
     let image = mirrors.node.image();
@@ -204,7 +215,7 @@ pub(super) async fn copy(
         return Ok(Vec::new());
     }
     let plan = source.plan(&image, mirror, client);
-    report_only_here(&plan, findings);
+    report_only_here(&plan, writers, findings);
     if !plan.skipped.is_empty() {
         findings.warnings.push(format!(
             "these differences from the source are not copied, because applications that write \
@@ -249,7 +260,7 @@ pub(super) async fn adopt(
         return Ok(());
     }
     // Only the first copy takes the source's DENY ACLs for permanent ones.
-    copy(mirrors, name, client, &mut Findings::default()).await?;
+    copy(mirrors, name, client, &[], &mut Findings::default()).await?;
     let SourceAccess { rules, quotas, .. } = read(client, &image).await?;
     let quotas = quotas.into_iter().map(|(entity, quota)| AccessChange::SetQuota { entity, quota });
     let all: Vec<_> = rules.into_iter().map(AccessChange::AddRule).chain(quotas).collect();

@@ -83,6 +83,8 @@ struct Check<'a> {
     response: ChangeMirrorResponse,
     /// The source's schemas.
     catalog: Catalog,
+    /// Whether this cluster has users or ACLs that the source lacks.
+    has_local_access: bool,
 }
 
 /// What becomes of the topics that exist in both clusters.
@@ -117,6 +119,7 @@ pub(crate) async fn check(
         notes,
         response,
         catalog,
+        has_local_access: false,
     };
     let inspecting = async {
         check.inspect_source().await?;
@@ -127,6 +130,10 @@ pub(crate) async fn check(
     };
     if let Err(problem) = Box::pin(inspecting).await {
         check.response.blockers.push(problem);
+    }
+    if existing == Existing::FailedBack && check.has_local_access {
+        let warning = "the users and ACLs that differ from the source's will block the promotion";
+        check.response.warnings.push(warning.to_owned());
     }
     check.response.grants = super::source::grants(&mut check.client).await;
     check.response.warnings.splice(..0, super::source::warnings(node, &config.source).await);
@@ -235,6 +242,7 @@ impl Check<'_> {
         let (findings, catalog) = Box::pin(checking).await;
         self.response.warnings.extend(findings.problems.into_iter().map(blocks));
         self.response.warnings.extend(findings.warnings);
+        self.has_local_access |= !findings.local_access.is_empty();
         self.catalog = catalog;
         inventory::left_behind(&mut self.client, &self.image, config)
             .await
@@ -457,6 +465,7 @@ impl Check<'_> {
         }
         if copies_access {
             let findings = access::inspect(&mut self.client, &self.image, mirror).await?;
+            self.has_local_access |= !findings.local_access.is_empty();
             self.response.blockers.extend(findings.problems);
             self.response.warnings.extend(findings.warnings);
         }

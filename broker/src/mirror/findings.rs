@@ -18,7 +18,7 @@ use super::{
 pub(super) fn describe(name: &str, found: Findings) -> impl Iterator<Item = String> + use<> {
     let missed = found.missed.map(|(from, to)| {
         format!(
-            "{name}: the source deleted offsets {from} to {} before they were copied",
+            "{name}: the source deleted offsets {from} to {}, or some of them, before they were copied",
             to.saturating_sub(1)
         )
     });

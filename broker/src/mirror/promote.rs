@@ -162,7 +162,15 @@ pub(crate) async fn promote(
     Ok(response)
 }
 
-impl Promotion<'_> {
+impl<'a> Promotion<'a> {
+    /// The users whose writes the operator wants restored.
+    fn writers(&self) -> &'a [String] {
+        match &self.options.restored_writes {
+            RestoredWrites::Users(users) => users,
+            _ => &[],
+        }
+    }
+
     /// Takes the warnings of a final round. Returns the blockers.
     fn take(&mut self, Findings { mut problems, warnings, local_access }: Findings) -> Vec<String> {
         self.response.warnings.extend(warnings);
@@ -177,7 +185,8 @@ impl Promotion<'_> {
     async fn follow(&mut self, client: &mut Client) -> Result<Vec<String>, String> {
         client.refresh().await?;
         let mut findings = topics::follow(self.mirrors, self.name, client, false).await?;
-        let surprises = access::copy(self.mirrors, self.name, client, &mut findings).await?;
+        let surprises =
+            access::copy(self.mirrors, self.name, client, self.writers(), &mut findings).await?;
         findings.warnings.extend(surprises);
         if !self.options.topics.is_empty() {
             // They may be about other topics.
@@ -333,9 +342,10 @@ impl Promotion<'_> {
         topics: &BTreeSet<&str>,
         now_ms: TimestampMs,
     ) -> Fences {
-        let (reverted, named) = match &self.options.restored_writes {
-            RestoredWrites::Users(users) => (Reverted::Of(users), &users[..]),
-            _ => (Reverted::by_default(self.options.force), &[][..]),
+        let named = self.writers();
+        let reverted = match self.options.restored_writes {
+            RestoredWrites::Users(_) => Reverted::Of(named),
+            _ => Reverted::by_default(self.options.force),
         };
         let fences = image.fences(self.name, topics, reverted, now_ms);
         self.response.warnings.extend(access::describe_fences(&fences));

@@ -37,7 +37,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Findings {
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
-    /// Those of the warnings that name users and ACLs which the source lacks.
+    /// Those of the warnings that name users, passwords and ACLs which the source lacks.
     pub(super) local_access: Vec<String>,
 }
 
@@ -179,7 +179,7 @@ async fn round(
     topics::note_completeness(mirrors, name).await;
     client.refresh().await?;
     let mut findings = topics::follow(mirrors, name, client, false).await?;
-    access::copy(mirrors, name, client, &mut findings).await?;
+    access::copy(mirrors, name, client, &[], &mut findings).await?;
     findings.warnings.extend(client.watch_controller().await?);
     findings.warnings.extend(findings::written_after_promotion(mirrors, name, client).await);
     Ok(findings)

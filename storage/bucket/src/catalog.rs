@@ -67,6 +67,9 @@ pub struct Catalog {
     /// broker's clock.
     #[serde(default, skip_serializing_if = "is_default")]
     earlier_topic_defaults: Vec<(TimestampMs, TopicSettings)>,
+    /// The latest `deleted_ms` of the expired topics that are no longer listed, or 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    forgotten_ms: TimestampMs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -283,6 +286,21 @@ impl Catalog {
             return Err(BucketError::corrupt(name, "a topic has too many partitions"));
         }
         Ok(catalog)
+    }
+
+    /// Stops listing the expired topics whose objects are gone.
+    #[doc(hidden)]
+    pub fn forget_expired(&mut self, mut is_purged: impl FnMut(TopicId) -> bool) {
+        for topic in self.topics.extract_if(.., |it| it.is_expired && is_purged(it.id)) {
+            self.forgotten_ms = self.forgotten_ms.max(topic.deleted_ms.unwrap_or(0));
+        }
+    }
+
+    /// Whether a topic that was deleted after that time can no longer be restored.
+    #[doc(hidden)]
+    pub fn has_expired_since(&self, at_ms: TimestampMs) -> bool {
+        self.forgotten_ms > at_ms.max(0)
+            || self.topics.iter().any(|it| it.is_expired && it.deleted_ms > Some(at_ms))
     }
 
     /// The topics by name as of a time, or else as of the catalog. With `or_deleted`, a name that no

@@ -40,6 +40,24 @@ def lost_records(east: Cluster, west: Cluster) -> None:
     east.says("mirror promote west --force --dry-run", "had a problem: diverged/0 has stopped")
 
 
+def spanning_transaction(east: Cluster, west: Cluster) -> None:
+    """The standby has a transaction's records and aborts them, while the primary has committed them."""
+    east.run("topic create orders -p 1")
+    east.run("produce orders", "both\n")
+    west.run("mirror start east")
+    producer = Producer({"bootstrap.servers": east.address, "transactional.id": "shop", "log_level": 0})
+    producer.init_transactions(PATIENCE_S)
+    producer.begin_transaction()
+    producer.produce("orders", b"paid")
+    producer.flush()
+    wait_until("the open transaction", lambda: west.run("consume orders -e") == "both\npaid\n")
+    west.run("mirror promote east --force --yes")
+    producer.commit_transaction(PATIENCE_S)
+    (replaced,) = east.json(f"mirror failback west --yes --export-dir {east.directory / 'lost'}")["replaced"]
+    east.run(f"topic import {replaced['file']} lost")
+    assert "paid" in east.run("consume lost -e").split()
+
+
 def deleted_state(east: Cluster, west: Cluster) -> None:
     """What was deleted on the promoted standby stays on the primary, and is listed in time."""
     east.run("topic create jobs -p 1")
@@ -111,4 +129,4 @@ def users(east: Cluster, west: Cluster) -> None:
 
 
 if __name__ == "__main__":
-    main(lost_records, deleted_state, known_problems, snapshot, users)
+    main(lost_records, spanning_transaction, deleted_state, known_problems, snapshot, users)

@@ -99,3 +99,44 @@ fn a_topic_can_be_restored_by_itself_before_and_after_its_cluster() -> Result<()
         Ok(())
     })
 }
+
+#[test]
+fn a_consistent_restore_is_not_repeated_as_another_kind() -> Result<()> {
+    let store = Store::new()?;
+    backed_up_cluster(&store)?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "cluster restore --consistent --yes");
+        done(&cli, "topic delete scratch --yes");
+        run(&cli, "cluster restore --yes").exits(4).says(&["--consistent", "--again"]);
+        assert_eq!(done(&cli, "topic list -o name").text().trim(), "orders");
+        done(&cli, "cluster restore --again --yes");
+        assert_holds(&cli, "scratch", 0..3);
+        Ok(())
+    })
+}
+
+#[test]
+fn the_repeated_restore_of_a_topic_does_not_bring_back_its_deleted_subject() -> Result<()> {
+    let store = Store::new()?;
+    let source = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        let register = ["schema", "register", "orders-value", "-", "--type", "avro"];
+        cli.pipe(&register, br#""long""#).exits(0);
+        sync(&cli);
+        cluster_id(&cli)
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        let restores_subject = || {
+            done(&cli, &format!("topic restore orders --from {source}"));
+            done(&cli, "schema list -o name").text().contains("orders-value")
+        };
+        assert!(restores_subject());
+        done(&cli, "schema delete orders-value --yes");
+        done(&cli, "schema delete orders-value --permanent --yes");
+        assert!(!restores_subject());
+        Ok(())
+    })
+}

@@ -162,6 +162,41 @@ fn a_restore_reports_a_backup_that_was_behind_at_that_time_or_at_the_deletion() 
     })
 }
 
+#[test]
+fn a_restore_reports_a_period_without_copying_and_topics_that_have_expired() -> Result<()> {
+    let store = Store::new()?;
+    let config = store.nodes(1).flag("bucket-keep-deleted", "0");
+    let (source, at_ms) = cluster::with(config, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create kept gone");
+        produce(&cli, "gone", 0..10);
+        let at_ms = moment(&cli)?;
+        done(&cli, "topic delete gone --yes");
+        let restore = format!("topic restore gone --at {at_ms} --dry-run");
+        eventually("the topic to expire", || {
+            // The catalog is written when the metadata changes.
+            done(&cli, "topic create tick");
+            done(&cli, "topic delete tick --yes");
+            sync(&cli);
+            Ok(run(&cli, &restore).describe().contains("has no topic"))
+        })?;
+        Ok((cluster_id(&cli)?, at_ms))
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        lacks(&run(&cli, &format!("cluster restore {source} --at {at_ms} --yes")), "whole topics");
+
+        done(&cli, "topic create paused --set copy_to_bucket=false");
+        produce(&cli, "paused", 0..10);
+        let restore = format!("topic restore paused --at {} --as then --dry-run", moment(&cli)?);
+        done(&cli, &restore);
+        done(&cli, "topic alter paused --unset copy_to_bucket --yes");
+        sync(&cli);
+        lacks(&run(&cli, &restore), "copy_to_bucket=false");
+        Ok(())
+    })
+}
+
 #[track_caller]
 fn lacks(restore: &CommandResult, words: &str) {
     assert!(restore.exits(PARTIAL).text().contains(words), "{}", restore.describe());

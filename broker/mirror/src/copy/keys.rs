@@ -79,6 +79,10 @@ impl PartitionCopy {
     /// something. The caller appends nothing before that is stored, or a crash could hide a finding.
     #[doc(hidden)]
     pub fn reconcile(&mut self, stored: Findings) -> Option<Report> {
+        // The metadata has one range, so a new gap extends the one that is not accepted yet.
+        if let Some(((from, _), (earlier, _))) = self.missed.as_mut().zip(stored.missed) {
+            *from = earlier.min(*from);
+        }
         let report = Report { found: self.findings(), checked_to: self.keys.checked_to };
         let after = stored.after(report);
         self.keys.unchecked_to = self.keys.unchecked_to.max(after.unchecked_to);

@@ -45,6 +45,17 @@ fn a_copy_with_nothing_to_compare_has_a_finding_that_can_be_accepted() {
 }
 
 #[test]
+fn a_second_gap_does_not_hide_the_first() {
+    let (mut copy, mut stored) = (PartitionCopy::new(10, None), Findings::default());
+    for start in [20, 125] {
+        let emptied = Fetched::new(start, start, Bytes::new());
+        copy.fetched(1, emptied, (0, 0), Standing::new(Some(0), None)).unwrap();
+        stored = stored.after(copy.reconcile(stored).unwrap());
+    }
+    assert_eq!((stored.missed, copy.reconcile(stored)), (Some((10, 125)), None));
+}
+
+#[test]
 fn a_source_that_ends_at_the_last_copied_offset_has_diverged_unless_its_log_is_longer() {
     let (mut copy, standing) = (resumed(2, &batch(1, 1, "b")), Standing::new(None, None));
     let empty = || Fetched::new(0, 1, Bytes::new());

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tidemark_bucket::CatalogTopic;
-use tidemark_controller::names::quote;
+use tidemark_controller::{names::quote, settings};
 use tidemark_protocol::{TimestampMs, messages::RestoredState};
 
 use super::{Restore, partition::Outline};
@@ -18,7 +18,7 @@ const SLACK_MS: i64 = 10_000;
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 struct Times {
-    /// The backup is known to have all records from before this.
+    /// The backup is known to have all records from before this. It is 0 if it was never complete.
     copied_ms: TimestampMs,
     wanted_ms: TimestampMs,
     lag_ms: i64,
@@ -42,6 +42,36 @@ impl Times {
             late_ms if late_ms <= self.idle_ms => Verdict::Unknown,
             _ => Verdict::Behind,
         }
+    }
+}
+
+/// Reports a topic without records that the backup did not know at the wanted time.
+pub(super) fn check_empty(restore: &Restore<'_>, topic: &CatalogTopic) {
+    let Some(at_ms) = restore.request.at_ms.filter(|ms| topic.version_at(*ms).is_none()) else {
+        return;
+    };
+    let name = quote(&topic.name);
+    let text = format!("topic {name} is empty, because it was not backed up yet at that time");
+    if restore.catalog.has_expired_since(at_ms) {
+        let text = format!("{text}; an earlier one may be older than `bucket_keep_deleted`");
+        restore.report.doubt(text);
+    } else {
+        restore.report.warn(text);
+    }
+}
+
+/// Only a topic that is still excluded from the backup is expected to lack its records.
+pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic) {
+    let text = format!(
+        "topic {} had `copy_to_bucket=false`, so the backup lacks the records that were written since \
+         that was set",
+        quote(&topic.name)
+    );
+    let now = settings::canonical(&topic.settings).unwrap_or_default();
+    if now.get("copy_to_bucket").is_some_and(|it| it == "false") {
+        restore.report.warn(text);
+    } else {
+        restore.report.doubt(text);
     }
 }
 
@@ -82,7 +112,10 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
     let Some(times) = times(restore, topic, outlines) else { return };
     let event = if Some(times.wanted_ms) == at_ms { "that time" } else { "its deletion" };
     let behind = Duration::from_secs(times.wanted_ms.abs_diff(times.copied_ms) / 1_000);
-    let text = format!("topic {name} may lack the records of the last {behind:?} before {event}");
+    let text = match times.copied_ms {
+        0 => format!("topic {name} may lack any of the records from before {event}"),
+        _ => format!("topic {name} may lack the records of the last {behind:?} before {event}"),
+    };
     match times.verdict() {
         Verdict::Complete => {}
         Verdict::Unknown => restore.report.warn(format!(
@@ -93,22 +126,26 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
 }
 
 /// `None`: no time is asked for, the backup has later records of all partitions, or an earlier release
-/// has stored no times.
+/// has written the catalog.
 fn times(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) -> Option<Times> {
     let Restore { broker, catalog, cut, request, .. } = restore;
     let lag_ms = catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
-    let (copied_ms, wanted_ms, idle_ms) = match (topic.deletion, &broker.bucket) {
+    let (cut_ms, wanted_ms, idle_ms) = match (topic.deletion, &broker.bucket) {
         (Some(deletion), _) => {
-            (deletion.copied_ms, deletion.seen_ms.min(request.at_ms.unwrap_or(i64::MAX)), 0)
+            let wanted_ms = deletion.seen_ms.min(request.at_ms.unwrap_or(i64::MAX));
+            (Some(deletion.copied_ms).filter(|ms| *ms > 0), wanted_ms, 0)
         }
         _ if topic.deleted_ms.is_some_and(|it| Some(it) <= request.at_ms) => return None,
         (None, Some(handle)) if restore.is_own_backup() => {
-            (cut.at_ms?.max(handle.state().cut_ms), request.at_ms?, 0)
+            (cut.at_ms.map(|ms| ms.max(handle.state().cut_ms)), request.at_ms?, 0)
         }
-        _ => (cut.at_ms?, request.at_ms?, catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
+        _ => (cut.at_ms, request.at_ms?, catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
     };
     let of_manifests = outlines.iter().filter_map(|it| it.exhausted_ms).min()?;
-    let copied_ms = Some(copied_ms.max(of_manifests)).filter(|ms| *ms > 0)?;
+    let copied_ms = cut_ms.unwrap_or(0).max(of_manifests);
+    // Without a cut, as while a broker of an earlier release runs, an idle partition looks like a late one.
+    let is_dated = cut_ms.is_some() || (topic.deletion.is_some() && copied_ms > 0);
+    let idle_ms = if is_dated { idle_ms } else { i64::MAX };
     Some(Times { copied_ms, wanted_ms, lag_ms, idle_ms })
 }
 

@@ -19,6 +19,7 @@ use super::{
     internal::{AsOf, Reader},
     receipts::Items,
     schema_ids::{SourceIds, Taken},
+    topics::restored_as,
 };
 
 /// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
@@ -74,18 +75,27 @@ pub(super) async fn restore_of_topics(
         report_refusal(restore, call(restore, reservation).await, what)?;
     }
     let mut own = BTreeSet::new();
+    let mut items = Items::load(restore, "subjects-of-topics").await?;
     for (source, name) in topics {
+        let is_repeated = restored_as(&restore.broker.image(), name, source.id).is_some();
         for (SchemaVersion { subject, version, id, .. }, addition) in
             state.imports_of_topic(&source.name, name)
         {
             let schema_id = SchemaId::new(context_of(&subject), id);
+            let item = format!("version {version} {subject}");
+            own.insert(schema_id.clone());
+            if is_repeated && !items.is_due(&item) {
+                continue;
+            }
             let outcome = if taken.get(&schema_id) == Some(&Taken::Reserved) {
                 let message = format!("id {id} is reserved here, so other records may use it");
                 Err(Failure::new(ErrorCode::RegistryForbids, message))
             } else {
                 restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await
             };
-            own.insert(schema_id);
+            if outcome.is_ok() {
+                items.add(item);
+            }
             report_refusal(restore, outcome, || {
                 format!(
                     "records of topic {} with schema id {id} may be decoded wrongly or not at all, because \
@@ -102,7 +112,7 @@ pub(super) async fn restore_of_topics(
              that use no live version of TOPIC-key or TOPIC-value can be decoded wrongly"
         ));
     }
-    Ok(())
+    items.store().await
 }
 
 /// A failure that another attempt could cure ends the step instead.

@@ -33,10 +33,17 @@ const NAMESAKES_MAX: usize = 10;
 /// The part of the receipts that has the topics of a cluster's restore, and the item that it begins with.
 const PART: &str = "topics";
 const BEGUN: &str = "cluster";
+/// The part that has [`BEGUN`] once any consistent cut is being restored.
+const ANY_CUT: &str = "any-cut";
 
 /// Only from now on do topics get receipts. One that was restored by itself, and then deleted, must not be
 /// missing from the first restore of the cluster.
 pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> {
+    if restore.consistent.is_some() {
+        let mut items = Items::load(restore, ANY_CUT).await?;
+        items.add(BEGUN.to_owned());
+        items.store().await?;
+    }
     let mut items = Items::load_for_time(restore, PART).await?;
     items.add(BEGUN.to_owned());
     items.store().await
@@ -49,15 +56,18 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
         Some(cut) => consistent::topics(restore, cut)?,
         None => restore.catalog.topics_at(restore.request.at_ms, false),
     };
-    // Its groups would keep the offsets of another time, even if its records are the same.
-    if restore.consistent.is_some()
-        && !items.was_restored(BEGUN)
+    if restore.request.at_ms.is_some_and(|at_ms| restore.catalog.has_expired_since(at_ms)) {
+        restore.report.doubt(
+            "the restore may lack whole topics of that time: the backup no longer has those that were \
+             deleted longer ago than `bucket_keep_deleted`"
+                .to_owned(),
+        );
+    }
+    if !items.was_restored(BEGUN)
         && let Some(topic) =
             topics.values().find(|it| restored_as(&image, &it.name, it.id).is_some())
     {
-        let message =
-            format!("topic {} was already restored, but not to this cut", quote(&topic.name));
-        return Err(Failure::new(ErrorCode::TopicExists, message));
+        refuse_mixture(restore, &topic.name).await?;
     }
     let topics =
         topics.into_values().filter(|it| *it.name > *after && !is_internal_topic(&it.name));
@@ -75,6 +85,18 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
         is_wanted
     });
     Ok(topics.take(TOPICS_MAX).collect())
+}
+
+/// Refuses to mix a consistent cut with another restore, of which this topic is left. Its groups would keep
+/// the offsets of another time, and the receipts of one restore do not protect deletions from the other.
+async fn refuse_mixture(restore: &Restore<'_>, name: &str) -> Result<(), Failure> {
+    let how = match restore.consistent {
+        Some(_) => "but not to this cut",
+        None if Items::load(restore, ANY_CUT).await?.is_due(BEGUN) => return Ok(()),
+        None => "to a consistent cut; resume that with `--consistent`, or pass `--again`",
+    };
+    let message = format!("topic {} was already restored, {how}", quote(name));
+    Err(Failure::new(ErrorCode::TopicExists, message))
 }
 
 /// The topic with this name or id.
@@ -180,7 +202,7 @@ async fn one(
     name: &str,
     creates: bool,
 ) -> Result<Restored, Failure> {
-    let (Restore { broker, request, report, .. }, image) = (restore, restore.broker.image());
+    let (Restore { broker, request, .. }, image) = (restore, restore.broker.image());
     let mut shown = shown(&image, source, name);
     if shown.is_name_taken {
         return Err(name_taken(restore, &image, name));
@@ -204,17 +226,11 @@ async fn one(
     shown.untrimmed = outlines.iter().map(|it| it.untrimmed).sum();
     shown.left_out = outlines.iter().map(|it| it.left_out).sum();
     shown.max_timestamp_ms = outlines.iter().map(|it| it.max_timestamp).max().filter(|ms| *ms >= 0);
-    if shown.records == 0 && request.at_ms.is_some_and(|at_ms| source.version_at(at_ms).is_none()) {
-        let name = quote(&source.name);
-        report
-            .warn(format!("topic {name} is empty, because it was not backed up yet at that time"));
+    if shown.records == 0 {
+        coverage::check_empty(restore, source);
     }
     if not_copied.is_some() {
-        report.warn(format!(
-            "topic {} had `copy_to_bucket=false`, so the backup lacks the records that were written \
-             since that was set",
-            quote(&source.name)
-        ));
+        coverage::report_uncopied(restore, source);
     } else {
         coverage::check(restore, source, &outlines);
     }

@@ -36,12 +36,17 @@ impl Check<'_> {
             let theirs = theirs.get(&**name);
             is_reversal |= theirs.is_some();
             copied_access |= theirs.is_some_and(|it| it.copied_access);
-            let Some(topic) = self.image.topic(name) else { continue };
+            // A copy was adopted by an earlier run, or by an operator who knows better.
+            let topic = self.image.topic(name).filter(|it| self.image.mirrored(it.id).is_none());
+            let Some(topic) = topic else { continue };
             let ours = self.image.promotion(topic.id).filter(|it| it.source == cluster.id);
             if ours.map(|it| it.epoch) > theirs.map(|it| it.epoch) {
-                let finding = "was last promoted here, so this cluster is the one in use";
+                let finding = format!(
+                    "was last promoted here, so this cluster counts as the one in use; if the applications \
+                     do run on the source, run `tidemark mirror start {mirror} --adopt` first"
+                );
                 note(&mut self.blockers, name, finding);
-            } else if theirs.is_none() && self.image.mirrored(topic.id).is_none() {
+            } else if theirs.is_none() {
                 let finding = "exists in both clusters, but the source has not promoted it; exclude it, or \
                                export it and delete it here";
                 note(&mut self.blockers, name, finding);

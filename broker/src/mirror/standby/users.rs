@@ -44,9 +44,9 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     }
     report_own(round, &image, |user| memory.users.contains_key(user));
     if !kept.is_empty() {
-        round.findings.warnings.push(format!(
+        round.findings.add_local_access(format!(
             "these users differ from the source's, and stay as they are, because they were created or \
-             changed here or a topic is promoted: {}",
+             changed here or a topic is promoted; delete one here to get the source's: {}",
             some_of(kept)
         ));
     }

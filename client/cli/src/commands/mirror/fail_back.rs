@@ -70,7 +70,7 @@ pub(crate) struct FailBackArgs {
     #[arg(long, value_name = "USER")]
     restore_writes: Vec<String>,
 
-    /// Promote although this cluster has users or ACLs that the source lacks, and may have deleted
+    /// Promote although this cluster has users, passwords or ACLs that the source lacks, and may have revoked
     #[arg(long)]
     keep_local_access: bool,
 
@@ -170,7 +170,7 @@ impl Run<'_> {
     /// Waits until every topic follows the source closely, and replaces those that have diverged.
     async fn catch_up(&mut self) -> Result<(), CliError> {
         let (waiting, mut progressed_at) = (progress::Status::new(), Instant::now());
-        let mut best = (usize::MAX, u64::MAX);
+        let (mut best, mut all_listed_at) = ((usize::MAX, u64::MAX), Instant::now());
         loop {
             let status = find(self.admin, &self.report.mirror).await?;
             self.report.diverged = stopped(&status.topics);
@@ -179,12 +179,23 @@ impl Run<'_> {
                     return Ok(());
                 }
                 (best, progressed_at) = ((usize::MAX, u64::MAX), Instant::now());
+                all_listed_at = Instant::now();
                 continue;
             }
             let listed: BTreeSet<_> = status.topics.iter().map(|it| &it.name).collect();
-            let absent = self.report.replaced.iter().filter(|it| !listed.contains(&it.topic));
-            let is_behind = |it: &&MirrorTopic| it.may_have_own_records || it.lag_ms > CAUGHT_UP_MS;
-            let behind = status.topics.iter().filter(is_behind).count() + absent.count();
+            let absent =
+                self.report.replaced.iter().filter(|it| !listed.contains(&it.topic)).count();
+            if absent > 0 {
+                all_listed_at = Instant::now();
+            }
+            // The lag in time of a new copy counts from its creation, so at first it shows nothing.
+            let is_new = all_listed_at.elapsed() <= 2 * Duration::from_millis(CAUGHT_UP_MS);
+            let is_behind = |it: &&MirrorTopic| {
+                it.may_have_own_records
+                    || it.lag_ms > CAUGHT_UP_MS
+                    || (is_new && it.lag_records != Some(0))
+            };
+            let behind = status.topics.iter().filter(is_behind).count() + absent;
             if behind == 0 {
                 return Ok(());
             }
@@ -274,7 +285,7 @@ pub(super) async fn run(
     if exit == Exit::Conflict && run.report.promotion.is_some() {
         output::note(
             "the mirror keeps copying; remove the blockers, and run the same command again \
-             (--keep-local-access accepts users and ACLs that the source lacks)",
+             (--keep-local-access accepts users and ACLs that differ from the source's)",
         );
     }
     Ok(exit)

@@ -8,11 +8,12 @@ use std::{
 };
 
 use tidemark_client::Client;
-use tidemark_protocol::Offset;
+use tidemark_protocol::{Offset, PartitionIndex};
 
 use super::{
     copy,
     transfer::{
+        Portion,
         archive::{Reader, Title, Writer},
         origin::Origin,
     },
@@ -23,73 +24,96 @@ use crate::{exit::CliError, session};
 const STALL_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The offsets to save in each partition.
-pub(crate) struct Tail(Title);
+pub(crate) struct Tail<'a> {
+    client: &'a Client,
+    title: Title,
+}
 
-impl Tail {
+impl<'a> Tail<'a> {
     /// At first it is the whole topic.
-    pub(crate) async fn of(client: &Client, topic: &str) -> Result<Self, CliError> {
+    pub(crate) async fn of(client: &'a Client, topic: &str) -> Result<Self, CliError> {
         let origin = copy::describe(client, topic).await?;
         let id = format!("{}@{}", origin.id, session::now_ms());
-        Ok(Self(Title::new(topic, id, origin.settings, origin.partitions)))
+        Ok(Self { client, title: Title::new(topic, id, origin.settings, origin.partitions) })
     }
 
-    /// The first offset of each partition, which the caller may raise.
-    pub(crate) fn starts(&mut self) -> impl Iterator<Item = &mut Offset> {
-        self.0.partitions.iter_mut().map(|(start, _)| start)
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionIndex> + use<> {
+        (0..).take(self.title.partitions.len())
+    }
+
+    /// Leaves out the records below `offset`, unless one of them may be committed by a later marker. A
+    /// consumer gets no markers, so any later offset without a record counts as one.
+    pub(crate) async fn skip_below(
+        &mut self,
+        partition: PartitionIndex,
+        offset: Offset,
+    ) -> Result<(), CliError> {
+        let (start, end) = self.title.partitions[partition as usize];
+        let (from, mut records) = (offset.clamp(start, end), 0);
+        let count = |Portion { batch, from, .. }: &Portion| {
+            let skipped = from.saturating_sub(batch.header.base_offset);
+            records += u64::from(batch.header.record_count).saturating_sub(skipped);
+            Ok(())
+        };
+        self.read([(partition, (from, end))].into_iter(), count).await?;
+        if records >= end - from {
+            self.title.partitions[partition as usize].0 = from;
+        }
+        Ok(())
     }
 
     /// Returns the number of records, once the file and its name are durable and it has been read back.
-    pub(crate) async fn save(mut self, client: &Client, path: &Path) -> Result<u64, CliError> {
+    pub(crate) async fn save(self, path: &Path) -> Result<u64, CliError> {
         let failed =
             |error: io::Error| CliError::error(format!("cannot write {}: {error}", path.display()));
-        self.0.partitions.iter_mut().for_each(|(start, end)| *start = (*start).min(*end));
         let (dir, partial) =
             (path.parent().unwrap_or(Path::new(".")), path.with_extension("partial"));
         fs::create_dir_all(dir).map_err(failed)?;
-        let file = File::create(&partial).map_err(failed)?;
-        let mut writer = Writer::begin(BufWriter::new(&file), &self.0).map_err(failed)?;
-        let ranges = (0..).zip(self.0.partitions.iter().copied());
-        let mut origin = Origin::open(client, &self.0.topic, ranges).await?;
-        let (mut records, mut progressed_at) = (0, Instant::now());
-        while let Some(portions) = origin.next().await? {
-            if !portions.is_empty() {
-                progressed_at = Instant::now();
-            } else if progressed_at.elapsed() > STALL_TIMEOUT {
-                return Err(CliError::error(format!(
-                    "cannot export {}: no record arrives",
-                    self.0.topic
-                ))
-                .with_hint("see `tidemark txn hanging` and `tidemark cluster health`"));
-            }
-            for portion in portions {
-                records += u64::from(portion.batch.header.record_count);
-                writer.add(&portion).map_err(failed)?;
-            }
-        }
-        copy::tell_lost(origin.lost);
-        writer
-            .end()
-            .and_then(|_| file.sync_all())
-            .and_then(|()| fs::rename(&partial, path))
-            .map_err(failed)?;
+        let (file, mut records) = (File::create(&partial).map_err(failed)?, 0);
+        let mut writer = Writer::begin(BufWriter::new(&file), &self.title).map_err(failed)?;
+        let add = |portion: &Portion| {
+            records += u64::from(portion.batch.header.record_count);
+            writer.add(portion).map_err(failed)
+        };
+        self.read((0..).zip(self.title.partitions.iter().copied()), add).await?;
+        let written = writer.end().and_then(|_| file.sync_all());
+        written.and_then(|()| fs::rename(&partial, path)).map_err(failed)?;
         // The directory may be new too.
         for dir in fs::canonicalize(dir).map_err(failed)?.ancestors().take(2) {
             File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
         }
-        match self.count(path) {
-            Ok(read) if read == records => Ok(records),
-            Ok(read) => {
-                Err(failed(io::Error::other(format!("it has {read} of {records} records"))))
-            }
-            Err(error) => Err(failed(error)),
+        match self.count(path).map_err(failed)? {
+            read if read == records => Ok(records),
+            read => Err(failed(io::Error::other(format!("it has {read} of {records} records")))),
         }
+    }
+
+    async fn read(
+        &self,
+        ranges: impl Iterator<Item = (PartitionIndex, (Offset, Offset))>,
+        mut take: impl FnMut(&Portion) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let topic = &self.title.topic;
+        let (mut origin, mut progressed_at) =
+            (Origin::open(self.client, topic, ranges).await?, Instant::now());
+        while let Some(portions) = origin.next().await? {
+            if !portions.is_empty() {
+                progressed_at = Instant::now();
+            } else if progressed_at.elapsed() > STALL_TIMEOUT {
+                return Err(CliError::error(format!("cannot export {topic}: no record arrives"))
+                    .with_hint("see `tidemark txn hanging` and `tidemark cluster health`"));
+            }
+            portions.iter().try_for_each(&mut take)?;
+        }
+        copy::tell_lost(origin.lost);
+        Ok(())
     }
 
     /// Reads the file, which checks every batch.
     fn count(&self, path: &Path) -> io::Result<u64> {
         let mut reader =
             Reader::open(BufReader::new(File::open(path)?)).map_err(io::Error::other)?;
-        if reader.title != self.0 {
+        if reader.title != self.title {
             return Err(io::Error::other("it has another title"));
         }
         let mut records = 0;

@@ -45,18 +45,20 @@ pub(super) async fn replace(
     // A record that the source lacks there may have been compacted, or never have arrived.
     let may_be_compacted = settings.is_empty()
         || settings.iter().any(|it| it.name == "cleanup_policy" && it.value.contains("compact"));
-    if !may_be_compacted {
-        for (partition, start) in (0..).zip(tail.starts()) {
-            let (equal, difference) = verify::compare(admin, (topic, partition)).await?;
-            // Without an equal record, nothing shows that the source has ever had the earlier ones.
-            if equal > 0 {
-                *start = difference.unwrap_or(Offset::MAX).max(*start);
+    for partition in tail.partitions().filter(|_| !may_be_compacted) {
+        match verify::compare(admin, (topic, partition)).await {
+            // Nothing shows that the source has ever had the earlier records.
+            Ok((0, _)) => {}
+            Ok((_, difference)) => {
+                tail.skip_below(partition, difference.unwrap_or(Offset::MAX)).await?;
             }
+            // The source may have deleted the topic meanwhile. The remaining partitions are saved whole.
+            Err(_uncompared) => break,
         }
     }
     // With the id, no later export of another topic of this name replaces the file.
     let file = dir.join(format!("{topic:.200}-{id}.tidemark"));
-    let records = tail.save(client, &file).await?;
+    let records = tail.save(&file).await?;
     // A topic that was promoted meanwhile must stay.
     choose(find(admin, mirror).await?, &[topic.to_owned()])?;
     admin.delete_topic(topic, Some(id)).await?;
