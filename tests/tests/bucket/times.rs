@@ -172,13 +172,11 @@ fn a_restore_reports_a_period_without_copying_and_topics_that_have_expired() -> 
         produce(&cli, "gone", 0..10);
         let at_ms = moment(&cli)?;
         done(&cli, "topic delete gone --yes");
-        let restore = format!("topic restore gone --at {at_ms} --dry-run");
+        let restore = format!("topic restore gone --at {at_ms} --as probe");
         eventually("the topic to expire", || {
-            // The catalog is written when the metadata changes.
-            done(&cli, "topic create tick");
-            done(&cli, "topic delete tick --yes");
-            sync(&cli);
-            Ok(run(&cli, &restore).describe().contains("has no topic"))
+            let is_expired = run(&cli, &restore).describe().contains("has no topic");
+            run(&cli, "topic delete probe --yes");
+            Ok(is_expired)
         })?;
         Ok((cluster_id(&cli)?, at_ms))
     })?;
@@ -188,7 +186,7 @@ fn a_restore_reports_a_period_without_copying_and_topics_that_have_expired() -> 
 
         done(&cli, "topic create paused --set copy_to_bucket=false");
         produce(&cli, "paused", 0..10);
-        let restore = format!("topic restore paused --at {} --as then --dry-run", moment(&cli)?);
+        let restore = format!("topic restore paused --at {} --as then", moment(&cli)?);
         done(&cli, &restore);
         done(&cli, "topic alter paused --unset copy_to_bucket --yes");
         sync(&cli);
