@@ -19,11 +19,13 @@ MODES = ("subscribe", "assign")
 
 
 class Followers:
-    """Java's and librdkafka's consumers, subscribed and assigned. By default, all skip to the end if they find their position invalid."""
+    """Java's and librdkafka's consumers, subscribed and assigned. By default, an invalid position skips to the end."""
 
     def __init__(self, rig: Rig, bootstrap: str) -> None:
         self.java = {
-            f"java-{mode}": rig.start(f"follow-{mode}", [*java_scenarios(), "follow", bootstrap, "orders", f"follow-java-{mode}", mode])
+            f"java-{mode}": rig.start(
+                f"follow-{mode}", [*java_scenarios(), "follow", bootstrap, "orders", f"follow-java-{mode}", mode]
+            )
             for mode in MODES
         }
         self.librdkafka: dict[str, list[str]] = {f"librdkafka-{mode}": [] for mode in MODES}
