@@ -173,7 +173,8 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
 fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
     let is_named = |rule: &Rule| {
         writers.contains(&rule.user)
-            && matches!(rule.operation, Operation::Write | Operation::Describe | Operation::All)
+            && matches!(rule.resource, ResourceKind::Topic | ResourceKind::TransactionalId)
+            && matches!(rule.operation, Operation::Write | Operation::Describe)
     };
     let warning = |all: &[Rule]| {
         (!all.is_empty()).then(|| format!(

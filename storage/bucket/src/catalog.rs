@@ -120,6 +120,12 @@ struct Version {
     settings: TopicSettings,
 }
 
+impl Version {
+    fn is_copied(&self) -> bool {
+        self.settings.get("copy_to_bucket").is_none_or(|value| value != "false")
+    }
+}
+
 impl CatalogTopic {
     pub fn new(
         id: TopicId,
@@ -148,7 +154,8 @@ impl CatalogTopic {
         self.deletion = Some(Deletion { copied_ms, seen_ms });
     }
 
-    /// Continues the history of `before`, without the versions that ended before `expiry_ms`.
+    /// Continues the history of `before`, without the versions that ended before `expiry_ms`. A version that
+    /// was not copied stays, because only it shows that the backup lacks the records of its time.
     #[doc(hidden)]
     #[must_use]
     pub fn following(
@@ -166,13 +173,17 @@ impl CatalogTopic {
             self.earlier.push(Version { since_ms, partitions, settings: before.settings.clone() });
         }
         let ends = self.earlier.iter().skip(1).map(|it| it.since_ms).chain([self.since_ms]);
-        let expired = ends.take_while(|end_ms| *end_ms <= expiry_ms).count();
-        self.earlier.drain(..expired.min(self.earlier.len()));
+        let expired = (self.earlier.iter().zip(ends))
+            .take_while(|(version, end_ms)| *end_ms <= expiry_ms && version.is_copied())
+            .count();
+        self.earlier.drain(..expired);
         if self.earlier.len() > VERSIONS_MAX {
             // The shortest version goes, and the one before it lasts longer.
-            let length =
-                |at: &usize| self.earlier[at + 1].since_ms.abs_diff(self.earlier[*at].since_ms);
-            let shortest = (1..VERSIONS_MAX).min_by_key(length).expect("there are several");
+            let rank = |at: &usize| {
+                let version = &self.earlier[*at];
+                (!version.is_copied(), self.earlier[at + 1].since_ms.abs_diff(version.since_ms))
+            };
+            let shortest = (1..VERSIONS_MAX).min_by_key(rank).expect("there are several");
             self.earlier.remove(shortest);
         }
         self

@@ -127,16 +127,19 @@ fn the_repeated_restore_of_a_topic_does_not_bring_back_its_deleted_subject() -> 
         sync(&cli);
         cluster_id(&cli)
     })?;
-    store.with(1, |cluster| {
-        let cli = cluster.cli();
-        let restores_subject = || {
-            done(&cli, &format!("topic restore orders --from {source}"));
-            done(&cli, "schema list -o name").text().contains("orders-value")
-        };
-        assert!(restores_subject());
-        done(&cli, "schema delete orders-value --yes");
-        done(&cli, "schema delete orders-value --permanent --yes");
-        assert!(!restores_subject());
-        Ok(())
-    })
+    let by_itself = format!("topic restore orders --from {source}");
+    for first in [&by_itself, &format!("cluster restore {source} --yes")] {
+        store.with(1, |cluster| {
+            let cli = cluster.cli();
+            let has_subject = || done(&cli, "schema list -o name").text().contains("orders-value");
+            done(&cli, first);
+            assert!(has_subject());
+            done(&cli, "schema delete orders-value --yes");
+            done(&cli, "schema delete orders-value --permanent --yes");
+            done(&cli, &by_itself);
+            assert!(!has_subject());
+            Ok(())
+        })?;
+    }
+    Ok(())
 }

@@ -63,8 +63,7 @@ pub(super) fn check_empty(restore: &Restore<'_>, topic: &CatalogTopic) {
 /// Only a topic that is still excluded from the backup is expected to lack its records.
 pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic) {
     let text = format!(
-        "topic {} had `copy_to_bucket=false`, so the backup lacks the records that were written since \
-         that was set",
+        "topic {} had `copy_to_bucket=false`, so the backup lacks some or all of its records",
         quote(&topic.name)
     );
     let now = settings::canonical(&topic.settings).unwrap_or_default();

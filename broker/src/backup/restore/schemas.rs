@@ -26,6 +26,8 @@ use super::{
 const IMPORTS_IN_FLIGHT: usize = 30;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const WHAT: &str = "the schemas";
+/// The part of the receipts that has the versions that any restore has imported.
+const IMPORTED: &str = "imported-schemas";
 
 /// What can be read of a registry's backup.
 pub(super) struct Backup {
@@ -75,7 +77,7 @@ pub(super) async fn restore_of_topics(
         report_refusal(restore, call(restore, reservation).await, what)?;
     }
     let mut own = BTreeSet::new();
-    let mut items = Items::load(restore, "subjects-of-topics").await?;
+    let mut items = Items::load(restore, IMPORTED).await?;
     for (source, name) in topics {
         let is_repeated = restored_as(&restore.broker.image(), name, source.id).is_some();
         for (SchemaVersion { subject, version, id, .. }, addition) in
@@ -140,6 +142,7 @@ async fn import(
     }
     let (registry, mut count) = (&restore.broker.registry, 0);
     let item = |(subject, version): &(String, u32)| format!("version {version} {subject}");
+    let mut imported = Items::load(restore, IMPORTED).await?;
     for mut stage in state.imports() {
         stage.retain(|it| items.is_due(&item(it)));
         for some in stage.chunks(IMPORTS_IN_FLIGHT) {
@@ -151,8 +154,10 @@ async fn import(
         count += stage.len() as u64;
         for version in stage {
             items.add(item(version));
+            imported.add(item(version));
         }
     }
+    imported.store().await?;
     for setting in settings {
         let RegistryCall::Configure { scope, .. } = &setting else { unreachable!("{setting:?}") };
         if items.take(format!("settings {scope}")) {

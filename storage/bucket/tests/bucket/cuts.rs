@@ -113,6 +113,15 @@ fn a_topic_has_its_earlier_settings_until_they_expire() {
 }
 
 #[test]
+fn a_period_without_copying_stays_in_the_history() {
+    let (on, off) = (("copy_to_bucket", "true"), ("copy_to_bucket", "false"));
+    let paused = topic(1, off).following(None, (10, 0));
+    let resumed = topic(1, on).following(Some(&paused), (20, 0));
+    let later = topic(1, on).following(Some(&resumed), (100, 90));
+    assert_eq!(later.version_at(15), Some((1, &paused.settings)));
+}
+
+#[test]
 fn a_partition_that_was_copied_at_the_cut_must_have_a_manifest() {
     let (on, off) = (("copy_to_bucket", "true"), ("copy_to_bucket", "false"));
     let first = topic(1, off).following(None, (10, 0));
