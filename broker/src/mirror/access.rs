@@ -169,7 +169,7 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
 }
 
 /// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
-/// The operator has named `writers`, whose ACLs for writes may be missing because they fence the source.
+/// The operator has named `writers`, whose producer ACLs the source may lack because it is fenced.
 fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
     let is_named = |rule: &Rule| {
         writers.contains(&rule.user)

@@ -178,7 +178,7 @@ impl CatalogTopic {
             .count();
         self.earlier.drain(..expired);
         if self.earlier.len() > VERSIONS_MAX {
-            // The shortest version goes, and the one before it lasts longer.
+            // The shortest version goes, a copied one if possible, and the one before it lasts longer.
             let rank = |at: &usize| {
                 let version = &self.earlier[*at];
                 (!version.is_copied(), self.earlier[at + 1].since_ms.abs_diff(version.since_ms))
