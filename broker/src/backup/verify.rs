@@ -1,13 +1,17 @@
 //! Finds missing and corrupt objects before a restore does, and uploads them again while a disk has
 //! their records.
 //!
-//! Each sweep compares its listing with the manifest. Within `scrub_interval`, every object is also
-//! downloaded and verified.
+//! Each sweep compares its listing with the manifest, and checks that the store serves the oldest object,
+//! which a lifecycle rule would archive first. Within `scrub_interval`, every object is also downloaded and
+//! verified.
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_bucket::{BucketError, Entry, Manifest, verify};
-use tidemark_protocol::{Offset, TimestampMs};
+use tidemark_bucket::{
+    BucketError, Entry, Listed, Manifest,
+    verify::{self, Inspected},
+};
+use tidemark_protocol::{Failure, Offset, TimestampMs};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -45,9 +49,21 @@ impl Step<'_> {
         for (entry, error) in &inspected.damaged {
             self.note_damage(entry, error);
         }
-        if !self.copier.sweeper.is_due(self.context.handle.timing.grace) {
-            return Ok(());
+        if self.copier.sweeper.is_due(self.context.handle.timing.grace) {
+            self.delete_unneeded(listed, &manifest, &inspected).await?;
         }
+        let Some(oldest) = inspected.present.first() else { return Ok(()) };
+        // Not a `Stop::Bucket`, because a failed read leaves the writer up to date.
+        Ok(verify::probe(bucket, oldest).await.map_err(Failure::from)?)
+    }
+
+    async fn delete_unneeded(
+        &mut self,
+        listed: Vec<Listed>,
+        manifest: &Manifest,
+        inspected: &Inspected,
+    ) -> Result<(), Stop> {
+        let (bucket, dir) = (&self.context.handle.bucket, self.writer.dir().to_owned());
         let mut needed = self.copier.jobs.uploaded();
         if inspected.damaged.is_empty() {
             // Every manifest page has just been read, and these are all their entries.

@@ -25,7 +25,9 @@ impl Metered {
     ) -> Result<T, BucketError> {
         let began = Instant::now();
         let outcome = request.await;
-        self.metrics.bucket().requested(operation, outcome.is_ok(), began.elapsed());
+        // An object that is larger than the caller accepts is no failure of the store.
+        let is_served = outcome.as_ref().err().is_none_or(BucketError::is_damage);
+        self.metrics.bucket().requested(operation, is_served, began.elapsed());
         outcome
     }
 }

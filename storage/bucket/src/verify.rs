@@ -119,6 +119,16 @@ fn check_size(entry: &Entry, found: Option<u64>) -> Result<(), BucketError> {
     }
 }
 
+/// Fails if the store refuses to download a data object, which a listing does not show. The download ends
+/// before its content, so it finds no damage.
+#[doc(hidden)]
+pub async fn probe(bucket: &Bucket, entry: &Entry) -> Result<(), BucketError> {
+    match bucket.store().get(entry.object.clone(), 0).await {
+        Err(error) if !error.is_damage() => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Downloads a data object, and verifies its checksum and those of its batches.
 #[doc(hidden)]
 pub async fn read(bucket: &Bucket, dir: &str, entry: &Entry) -> Result<(), BucketError> {

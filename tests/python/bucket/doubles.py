@@ -90,6 +90,8 @@ class Proxy:
     outage: Callable[[Request], Response | None] | None = None
     ignores_conditions: bool = False
     corrupts_data: bool = False
+    # Like an archive, which lists data objects and refuses to download them.
+    withholds_data: bool = False
     # Sees each upload's path and content first, and may delay it or answer in place of the store.
     on_upload: Callable[[str, bytes], Response | None] | None = None
     # The names and contents of all uploads.
@@ -104,6 +106,9 @@ class Proxy:
             self.written += [path.encode(), request.body]
             if (on_upload := self.on_upload) and (refusal := on_upload(path, request.body)):
                 return refusal
+        is_data_download = request.method == "GET" and path.endswith(".log")
+        if self.withholds_data and is_data_download:
+            return error(403, "InvalidObjectState")
         if self.ignores_conditions:
             request.headers.pop("if-none-match", None)
             request.headers.pop("x-goog-if-generation-match", None)
@@ -111,7 +116,7 @@ class Proxy:
             connection.request(request.method, request.target, request.body or None, request.headers)
             response = connection.getresponse()
             body = response.read()
-        if self.corrupts_data and request.method == "GET" and path.endswith(".log"):
+        if self.corrupts_data and is_data_download:
             body = body[:-2] + bytes([body[-2] ^ 1]) + body[-1:]
         headers = {name.lower(): value for name, value in response.getheaders()}
         for name in ("connection", "keep-alive", "transfer-encoding"):

@@ -85,6 +85,14 @@ def corruption(site: Site, cluster: Cluster, ledger: Ledger) -> None:
         ledger.compare(read_to_end(consumer, 1)[0])
 
 
+def refused_downloads(site: Site, cluster: Cluster) -> None:
+    """Nobody reads from the bucket, so only the sync can find the fault."""
+    site.proxy.withholds_data = True
+    says(cluster.cli("bucket", "status", "--sync", "--timeout", "3s", code=DEGRADED), ".log", "InvalidObjectState")
+    site.proxy.withholds_data = False
+    await_recovery(cluster)
+
+
 def outages(site: Site, cluster: Cluster, ledger: Ledger) -> None:
     for outage, words in [(echo, ["403", "SignatureDoesNotMatch"]), (lambda _: error(503, "SlowDown"), ["503"])]:
         site.proxy.outage = outage
@@ -119,6 +127,8 @@ def faults(site: Site) -> None:
         old.create_topic("orders", *TIERED)
         ledger.write(old, 2500)
         await_offloaded(old, "orders", 0)
+        await_recovery(old)
+        refused_downloads(site, old)
         corruption(site, old, ledger)
         wrong_settings(site, old, ledger)
         await_recovery(old)

@@ -1,4 +1,4 @@
-//! B1 to B24, the properties of the bucket. `chains` checks the store alone. `tiers` compares the
+//! B1 to B26, the properties of the bucket. `chains` checks the store alone. `tiers` compares the
 //! store and the results of fetches with the committed records in `archive`. `restores` checks
 //! restores by time against the `timeline`.
 

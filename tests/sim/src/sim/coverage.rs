@@ -89,6 +89,7 @@ const CLUSTER: &[&str] = &[
     "restored group offsets",
     "schemas registered after a restore",
     "syncs after the loss of an object",
+    "syncs without downloads",
     "topics that outlive their source",
 ];
 

@@ -35,6 +35,8 @@ impl World {
         self.await_goal(("B14", CATCH_UP_US), |it| it.uncopied(&ends))?;
         if self.backup().shape.damages_objects {
             self.sync_after_loss().map_err(RunError::Safety)?;
+        } else {
+            self.sync_without_downloads().map_err(RunError::Safety)?;
         }
         // Only a download finds a flipped bit, and a node downloads one tiny object at a time.
         self.await_goal(("B19", 10 * CATCH_UP_US), Self::unrepaired_object)?;

@@ -45,6 +45,8 @@ pub(super) enum StoreCondition {
     Blank,
     /// As with an exceeded quota, the store serves reads, and refuses writes and deletions.
     ReadOnly,
+    /// As after a move to an archive, the store lists data objects, and refuses to download them.
+    Archived,
 }
 
 #[derive(Debug)]
@@ -360,17 +362,26 @@ impl Store for Access {
         })
     }
 
-    fn get(&self, name: String, _bytes_max: u64) -> Reply<'_, Option<Bytes>> {
+    fn get(&self, name: String, bytes_max: u64) -> Reply<'_, Option<Bytes>> {
         Box::pin(async move {
             let _download = Arc::clone(&self.downloads);
             self.await_turn(&name).await;
             self.read(|state| {
-                if layout::is_data(&name) && !state.damaged.contains_key(&name) {
+                let (is_data, found) = (layout::is_data(&name), state.found(&name).cloned());
+                if is_data && state.condition == StoreCondition::Archived {
+                    state.count_failure(self.node);
+                    return failed();
+                }
+                if found.as_ref().is_some_and(|content| content.len() as u64 > bytes_max) {
+                    let (name, problem) = (name.clone(), "it is too large".to_owned());
+                    return Err(BucketError::Corrupt { name, problem });
+                }
+                if is_data && !state.damaged.contains_key(&name) {
                     state.confirmed.insert(name.clone());
                 }
-                state.found(&name).cloned()
+                Ok(found)
             })
-            .await
+            .await?
         })
     }
 

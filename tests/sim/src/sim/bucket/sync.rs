@@ -1,10 +1,14 @@
-//! B22: after the faults an object is lost, and the auditor waits for the backup as
-//! `tidemark bucket status --sync` does.
+//! After the faults, the auditor waits for the backup as `tidemark bucket status --sync` does. B22: an
+//! object has just been lost. B26: the store refuses to download data objects.
 
-use tidemark_protocol::messages::DescribeBucketRequest;
+use tidemark_protocol::{
+    TopicPartition,
+    messages::{DescribeBucketRequest, DescribeBucketResponse},
+};
 
+use super::store::StoreCondition;
 use crate::{
-    oracle::{Verdict, require},
+    oracle::{Verdict, Violation, require},
     sim::{
         core::{MS, Micros, SECOND},
         trace::Who,
@@ -15,19 +19,59 @@ use crate::{
 /// The auditor gives up after this time, because damage that cannot be repaired makes every sync fail.
 const TIMEOUT_US: Micros = 5 * SECOND;
 
+fn is_success(status: &DescribeBucketResponse) -> bool {
+    status.unprotected == 0 && status.problems.is_empty()
+}
+
 impl World {
     pub(super) fn sync_after_loss(&mut self) -> Verdict {
         let Some(name) = self.pick_object().filter(|name| self.is_replaceable(name)) else {
             return Ok(());
         };
         let (partition, _) = self.backup().chains.entry_of(&name).expect("it was just picked");
+        self.core.note(Who::World, "objects lost", [0, 0], || name.clone());
+        self.backup().store.lock().damaged.insert(name.clone(), None);
+        if self.sync_until(partition, is_success)?.is_none() {
+            return Ok(());
+        }
+        self.core.figures.check("syncs after the loss of an object");
+        let backup = self.backup();
+        let is_lost = backup.store.lock().damaged.contains_key(&name);
+        require(!is_lost || backup.chains.entry_of(&name).is_none(), "B22", || {
+            format!("a sync has succeeded, but the newest manifest lists the lost {name}")
+        })
+    }
+
+    pub(super) fn sync_without_downloads(&mut self) -> Verdict {
+        let Some(name) = self.pick_object() else { return Ok(()) };
+        let (partition, _) = self.backup().chains.entry_of(&name).expect("it was just picked");
+        if !self.copied_partitions().contains(&partition) {
+            return Ok(());
+        }
+        self.core.note(Who::World, "data objects archived", [0, 0], String::new);
+        self.backup().store.lock().condition = StoreCondition::Archived;
+        let status = self.sync_until(partition, |it| is_success(it) || !it.problems.is_empty())?;
+        self.backup().store.lock().condition = StoreCondition::Healthy;
+        // Retention may have deleted all records of the partition in the meantime.
+        let is_needed = self.backup().chains.entry_of(&name).is_some();
+        let Some(status) = status.filter(|_| is_needed) else { return Ok(()) };
+        self.core.figures.check("syncs without downloads");
+        require(!is_success(&status), "B26", || {
+            format!("a sync has succeeded, but the store refuses to download {name}")
+        })
+    }
+
+    /// The first status of the partition's leader that `is_final`. `None` after the timeout or an election.
+    fn sync_until(
+        &mut self,
+        partition: TopicPartition,
+        is_final: impl Fn(&DescribeBucketResponse) -> bool,
+    ) -> Result<Option<DescribeBucketResponse>, Violation> {
         let leadership = |world: &Self| {
             let assigned = world.model.metadata.partition(partition)?;
             Some((assigned.leader?, assigned.leader_epoch))
         };
-        let (Some(led), began_us) = (leadership(self), self.core.now_us()) else { return Ok(()) };
-        self.core.note(Who::World, "objects lost", [0, 0], || name.clone());
-        self.backup().store.lock().damaged.insert(name.clone(), None);
+        let (Some(led), began_us) = (leadership(self), self.core.now_us()) else { return Ok(None) };
         // The first sweep is then recent enough for all requests. A later one would follow the repair.
         self.wait(200 * MS)?;
         while self.core.now_us() < began_us + TIMEOUT_US {
@@ -38,17 +82,12 @@ impl World {
             if leadership(self) != Some(led) {
                 break;
             }
-            if status.is_ok_and(|it| it.unprotected == 0 && it.problems.is_empty()) {
-                self.core.figures.check("syncs after the loss of an object");
-                let backup = self.backup();
-                let is_lost = backup.store.lock().damaged.contains_key(&name);
-                return require(!is_lost || backup.chains.entry_of(&name).is_none(), "B22", || {
-                    format!("a sync has succeeded, but the newest manifest lists the lost {name}")
-                });
+            if let Some(status) = status.ok().filter(&is_final) {
+                return Ok(Some(status));
             }
             let pause_us = self.core.draw(MS, 10 * MS);
             self.wait(pause_us)?;
         }
-        Ok(())
+        Ok(None)
     }
 }
