@@ -325,7 +325,8 @@ impl World {
         let mut begun = model.begun.iter();
         begun.try_for_each(|(key, start)| backup.tiers.begun(model, broker, *key, *start))?;
         unscanned.iter().try_for_each(|partition| {
-            backup.tiers.check_producers(model, (broker, (id, *partition)), &mut core.figures)
+            let replica = (broker, (id, *partition));
+            backup.tiers.check_producers(model, &backup.chains, replica, &mut core.figures)
         })?;
         let offloading = std::mem::take(&mut backup.tiers.offloading);
         offloading.into_iter().try_for_each(|partition| self.disturb_offload(partition))

@@ -77,6 +77,8 @@ pub struct Chains {
     /// The time at which a partition's manifests stopped listing each object.
     dropped: BTreeMap<String, (TopicPartition, TimestampMs)>,
     chapters: BTreeMap<String, Arc<[Entry]>>,
+    /// The highest floor for which each partition has had a snapshot of its producers.
+    snapshot_floors: BTreeMap<TopicPartition, Offset>,
     /// The newest cut, with its number.
     cut: (u64, Arc<Cut>),
     pub consistent: Option<Arc<ConsistentCut>>,
@@ -111,6 +113,10 @@ impl Chains {
 
     pub fn newest(&self, partition: TopicPartition) -> Option<&Link> {
         self.newest.get(&partition).map(|link| &**link)
+    }
+
+    pub fn snapshot_floor(&self, partition: TopicPartition) -> Offset {
+        self.snapshot_floors.get(&partition).copied().unwrap_or(0)
     }
 
     pub fn cut(&self) -> &Cut {
@@ -165,6 +171,9 @@ impl Chains {
         objects: &Objects,
         now_ms: TimestampMs,
     ) -> Result<Option<Commit>, Violation> {
+        if let Some((partition, floor)) = partition_of(name).zip(floor_of_snapshot(name)) {
+            self.snapshot_floors.insert(partition, self.snapshot_floor(partition).max(floor));
+        }
         let Some(partition) = partition_of(name).filter(|_| layout::is_manifest(name)) else {
             return Ok(None);
         };
@@ -299,9 +308,13 @@ impl Chains {
 /// Whether it is the newest snapshot of a partition's producers whose floor is above `start`.
 fn is_newest_snapshot(name: &str, objects: &Objects, start: Offset) -> bool {
     let Some((dir, _)) = name.split_once("/producers/") else { return false };
-    let floor = |name: &str| name.rsplit_once('-')?.1.parse::<Offset>().ok();
     let mut all = objects.range(format!("{dir}/producers/")..format!("{dir}/producers0"));
-    all.rfind(|(it, _)| floor(it) > Some(start)).is_some_and(|(newest, _)| newest == name)
+    all.rfind(|(it, _)| floor_of_snapshot(it) > Some(start))
+        .is_some_and(|(newest, _)| newest == name)
+}
+
+fn floor_of_snapshot(name: &str) -> Option<Offset> {
+    name.split_once("/producers/")?.1.split_once('-')?.1.parse().ok()
 }
 
 pub(super) fn partition_of(name: &str) -> Option<TopicPartition> {

@@ -1,9 +1,9 @@
 //! B21: a leader knows each idempotent producer whose last batch is only in the bucket, so that it would
-//! recognize a retry.
+//! recognize a retry. The bucket has a snapshot of them, for a leader that loses its own.
 
 use tidemark_broker::simulation::SimBroker;
 
-use super::Tiers;
+use super::{Tiers, chains::Chains};
 use crate::{
     oracle::{Model, ReplicaKey, Verdict, require},
     sim::figures::Figures,
@@ -14,6 +14,7 @@ impl Tiers {
     pub fn check_producers(
         &self,
         model: &Model,
+        chains: &Chains,
         (broker, key): (&SimBroker, ReplicaKey),
         figures: &mut Figures,
     ) -> Verdict {
@@ -42,6 +43,9 @@ impl Tiers {
                          is offloaded",
                         producer.last_offset
                     )
+                })?;
+                require(chains.snapshot_floor(id) >= leader.start, "B21", || {
+                    format!("{id} is offloaded up to {}, without its producers", leader.start)
                 })?;
             }
         }
