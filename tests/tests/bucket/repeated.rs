@@ -117,6 +117,24 @@ fn a_consistent_restore_is_not_repeated_as_another_kind() -> Result<()> {
 }
 
 #[test]
+fn only_the_latest_kind_of_restore_can_be_repeated() -> Result<()> {
+    let store = Store::new()?;
+    backed_up_cluster(&store)?;
+    store.with(1, |cluster| {
+        let (cli, kinds) = (cluster.cli(), ["--latest", "--consistent"]);
+        for (kind, other) in [0, 1, 0, 1].map(|at| (kinds[at], kinds[1 - at])) {
+            done(&cli, &format!("cluster restore {kind} --again --yes"));
+            run(&cli, &format!("cluster restore {other} --yes"))
+                .exits(4)
+                .says(&["already restored"]);
+            done(&cli, &format!("cluster restore {kind} --yes"));
+            done(&cli, "topic delete orders scratch --yes");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn the_repeated_restore_of_a_topic_does_not_bring_back_its_deleted_subject() -> Result<()> {
     let store = Store::new()?;
     let source = store.with(1, |cluster| {

@@ -33,17 +33,49 @@ const NAMESAKES_MAX: usize = 10;
 /// The part of the receipts that has the topics of a cluster's restore, and the item that it begins with.
 const PART: &str = "topics";
 const BEGUN: &str = "cluster";
-/// The part that has [`BEGUN`] once any consistent cut is being restored.
-const ANY_CUT: &str = "any-cut";
+
+/// Which state the restores of the cluster have asked for: a consistent cut, or none. The receipts have the
+/// items `N` and `N:STATE` for each change, because only the latest one describes the topics that exist.
+struct States<'a> {
+    items: Items<'a>,
+    changes: u64,
+    wanted: String,
+}
+
+impl<'a> States<'a> {
+    const NO_CUT: &'static str = "no-cut";
+
+    async fn load(restore: &'a Restore<'a>) -> Result<Self, Failure> {
+        let items = Items::load(restore, "states").await?;
+        let mut changes = 0;
+        while items.was_restored(&changes.to_string()) {
+            changes += 1;
+        }
+        let cut = restore.consistent.map(|cut| format!("cut-{}", cut.number));
+        Ok(Self { items, changes, wanted: cut.unwrap_or_else(|| Self::NO_CUT.to_owned()) })
+    }
+
+    /// Whether this restore continues the latest one.
+    fn is_continued(&self) -> bool {
+        match self.changes.checked_sub(1) {
+            None => self.wanted == Self::NO_CUT,
+            Some(last) => self.items.was_restored(&format!("{last}:{}", self.wanted)),
+        }
+    }
+
+    async fn begin(mut self) -> Result<(), Failure> {
+        if !self.is_continued() {
+            self.items.add(self.changes.to_string());
+            self.items.add(format!("{}:{}", self.changes, self.wanted));
+        }
+        self.items.store().await
+    }
+}
 
 /// Only from now on do topics get receipts. One that was restored by itself, and then deleted, must not be
 /// missing from the first restore of the cluster.
 pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> {
-    if restore.consistent.is_some() {
-        let mut items = Items::load(restore, ANY_CUT).await?;
-        items.add(BEGUN.to_owned());
-        items.store().await?;
-    }
+    States::load(restore).await?.begin().await?;
     let mut items = Items::load_for_time(restore, PART).await?;
     items.add(BEGUN.to_owned());
     items.store().await
@@ -63,10 +95,7 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
                 .to_owned(),
         );
     }
-    if !items.was_restored(BEGUN)
-        && let Some(topic) =
-            topics.values().find(|it| restored_as(&image, &it.name, it.id).is_some())
-    {
+    if let Some(topic) = topics.values().find(|it| restored_as(&image, &it.name, it.id).is_some()) {
         refuse_mixture(restore, &topic.name).await?;
     }
     let topics =
@@ -90,9 +119,12 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
 /// Refuses to mix a consistent cut with another restore, of which this topic is left. Its groups would keep
 /// the offsets of another time, and the receipts of one restore do not protect deletions from the other.
 async fn refuse_mixture(restore: &Restore<'_>, name: &str) -> Result<(), Failure> {
+    if States::load(restore).await?.is_continued() {
+        return Ok(());
+    }
     let how = match restore.consistent {
         Some(_) => "but not to this cut",
-        None if Items::load(restore, ANY_CUT).await?.is_due(BEGUN) => return Ok(()),
+        None if restore.request.ignores_receipts => return Ok(()),
         None => "to a consistent cut; resume that with `--consistent`, or pass `--again`",
     };
     let message = format!("topic {} was already restored, {how}", quote(name));
