@@ -132,7 +132,8 @@ pub(crate) async fn check(
         check.response.blockers.push(problem);
     }
     if existing == Existing::FailedBack && check.has_local_access {
-        let warning = "the users and ACLs that differ from the source's will block the promotion";
+        let warning = "the users and ACLs that differ from the source's block the promotion, except with \
+                       `--keep-local-access`, or if they are writes that `--restore-writes` names";
         check.response.warnings.push(warning.to_owned());
     }
     check.response.grants = super::source::grants(&mut check.client).await;

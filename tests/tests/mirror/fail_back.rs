@@ -114,3 +114,25 @@ fn a_gap_is_reported_across_restarts_until_it_is_accepted() -> Result<()> {
         eventually("the forgotten producer", || Ok(warns("still writes there")))
     })
 }
+
+#[test]
+fn naming_a_writer_in_a_fail_back_keeps_none_of_its_other_revoked_rights() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        old.done(&["topic", "create", "orders"]);
+        old.done(&["user", "create", "shop", "--produce", "orders", "--admin"]);
+        new.done(&["user", "create", "shop"]);
+        new.done(&["mirror", "start", "east", "--access"]);
+        eventually("the ACLs", || Ok(may_write(&new, "shop")))?;
+        new.done(&["mirror", "promote", "east"]);
+        new.done(&["user", "revoke", "shop", "--admin"]);
+
+        let command =
+            ["mirror", "failback", "west", "--yes", "--timeout", "10s", "--restore-writes", "shop"];
+        old.run(&command).exits(4).says(&["the source lacks these ACLs"]);
+        old.done(&["user", "revoke", "shop", "--admin"]);
+        old.done(&command);
+        assert!(may_write(&old, "shop"));
+        Ok(())
+    })
+}
