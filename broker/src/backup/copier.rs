@@ -447,6 +447,12 @@ impl Step<'_> {
         self.writer.commit(first).await?;
         self.writer.confirm().await?;
         self.copier.lead(|it| it.is_outdated = false);
+        // The first sweep is deferred, and a new leader must not hide until then what its predecessor found.
+        let (manifest, bucket) = (Arc::clone(self.writer.manifest()), &self.context.handle.bucket);
+        let oldest = bucket.entries_from(&manifest, manifest.start).await.unwrap_or_default();
+        if let Err(stop) = self.probe(oldest.first()).await {
+            self.note(Work::Sweep, Err(stop));
+        }
         // Uploads wait their turn.
         self.copier.has_more = true;
         Ok(())

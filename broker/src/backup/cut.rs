@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_bucket::{BackupKey, BucketError, Catalog, Cut, CutWriter};
+use tidemark_bucket::{BackupKey, BucketError, Catalog, CatalogTopic, Cut, CutWriter};
 use tidemark_controller::{Image, Topic};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TimestampMs, TopicPartition,
@@ -131,7 +131,9 @@ impl Cutter {
         self.coverage = poll.coverage();
         let most = |of: fn(&BackupProgressResponse) -> i64| poll.responses.iter().map(of).max();
         let lag_ms = most(|it| it.lag_ms.try_into().unwrap_or(i64::MAX)).unwrap_or(0);
-        let (changed_ms, point_ms) = (most(|it| it.changed_ms).unwrap_or(0), began_ms - lag_ms);
+        // A restore takes a cut from before a topic was copied again for one that lacks the topic.
+        let changed_ms = most(|it| it.changed_ms).max(last_resumed_ms(catalog)).unwrap_or(0);
+        let point_ms = began_ms - lag_ms;
         let before = self.writer.cut();
         let mut next = before.clone();
         next.catalog_index = catalog.metadata_index;
@@ -228,6 +230,13 @@ impl Cutter {
         });
         Ok(poll)
     }
+}
+
+/// The last time at which `copy_to_bucket` was turned on again for a topic.
+fn last_resumed_ms(catalog: &Catalog) -> Option<TimestampMs> {
+    let pauses = catalog.topics.iter().flat_map(CatalogTopic::pauses);
+    let ends = pauses.map(|pause| pause.end).filter(|ms| *ms < TimestampMs::MAX);
+    long_scan(catalog.topics.len(), || ends.max())
 }
 
 /// The response of a broker, and bounds on how far its clock is ahead of this one.

@@ -11,6 +11,7 @@ mod coverage;
 mod groups;
 mod internal;
 mod leader_racks;
+mod origins;
 mod partition;
 mod positions;
 pub(crate) mod queues;

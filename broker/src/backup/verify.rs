@@ -52,9 +52,18 @@ impl Step<'_> {
         if self.copier.sweeper.is_due(self.context.handle.timing.grace) {
             self.delete_unneeded(listed, &manifest, &inspected).await?;
         }
-        let Some(oldest) = inspected.present.first() else { return Ok(()) };
-        // Not a `Stop::Bucket`, because a failed read leaves the writer up to date.
-        Ok(verify::probe(bucket, oldest).await.map_err(Failure::from)?)
+        self.probe(inspected.present.first()).await
+    }
+
+    /// Checks that the store serves this object.
+    pub(super) async fn probe(&mut self, entry: Option<&Entry>) -> Result<(), Stop> {
+        let Some(entry) = entry else { return Ok(()) };
+        match verify::probe(&self.context.handle.bucket, entry).await {
+            Err(error) if error.is_damage() => self.note_damage(entry, &error),
+            // Not a `Stop::Bucket`, because a failed read leaves the writer up to date.
+            outcome => outcome.map_err(Failure::from)?,
+        }
+        Ok(())
     }
 
     async fn delete_unneeded(

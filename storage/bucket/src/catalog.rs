@@ -1,6 +1,9 @@
 //! The catalog: what a restore needs of a cluster's metadata. Credentials are encrypted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -120,10 +123,8 @@ struct Version {
     settings: TopicSettings,
 }
 
-impl Version {
-    fn is_copied(&self) -> bool {
-        self.settings.get("copy_to_bucket").is_none_or(|value| value != "false")
-    }
+fn is_copied(settings: &TopicSettings) -> bool {
+    settings.get("copy_to_bucket").is_none_or(|value| value != "false")
 }
 
 impl CatalogTopic {
@@ -172,21 +173,37 @@ impl CatalogTopic {
             let Self { since_ms, partitions, .. } = *before;
             self.earlier.push(Version { since_ms, partitions, settings: before.settings.clone() });
         }
-        let ends = self.earlier.iter().skip(1).map(|it| it.since_ms).chain([self.since_ms]);
-        let expired = (self.earlier.iter().zip(ends))
-            .take_while(|(version, end_ms)| *end_ms <= expiry_ms && version.is_copied())
+        let expired = (self.ended())
+            .take_while(|(version, end_ms)| *end_ms <= expiry_ms && is_copied(&version.settings))
             .count();
         self.earlier.drain(..expired);
         if self.earlier.len() > VERSIONS_MAX {
             // The shortest version goes, a copied one if possible, and the one before it lasts longer.
             let rank = |at: &usize| {
                 let version = &self.earlier[*at];
-                (!version.is_copied(), self.earlier[at + 1].since_ms.abs_diff(version.since_ms))
+                (
+                    !is_copied(&version.settings),
+                    self.earlier[at + 1].since_ms.abs_diff(version.since_ms),
+                )
             };
             let shortest = (1..VERSIONS_MAX).min_by_key(rank).expect("there are several");
             self.earlier.remove(shortest);
         }
         self
+    }
+
+    /// The earlier versions, each with the time at which it was seen replaced.
+    fn ended(&self) -> impl Iterator<Item = (&Version, TimestampMs)> {
+        let ends = self.earlier.iter().skip(1).map(|it| it.since_ms).chain([self.since_ms]);
+        self.earlier.iter().zip(ends)
+    }
+
+    /// The periods in which it was not copied, oldest first. One that goes on ends at the greatest time.
+    #[doc(hidden)]
+    pub fn pauses(&self) -> impl Iterator<Item = Range<TimestampMs>> {
+        let earlier = self.ended().filter(|(version, _)| !is_copied(&version.settings));
+        let current = (!is_copied(&self.settings)).then_some(self.since_ms..TimestampMs::MAX);
+        earlier.map(|(version, end_ms)| version.since_ms..end_ms).chain(current)
     }
 
     /// Its partition count and its settings at a time. `None`: that is before its known history.
@@ -210,8 +227,6 @@ impl CatalogTopic {
     #[doc(hidden)]
     pub fn expected_manifest(&self, cut: &Cut, partition: u32) -> u64 {
         let id = TopicPartition { topic_id: self.id, partition };
-        let is_copied =
-            |given: &TopicSettings| given.get("copy_to_bucket").is_none_or(|it| it != "false");
         // A deleted topic may have come and gone between two cuts.
         let version = self.version_at(cut.at_ms.unwrap_or(0)).filter(|_| self.deleted_ms.is_none());
         let was_copied =

@@ -120,10 +120,11 @@ fn check_size(entry: &Entry, found: Option<u64>) -> Result<(), BucketError> {
 }
 
 /// Fails if the store refuses to download a data object, which a listing does not show. The download ends
-/// before its content, so it finds no damage.
+/// before its content, so it finds no corruption.
 #[doc(hidden)]
 pub async fn probe(bucket: &Bucket, entry: &Entry) -> Result<(), BucketError> {
     match bucket.store().get(entry.object.clone(), 0).await {
+        Ok(None) => Err(BucketError::missing(&entry.object)),
         Err(error) if !error.is_damage() => Err(error),
         _ => Ok(()),
     }

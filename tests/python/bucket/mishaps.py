@@ -89,6 +89,9 @@ def refused_downloads(site: Site, cluster: Cluster) -> None:
     """Nobody reads from the bucket, so only the sync can find the fault."""
     site.proxy.withholds_data = True
     says(cluster.cli("bucket", "status", "--sync", "--timeout", "3s", code=DEGRADED), ".log", "InvalidObjectState")
+    cluster.kill(1)
+    cluster.start(1)
+    wait_until("the problem to return", lambda: "InvalidObjectState" in str(cluster.status().get("problems")))
     site.proxy.withholds_data = False
     await_recovery(cluster)
 

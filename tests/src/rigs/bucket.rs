@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
-use tidemark_bucket::Catalog;
+use tidemark_bucket::{Catalog, CatalogTopic};
 
 use crate::{
     cli::{Cli, CommandResult},
@@ -60,13 +60,18 @@ impl Store {
         refuse(&self.dir.path().join(cluster_id(&cluster.cli())?).join("topics"), cluster)
     }
 
-    /// The directories of a topic's partitions, in the order of their names.
-    pub fn partitions(&self, cli: &Cli, topic: &str) -> Result<Vec<PathBuf>> {
+    /// The topic in the newest catalog, unless that has it as deleted.
+    pub fn topic(&self, cli: &Cli, topic: &str) -> Result<CatalogTopic> {
         let backup = self.dir.path().join(cluster_id(cli)?);
         let newest = files(&backup.join("catalog"), Some("json"))?.pop().context("no catalog")?;
         let catalog = Catalog::decode("catalog", &fs::read(newest)?)?;
-        let found = catalog.topics_at(None, false).remove(topic).context("no such topic")?;
-        files(&backup.join("topics").join(found.id.to_string()), None)
+        catalog.topics_at(None, false).remove(topic).cloned().context("no such topic")
+    }
+
+    /// The directories of a topic's partitions, in the order of their names.
+    pub fn partitions(&self, cli: &Cli, topic: &str) -> Result<Vec<PathBuf>> {
+        let topics = self.dir.path().join(cluster_id(cli)?).join("topics");
+        files(&topics.join(self.topic(cli, topic)?.id.to_string()), None)
     }
 
     /// The data objects of a topic. Some may have been replaced by larger ones.

@@ -161,3 +161,18 @@ fn the_repeated_restore_of_a_topic_does_not_bring_back_its_deleted_subject() -> 
     }
     Ok(())
 }
+
+#[test]
+fn a_consistent_restore_refuses_a_topic_that_was_restored_by_itself() -> Result<()> {
+    let store = Store::new()?;
+    let source = backed_up_cluster(&store)?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "cluster restore --consistent --yes");
+        done(&cli, "topic delete orders --yes");
+        done(&cli, &format!("topic restore orders --from {source}"));
+        run(&cli, "cluster restore --consistent --yes").exits(4).says(&["orders", "this cut"]);
+        run(&cli, "cluster restore --yes").exits(4).says(&["scratch", "consistent cut"]);
+        Ok(())
+    })
+}

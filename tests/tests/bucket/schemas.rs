@@ -210,6 +210,10 @@ fn an_id_that_is_reserved_for_one_source_is_not_imported_from_another() -> Resul
         done(&cli, &format!("topic restore plain --from {first}"));
         let report = run(&cli, &format!("topic restore orders --from {second} --as other"));
         assert!(report.exits(PARTIAL).text().contains("id 3 is reserved"), "{}", report.describe());
+        done(&cli, "topic delete plain --yes");
+        for mode in ["--dry-run", "--yes"] {
+            run(&cli, &format!("cluster restore {second} {mode}")).exits(4).says(&["schema id 1"]);
+        }
         assert_eq!(done(&cli, "schema list -o name").text(), "");
         done(&cli, &format!("topic restore orders --from {first}"));
         assert_eq!(done(&cli, "consume orders --decode -e").text(), ORDER);

@@ -195,6 +195,45 @@ fn a_restore_reports_a_period_without_copying_and_topics_that_have_expired() -> 
     })
 }
 
+#[test]
+fn a_cut_does_not_vouch_for_a_topic_that_was_not_copied_at_its_time() -> Result<()> {
+    let store = Store::new()?;
+    let (source, at_ms) = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create later");
+        produce(&cli, "later", 0..10);
+        let at_ms = moment(&cli)?;
+        done(&cli, "topic create lost gone caught-up --set copy_to_bucket=false");
+        for topic in ["lost", "gone", "caught-up"] {
+            produce(&cli, topic, 0..10);
+        }
+        done(&cli, "topic alter later --set copy_to_bucket=false --yes");
+        done(&cli, "topic alter caught-up --unset copy_to_bucket --yes");
+        sync(&cli);
+        let (source, end_outage) = (cluster_id(&cli)?, store.refuse_partitions(cluster)?);
+        done(&cli, "topic alter lost --unset copy_to_bucket --yes");
+        done(&cli, "topic alter gone --unset copy_to_bucket --yes");
+        let resumed = || Ok(store.topic(&cli, "gone")?.pauses().all(|it| it.end < i64::MAX));
+        eventually("the catalog to have the setting", resumed)?;
+        done(&cli, "topic delete gone --yes");
+        eventually("the catalog to have the deletion", || Ok(store.topic(&cli, "gone").is_err()))?;
+        cluster.kill(1)?;
+        end_outage()?;
+        Ok((source, at_ms))
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        let restore = |what: &str| run(&cli, &format!("topic restore {what} --from {source}"));
+        lacks(&run(&cli, "cluster restore --consistent --dry-run"), "not being copied at the cut");
+        lacks(&restore("lost"), "until after its last cut");
+        lacks(&restore("gone"), "until after its last cut");
+        lacks(&restore(&format!("later --at {at_ms}")), "after that time");
+        restore("caught-up").exits(0);
+        assert_holds(&cli, "caught-up", 0..10);
+        Ok(())
+    })
+}
+
 #[track_caller]
 fn lacks(restore: &CommandResult, words: &str) {
     assert!(restore.exits(PARTIAL).text().contains(words), "{}", restore.describe());

@@ -1,12 +1,13 @@
 //! Reports a backup that does not reach the time that a restore asks for.
 //!
 //! Invariant: a restore is called complete only if a stored time shows that the backup had the topic's
-//! records until about that time, or until the topic's deletion.
+//! records until about that time, or until the topic's deletion. A cut shows that only if the topic was
+//! copied all the while between the cut and that time.
 
 use std::time::Duration;
 
 use tidemark_bucket::CatalogTopic;
-use tidemark_controller::{names::quote, settings};
+use tidemark_controller::names::quote;
 use tidemark_protocol::{TimestampMs, messages::RestoredState};
 
 use super::{Restore, partition::Outline};
@@ -66,8 +67,7 @@ pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic) {
         "topic {} had `copy_to_bucket=false`, so the backup lacks some or all of its records",
         quote(&topic.name)
     );
-    let now = settings::canonical(&topic.settings).unwrap_or_default();
-    if now.get("copy_to_bucket").is_some_and(|it| it == "false") {
+    if topic.pauses().any(|pause| pause.end == TimestampMs::MAX) {
         restore.report.warn(text);
     } else {
         restore.report.doubt(text);
@@ -78,12 +78,12 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
     let (at_ms, name) = (restore.request.at_ms, quote(&topic.name));
     if let Some(cut) = restore.consistent {
         if cut.topic(topic.id).is_some_and(<[_]>::is_empty) {
-            restore
-                .report
-                .warn(format!("topic {name} is empty, because it was not being copied at the cut"));
+            let text = format!("topic {name} is empty, because it was not being copied at the cut");
+            restore.report.doubt(text);
         }
         return;
     }
+    check_pauses(restore, topic);
     if at_ms.is_some_and(|at_ms| topic.version_at(at_ms).is_none())
         && outlines.iter().any(|it| it.was_restored)
     {
@@ -124,22 +124,42 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
     }
 }
 
+/// The last cut that can have covered the topic. `None`: there is none.
+fn last_cut_ms(restore: &Restore<'_>, topic: &CatalogTopic) -> Option<TimestampMs> {
+    let own = restore.broker.bucket.as_ref().filter(|_| restore.is_own_backup());
+    match topic.deletion {
+        Some(deletion) => Some(deletion.copied_ms).filter(|ms| *ms > 0),
+        None => restore.cut.at_ms.map(|ms| ms.max(own.map_or(0, |it| it.state().cut_ms))),
+    }
+}
+
+/// Copying begins again at the log start after a pause, so even the oldest records can be missing.
+fn check_pauses(restore: &Restore<'_>, topic: &CatalogTopic) {
+    let cut_ms = last_cut_ms(restore, topic).unwrap_or(0);
+    let wanted_ms = restore.request.at_ms.unwrap_or(TimestampMs::MAX);
+    let (from_ms, until_ms) = (cut_ms.min(wanted_ms), cut_ms.max(wanted_ms));
+    if topic.pauses().any(|pause| from_ms < pause.end && pause.start <= until_ms) {
+        let when = if cut_ms < wanted_ms { "until after its last cut" } else { "after that time" };
+        restore.report.doubt(format!(
+            "topic {} may lack any of its records: it had `copy_to_bucket=false` {when}, so no cut shows \
+             that they were copied",
+            quote(&topic.name)
+        ));
+    }
+}
+
 /// `None`: no time is asked for, the backup has later records of all partitions, or an earlier release
 /// has written the catalog.
 fn times(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) -> Option<Times> {
-    let Restore { broker, catalog, cut, request, .. } = restore;
+    let Restore { catalog, request, .. } = restore;
     let lag_ms = catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
-    let (cut_ms, wanted_ms, idle_ms) = match (topic.deletion, &broker.bucket) {
-        (Some(deletion), _) => {
-            let wanted_ms = deletion.seen_ms.min(request.at_ms.unwrap_or(i64::MAX));
-            (Some(deletion.copied_ms).filter(|ms| *ms > 0), wanted_ms, 0)
-        }
-        _ if topic.deleted_ms.is_some_and(|it| Some(it) <= request.at_ms) => return None,
-        (None, Some(handle)) if restore.is_own_backup() => {
-            (cut.at_ms.map(|ms| ms.max(handle.state().cut_ms)), request.at_ms?, 0)
-        }
-        _ => (cut.at_ms, request.at_ms?, catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
+    let (wanted_ms, idle_ms) = match topic.deletion {
+        Some(deletion) => (deletion.seen_ms.min(request.at_ms.unwrap_or(i64::MAX)), 0),
+        None if topic.deleted_ms.is_some_and(|it| Some(it) <= request.at_ms) => return None,
+        None if restore.is_own_backup() => (request.at_ms?, 0),
+        None => (request.at_ms?, catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
     };
+    let cut_ms = last_cut_ms(restore, topic);
     let of_manifests = outlines.iter().filter_map(|it| it.exhausted_ms).min()?;
     let copied_ms = cut_ms.unwrap_or(0).max(of_manifests);
     // Without a cut, as while a broker of an earlier release runs, an idle partition looks like a late one.

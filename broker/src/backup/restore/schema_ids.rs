@@ -120,20 +120,13 @@ impl<'a> SourceIds<'a> {
             return Ok(());
         };
         let taken = self.taken(state).await?;
-        let with = |why| taken.iter().find(|it| *it.1 == why).map(|it| it.0.clone());
-        if let Some(SchemaId { context, id, .. }) = with(Taken::Reserved) {
-            self.restore.report.warn(format!(
-                "schema id {context}{id}, and perhaps others, were reserved here before, so records of \
-                 other topics that use them get the source's schemas"
-            ));
-        }
         let later =
-            lost.ambiguous_id(&self.here).map(|id| (id, "may have used after its last backup"));
-        let other = || with(Taken::OtherSchema).map(|id| (id, "has used for another schema"));
+            lost.ambiguous_id(&self.here).map(|id| (id, "may have used it after its last backup"));
+        let other = || taken.into_keys().next().map(|id| (id, "has used it for another schema"));
         let Some((SchemaId { context, id, .. }, why)) = later.or_else(other) else { return Ok(()) };
         let message = format!(
-            "{CONSEQUENCE}: this cluster has already assigned schema id {context}{id}, which the source \
-             {why}; restore into a cluster without schemas, and import others afterwards"
+            "{CONSEQUENCE}: this cluster has already assigned schema id {context}{id}, or reserved it, and the \
+             source {why}; restore into a cluster without schemas, and import others afterwards"
         );
         Err(Failure::new(ErrorCode::RegistryForbids, message))
     }

@@ -44,9 +44,9 @@ pub(super) async fn find(
             "an earlier release wrote this backup, so it has no cut; a group's offsets may be newer \
              than the records that it had written to other topics",
         ),
-        (None, Some(0)) if !is_own => report.warn(
+        (None, Some(0)) if !is_own => report.doubt(
             "the source had not completed its first backup, so partitions may lack any number of \
-             their newest records",
+             their newest records".to_owned(),
         ),
         _ => {}
     }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::{
     PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, consistent, coverage, leader_racks,
+    origins::Origins,
     partition::{self, Outline},
     receipts::Items,
     schemas, topic_defaults,
@@ -34,48 +35,9 @@ const NAMESAKES_MAX: usize = 10;
 const PART: &str = "topics";
 const BEGUN: &str = "cluster";
 
-/// Which state the restores of the cluster have asked for: a consistent cut, or none. The receipts have the
-/// items `N` and `N:STATE` for each change, because only the latest one describes the topics that exist.
-struct States<'a> {
-    items: Items<'a>,
-    changes: u64,
-    wanted: String,
-}
-
-impl<'a> States<'a> {
-    const NO_CUT: &'static str = "no-cut";
-
-    async fn load(restore: &'a Restore<'a>) -> Result<Self, Failure> {
-        let items = Items::load(restore, "states").await?;
-        let mut changes = 0;
-        while items.was_restored(&changes.to_string()) {
-            changes += 1;
-        }
-        let cut = restore.consistent.map(|cut| format!("cut-{}", cut.number));
-        Ok(Self { items, changes, wanted: cut.unwrap_or_else(|| Self::NO_CUT.to_owned()) })
-    }
-
-    /// Whether this restore continues the latest one.
-    fn is_continued(&self) -> bool {
-        match self.changes.checked_sub(1) {
-            None => self.wanted == Self::NO_CUT,
-            Some(last) => self.items.was_restored(&format!("{last}:{}", self.wanted)),
-        }
-    }
-
-    async fn begin(mut self) -> Result<(), Failure> {
-        if !self.is_continued() {
-            self.items.add(self.changes.to_string());
-            self.items.add(format!("{}:{}", self.changes, self.wanted));
-        }
-        self.items.store().await
-    }
-}
-
 /// Only from now on do topics get receipts. One that was restored by itself, and then deleted, must not be
 /// missing from the first restore of the cluster.
 pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> {
-    States::load(restore).await?.begin().await?;
     let mut items = Items::load_for_time(restore, PART).await?;
     items.add(BEGUN.to_owned());
     items.store().await
@@ -95,9 +57,6 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
                 .to_owned(),
         );
     }
-    if let Some(topic) = topics.values().find(|it| restored_as(&image, &it.name, it.id).is_some()) {
-        refuse_mixture(restore, &topic.name).await?;
-    }
     let topics =
         topics.into_values().filter(|it| *it.name > *after && !is_internal_topic(&it.name));
     let topics = topics.map(|topic| shown(&image, topic, &topic.name)).filter(|topic| {
@@ -114,21 +73,6 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
         is_wanted
     });
     Ok(topics.take(TOPICS_MAX).collect())
-}
-
-/// Refuses to mix a consistent cut with another restore, of which this topic is left. Its groups would keep
-/// the offsets of another time, and the receipts of one restore do not protect deletions from the other.
-async fn refuse_mixture(restore: &Restore<'_>, name: &str) -> Result<(), Failure> {
-    if States::load(restore).await?.is_continued() {
-        return Ok(());
-    }
-    let how = match restore.consistent {
-        Some(_) => "but not to this cut",
-        None if restore.request.ignores_receipts => return Ok(()),
-        None => "to a consistent cut; resume that with `--consistent`, or pass `--again`",
-    };
-    let message = format!("topic {} was already restored, {how}", quote(name));
-    Err(Failure::new(ErrorCode::TopicExists, message))
 }
 
 /// The topic with this name or id.
@@ -220,35 +164,43 @@ async fn for_all(
     topics: &[(TopicId, String)],
     creates: bool,
 ) -> Result<Vec<Restored>, Failure> {
-    let restoring = topics.iter().map(|(id, name)| async move {
-        let outcome = Box::pin(one(restore, by_id(restore, *id)?, name, creates)).await;
+    let (mut origins, image) = (Origins::load(restore).await?, restore.broker.image());
+    let mut new_ids = Vec::new();
+    for (id, name) in topics {
+        let existing = restored_as(&image, name, *id);
+        existing.map_or(Ok(()), |existing| origins.refuse_mixture(name, existing))?;
+        new_ids.push((creates && existing.is_none()).then(|| origins.new_id()));
+    }
+    origins.store().await?;
+    let image = &image;
+    let restoring = topics.iter().zip(new_ids).map(|((id, name), new_id)| async move {
+        let outcome = Box::pin(one(restore, image, by_id(restore, *id)?, name, new_id)).await;
         restore.report.tolerate(format_args!("topic {}", quote(name)), outcome)
     });
     Ok(try_join_all(restoring.collect::<Vec<_>>()).await?.into_iter().flatten().collect())
 }
 
-/// The new topic always has a new id, so it never shares a manifest with its source.
+/// Creates the topic if it gets a `new_id`, and otherwise only examines its backup.
 async fn one(
     restore: &Restore<'_>,
+    image: &Image,
     source: &CatalogTopic,
     name: &str,
-    creates: bool,
+    new_id: Option<TopicId>,
 ) -> Result<Restored, Failure> {
-    let (Restore { broker, request, .. }, image) = (restore, restore.broker.image());
-    let mut shown = shown(&image, source, name);
+    let Restore { broker, request, .. } = restore;
+    let mut shown = shown(image, source, name);
     if shown.is_name_taken {
-        return Err(name_taken(restore, &image, name));
+        return Err(name_taken(restore, image, name));
     }
     check_topic_name(name)?;
     refuse_internal(name, "restored")?;
     require_disk(broker)?;
     let then = request.at_ms.map_or(&source.settings, |at_ms| source.settings_at(at_ms));
     let mut given = settings::canonical(then)?;
-    leader_racks::adapt(restore, &image, format_args!("topic {}", quote(name)), &mut given);
+    leader_racks::adapt(restore, image, format_args!("topic {}", quote(name)), &mut given);
     let not_copied = given.remove_entry("copy_to_bucket").filter(|(_, value)| value == "false");
     let is_imported = !BucketConfig::of(&given).may_offload;
-    let new_id =
-        (creates && !shown.is_restored).then(|| TopicId(broker.tasks.random_id().into_bytes()));
     let began = Instant::now();
     let outlining = stream::iter(0..source.partitions)
         .map(|index| partition::outline(restore, (source, index), (new_id, is_imported)));
@@ -268,7 +220,7 @@ async fn one(
     }
     // Records from before copying was turned off need the bucket.
     given.extend(not_copied.filter(|_| shown.records == 0));
-    if let Some(existing) = restored_as(&image, name, source.id) {
+    if let Some(existing) = restored_as(image, name, source.id) {
         check_repetition(restore, (name, existing), &outlines).await?;
     } else {
         shown.suspended = suspend_retention(restore, &shown, &mut given)?;
