@@ -31,7 +31,7 @@ fn with_pair(
     let sources = tempfile::tempdir()?;
     let config = |nodes| {
         let dir = sources.path().display().to_string();
-        ClusterConfig::nodes(nodes).flag("sources-dir", &dir)
+        ClusterConfig::nodes(nodes).flag("sources-dir", &dir).flag("retention-interval", "1s")
     };
     cluster::with(config(nodes), |east| {
         cluster::with(config(nodes), |west| {

@@ -217,6 +217,14 @@ impl Image {
         self.mirrors.halted.get(&partition).map(String::as_str)
     }
 
+    /// Whether a copy may have records that its source lacks, because it has stopped, or was adopted and has
+    /// yet to catch up. It has the source's settings, which must not remove those records.
+    #[doc(hidden)]
+    pub fn may_have_own_records(&self, partition: TopicPartition) -> bool {
+        let state = self.mirrored(partition.topic_id);
+        state.is_some_and(|it| it.complete_ms.is_none() || self.halted(partition).is_some())
+    }
+
     /// Refuses a change that only the topic's mirror may make. `verb` completes "cannot be ...".
     pub fn refuse_mirrored(&self, topic: &Topic, verb: &str) -> Result<(), Failure> {
         let Some(MirroredTopic { mirror, .. }) = self.mirrored(topic.id) else { return Ok(()) };

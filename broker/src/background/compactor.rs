@@ -71,7 +71,9 @@ async fn may_remove_markers(node: &Node, is_needed: bool) -> bool {
 
 async fn compact(node: &Node, partition: TopicPartition) {
     let Some(view) = node.partitions.get(partition) else { return };
-    if !node.retention_permit().is_complete(partition) {
+    if !node.retention_permit().is_complete(partition)
+        || node.image().may_have_own_records(partition)
+    {
         return;
     }
     let begun = view.shard.ask(|reply| Command::BeginCompaction { partition, reply }).await;

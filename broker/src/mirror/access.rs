@@ -168,14 +168,36 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
     warnings
 }
 
-/// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
-/// The operator has named `writers`, whose producer ACLs the source may lack because it is fenced.
-fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
-    let is_named = |rule: &Rule| {
-        writers.contains(&rule.user)
-            && matches!(rule.resource, ResourceKind::Topic | ResourceKind::TransactionalId)
-            && matches!(rule.operation, Operation::Write | Operation::Describe)
+/// Whether it is a producer's ACL of a user that the operator has named. The source may restrict those
+/// because it is fenced.
+fn is_of_writers(rule: &Rule, writers: &[String]) -> bool {
+    writers.contains(&rule.user)
+        && matches!(rule.resource, ResourceKind::Topic | ResourceKind::TransactionalId)
+        && matches!(rule.operation, Operation::Write | Operation::Describe)
+}
+
+/// The source's changes that are not copied. Those that take a right away leave this cluster allowing more.
+fn report_skipped(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
+    let warning = |all: &[&AccessChange]| {
+        (!all.is_empty()).then(|| {
+            format!(
+                "these differences from the source are not copied, because applications that write \
+                 here may depend on them: {}",
+                first_of(NAMED_MAX, all.iter().copied().map(change))
+            )
+        })
     };
+    let restricts =
+        |it: &&AccessChange| it.restricted_rule().is_some_and(|it| !is_of_writers(it, writers));
+    let (restricting, others): (Vec<_>, Vec<_>) = plan.skipped.iter().partition(restricts);
+    findings.warnings.extend(warning(&others));
+    if let Some(warning) = warning(&restricting) {
+        findings.add_local_access(warning);
+    }
+}
+
+/// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
+fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
     let warning = |all: &[Rule]| {
         (!all.is_empty()).then(|| format!(
             "the source lacks these ACLs of this cluster, which stay in effect; remove any that were \
@@ -183,7 +205,8 @@ fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findin
             rules(all)
         ))
     };
-    let (named, others): (Vec<_>, Vec<_>) = plan.local_rules.iter().cloned().partition(is_named);
+    let (named, others): (Vec<_>, Vec<_>) =
+        plan.local_rules.iter().cloned().partition(|rule| is_of_writers(rule, writers));
     findings.warnings.extend(warning(&named));
     if let Some(warning) = warning(&others) {
         findings.add_local_access(warning);
@@ -217,13 +240,7 @@ pub(super) async fn copy(
     }
     let plan = source.plan(&image, mirror, client);
     report_only_here(&plan, writers, findings);
-    if !plan.skipped.is_empty() {
-        findings.warnings.push(format!(
-            "these differences from the source are not copied, because applications that write \
-             here may depend on them: {}",
-            first_of(NAMED_MAX, plan.skipped.iter().map(change))
-        ));
-    }
+    report_skipped(&plan, writers, findings);
     // The first copy has the source's existing DENY ACLs, which are no fence. A source that allows
     // nothing explicitly had no ACLs to copy before its fence.
     let is_first = image.copied_access(mirror).is_none()

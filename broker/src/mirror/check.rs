@@ -83,8 +83,8 @@ struct Check<'a> {
     response: ChangeMirrorResponse,
     /// The source's schemas.
     catalog: Catalog,
-    /// Whether this cluster has users or ACLs that the source lacks.
-    has_local_access: bool,
+    /// How this cluster may allow more than the source.
+    local_access: Vec<String>,
 }
 
 /// What becomes of the topics that exist in both clusters.
@@ -119,7 +119,7 @@ pub(crate) async fn check(
         notes,
         response,
         catalog,
-        has_local_access: false,
+        local_access: Vec::new(),
     };
     let inspecting = async {
         check.inspect_source().await?;
@@ -131,10 +131,8 @@ pub(crate) async fn check(
     if let Err(problem) = Box::pin(inspecting).await {
         check.response.blockers.push(problem);
     }
-    if existing == Existing::FailedBack && check.has_local_access {
-        let warning = "the users and ACLs that differ from the source's block the promotion, except with \
-                       `--keep-local-access`, or if they are writes that `--restore-writes` names";
-        check.response.warnings.push(warning.to_owned());
+    if existing == Existing::FailedBack {
+        warn_of_local_access(std::mem::take(&mut check.local_access), &mut check.response.warnings);
     }
     check.response.grants = super::source::grants(&mut check.client).await;
     check.response.warnings.splice(..0, super::source::warnings(node, &config.source).await);
@@ -172,6 +170,17 @@ pub(crate) async fn check(
     response.warnings.truncate(100);
     response.notes.retain(|note| response.warnings.contains(note));
     Ok(response)
+}
+
+fn warn_of_local_access(mut differences: Vec<String>, warnings: &mut Vec<String>) {
+    if differences.is_empty() {
+        return;
+    }
+    differences.retain(|it| !warnings.contains(it));
+    warnings.append(&mut differences);
+    let warning = "the users and ACLs that differ from the source's block the promotion, except with \
+                   `--keep-local-access`, or if they are writes that `--restore-writes` names";
+    warnings.push(warning.to_owned());
 }
 
 fn note(named: &mut Named, name: &str, finding: impl Into<String>) {
@@ -243,7 +252,7 @@ impl Check<'_> {
         let (findings, catalog) = Box::pin(checking).await;
         self.response.warnings.extend(findings.problems.into_iter().map(blocks));
         self.response.warnings.extend(findings.warnings);
-        self.has_local_access |= !findings.local_access.is_empty();
+        self.local_access.extend(findings.local_access);
         self.catalog = catalog;
         inventory::left_behind(&mut self.client, &self.image, config)
             .await
@@ -466,7 +475,7 @@ impl Check<'_> {
         }
         if copies_access {
             let findings = access::inspect(&mut self.client, &self.image, mirror).await?;
-            self.has_local_access |= !findings.local_access.is_empty();
+            self.local_access.extend(findings.local_access);
             self.response.blockers.extend(findings.problems);
             self.response.warnings.extend(findings.warnings);
         }

@@ -37,7 +37,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Findings {
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
-    /// Those of the warnings that name users, passwords and ACLs which the source lacks.
+    /// How this cluster may allow more than the source, which blocks a fail-back. Some are warnings too.
     pub(super) local_access: Vec<String>,
 }
 

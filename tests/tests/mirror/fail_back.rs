@@ -7,10 +7,10 @@ use tidemark_tests::{
     wait::eventually,
 };
 
-use super::{all, await_last, joined, status, with_pair};
+use super::{all, await_last, await_problem, joined, status, with_pair};
 
 fn may_write(cli: &Cli, user: &str) -> bool {
-    cli.run(&["user", "can", user, "write", "orders"]).text().starts_with("yes")
+    cli.run(&["user", "can", user, "write", "orders", "--token"]).text().starts_with("yes")
 }
 
 #[test]
@@ -78,7 +78,9 @@ fn only_named_writes_are_restored_and_a_fail_back_revives_no_user() -> Result<()
         let refused = old.run(&command);
         assert!(refused.exits(4).text().contains("\"gone\""), "{}", refused.text());
         old.done(&["user", "delete", "gone", "--yes"]);
-        old.done(&command);
+        // Without TLS, a changed password would go unnoticed.
+        old.run(&command).exits(4).says(&["passwords", "cannot be compared"]);
+        old.done(&[&command[..], &["--keep-local-access"]].concat());
         assert!(may_write(&old, "shop") && !may_write(&old, "eve"));
         Ok(())
     })
@@ -120,19 +122,77 @@ fn naming_a_writer_in_a_fail_back_keeps_none_of_its_other_revoked_rights() -> Re
     with_pair(1, |east, west| {
         let (old, new) = (east.cli(), west.cli());
         old.done(&["topic", "create", "orders"]);
-        old.done(&["user", "create", "shop", "--produce", "orders", "--admin"]);
-        new.done(&["user", "create", "shop"]);
+        old.done(&["user", "grant", "shop", "--token", "--produce", "orders", "--admin"]);
         new.done(&["mirror", "start", "east", "--access"]);
         eventually("the ACLs", || Ok(may_write(&new, "shop")))?;
         new.done(&["mirror", "promote", "east"]);
-        new.done(&["user", "revoke", "shop", "--admin"]);
+        new.done(&["user", "revoke", "shop", "--token", "--admin"]);
 
         let command =
             ["mirror", "failback", "west", "--yes", "--timeout", "10s", "--restore-writes", "shop"];
         old.run(&command).exits(4).says(&["the source lacks these ACLs"]);
-        old.done(&["user", "revoke", "shop", "--admin"]);
+        old.done(&["user", "revoke", "shop", "--token", "--admin"]);
         old.done(&command);
         assert!(may_write(&old, "shop"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_revocation_that_is_not_copied_blocks_the_fail_back_of_further_topics() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        old.done(&["topic", "create", "orders", "prices"]);
+        old.done(&["user", "grant", "eve", "--token", "--produce", "*"]);
+        new.done(&["mirror", "start", "east", "--access"]);
+        eventually("the ACLs", || Ok(may_write(&new, "eve")))?;
+        new.done(&["mirror", "promote", "east"]);
+        old.done(&["mirror", "failback", "west", "--yes", "--no-promote"]);
+        old.done(&["mirror", "promote", "west", "--topics", "prices"]);
+        new.done(&["user", "revoke", "eve", "--token", "--produce", "*"]);
+
+        let command = ["mirror", "failback", "west", "--yes", "--exclude", "prices"];
+        let refused = old.run(&command);
+        assert!(refused.exits(4).text().contains("are not copied"), "{}", refused.describe());
+        old.done(&["user", "revoke", "eve", "--token", "--produce", "*"]);
+        old.done(&command);
+        assert!(!may_write(&old, "eve"));
+        Ok(())
+    })
+}
+
+#[test]
+fn the_settings_of_the_source_compact_no_record_that_it_lacks() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        let write = |cli: &Cli, topic, value: &str| {
+            cli.pipe(&["produce", topic, "--key", "k", "--quiet"], value.as_bytes()).exits(0);
+        };
+        old.done(&["topic", "create", "orders", "--set", "segment_ms=1s"]);
+        write(&old, "orders", "both\n");
+        new.done(&["mirror", "start", "east"]);
+        new.done(&["mirror", "promote", "east"]);
+        // Only closed segments are compacted, and only a write closes one.
+        eventually("two closed segments", || {
+            write(&old, "orders", "ours\n");
+            let described = old.done(&["topic", "describe", "orders", "-o", "json"]).json();
+            Ok(described["topics"][0]["partitions"][0]["log"]["segments"].as_u64() > Some(2))
+        })?;
+        let before = all(&old, "orders");
+        write(&new, "orders", "theirs\n");
+        new.done(&["topic", "alter", "orders", "--set", "cleanup_policy=compact"]);
+        old.done(&["mirror", "start", "west", "--adopt", "--yes"]);
+        await_problem(&old, "has stopped")?;
+
+        // A round compacts topics in the order of their names.
+        let compacted = ["--set", "segment_ms=1s", "--set", "cleanup_policy=compact"];
+        old.done(&[&["topic", "create", "witness"], &compacted[..]].concat());
+        write(&old, "witness", "old\n");
+        eventually("a compaction", || {
+            write(&old, "witness", "new\n");
+            Ok(!all(&old, "witness").contains("old"))
+        })?;
+        assert_eq!(all(&old, "orders"), before);
         Ok(())
     })
 }

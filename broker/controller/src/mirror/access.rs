@@ -60,7 +60,7 @@ pub enum Reverted<'a> {
     All,
     /// A forced promotion follows a failure and not a cutover, so it reverts only a DENY for all users.
     DenialsOfAll,
-    /// Those of the principals that the operator has named.
+    /// Those of the principals that the operator has named, as far as that allows nothing but writes.
     Of(&'a [String]),
 }
 
@@ -74,8 +74,14 @@ impl Reverted<'_> {
         match self {
             Self::All => true,
             Self::DenialsOfAll => rule.permission == Permission::Deny && rule.user == ANY,
-            Self::Of(users) => users.contains(&rule.user),
+            Self::Of(users) => users.contains(&rule.user) && rule.operation == Operation::Write,
         }
+    }
+
+    /// The part of a restriction that is reverted although the rest stays: the writes of a removed `All`.
+    fn part_of(self, kept: &Rule) -> Option<Rule> {
+        let write = Rule { operation: Operation::Write, ..kept.clone() };
+        (kept.permission == Permission::Allow && self.includes(&write)).then_some(write)
     }
 }
 
@@ -102,18 +108,21 @@ fn covers(rule: &Rule, topics: &BTreeSet<&str>) -> bool {
         }
 }
 
-/// The rule of a change that takes a permission away.
-fn restriction(change: &AccessChange) -> Option<&Rule> {
-    match change {
-        AccessChange::AddRule(rule) if rule.permission == Permission::Deny => Some(rule),
-        AccessChange::RemoveRule(rule) if rule.permission == Permission::Allow => Some(rule),
-        _ => None,
+impl AccessChange {
+    /// The rule of a change that takes a permission away.
+    #[doc(hidden)]
+    pub fn restricted_rule(&self) -> Option<&Rule> {
+        match self {
+            Self::AddRule(rule) if rule.permission == Permission::Deny => Some(rule),
+            Self::RemoveRule(rule) if rule.permission == Permission::Allow => Some(rule),
+            _ => None,
+        }
     }
 }
 
 /// The rule of a change that stops producers.
 fn fence(change: &AccessChange) -> Option<&Rule> {
-    restriction(change).filter(|rule| is_about_writes(rule))
+    change.restricted_rule().filter(|rule| is_about_writes(rule))
 }
 
 fn is_about_writes(rule: &Rule) -> bool {
@@ -157,7 +166,7 @@ impl Image {
             writable.map(|it| &*it.name).filter(|name| !is_internal_topic(name)).collect();
         let moved = writable.iter().copied().filter(|name| has_topic(name)).collect();
         let promoted = self.promoted_topics(mirror);
-        let (skipped, changes) = changes.into_iter().partition(|change| {
+        let (mut skipped, changes): (Vec<_>, _) = changes.into_iter().partition(|change| {
             let blocks_writes = |rule: &Rule| {
                 let denies_all = rule.permission == Permission::Deny && rule.user == ANY;
                 covers(rule, if denies_all { &writable } else { &moved })
@@ -165,6 +174,9 @@ impl Image {
             fence(change).is_some_and(blocks_writes)
                 || self.affects_promoted(mirror, &promoted, change)
         });
+        // A rule that was revoked here too is no difference.
+        skipped
+            .retain(|it| !matches!(it, AccessChange::RemoveRule(it) if !access.rules.contains(it)));
         let is_local = |rule: &Rule| !rules.contains(rule) && !copied.rules.contains(rule);
         let differs = |(entity, quota): &(&QuotaEntity, &Quota)| {
             !copied.quotas.contains(entity) && quotas.get(entity) != Some(quota)
@@ -206,8 +218,10 @@ impl Image {
             now_ms.saturating_sub(**at_ms) <= FENCE_AGE_MS_MAX
                 && (is_of_producer || covers(rule, topics))
         });
-        let (reverted, kept): (Vec<_>, Vec<_>) =
+        let (mut whole, kept): (Vec<_>, Vec<_>) =
             concerning.map(|(rule, _)| rule.clone()).partition(|rule| reverted.includes(rule));
+        whole.extend(kept.iter().filter_map(|rule| reverted.part_of(rule)));
+        let reverted = Vec::from_iter(BTreeSet::from_iter(whole));
         let recent: BTreeSet<_> = reverted.iter().chain(&kept).collect();
         let denials = self.access().rules.iter().filter(|rule| {
             rule.permission == Permission::Deny
@@ -244,7 +258,7 @@ impl Image {
             (_, Some(rule)) if rule.resource == ResourceKind::Topic => covers(rule, promoted),
             // It has been revoked here.
             (AccessChange::AddRule(rule), _) if was_copied(rule) => true,
-            (_, Some(_)) => restriction(change).is_some(),
+            (_, Some(_)) => change.restricted_rule().is_some(),
             (_, None) => true,
         }
     }

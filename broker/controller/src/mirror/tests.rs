@@ -224,6 +224,17 @@ fn revocations_stay_if_they_are_old_or_the_promotion_is_forced() {
 }
 
 #[test]
+fn naming_a_user_restores_nothing_but_its_writes() {
+    let (admin, ban) = ("allow shop all topic *", "deny shop all topic other");
+    let mut standby = Standby::new(FeatureLevel::V5, &[admin, GROUP, "allow eve all topic *"]);
+    standby.source_has(&[ban, "deny shop write topic orders"]);
+    let (mirror, users) = (EAST.to_owned(), vec!["shop".to_owned()]);
+    let begin = super::facts::FactChange::BeginPromotion { mirror, topics: None, users, now_ms: 0 };
+    standby.change(&ChangeMirror::Facts(begin));
+    standby.assert_has(&["allow shop write topic *", ban]);
+}
+
+#[test]
 fn level_3_records_no_fence_and_refuses_group_patterns() {
     let mut standby = Standby::new(FeatureLevel::V3, &[WRITE]);
     standby.source_has(&[]);

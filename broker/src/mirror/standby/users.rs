@@ -23,7 +23,10 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         return Ok(());
     }
     match memory.read(round).await {
-        Err(Obstacle::Unavailable(why)) => return report_missing(round, &why).await,
+        Err(Obstacle::Unavailable(why)) => {
+            report_uncompared(round, &why);
+            return report_missing(round, &why).await;
+        }
         outcome => outcome?,
     }
     let image = round.mirrors.node.image();
@@ -101,6 +104,20 @@ fn report_own(round: &mut Round<'_>, image: &Image, is_at_source: impl Fn(&str) 
         round.findings.add_local_access(format!(
             "the source lacks these users, which stay; delete those that it has deleted: {}",
             some_of(own)
+        ));
+    }
+}
+
+/// Names the users whose passwords the source may have changed. That is no warning, because in a
+/// migration all passwords are set here.
+fn report_uncompared(round: &mut Round<'_>, why: &str) {
+    let image = round.mirrors.node.image();
+    let users: Vec<_> = image.access().users.keys().map(|user| quote(user)).collect();
+    if !users.is_empty() {
+        round.findings.local_access.push(format!(
+            "the passwords of these users stay, and cannot be compared with the source's ({why}); \
+             repeat here any change that was made there: {}",
+            some_of(users)
         ));
     }
 }
