@@ -190,6 +190,11 @@ impl Step<'_> {
         if entries.last().is_none_or(|last| last.end != entry.end) {
             return Ok(false);
         }
+        // A store that has lost one object may not serve its replacement either.
+        match verify::probe(bucket, &entries[0]).await {
+            Err(error) if error.is_damage() => return Ok(false),
+            outcome => outcome?,
+        }
         for new in &mut entries {
             new.set_marks(&entry.marks);
             // Retention goes by it if the records have no timestamps.

@@ -173,6 +173,11 @@ fn a_consistent_restore_refuses_a_topic_that_was_restored_by_itself() -> Result<
         done(&cli, &format!("topic restore orders --from {source}"));
         run(&cli, "cluster restore --consistent --yes").exits(4).says(&["orders", "this cut"]);
         run(&cli, "cluster restore --yes").exits(4).says(&["scratch", "consistent cut"]);
+        sync(&cli);
+        done(&cli, "topic delete orders --yes");
+        done(&cli, "topic restore orders");
+        let again = format!("cluster restore {source} --consistent --yes");
+        run(&cli, &again).exits(4).says(&["orders", "this cut"]);
         Ok(())
     })
 }

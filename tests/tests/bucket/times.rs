@@ -134,19 +134,21 @@ fn a_restore_reports_a_backup_that_was_behind_at_that_time_or_at_the_deletion() 
             done(&cli, &format!("topic create {topic}"));
             produce(&cli, topic, 0..10);
         }
+        done(&cli, "topic create paused --set copy_to_bucket=false");
         let early_ms = moment(&cli)?;
         let end_outage = store.refuse_partitions(cluster)?;
         produce(&cli, "orders", 10..100);
         let age = || cluster.broker(1)?.metric("tidemark_bucket_cut_lag_seconds");
         eventually("an old cut", || Ok(age()? > Some(11.0)))?;
         let late_ms = UNIX_EPOCH.elapsed()?.as_millis();
-        done(&cli, "topic delete orders --yes");
+        done(&cli, "topic delete paused orders --yes");
         cluster.pause(1)?;
         end_outage()?;
         cluster.resume(1)?;
         sync(&cli);
 
         lacks(&run(&cli, "topic restore orders --as all"), "before its deletion");
+        lacks(&run(&cli, "topic restore paused"), "the backup was behind");
         let restore = |topic, at_ms| {
             run(&cli, &format!("topic restore {topic} --at {at_ms} --as {topic}-{at_ms}"))
         };

@@ -46,12 +46,17 @@ impl Times {
     }
 }
 
-/// Reports a topic without records that the backup did not know at the wanted time.
+/// Reports a topic without records that the backup did not know at the cut or at the wanted time.
 pub(super) fn check_empty(restore: &Restore<'_>, topic: &CatalogTopic) {
+    let name = quote(&topic.name);
+    let is_after_cut = restore.cut_ms().is_some_and(|cut_ms| topic.version_at(cut_ms).is_none());
+    if is_after_cut && restore.request.at_ms.is_none() && restore.consistent.is_none() {
+        let text = "it was created after the cut, so any records that it had were not copied";
+        restore.report.warn(format!("topic {name} is empty: {text}"));
+    }
     let Some(at_ms) = restore.request.at_ms.filter(|ms| topic.version_at(*ms).is_none()) else {
         return;
     };
-    let name = quote(&topic.name);
     let text = format!("topic {name} is empty, because it was not backed up yet at that time");
     if restore.catalog.has_expired_since(at_ms) {
         let text = format!("{text}; an earlier one may be older than `bucket_keep_deleted`");
@@ -61,13 +66,18 @@ pub(super) fn check_empty(restore: &Restore<'_>, topic: &CatalogTopic) {
     }
 }
 
-/// Only a topic that is still excluded from the backup is expected to lack its records.
-pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic) {
+/// Only a topic that is still excluded from the backup is expected to lack its records. A backup that was
+/// behind may have missed the end of that.
+pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) {
     let text = format!(
         "topic {} had `copy_to_bucket=false`, so the backup lacks some or all of its records",
         quote(&topic.name)
     );
-    if topic.pauses().any(|pause| pause.end == TimestampMs::MAX) {
+    if times(restore, topic, outlines).is_some_and(|times| times.verdict() == Verdict::Behind) {
+        restore
+            .report
+            .doubt(format!("{text}; the backup was behind, so that may have been changed since"));
+    } else if topic.pauses().any(|pause| pause.end == TimestampMs::MAX) {
         restore.report.warn(text);
     } else {
         restore.report.doubt(text);

@@ -4,8 +4,8 @@
 //! for a restore without one, from none. Equal records do not show that, because the topic's groups can still
 //! have the offsets of another time. The receipt is stored before the topic is created.
 
-use tidemark_controller::names::quote;
-use tidemark_protocol::{ErrorCode, Failure, TopicId};
+use tidemark_controller::{Image, names::quote};
+use tidemark_protocol::{ErrorCode, Failure, TopicId, TopicPartition};
 
 use super::{Restore, receipts::Items};
 
@@ -43,6 +43,15 @@ impl<'a> Origins<'a> {
         };
         let message = format!("topic {} was already restored, {how}", quote(name));
         Err(Failure::new(ErrorCode::TopicExists, message))
+    }
+
+    /// Refuses any restored topic with the name of one of the source's, even if the cut does not have it.
+    pub(super) fn refuse_others(&self, image: &Image) -> Result<(), Failure> {
+        let namesakes = self.restore.catalog.topics.iter().filter_map(|it| image.topic(&it.name));
+        let first = |topic_id| TopicPartition { topic_id, partition: 0 };
+        namesakes
+            .filter(|topic| image.tiering(first(topic.id)).origin.is_some())
+            .try_for_each(|topic| self.refuse_mixture(&topic.name, topic.id))
     }
 
     pub(super) async fn store(self) -> Result<(), Failure> {

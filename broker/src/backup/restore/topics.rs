@@ -57,6 +57,9 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
                 .to_owned(),
         );
     }
+    if restore.consistent.is_some() {
+        Origins::load(restore).await?.refuse_others(&image)?;
+    }
     let topics =
         topics.into_values().filter(|it| *it.name > *after && !is_internal_topic(&it.name));
     let topics = topics.map(|topic| shown(&image, topic, &topic.name)).filter(|topic| {
@@ -214,7 +217,7 @@ async fn one(
         coverage::check_empty(restore, source);
     }
     if not_copied.is_some() {
-        coverage::report_uncopied(restore, source);
+        coverage::report_uncopied(restore, source, &outlines);
     } else {
         coverage::check(restore, source, &outlines);
     }
