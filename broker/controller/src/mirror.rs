@@ -1,6 +1,7 @@
 //! Mirrors, and the topics that they copy. See `docs/design/mirroring.md`.
 
 mod access;
+mod adoption;
 mod decide;
 pub mod facts;
 mod promotion;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidemark_controller::{
     AccessChange, AccessPlan, ChangeMirror, Fences, Image,
     access::{ANY, CHANGES_MAX, check_user_name},
+    mirror_facts::covers,
     names::quote,
 };
 use tidemark_mirror::{
@@ -128,7 +129,9 @@ pub(super) async fn inspect(
     let source = read(client, image).await?;
     let mut findings = source.findings.clone();
     findings.warnings.extend(surprises(image, &source));
-    report_only_here(&source.plan(image, mirror, client), &[], &mut findings);
+    let plan = source.plan(image, mirror, client);
+    report_only_here(&plan, &Writers::default(), &mut findings);
+    report_skipped(&plan, &Writers::default(), &mut findings);
     let denies_all = |it: &&Rule| {
         (it.permission, it.user.as_str(), it.resource)
             == (Permission::Deny, ANY, ResourceKind::Topic)
@@ -168,16 +171,24 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
     warnings
 }
 
-/// Whether it is a producer's ACL of a user that the operator has named. The source may restrict those
-/// because it is fenced.
-fn is_of_writers(rule: &Rule, writers: &[String]) -> bool {
-    writers.contains(&rule.user)
-        && matches!(rule.resource, ResourceKind::Topic | ResourceKind::TransactionalId)
-        && matches!(rule.operation, Operation::Write | Operation::Describe)
+/// The users whose writes the operator wants restored, and the topics that are being promoted.
+#[derive(Default)]
+pub(super) struct Writers<'a> {
+    pub(super) users: &'a [String],
+    pub(super) topics: BTreeSet<&'a str>,
+}
+
+impl Writers<'_> {
+    /// Whether they need this ACL to produce. The source may restrict those because it is fenced.
+    fn need(&self, rule: &Rule) -> bool {
+        self.users.contains(&rule.user)
+            && (rule.resource == ResourceKind::TransactionalId || covers(rule, &self.topics))
+            && matches!(rule.operation, Operation::Write | Operation::Describe)
+    }
 }
 
 /// The source's changes that are not copied. Those that take a right away leave this cluster allowing more.
-fn report_skipped(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
+fn report_skipped(plan: &AccessPlan, writers: &Writers<'_>, findings: &mut Findings) {
     let warning = |all: &[&AccessChange]| {
         (!all.is_empty()).then(|| {
             format!(
@@ -187,8 +198,7 @@ fn report_skipped(plan: &AccessPlan, writers: &[String], findings: &mut Findings
             )
         })
     };
-    let restricts =
-        |it: &&AccessChange| it.restricted_rule().is_some_and(|it| !is_of_writers(it, writers));
+    let restricts = |it: &&AccessChange| it.restricted_rule().is_some_and(|it| !writers.need(it));
     let (restricting, others): (Vec<_>, Vec<_>) = plan.skipped.iter().partition(restricts);
     findings.warnings.extend(warning(&others));
     if let Some(warning) = warning(&restricting) {
@@ -197,7 +207,7 @@ fn report_skipped(plan: &AccessPlan, writers: &[String], findings: &mut Findings
 }
 
 /// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
-fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findings) {
+fn report_only_here(plan: &AccessPlan, writers: &Writers<'_>, findings: &mut Findings) {
     let warning = |all: &[Rule]| {
         (!all.is_empty()).then(|| format!(
             "the source lacks these ACLs of this cluster, which stay in effect; remove any that were \
@@ -206,7 +216,7 @@ fn report_only_here(plan: &AccessPlan, writers: &[String], findings: &mut Findin
         ))
     };
     let (named, others): (Vec<_>, Vec<_>) =
-        plan.local_rules.iter().cloned().partition(|rule| is_of_writers(rule, writers));
+        plan.local_rules.iter().cloned().partition(|rule| writers.need(rule));
     findings.warnings.extend(warning(&named));
     if let Some(warning) = warning(&others) {
         findings.add_local_access(warning);
@@ -225,7 +235,7 @@ pub(super) async fn copy(
     mirrors: &Mirrors,
     mirror: &str,
     client: &mut Client,
-    writers: &[String],
+    writers: &Writers<'_>,
     findings: &mut Findings,
 ) -> Result<Vec<String>, String> {
     let image = mirrors.node.image();
@@ -278,7 +288,7 @@ pub(super) async fn adopt(
         return Ok(());
     }
     // Only the first copy takes the source's DENY ACLs for permanent ones.
-    copy(mirrors, name, client, &[], &mut Findings::default()).await?;
+    copy(mirrors, name, client, &Writers::default(), &mut Findings::default()).await?;
     let SourceAccess { rules, quotas, .. } = read(client, &image).await?;
     let quotas = quotas.into_iter().map(|(entity, quota)| AccessChange::SetQuota { entity, quota });
     let all: Vec<_> = rules.into_iter().map(AccessChange::AddRule).chain(quotas).collect();

@@ -177,6 +177,8 @@ impl<'a> Promotion<'a> {
         if self.options.refuses_local_access {
             self.response.warnings.retain(|it| !local_access.contains(it));
             problems.extend(local_access);
+        } else {
+            self.response.warnings.extend(local_access);
         }
         problems
     }
@@ -185,8 +187,12 @@ impl<'a> Promotion<'a> {
     async fn follow(&mut self, client: &mut Client) -> Result<Vec<String>, String> {
         client.refresh().await?;
         let mut findings = topics::follow(self.mirrors, self.name, client, false).await?;
+        let image = self.mirrors.node.image();
+        let chosen = chosen(&image, self.name, &self.options.topics);
+        let topics = chosen.iter().map(|(topic, _)| &*topic.name).collect();
+        let writers = access::Writers { users: self.writers(), topics };
         let surprises =
-            access::copy(self.mirrors, self.name, client, self.writers(), &mut findings).await?;
+            access::copy(self.mirrors, self.name, client, &writers, &mut findings).await?;
         findings.warnings.extend(surprises);
         if !self.options.topics.is_empty() {
             // They may be about other topics.
@@ -262,10 +268,29 @@ impl<'a> Promotion<'a> {
         if !blockers.is_empty() {
             return Err(blockers);
         }
+        self.confirm_adoptions().await.map_err(one)?;
         // The next round would store them too, so a dry run may.
         let stored = offsets::store(mirrors, (name, epoch), reading, &gathered.partitions);
         self.response.warnings.extend(stored.await.map_err(one)?);
         Ok(Drained { partitions, ends, deleted })
+    }
+
+    /// The chosen topics that would get back the settings from before their adoption.
+    fn unconfirmed_adoptions(&self) -> Option<String> {
+        let image = self.mirrors.node.image();
+        let mut chosen = chosen(&image, self.name, &self.options.topics);
+        chosen.retain(|(topic, _)| !image.cleanup_to_restore(topic).is_empty());
+        (!chosen.is_empty()).then(|| some_of(chosen.iter().map(|(topic, _)| &topic.name)))
+    }
+
+    /// A planned promotion must leave the topics with the source's settings.
+    async fn confirm_adoptions(&self) -> Result<(), String> {
+        if self.unconfirmed_adoptions().is_some() {
+            topics::note_completeness(self.mirrors, self.name).await;
+        }
+        let blocker =
+            |topics| Err(format!("{topics}: not known to have caught up since its adoption"));
+        self.unconfirmed_adoptions().map_or(Ok(()), blocker)
     }
 
     /// Describes the promotion. Unless it is a dry run, begins it and waits for its end; with `drained`,
@@ -296,7 +321,13 @@ impl<'a> Promotion<'a> {
         let copying = chosen.iter().filter(|(_, state)| state.phase == MirrorPhase::Copying);
         let fences =
             self.describe_fences(&image, &copying.map(|(it, _)| &*it.name).collect(), now_ms);
+        let undone = self.unconfirmed_adoptions().filter(|_| is_forced);
         let warnings = &mut self.response.warnings;
+        warnings.extend(undone.map(|topics| {
+            format!(
+                "{topics}: the retention and cleanup policy from before the adoption apply again"
+            )
+        }));
         // Those about a partition, such as offsets that the source deleted before they were copied. A
         // planned promotion has newer findings about everything else.
         let concerns = |warning: &String| {
@@ -354,8 +385,8 @@ impl<'a> Promotion<'a> {
         let unknown: Vec<_> = unknown.map(|user| quote(user)).collect();
         self.response.warnings.extend((!unknown.is_empty()).then(|| {
             format!(
-                "nothing is restored for {}, because the mirror has copied no restriction of their writes in \
-                 the last 24 hours",
+                "nothing is restored for {}: in the last 24 hours, the mirror has copied no restriction that \
+                 can be reverted without allowing more than their earlier writes; see `tidemark user describe`",
                 some_of(unknown)
             )
         }));

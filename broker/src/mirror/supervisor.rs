@@ -179,7 +179,7 @@ async fn round(
     topics::note_completeness(mirrors, name).await;
     client.refresh().await?;
     let mut findings = topics::follow(mirrors, name, client, false).await?;
-    access::copy(mirrors, name, client, &[], &mut findings).await?;
+    access::copy(mirrors, name, client, &access::Writers::default(), &mut findings).await?;
     findings.warnings.extend(client.watch_controller().await?);
     findings.warnings.extend(findings::written_after_promotion(mirrors, name, client).await);
     Ok(findings)

@@ -193,6 +193,10 @@ fn the_settings_of_the_source_compact_no_record_that_it_lacks() -> Result<()> {
             Ok(!all(&old, "witness").contains("old"))
         })?;
         assert_eq!(all(&old, "orders"), before);
+
+        let undone = old.done(&["mirror", "promote", "west", "--force", "--yes"]).describe();
+        assert!(undone.contains("before the adoption"), "{undone}");
+        assert!(!old.done(&["topic", "describe", "orders"]).text().contains("compact"));
         Ok(())
     })
 }

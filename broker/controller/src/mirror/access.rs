@@ -97,7 +97,7 @@ impl Fences {
 }
 
 /// Whether a rule is about one of these topics.
-fn covers(rule: &Rule, topics: &BTreeSet<&str>) -> bool {
+pub fn covers(rule: &Rule, topics: &BTreeSet<&str>) -> bool {
     let name = rule.name.as_str();
     let mut from = topics.range::<str, _>((Bound::Included(name), Bound::Unbounded));
     rule.resource == ResourceKind::Topic
@@ -123,6 +123,14 @@ impl AccessChange {
 /// The rule of a change that stops producers.
 fn fence(change: &AccessChange) -> Option<&Rule> {
     change.restricted_rule().filter(|rule| is_about_writes(rule))
+}
+
+/// Whether a DENY takes away a part of what an ALLOW gives.
+fn limits(deny: &Rule, allow: &Rule) -> bool {
+    let includes = |one: &Rule, other: &Rule| covers(one, &BTreeSet::from([other.name.as_str()]));
+    (allow.permission, allow.resource) == (Permission::Allow, deny.resource)
+        && (deny.user == allow.user || deny.user == ANY || allow.user == ANY)
+        && (includes(deny, allow) || includes(allow, deny))
 }
 
 fn is_about_writes(rule: &Rule) -> bool {
@@ -350,7 +358,8 @@ impl Image {
         Ok(records)
     }
 
-    /// Forgets restrictions that are reverted or old, and records the new ones.
+    /// Forgets restrictions that are reverted or old, and records the new ones. An ALLOW cannot be restored
+    /// once the source has also removed a DENY that limited it, because it would then allow more than before.
     fn fence_changes(
         &self,
         mirror: &str,
@@ -360,9 +369,19 @@ impl Image {
         let none = BTreeMap::new();
         let known = self.mirrors.history.get(mirror).map_or(&none, |it| &it.fences);
         let changed: BTreeSet<_> = changes.iter().filter_map(rule_of).collect();
+        let is_old = |at_ms: &TimestampMs| {
+            now_ms.is_some_and(|now| now.saturating_sub(*at_ms) > FENCE_AGE_MS_MAX)
+        };
+        let lifted = changes.iter().filter_map(|change| match change {
+            AccessChange::RemoveRule(rule) if rule.permission == Permission::Deny => Some(rule),
+            _ => None,
+        });
+        // A recent DENY would have been reverted anyway.
+        let lifted: Vec<_> =
+            lifted.filter(|it| is_about_writes(it) && known.get(it).is_none_or(is_old)).collect();
+        let would_widen = |rule: &Rule| lifted.iter().any(|deny| limits(deny, rule));
         let is_over = |(rule, at_ms): &(&Rule, &TimestampMs)| {
-            changed.contains(rule)
-                || now_ms.is_some_and(|now| now.saturating_sub(**at_ms) > FENCE_AGE_MS_MAX)
+            changed.contains(rule) || would_widen(rule) || is_old(at_ms)
         };
         let mut fences: Vec<_> =
             known.iter().filter(is_over).map(|(rule, _)| (rule.clone(), None)).collect();
@@ -370,7 +389,8 @@ impl Image {
             let room = FENCES_MAX.saturating_sub(known.len() - fences.len());
             // An ACL that was revoked here first is not restored.
             let takes_effect = |rule: &&Rule| {
-                rule.permission == Permission::Deny || self.access().rules.contains(rule)
+                rule.permission == Permission::Deny
+                    || (self.access().rules.contains(rule) && !would_widen(rule))
             };
             let new = changes.iter().filter_map(fence).filter(takes_effect).take(room);
             fences.extend(new.map(|rule| (rule.clone(), now_ms)));

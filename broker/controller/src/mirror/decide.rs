@@ -1,12 +1,12 @@
 //! Decides the changes of mirrors. Each can be repeated, and has no records once it is in effect.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
-    messages::{MirrorConfig, Verifier},
+    messages::{MirrorConfig, TopicSettings, Verifier},
     wildcard,
 };
 
@@ -329,6 +329,7 @@ impl Image {
             None if *adopts => {
                 let mut records = self.make_like(topic, wanted)?;
                 records.push(topic_record(topic.id, new_state(None)));
+                records.extend(self.keep_cleanup(topic));
                 records.extend(self.note_inherited(topic.id, inherited));
                 records.extend(forgotten);
                 Ok(records)
@@ -355,18 +356,22 @@ impl Image {
         let changed = followed().filter(|name| given.get(*name) != topic.given.get(*name));
         let changes: settings::SettingChanges =
             changed.map(|name| (name.to_owned(), given.get(name).cloned())).collect();
-        let mut records = Vec::new();
-        if !changes.is_empty() {
-            let (name, set, unset) = (name.clone(), settings::understood(&given), Vec::new());
-            let alter = AlterTopic { name, set, unset, validate_only: false, given: Some(changes) };
-            records = self.with_defaults_of_copies().dispatch(&Command::AlterTopic(alter))?.0;
-        }
+        let mut records = self.alter_copy(topic, changes)?;
         if wanted.partitions > topic.partition_count() {
             let (partitions, seed, replicas) = (wanted.partitions, wanted.seed, Vec::new());
             let add = AddPartitions { name, partitions, seed, validate_only: false, replicas };
             records.extend(self.dispatch(&Command::AddPartitions(add))?.0);
         }
         Ok(records)
+    }
+
+    fn alter_copy(&self, topic: &Topic, changes: settings::SettingChanges) -> Decided {
+        if changes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (name, set, unset) = (topic.name.to_string(), TopicSettings::new(), Vec::new());
+        let alter = AlterTopic { name, set, unset, validate_only: false, given: Some(changes) };
+        Ok(self.with_defaults_of_copies().dispatch(&Command::AlterTopic(alter))?.0)
     }
 
     /// The record that keeps a mirror from copying a promoted topic again once that is deleted, or that
@@ -403,9 +408,13 @@ impl Image {
             state.phase == MirrorPhase::Copying
                 && only_ids.as_ref().is_none_or(|ids| ids.contains(&topic.id))
         });
-        let chosen = chosen.map(|(topic, _)| &*topic.name).collect();
-        let fences = self.fences(name, &chosen, reverted, now_ms);
+        let chosen: Vec<_> = chosen.map(|(topic, _)| topic).collect();
+        let names = chosen.iter().map(|topic| &*topic.name).collect();
+        let fences = self.fences(name, &names, reverted, now_ms);
         let mut records = self.change_copied_access(name, &fences.changes(), None)?;
+        // Nothing blocks a forced promotion, not even a conflict with a setting that was made since.
+        let restore = |topic: &&Arc<Topic>| self.alter_copy(topic, self.cleanup_to_restore(topic));
+        records.extend(chosen.iter().flat_map(|topic| restore(topic).unwrap_or_default()));
         records.extend(self.begin_promotion(name, only));
         Ok(records)
     }

@@ -1,5 +1,6 @@
 //! What the metadata knows of mirrors from feature level 5 on, so that it survives restarts and
-//! failovers: findings, the source's leader epochs, promotions, and the settings of a copy that is replaced.
+//! failovers: findings, the source's leader epochs, promotions, and the settings of a topic that is replaced or
+//! adopted.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use tidemark_protocol::{
     messages::TopicSettings,
 };
 
+pub use super::access::covers;
 pub use super::promotion::{EPOCH_MARGIN, PromotedAt, PromotedPartition, Promotion, Seal};
 use super::{MirrorRecord, Reverted, is_mirrored_setting, promotion::epoch_bound};
 use crate::{
@@ -49,6 +51,8 @@ pub(crate) struct Facts {
     pub(super) promotions: SharedMap<TopicId, Arc<Promotion>>,
     unread_schemas: SharedMap<String, UnreadSchemas>,
     own_settings: SharedMap<CopyName, OwnSettings>,
+    /// The [`CLEANUP`](super::adoption::CLEANUP) settings that a topic had before its adoption.
+    pub(super) earlier_cleanup: SharedMap<TopicId, TopicSettings>,
 }
 
 /// Replaces one entry of [`Facts`]. A snapshot has one for each entry.
@@ -59,6 +63,7 @@ pub(crate) enum Fact {
     Promotion(TopicId, Promotion),
     UnreadSchemas(String, Option<UnreadSchemas>),
     OwnSettings(CopyName, Option<OwnSettings>),
+    EarlierCleanup(TopicId, TopicSettings),
 }
 
 /// The changes of mirrors that require [`FACTS`]. None of them raises the level.
@@ -99,7 +104,14 @@ fn set<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, key: K, value: Optio
 
 impl Facts {
     pub(crate) fn all(&self) -> Vec<Fact> {
-        let Self { findings, source_epochs, promotions, unread_schemas, own_settings } = self;
+        let Self {
+            findings,
+            source_epochs,
+            promotions,
+            unread_schemas,
+            own_settings,
+            earlier_cleanup,
+        } = self;
         let mut all: Vec<_> = findings.iter().map(|(id, it)| Fact::Findings(*id, *it)).collect();
         all.extend(source_epochs.iter().map(|(id, it)| Fact::SourceEpochs(*id, *it)));
         all.extend(promotions.iter().map(|(id, it)| Fact::Promotion(*id, Promotion::clone(it))));
@@ -107,12 +119,14 @@ impl Facts {
         all.extend(schemas.map(|(name, it)| Fact::UnreadSchemas(name.clone(), Some(*it))));
         let settings = own_settings.iter();
         all.extend(settings.map(|(name, it)| Fact::OwnSettings(name.clone(), Some(it.clone()))));
+        all.extend(earlier_cleanup.iter().map(|(id, it)| Fact::EarlierCleanup(*id, it.clone())));
         all
     }
 
     /// For a topic that is promoted or deleted.
     pub(super) fn forget_copy(&mut self, topic: &Topic) {
         set(&mut self.source_epochs, topic.id, None);
+        set(&mut self.earlier_cleanup, topic.id, None);
         for partition in 0..topic.partition_count() {
             set(&mut self.findings, TopicPartition { topic_id: topic.id, partition }, None);
         }
@@ -174,6 +188,10 @@ impl Image {
             Fact::OwnSettings(name, settings) => {
                 self.mirror(&name.0)?;
                 set(&mut self.mirrors.facts.own_settings, name, settings);
+            }
+            Fact::EarlierCleanup(id, settings) => {
+                self.mirrored(id)?;
+                set(&mut self.mirrors.facts.earlier_cleanup, id, Some(settings));
             }
         }
         Some(())

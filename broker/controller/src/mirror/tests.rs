@@ -235,6 +235,21 @@ fn naming_a_user_restores_nothing_but_its_writes() {
 }
 
 #[test]
+fn an_allow_is_not_restored_without_the_deny_that_limited_it() {
+    let (wide, narrow) = ("allow shop write topic *", "allow eve write topic orders");
+    let limit = "deny shop write topic other";
+    for steps in [&[&[][..]][..], &[&[limit][..], &[]]] {
+        let mut standby = Standby::new(FeatureLevel::V5, &[wide, narrow, limit]);
+        standby.now_ms += 48 * 60 * 60 * 1000;
+        for acls in steps {
+            standby.source_has(acls);
+        }
+        standby.promote(None, false);
+        standby.assert_has(&[narrow]);
+    }
+}
+
+#[test]
 fn level_3_records_no_fence_and_refuses_group_patterns() {
     let mut standby = Standby::new(FeatureLevel::V3, &[WRITE]);
     standby.source_has(&[]);

@@ -108,8 +108,8 @@ fn report_own(round: &mut Round<'_>, image: &Image, is_at_source: impl Fn(&str) 
     }
 }
 
-/// Names the users whose passwords the source may have changed. That is no warning, because in a
-/// migration all passwords are set here.
+/// Names the users whose passwords the source may have changed. Only a promotion reports that, because
+/// in a migration all passwords are set here.
 fn report_uncompared(round: &mut Round<'_>, why: &str) {
     let image = round.mirrors.node.image();
     let users: Vec<_> = image.access().users.keys().map(|user| quote(user)).collect();

@@ -118,6 +118,34 @@ fn a_copy_that_is_replaced_keeps_its_own_settings_from_level_5_on() {
 }
 
 #[test]
+fn an_adopted_topic_gets_its_retention_back_unless_it_has_caught_up() {
+    for has_caught_up in [false, true] {
+        let mut standby = Standby::new(FeatureLevel::V5, &[]);
+        standby.promote(Some("orders"), true);
+        let given = Some([("retention_ms".to_owned(), Some("unlimited".to_owned()))].into());
+        let (name, set, unset) = ("orders".to_owned(), TopicSettings::new(), Vec::new());
+        standby.run(&Command::AlterTopic(AlterTopic {
+            name,
+            set,
+            unset,
+            validate_only: false,
+            given,
+        }));
+        let retention =
+            |it: &Standby| it.image.topic("orders").unwrap().given.get("retention_ms").cloned();
+        standby.follow("orders", true);
+        assert_eq!(retention(&standby), None);
+        if has_caught_up {
+            standby
+                .change(&ChangeMirror::Complete { topics: vec![(standby.orders().topic_id, 1)] });
+        }
+        standby.promote(None, true);
+        assert_eq!(retention(&standby).is_none(), has_caught_up);
+        assert_eq!(standby.image.mirrors.facts.all(), vec![]);
+    }
+}
+
+#[test]
 fn no_fact_raises_the_level() {
     let standby = Standby::new(FeatureLevel::V4, &[]);
     let change = FactChange::SourceEpochs(vec![(standby.orders().topic_id, 100_000)]);
