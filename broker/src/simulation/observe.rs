@@ -148,6 +148,12 @@ impl SimBroker {
         self.shards.iter().find_map(|shard| shard.producer_ids(id))
     }
 
+    /// The last offset of the oldest batch of a producer that a replica remembers.
+    #[doc(hidden)]
+    pub fn oldest_batch(&self, id: TopicPartition, producer_id: i64) -> Option<Offset> {
+        self.shards.iter().find_map(|shard| shard.oldest_batch(id, producer_id))
+    }
+
     /// What a replica would tell a consumer that reads all its committed transactions at once.
     pub fn stable_part(&self, id: TopicPartition) -> Option<StablePart> {
         let view = self.broker.partitions.get(id)?;

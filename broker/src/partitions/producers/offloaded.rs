@@ -76,6 +76,12 @@ impl Producers {
         log.replace_summary(partial_summary(self.below(start), start))
     }
 
+    /// The last offset of the oldest batch whose retry would be recognized.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn oldest_batch(&self, producer_id: i64) -> Option<Offset> {
+        Some(self.states.producer(producer_id)?.batches.front()?.last_offset)
+    }
+
     fn below(&self, start: Offset) -> ProducerStates {
         // The marker of a transaction that seems open may be in a gap.
         if self.gaps().is_empty() {

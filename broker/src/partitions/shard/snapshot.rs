@@ -44,6 +44,10 @@ impl Shard {
         Some(partition.producers.ids())
     }
 
+    pub(crate) fn oldest_batch(&self, id: TopicPartition, producer_id: i64) -> Option<Offset> {
+        self.partitions.get(&id)?.producers.oldest_batch(producer_id)
+    }
+
     /// The snapshot of one partition.
     pub(crate) fn look_at(
         &self,

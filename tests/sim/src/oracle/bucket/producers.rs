@@ -44,7 +44,10 @@ impl Tiers {
                         producer.last_offset
                     )
                 })?;
-                require(chains.snapshot_floor(id) >= leader.start, "B21", || {
+                // After five later batches, or one in a new epoch, it will not retry this one.
+                let has_moved_on =
+                    broker.oldest_batch(id, *producer_id) > Some(producer.last_offset);
+                require(has_moved_on || chains.snapshot_floor(id) >= leader.start, "B21", || {
                     format!("{id} is offloaded up to {}, without its producers", leader.start)
                 })?;
             }
