@@ -127,7 +127,10 @@ fn fence(change: &AccessChange) -> Option<&Rule> {
 
 /// Whether a DENY takes away a part of what an ALLOW gives.
 fn limits(deny: &Rule, allow: &Rule) -> bool {
-    let includes = |one: &Rule, other: &Rule| covers(one, &BTreeSet::from([other.name.as_str()]));
+    let includes = |one: &Rule, other: &Rule| match one.pattern {
+        Pattern::Literal => one.name == ANY || one.name == other.name,
+        Pattern::Prefixed => other.name.starts_with(&one.name),
+    };
     (allow.permission, allow.resource) == (Permission::Allow, deny.resource)
         && (deny.user == allow.user || deny.user == ANY || allow.user == ANY)
         && (includes(deny, allow) || includes(allow, deny))
@@ -369,19 +372,18 @@ impl Image {
         let none = BTreeMap::new();
         let known = self.mirrors.history.get(mirror).map_or(&none, |it| &it.fences);
         let changed: BTreeSet<_> = changes.iter().filter_map(rule_of).collect();
-        let is_old = |at_ms: &TimestampMs| {
-            now_ms.is_some_and(|now| now.saturating_sub(*at_ms) > FENCE_AGE_MS_MAX)
-        };
-        let lifted = changes.iter().filter_map(|change| match change {
-            AccessChange::RemoveRule(rule) if rule.permission == Permission::Deny => Some(rule),
-            _ => None,
-        });
-        // A recent DENY would have been reverted anyway.
-        let lifted: Vec<_> =
-            lifted.filter(|it| is_about_writes(it) && known.get(it).is_none_or(is_old)).collect();
+        // Without a time, the changes are those of a promotion.
+        let lifted =
+            changes.iter().filter(|_| now_ms.is_some()).filter_map(|change| match change {
+                AccessChange::RemoveRule(rule) if rule.permission == Permission::Deny => Some(rule),
+                _ => None,
+            });
+        let lifted: Vec<_> = lifted.filter(|rule| is_about_writes(rule)).collect();
         let would_widen = |rule: &Rule| lifted.iter().any(|deny| limits(deny, rule));
         let is_over = |(rule, at_ms): &(&Rule, &TimestampMs)| {
-            changed.contains(rule) || would_widen(rule) || is_old(at_ms)
+            changed.contains(rule)
+                || would_widen(rule)
+                || now_ms.is_some_and(|now| now.saturating_sub(**at_ms) > FENCE_AGE_MS_MAX)
         };
         let mut fences: Vec<_> =
             known.iter().filter(is_over).map(|(rule, _)| (rule.clone(), None)).collect();

@@ -236,16 +236,23 @@ fn naming_a_user_restores_nothing_but_its_writes() {
 
 #[test]
 fn an_allow_is_not_restored_without_the_deny_that_limited_it() {
-    let (wide, narrow) = ("allow shop write topic *", "allow eve write topic orders");
-    let limit = "deny shop write topic other";
-    for steps in [&[&[][..]][..], &[&[limit][..], &[]]] {
-        let mut standby = Standby::new(FeatureLevel::V5, &[wide, narrow, limit]);
-        standby.now_ms += 48 * 60 * 60 * 1000;
-        for acls in steps {
-            standby.source_has(acls);
+    let unlimited = "allow eve write topic orders";
+    for (allow, deny) in [
+        ("allow shop write topic *", "deny shop write topic other"),
+        ("allow shop write topic or*", "deny shop all topic o*"),
+        ("allow shop write topic o*", "deny * write topic other"),
+        ("allow shop write transactional-id *", "deny shop write transactional-id payroll"),
+    ] {
+        for (age_ms, is_removed_later) in [(0, false), (0, true), (48 * 60 * 60 * 1000, false)] {
+            let mut standby = Standby::new(FeatureLevel::V5, &[unlimited, allow, deny]);
+            standby.now_ms += age_ms;
+            if is_removed_later {
+                standby.source_has(&[deny]);
+            }
+            standby.source_has(&[]);
+            standby.promote(None, false);
+            standby.assert_has(&[unlimited]);
         }
-        standby.promote(None, false);
-        standby.assert_has(&[narrow]);
     }
 }
 
