@@ -38,7 +38,7 @@ use rustix::io::Errno;
 
 pub(super) use self::platform::UNREADABLE_CODES;
 pub use self::probe::Capabilities;
-use self::{deleted::DeletedFiles, mapped::Mapping};
+use self::{append::Padding, deleted::DeletedFiles, mapped::Mapping};
 use super::{DirEntry, Disk, DiskError, DiskFile, FileSlice, Operation, Result, Space};
 
 /// The piece with which a range is overwritten with zeros.
@@ -98,6 +98,7 @@ impl RealDisk {
             poisoned: Mutex::new(false),
             needs_mincore: AtomicBool::new(false),
             growing: Mutex::default(),
+            padding: Padding::default(),
         })
     }
 }
@@ -295,6 +296,7 @@ pub struct MappedFile {
     needs_mincore: AtomicBool,
     /// See [`allocate`].
     growing: Mutex<()>,
+    padding: Padding,
 }
 
 impl MappedFile {
@@ -337,7 +339,8 @@ impl DiskFile for MappedFile {
     fn append_at(&self, offset: u64, parts: &[&[u8]]) -> Result<()> {
         let range = offset..offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
         self.mapping.check(range.clone());
-        append::write(&self.file, range, parts, self.len()).map_err(self.failed(Operation::Write))
+        let zeros_end = self.padding.append(&range).min(self.len());
+        append::write(&self.file, range, parts, zeros_end).map_err(self.failed(Operation::Write))
     }
 
     fn zero(&self, range: Range<u64>) -> Result<()> {
@@ -392,6 +395,7 @@ impl DiskFile for MappedFile {
         if *poisoned {
             return Err(DiskError::Poisoned { path: self.path.to_path_buf() });
         }
+        self.padding.begin_sync();
         // Use fdatasync and not msync of the range. Both write the dirty pages, but only fdatasync
         // is specified to cover the metadata that is needed to read them back: the file size, and
         // the conversion of the extents that fallocate marked as unwritten. It also reports all

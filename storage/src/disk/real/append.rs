@@ -4,11 +4,15 @@
 //! therefore gets about six, each of which is allocated, written back and freed separately. If the
 //! write is padded with zeros to the next multiple of its length, it gets one, and the next batch
 //! starts in a folio that already exists. See `docs/design/storage.md`.
+//!
+//! A sync writes the last padding to the device, and the next batch then overwrites it. So a write is
+//! padded only if the zeros are a small part of what the file's syncs write.
 
 use std::{
     fs::File,
     io::{self, IoSlice},
     ops::Range,
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use smallvec::SmallVec;
@@ -19,17 +23,42 @@ use super::ZEROS;
 const PADDED_BYTES_MIN: u64 = 12 << 10;
 /// Beyond this, writing the zeros costs more than the folios that it saves.
 const ALIGNMENT_BYTES_MAX: u64 = 64 << 10;
+/// Padding adds at most one byte to this many that a sync writes.
+const SYNCED_BYTES_PER_ZERO: u64 = 8;
 
-/// Writes `parts` to `range`, and zeros behind them up to `allocated_bytes` at most.
+/// Decides how far the appends to one file are padded.
+#[derive(Debug, Default)]
+pub(super) struct Padding {
+    /// The bytes appended since the last sync began, and between it and the one before.
+    unsynced_bytes: AtomicU64,
+    last_sync_bytes: AtomicU64,
+}
+
+impl Padding {
+    /// Notes an append, and returns the end of its padding.
+    pub(super) fn append(&self, range: &Range<u64>) -> u64 {
+        let bytes = range.end - range.start;
+        let unsynced = self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let next_sync_bytes = unsynced.max(self.last_sync_bytes.load(Ordering::Relaxed));
+        let end = padded_end(range);
+        if (end - range.end) * SYNCED_BYTES_PER_ZERO <= next_sync_bytes { end } else { range.end }
+    }
+
+    pub(super) fn begin_sync(&self) {
+        let bytes = self.unsynced_bytes.swap(0, Ordering::Relaxed);
+        self.last_sync_bytes.store(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Writes `parts` to `range`, and zeros behind them up to `zeros_end`.
 pub(super) fn write(
     file: &File,
     range: Range<u64>,
     parts: &[&[u8]],
-    allocated_bytes: u64,
+    zeros_end: u64,
 ) -> io::Result<()> {
     let mut slices: SmallVec<[_; 4]> = parts.iter().map(|part| IoSlice::new(part)).collect();
-    let zeros = padded_end(&range).min(allocated_bytes) - range.end;
-    let zeros = usize::try_from(zeros).expect("less than the alignment");
+    let zeros = usize::try_from(zeros_end - range.end).expect("less than the alignment");
     let pieces = (0..zeros).step_by(ZEROS.len());
     slices.extend(pieces.map(|from| IoSlice::new(&ZEROS[..ZEROS.len().min(zeros - from)])));
     let (mut rest, mut offset) = (&mut slices[..], range.start);
@@ -69,6 +98,28 @@ mod tests {
             (10..1_000_000, 1 << 20),
         ] {
             assert_eq!(padded_end(&range), end, "{range:?}");
+        }
+    }
+
+    #[test]
+    fn padding_is_a_small_part_of_what_syncs_write_and_stays_where_they_are_rare() {
+        for bytes in [12_500, 15_700, 40_000, 65_000, 300_000] {
+            for appends_per_sync in [1, 2, 5, 100] {
+                let (padding, mut end, mut zeros_end) = (Padding::default(), 0, 0);
+                for sync in 0..50 {
+                    for _ in 0..appends_per_sync {
+                        let range = end..end + bytes;
+                        let padded = padding.append(&range);
+                        if appends_per_sync == 100 && sync > 0 {
+                            assert_eq!(padded, padded_end(&range));
+                        }
+                        (end, zeros_end) = (range.end, zeros_end.max(padded));
+                    }
+                    padding.begin_sync();
+                    let zeros = zeros_end - end;
+                    assert!(zeros <= appends_per_sync * bytes / 8, "{appends_per_sync} of {bytes}");
+                }
+            }
         }
     }
 }
