@@ -13,6 +13,8 @@ mod isr;
 mod outbox;
 mod pace;
 pub(crate) mod push;
+mod routes;
+mod session;
 mod sessions;
 mod streams;
 mod throttle;
@@ -29,7 +31,8 @@ use self::{
 };
 pub(crate) use self::{
     isr::IsrChanges,
-    sessions::{ReplicaPushes, Session, Sessions},
+    session::{ReplicaPushes, Session},
+    sessions::{STREAMS_MAX, Sessions},
     streams::Streams,
 };
 use crate::partitions::shard::{Moved, OwnPosition, ReplicaPort, Urgency, Verification};
@@ -76,6 +79,14 @@ impl ReplicaPort for ReplicaNetwork {
             ReplicaAnswer::new(to, Due::UnconfirmedEnd(end)),
             Urgency::Now,
         );
+    }
+
+    fn plug(&self) {
+        self.sessions.plug();
+    }
+
+    fn unplug(&self) {
+        self.sessions.unplug();
     }
 
     fn position(

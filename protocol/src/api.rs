@@ -172,7 +172,9 @@ apis! {
     /// The client is a node of the cluster.
     Introduce = 65, "introduce": IntroduceRequest => (), Introduction => ();
     /// Opens a follower's stream.
-    Replicate = 80, "replicate": ReplicateRequest => ReplicateResponse;
+    Replicate = 80, "replicate":
+        ReplicateRequest => ReplicateResponse,
+        ParallelReplicateRequest => ParallelReplicateResponse;
     /// Report a follower's positions.
     ReplicaPositions = 81, "replica_positions":
         ReplicaPositionsRequest => (),

@@ -9,9 +9,9 @@ use super::bucket::{AutoSwitch, OptionalFilePath};
 use super::listeners::NamedAddresses;
 use super::topic_defaults::TopicValues;
 use super::value::{
-    Address, Bytes, ConsoleAccess, Controllers, Count, DerivedBytes, DirPath, Hosts, Kind, Level,
-    LogFormat, LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText,
-    Origins, Roles, Switch, Threads, Time,
+    Address, Bytes, Connections, ConsoleAccess, Controllers, Count, DerivedBytes, DirPath, Hosts,
+    Kind, Level, LogFormat, LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath,
+    OptionalText, Origins, Roles, Switch, Threads, Time,
 };
 pub use crate::compat::config::{AddedValues, Values};
 
@@ -187,6 +187,9 @@ settings! {
     /// Number of threads for the shards, which own the partitions and append to their logs.
     /// Each thread serves four shards.
     shard_threads: Threads = "auto", "1" ..= "256";
+    /// Number of connections over which this broker copies from each leader. More help if one
+    /// connection or one core limits replication. `auto` is one for every four cores, up to 4.
+    replication_connections: Connections = "auto", "1" ..= "16";
     /// Number of threads for reads that may miss the page cache.
     cold_read_threads: Count = "4", "1" ..= "256";
     /// Maximum number of open connections. Additional connections are closed immediately,

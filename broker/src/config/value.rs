@@ -202,6 +202,23 @@ impl Kind for Threads {
     }
 }
 
+/// A number of connections, or `auto` for one per four cores. The value is resolved when it is read.
+#[derive(Debug)]
+pub struct Connections;
+
+impl Kind for Connections {
+    type Value = u32;
+    const PLACEHOLDER: &'static str = "N";
+
+    fn parse(text: &str) -> Result<u32, String> {
+        Threads::parse(text).map(|count| if text == "auto" { (count / 4).max(1) } else { count })
+    }
+
+    fn render(value: &u32) -> String {
+        value.to_string()
+    }
+}
+
 /// With more cores than this, further threads of one kind mostly wait for each other.
 const AUTO_THREADS_MAX: u32 = 16;
 

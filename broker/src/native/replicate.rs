@@ -6,7 +6,7 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     api::Api,
     frame::Frame,
-    messages::{AwaitedPositionsRequest, ReplicateRequest, ReplicateResponse},
+    messages::{AwaitedPositionsRequest, ParallelReplicateRequest, ParallelReplicateResponse},
 };
 use tidemark_replication::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     connection::{Reply, Started},
-    replicas::{ReplicaPushes, Session, push::Push},
+    replicas::{ReplicaPushes, STREAMS_MAX, Session, push::Push},
 };
 
 /// The replication stream to a follower, which ends when its connection closes.
@@ -33,7 +33,7 @@ impl Drop for Stream {
 }
 
 pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
-    let request: ReplicateRequest = match decode(frame) {
+    let request: ParallelReplicateRequest = match decode(frame) {
         Ok(request) => request,
         Err(failure) => return replier.refuse(&failure),
     };
@@ -41,12 +41,16 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier
         return replier.refuse(&failure);
     }
     let correlation = frame.correlation;
-    let response = replier.reply::<ReplicateRequest>(&Ok(ReplicateResponse {}), Vec::new());
     let broker = &handler.broker;
     let ended = broker.tasks.shutdown().child();
     let follower = ReplicaId { broker_id: request.broker_id, broker_epoch: request.broker_epoch };
     // Only nodes of the first release do not introduce themselves.
-    let session = broker.sessions.begin(follower, handler.is_introduced, ended);
+    let session = Arc::new(Session::new(follower, request.index, handler.is_introduced, ended));
+    if let Err(failure) = broker.sessions.begin(&session) {
+        return replier.refuse(&failure);
+    }
+    let response = Ok(ParallelReplicateResponse::new(STREAMS_MAX));
+    let response = replier.reply::<ParallelReplicateRequest>(&response, Vec::new());
     handler.stream = Some(Stream { correlation, session: Arc::clone(&session) });
     let pushes = NativePushes { correlation, pushes: handler.pushes.clone() };
     let (response_queued, is_response_queued) = oneshot::channel();
@@ -63,7 +67,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier
     ready(frame, response)
 }
 
-fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Failure> {
+fn check(handler: &NativeHandler, request: &ParallelReplicateRequest) -> Result<(), Failure> {
     let broker = &handler.broker;
     if request.cluster_id != broker.cluster_id {
         let message = format!("this broker belongs to cluster {}", broker.cluster_id);
@@ -89,6 +93,7 @@ pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Star
     if let Some(stream) = &handler.stream
         && stream.correlation == request.stream
     {
+        handler.broker.sessions.route(&stream.session, &request.positions);
         stream.session.positions(&handler.broker, request).await;
     }
     Started::Silent

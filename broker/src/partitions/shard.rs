@@ -225,7 +225,10 @@ impl Shard {
             index: config.index,
             mailbox: sender,
             executor: Arc::clone(&executor),
-            committer: context.flusher.committer().cloned(),
+            outputs: Arc::new(handle::Outputs {
+                committer: context.flusher.committer().cloned(),
+                port: Arc::clone(&context.port),
+            }),
         };
         let shard = Self {
             config,

@@ -62,6 +62,19 @@ impl<V> Outbox<V> {
         value: V,
         keeps: impl FnOnce(&V, &V) -> bool,
     ) {
+        if self.put_without_waking(urgency, partition, value, keeps) {
+            self.wake();
+        }
+    }
+
+    /// Like [`Self::put_with`]. Returns whether the caller has to call [`Self::wake`].
+    pub(super) fn put_without_waking(
+        &self,
+        urgency: Urgency,
+        partition: TopicPartition,
+        value: V,
+        keeps: impl FnOnce(&V, &V) -> bool,
+    ) -> bool {
         let mut state = self.lock();
         let State { due, deferred } = &mut *state;
         if due
@@ -69,20 +82,27 @@ impl<V> Outbox<V> {
             .or(deferred.get(&partition))
             .is_some_and(|older| keeps(older, &value))
         {
-            return;
+            return false;
         }
-        let (values, notify) = if urgency == Urgency::Now || due.contains_key(&partition) {
+        let is_due = urgency == Urgency::Now || due.contains_key(&partition);
+        let values = if is_due {
             deferred.remove(&partition);
-            (due, &self.became_due)
+            due
         } else {
-            (deferred, &self.deferred)
+            deferred
         };
         let is_first = values.is_empty();
         values.insert(partition, value);
         drop(state);
-        if is_first {
-            notify.notify_one();
+        if is_first && !is_due {
+            self.deferred.notify_one();
         }
+        is_first && is_due
+    }
+
+    /// Wakes the task that waits for due values.
+    pub(super) fn wake(&self) {
+        self.became_due.notify_one();
     }
 
     /// Makes deferred values due in time. Under load it sets one timer per [`DEFERRAL_MAX`], not one

@@ -1,19 +1,24 @@
-//! The follower's side of replication: one stream to each broker that leads something we hold. It
-//! sends our positions as they change, and hands the leader's answers to the shards.
+//! The follower's side of replication: `replication_connections` streams to each broker that leads something we
+//! hold. Each sends our positions as they change, and hands the leader's answers to the shards.
 //!
-//! A stream that breaks is opened again, and every partition that follows through it reports its position again.
+//! Invariant: the streams to one leader end together. Only when all have ended are they opened again, and every
+//! partition that follows that leader then reports its position again, so no lost message is waited for.
 
 use std::{
     collections::HashMap,
+    convert::Infallible,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, Failure, TopicPartition,
     frame::Frame,
-    messages::{AwaitedPositionsRequest, ReplicaPosition, ReplicateRequest, ReplicateResponse},
+    messages::{
+        AwaitedPositionsRequest, ParallelReplicateRequest, ReplicaPosition, ReplicateRequest,
+    },
 };
 use tokio::{
     sync::mpsc,
@@ -23,6 +28,7 @@ use tokio::{
 use super::{
     outbox::Outbox,
     push::{Push, PushedAnswer},
+    routes::Routes,
     throttle::Throttle,
 };
 use crate::{
@@ -42,7 +48,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The streams of this broker, by leader.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
-    by_leader: Mutex<HashMap<BrokerId, Arc<Outbox<OwnPosition>>>>,
+    by_leader: Mutex<HashMap<BrokerId, Arc<Routes>>>,
     throttle: Arc<Throttle>,
     /// Set once, when the broker is put together.
     node: std::sync::OnceLock<Weak<Node>>,
@@ -92,7 +98,7 @@ impl Streams {
         } else {
             // An older one must not follow it.
             self.throttle.forget(partition);
-            self.outbox(&node, leader).put_with(urgency, partition, position, |_, _| false);
+            self.routes(&node, leader).put(urgency, partition, position, |_, _| false);
         }
     }
 
@@ -116,32 +122,29 @@ impl Streams {
         let age = |&OwnPosition { position: one, .. }: &_| {
             (one.leader_epoch, one.round, one.flushed_offset)
         };
-        self.outbox(node, leader).put(partition, kept, |there, kept| age(there) > age(kept));
+        let is_newer = |there: &_, kept: &_| age(there) > age(kept);
+        self.routes(node, leader).put(Urgency::Now, partition, kept, is_newer);
     }
 
-    /// What waits to be sent to a leader, over a stream that is opened for it if need be.
-    fn outbox(&self, node: &Arc<Node>, leader: BrokerId) -> Arc<Outbox<OwnPosition>> {
+    /// What waits to be sent to a leader, over streams that are opened for it if need be.
+    fn routes(&self, node: &Arc<Node>, leader: BrokerId) -> Arc<Routes> {
         let mut streams = self.lock();
         let open = || {
-            let outbox = Arc::<Outbox<OwnPosition>>::default();
+            let routes = Arc::new(Routes::new(node.config.replication_connections as usize));
             let throttle = Arc::clone(&self.throttle);
-            let stream = Stream { leader, outbox: Arc::clone(&outbox), throttle };
-            spawn(node, stream);
-            outbox
+            let link = Link { leader, routes: Arc::clone(&routes), throttle };
+            let (shutdown, alive) = (node.tasks.shutdown().clone(), Arc::clone(node));
+            node.tasks.spawn("follow", async move {
+                shutdown.or_stop(link.run(&alive)).await;
+            });
+            routes
         };
         Arc::clone(streams.entry(leader).or_insert_with(open))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<BrokerId, Arc<Outbox<OwnPosition>>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<BrokerId, Arc<Routes>>> {
         self.by_leader.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn spawn(node: &Arc<Node>, stream: Stream) {
-    let (shutdown, alive) = (node.tasks.shutdown().clone(), Arc::clone(node));
-    node.tasks.spawn("follow", async move {
-        shutdown.or_stop(stream.run(&alive)).await;
-    });
 }
 
 fn is_in_sync(node: &Node, partition: TopicPartition) -> bool {
@@ -149,36 +152,38 @@ fn is_in_sync(node: &Node, partition: TopicPartition) -> bool {
     image.partition(partition).is_some_and(|partition| partition.isr.contains(&node.id))
 }
 
-/// One stream, over any number of connections.
-struct Stream {
+/// The streams to one leader, for as long as this broker runs.
+#[derive(Clone)]
+struct Link {
     leader: BrokerId,
-    outbox: Arc<Outbox<OwnPosition>>,
+    routes: Arc<Routes>,
     throttle: Arc<Throttle>,
 }
 
-/// One connection of a stream.
+/// An open stream.
 struct Connected {
     peer: Peer,
     pushes: mpsc::Receiver<Frame>,
     correlation: u32,
     /// What the leader knows us by.
     broker_epoch: BrokerEpoch,
+    streams_max: u16,
 }
 
-impl Stream {
+impl Link {
     async fn run(self, node: &Arc<Node>) {
         let mut failures = 0;
         loop {
             // Connects only when there is a position to send.
-            self.outbox.filled().await;
-            match self.connect(node).await {
-                Ok(connected) => {
+            self.routes.outboxes[0].filled().await;
+            match self.connect_all(node).await {
+                Ok(streams) => {
                     failures = 0;
-                    tracing::debug!(leader = self.leader, "following");
-                    self.follow(node, connected).await;
-                    // What was sent over it may be lost, and a replica that waits for an answer
-                    // sends nothing by itself.
-                    self.ask_positions(node).await;
+                    tracing::debug!(leader = self.leader, streams = streams.len(), "following");
+                    self.start_over(node, streams.len()).await;
+                    self.follow_all(node, streams).await;
+                    // What was sent may be lost, and a replica that waits for an answer sends nothing by itself.
+                    self.start_over(node, 0).await;
                 }
                 Err(failure) => {
                     failures += 1;
@@ -189,7 +194,23 @@ impl Stream {
         }
     }
 
-    async fn connect(&self, node: &Node) -> Result<Connected, Failure> {
+    /// Fails only if the first stream cannot be opened. Fewer streams are better than none.
+    async fn connect_all(&self, node: &Node) -> Result<Vec<Connected>, Failure> {
+        let first = self.connect(node, 0).await?;
+        let indexes = (1..first.streams_max).take(self.routes.outboxes.len() - 1);
+        let mut streams = vec![first];
+        for outcome in join_all(indexes.map(|index| self.connect(node, index))).await {
+            match outcome {
+                Ok(stream) => streams.push(stream),
+                Err(failure) => {
+                    tracing::warn!(leader = self.leader, %failure, "replicating over fewer connections");
+                }
+            }
+        }
+        Ok(streams)
+    }
+
+    async fn connect(&self, node: &Node, index: u16) -> Result<Connected, Failure> {
         let broker_epoch = node.registered_epoch().await?;
         let (peer, pushes) =
             node.control.peers().addresses().connect_to_leader(&node.tasks, self.leader).await?;
@@ -199,24 +220,39 @@ impl Stream {
             broker_epoch,
             leader_id: self.leader,
         };
-        let (correlation, answer) = peer.begin(&request).await?;
-        let _opened: ReplicateResponse =
-            peer.finish::<ReplicateRequest>(answer, OPEN_TIMEOUT).await?.0;
-        Ok(Connected { peer, pushes, correlation, broker_epoch })
+        let (correlation, answer) =
+            peer.begin(&ParallelReplicateRequest::new(request, index)).await?;
+        let opened = peer.finish::<ParallelReplicateRequest>(answer, OPEN_TIMEOUT).await?.0;
+        Ok(Connected { peer, pushes, correlation, broker_epoch, streams_max: opened.streams_max })
     }
 
-    /// Makes every partition that follows this leader report its position again.
-    async fn ask_positions(&self, node: &Node) {
+    /// Makes every partition that follows this leader report its position again, over so many streams.
+    async fn start_over(&self, node: &Node, streams: usize) {
+        self.routes.reset(streams);
         for shard in &node.shards {
             // A shard that has ended follows no leader.
             shard.send(Command::LeaderConnected { leader: self.leader }).await.ok();
         }
     }
 
-    async fn follow(&self, node: &Node, mut connected: Connected) {
-        // Positions queued for the previous connection are dropped, because every partition reports again.
-        self.outbox.clear();
-        self.ask_positions(node).await;
+    /// Each stream has its own task, because it verifies and appends its batches itself.
+    async fn follow_all(&self, node: &Arc<Node>, streams: Vec<Connected>) {
+        let ended = node.tasks.shutdown().child();
+        let (running, mut all_ended) = mpsc::channel::<Infallible>(1);
+        for (index, stream) in streams.into_iter().enumerate() {
+            let (link, alive, ended) = (self.clone(), Arc::clone(node), ended.clone());
+            let running = running.clone();
+            node.tasks.spawn("stream", async move {
+                let _running = running;
+                ended.or_stop(link.follow(&alive, &link.routes.outboxes[index], stream)).await;
+                ended.start();
+            });
+        }
+        drop(running);
+        all_ended.recv().await;
+    }
+
+    async fn follow(&self, node: &Node, outbox: &Outbox<OwnPosition>, mut connected: Connected) {
         let mut ping = interval(PING_INTERVAL);
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard = Instant::now();
@@ -224,11 +260,11 @@ impl Stream {
             || node.rack_bytes(node.image().rack_of(self.leader).unwrap_or_default());
         let mut rack = leaders_rack();
         let mut superseded = pin!(node.registration_ended(connected.broker_epoch));
-        let mut deferrals = pin!(self.outbox.expire_deferrals());
+        let mut deferrals = pin!(outbox.expire_deferrals());
         loop {
             tokio::select! {
                 biased;
-                positions = self.outbox.take(POSITIONS_PER_FRAME_MAX) => {
+                positions = outbox.take(POSITIONS_PER_FRAME_MAX) => {
                     if connected.send(node, positions).await.is_err() {
                         return;
                     }

@@ -1,5 +1,5 @@
-//! Replication: the messages between a follower and its leader. One stream per pair of brokers
-//! carries all partitions.
+//! Replication: the messages between a follower and its leader. The streams of a pair of brokers
+//! carry all their partitions.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,43 @@ pub struct ReplicateRequest {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateResponse {}
+
+/// The fields of a [`ReplicateRequest`], followed by the stream's place among the follower's streams to
+/// this leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ParallelReplicateRequest {
+    pub cluster_id: String,
+    pub broker_id: BrokerId,
+    pub broker_epoch: BrokerEpoch,
+    pub leader_id: BrokerId,
+    /// Stream 0 ends all earlier streams of the follower, and any other only the one with its index. A
+    /// follower opens those only if [`ParallelReplicateResponse::streams_max`] allows them.
+    #[serde(default)]
+    pub index: u16,
+}
+
+impl ParallelReplicateRequest {
+    pub fn new(request: ReplicateRequest, index: u16) -> Self {
+        let ReplicateRequest { cluster_id, broker_id, broker_epoch, leader_id } = request;
+        Self { cluster_id, broker_id, broker_epoch, leader_id, index }
+    }
+}
+
+/// A [`ReplicateResponse`] with the number of streams that the follower may open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ParallelReplicateResponse {
+    /// 0 from a leader up to 0.4.0, which keeps only one.
+    #[serde(default)]
+    pub streams_max: u16,
+}
+
+impl ParallelReplicateResponse {
+    pub fn new(streams_max: u16) -> Self {
+        Self { streams_max }
+    }
+}
 
 /// A follower's position in one partition, and the offset that it wants next. See
 /// `docs/design/replication.md`.
@@ -117,4 +154,30 @@ pub enum ReplicaRefusal {
     OutOfRange { log_start_offset: Offset, log_end_offset: Offset },
     /// Any other error: the follower asks again later, or the controller changes its assignment.
     Error { code: ErrorCode },
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+    use crate::messagepack;
+
+    fn received<T: DeserializeOwned>(sent: &impl Serialize) -> T {
+        let mut bytes = Vec::new();
+        messagepack::encode(sent, &mut bytes).unwrap();
+        messagepack::decode(&bytes, 10).unwrap()
+    }
+
+    #[test]
+    fn a_node_of_an_earlier_release_has_one_stream() {
+        let cluster_id = "demo".to_owned();
+        let released = ReplicateRequest { cluster_id, broker_id: 2, broker_epoch: 7, leader_id: 1 };
+        let first = ParallelReplicateRequest::new(released.clone(), 0);
+        assert_eq!(received::<ReplicateRequest>(&first), released);
+        assert_eq!(received::<ParallelReplicateRequest>(&released), first);
+        let response = ParallelReplicateResponse::new(16);
+        assert_eq!(received::<ReplicateResponse>(&response), ReplicateResponse {});
+        assert_eq!(received::<ParallelReplicateResponse>(&ReplicateResponse {}).streams_max, 0);
+    }
 }

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Command, PendingWork, ShardExecutor};
+use super::{Command, PendingWork, ReplicaPort, ShardExecutor};
 use crate::partitions::committer::Committer;
 
 /// Sends commands to a shard. Cheap to clone.
@@ -16,7 +16,14 @@ pub(crate) struct ShardHandle {
     pub(crate) index: usize,
     pub(super) mailbox: mpsc::Sender<Command>,
     pub(super) executor: Arc<ShardExecutor>,
+    pub(super) outputs: Arc<Outputs>,
+}
+
+/// Where the shards' results go.
+#[derive(Debug)]
+pub(super) struct Outputs {
     pub(super) committer: Option<Committer>,
+    pub(super) port: Arc<dyn ReplicaPort>,
 }
 
 impl ShardHandle {
@@ -58,12 +65,13 @@ impl ShardHandle {
 }
 
 /// The commands of one request or frame. Each shard executes its share in one pass, when the batch is
-/// dropped, and one commit of the journal covers them all.
+/// dropped, and one commit of the journal and one push on each stream cover them all.
 #[derive(Debug, Default)]
 pub(crate) struct ShardBatch {
     /// One for each shard, with its index.
     pending: SmallVec<[(usize, PendingWork); 1]>,
-    committer: Option<Committer>,
+    /// Known once there are several shards.
+    outputs: Option<Arc<Outputs>>,
 }
 
 impl ShardBatch {
@@ -81,7 +89,7 @@ impl ShardBatch {
         }
         self.pending.push((shard.index, shard.executor.combine_later()));
         if self.pending.len() == 2 {
-            self.committer.clone_from(&shard.committer);
+            self.outputs = Some(Arc::clone(&shard.outputs));
         }
         Ok(())
     }
@@ -89,8 +97,11 @@ impl ShardBatch {
 
 impl Drop for ShardBatch {
     fn drop(&mut self) {
-        let _plug = self.committer.as_ref().map(Committer::plug);
+        let Some(outputs) = &self.outputs else { return };
+        let _plug = outputs.committer.as_ref().map(Committer::plug);
+        outputs.port.plug();
         self.pending.clear();
+        outputs.port.unplug();
     }
 }
 

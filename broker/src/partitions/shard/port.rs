@@ -30,6 +30,11 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
     /// Refuse this follower's position until it has stored this [unconfirmed end](crate::partitions::unconfirmed).
     fn share_unconfirmed_end(&self, partition: TopicPartition, to: FetchId, end: Offset);
 
+    /// Until [`Self::unplug`], the answers of this thread wake no connection, so that one push carries them all.
+    fn plug(&self) {}
+
+    fn unplug(&self) {}
+
     /// Report this replica's position to its leader.
     fn position(&self, to: BrokerId, partition: TopicPartition, own: OwnPosition, when: Urgency);
 

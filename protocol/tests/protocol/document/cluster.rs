@@ -194,6 +194,7 @@ fn replication(all: &mut Vec<Sample>) {
     let cluster_id = "demo".to_owned();
     let replicate = ReplicateRequest { cluster_id, broker_id: 2, broker_epoch: 7, leader_id: 1 };
     api(all, &replicate, ReplicateResponse {});
+    api(all, &ParallelReplicateRequest::new(replicate, 1), ParallelReplicateResponse::new(16));
     let position = Position {
         leader_epoch: 3,
         round: 9,

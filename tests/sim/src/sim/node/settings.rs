@@ -28,6 +28,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("rack", &rack_name(shape.rack_of(node.id))),
         ("network_threads", "1"),
         ("shard_threads", &shape.shards.to_string()),
+        ("replication_connections", *io.core.random.pick(&["1", "1", "2", "3"])),
         ("flush_interval", "200ms"),
         ("checkpoint_interval", "2s"),
         // The journal is so small that it is often full, and its files are reused many times.
