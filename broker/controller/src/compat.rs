@@ -1,8 +1,10 @@
 //! Released items that only other programs use. Each is re-exported at its released path.
 
-use tidemark_protocol::{Failure, messages::TopicSettings};
+use std::collections::BTreeSet;
 
-use crate::{Broker, Command, DeleteTopic, Image, Partition, TopicConfig};
+use tidemark_protocol::{Failure, TimestampMs, messages::TopicSettings};
+
+use crate::{Broker, Command, DeleteTopic, Fences, Image, Partition, Reverted, TopicConfig};
 
 pub use crate::{
     machine::event::CommittedAnswer as Answered,
@@ -14,6 +16,20 @@ impl Command {
     #[doc(hidden)]
     pub fn repeat(&mut self) {
         self.mark_repeated();
+    }
+}
+
+impl Image {
+    /// [`Self::restrictions`] for a promotion that names no users.
+    #[doc(hidden)]
+    pub fn fences(
+        &self,
+        mirror: &str,
+        topics: &BTreeSet<&str>,
+        is_forced: bool,
+        now_ms: TimestampMs,
+    ) -> Fences {
+        self.restrictions(mirror, topics, Reverted::by_default(is_forced), now_ms)
     }
 }
 

@@ -7,7 +7,7 @@ use tidemark_mirror::{
         ApiVersions, Call, DescribeAcls, DescribeConfigs, DescribeLogDirs, DescribeQuotas,
         EpochEnds, Fetch, FetchSession, Fetched, Limit, ListConfiguredGroups, ListGroups,
         ListOffsets, ListUsers, Metadata, OffsetFetch, ReadState, SaslHandshake, SaslStep,
-        ShareOffsets, Wanted, decode,
+        ShareStates, Wanted, decode,
     },
     parse,
 };
@@ -28,7 +28,7 @@ pub fn response(data: &[u8]) {
     read(&DescribeQuotas, &frame);
     read(&ListGroups, &frame);
     read(&ReadState::new(StateRequest::Users { known: None }), &frame);
-    read(&ShareOffsets::new(&[]), &frame);
+    read(&ShareStates::new(&[]), &frame);
     read(&EpochEnds::new(&[]), &frame);
     read(&ListUsers::default(), &frame);
     read(&ListConfiguredGroups::default(), &frame);

@@ -36,8 +36,10 @@ pub use self::{
     cluster::DescribeQuorum,
     records::FetchEach,
     session::{FetchSession, SessionFetch, SessionResponse},
-    standby::{EpochEnds, GroupConfigs, ReadState, Refusable, ShareOffsets, StartOffsets},
+    standby::{EpochEnds, GroupConfigs, GroupStates, ReadState, Refusable, ShareStates},
 };
+#[doc(hidden)]
+pub use crate::compat::{ShareOffsets, StartOffsets};
 
 /// The default client id, and the name of the software.
 #[doc(hidden)]

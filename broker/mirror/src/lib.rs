@@ -5,6 +5,7 @@
 //! decide whether a partition is drained, where a share group starts, and which rights are missing.
 
 pub mod compare;
+mod compat;
 mod convert;
 mod copy;
 #[doc(hidden)]

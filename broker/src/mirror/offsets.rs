@@ -369,7 +369,9 @@ pub(crate) async fn receive(
             if calls.last().is_none_or(|last| last.group != group) {
                 calls.push(MirrorOffsets::new(group, Vec::new()));
             }
-            calls.last_mut().expect("one was pushed").removed.push((id, since_ms));
+            let call = calls.last_mut().expect("one was pushed");
+            call.removed.push(id);
+            call.removed_since_ms = call.removed_since_ms.min(since_ms);
         }
         for offsets in calls {
             let group = offsets.group.clone();

@@ -378,7 +378,7 @@ impl<'a> Promotion<'a> {
             RestoredWrites::Users(_) => Reverted::Of(named),
             _ => Reverted::by_default(self.options.force),
         };
-        let fences = image.fences(self.name, topics, reverted, now_ms);
+        let fences = image.restrictions(self.name, topics, reverted, now_ms);
         self.response.warnings.extend(access::describe_fences(&fences));
         let unknown =
             named.iter().filter(|user| !fences.reverted.iter().any(|it| it.user == **user));

@@ -216,7 +216,7 @@ impl Image {
 
     /// The restrictions that concern a promotion of these topics.
     #[doc(hidden)]
-    pub fn fences(
+    pub fn restrictions(
         &self,
         mirror: &str,
         topics: &BTreeSet<&str>,

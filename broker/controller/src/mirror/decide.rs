@@ -410,7 +410,7 @@ impl Image {
         });
         let chosen: Vec<_> = chosen.map(|(topic, _)| topic).collect();
         let names = chosen.iter().map(|topic| &*topic.name).collect();
-        let fences = self.fences(name, &names, reverted, now_ms);
+        let fences = self.restrictions(name, &names, reverted, now_ms);
         let mut records = self.change_copied_access(name, &fences.changes(), None)?;
         // Nothing blocks a forced promotion, not even a conflict with a setting that was made since.
         let restore = |topic: &&Arc<Topic>| self.alter_copy(topic, self.cleanup_to_restore(topic));

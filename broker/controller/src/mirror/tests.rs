@@ -211,7 +211,7 @@ fn revocations_stay_if_they_are_old_or_the_promotion_is_forced() {
         standby.source_has(&[denied]);
         standby.now_ms += age_ms;
         standby.source_has(&[denied, DENY_ALL]);
-        let fences = standby.image.fences(
+        let fences = standby.image.restrictions(
             EAST,
             &["orders"].into(),
             Reverted::by_default(is_forced),

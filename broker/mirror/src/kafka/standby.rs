@@ -106,24 +106,24 @@ impl Call for GroupConfigs<'_> {
 /// Asks their coordinator for the start offsets of share groups. Kafka serves it since 4.1, and the lag
 /// since 4.2.
 #[derive(Debug)]
-pub struct ShareOffsets<'a>(&'a [String]);
+pub struct ShareStates<'a>(&'a [String]);
 
-impl<'a> ShareOffsets<'a> {
+impl<'a> ShareStates<'a> {
     pub fn new(groups: &'a [String]) -> Self {
         Self(groups)
     }
 }
 
 /// A share group's partitions by topic.
-pub type StartOffsets = Vec<(TopicId, Vec<(PartitionIndex, ShareState)>)>;
+pub type GroupStates = Vec<(TopicId, Vec<(PartitionIndex, ShareState)>)>;
 
-impl Call for ShareOffsets<'_> {
+impl Call for ShareStates<'_> {
     const NAME: &'static str = "DescribeShareGroupOffsets";
     const KEY: i16 = 90;
     const VERSIONS: RangeInclusive<i16> = 0..=1;
     const FLEXIBLE_FROM: i16 = 0;
     /// By group: its offsets, or the first error code of the group or a partition.
-    type Response = Vec<(String, Result<StartOffsets, i16>)>;
+    type Response = Vec<(String, Result<GroupStates, i16>)>;
 
     fn write(&self, out: &mut Writer) {
         out.array(self.0, |out, group| {

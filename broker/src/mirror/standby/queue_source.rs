@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::names::quote;
 use tidemark_mirror::{
-    kafka::{GroupConfigs, ListGroups, ShareOffsets, StartOffsets, code},
+    kafka::{GroupConfigs, GroupStates, ListGroups, ShareStates, code},
     rights::Right,
     shares::ShareState,
 };
@@ -56,7 +56,7 @@ impl SourceQueues {
 
     async fn read_kafka(round: &mut Round<'_>) -> Result<Self, Obstacle> {
         let mut read = Self { kafka_read_at: Some(Instant::now()), ..Self::default() };
-        let has_request = round.client.call_optional(ShareOffsets::new(&[])).await?.is_some();
+        let has_request = round.client.call_optional(ShareStates::new(&[])).await?.is_some();
         if !has_request && round.mode == Mode::Follow {
             return Ok(read);
         }
@@ -75,7 +75,7 @@ impl SourceQueues {
             }
             for some in names.chunks(DESCRIBED_MAX) {
                 let first = read.groups.len();
-                for (group, starts) in round.client.call(broker, ShareOffsets::new(some)).await? {
+                for (group, starts) in round.client.call(broker, ShareStates::new(some)).await? {
                     let has_members = has_members.get(&group) == Some(&true);
                     if starts == Err(code::GROUP_AUTHORIZATION_FAILED) {
                         round.client.missing_rights.add(Right::DescribeGroup, &group);
@@ -100,7 +100,7 @@ impl SourceQueues {
     fn add(
         &mut self,
         group: String,
-        starts: Result<StartOffsets, i16>,
+        starts: Result<GroupStates, i16>,
         has_members: bool,
         earlier_ends: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), String> {
@@ -144,7 +144,7 @@ impl SourceQueues {
             return Ok(false);
         }
         let asked = [group.to_owned()];
-        let Some(answers) = round.client.call_optional(ShareOffsets::new(&asked)).await? else {
+        let Some(answers) = round.client.call_optional(ShareStates::new(&asked)).await? else {
             return Ok(true);
         };
         Ok(answers.iter().any(|(_, it)| *it == Err(code::GROUP_AUTHORIZATION_FAILED)))

@@ -24,15 +24,18 @@ pub struct MirrorOffsets {
     pub group: String,
     /// Each with the time at which its topic became a copy. The group's own commits since then stay.
     pub offsets: Vec<(OffsetToCommit, TimestampMs)>,
-    /// Partitions in which the source has no offset, likewise with a time. Only copied offsets are removed,
-    /// and none of a group that has members here or has committed here since then.
+    /// Partitions in which the source has no offset. Only copied offsets are removed.
     #[doc(hidden)]
-    pub removed: Vec<(TopicPartition, TimestampMs)>,
+    pub removed: Vec<TopicPartition>,
+    /// When the first of their topics became a copy. A group that has committed here since then, or has members
+    /// here, keeps all its offsets.
+    #[doc(hidden)]
+    pub removed_since_ms: TimestampMs,
 }
 
 impl MirrorOffsets {
     pub fn new(group: String, offsets: Vec<(OffsetToCommit, TimestampMs)>) -> Self {
-        Self { group, offsets, removed: Vec::new() }
+        Self { group, offsets, removed: Vec::new(), removed_since_ms: TimestampMs::MAX }
     }
 }
 
@@ -65,7 +68,7 @@ impl OffsetManager<'_> {
     pub(in crate::groups) fn mirror_offsets(
         &mut self,
         now: Now,
-        MirrorOffsets { group, offsets, removed }: &MirrorOffsets,
+        MirrorOffsets { group, offsets, removed, removed_since_ms }: &MirrorOffsets,
     ) -> Result<Vec<Result<(), ErrorCode>>, Failure> {
         check_group_name(group)?;
         self.context.check_group_count(group)?;
@@ -92,13 +95,11 @@ impl OffsetManager<'_> {
             Ok(())
         };
         let mut outcomes: Vec<_> = offsets.iter().map(store).collect();
-        let is_in_use = |since_ms| {
-            let has_committed =
-                |it: &Group| it.offsets.values().any(|it| is_own(&it.value, since_ms));
-            self.context.state.group(group).is_some_and(|it| it.has_members() || has_committed(it))
-        };
-        let is_in_use = removed.iter().map(|(_, since_ms)| *since_ms).min().is_some_and(is_in_use);
-        for (partition, _) in removed {
+        let has_committed =
+            |it: &Group| it.offsets.values().any(|it| is_own(&it.value, *removed_since_ms));
+        let known = self.context.state.group(group).filter(|_| !removed.is_empty());
+        let is_in_use = known.is_some_and(|it| it.has_members() || has_committed(it));
+        for partition in removed {
             let known = self.context.state.group(group).and_then(|it| it.offsets.get(partition));
             outcomes.push(match known.map(|it| it.value.position) {
                 Some(Some(0)) if !is_in_use => {

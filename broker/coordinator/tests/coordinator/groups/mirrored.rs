@@ -37,11 +37,12 @@ fn only_copied_offsets_are_listed_and_removed() {
     assert_eq!(listed(&world, Some(("billing", partition(1, 0)))), [1]);
 
     let mut removal = MirrorOffsets::new(group(), Vec::new());
-    removal.removed = vec![(partition(1, 0), 0)];
+    (removal.removed, removal.removed_since_ms) = (vec![partition(1, 0)], 0);
     let kept = GroupResponse::CommitOffsets(vec![Err(ErrorCode::GroupNotEmpty)]);
     assert_eq!(mirror(&mut world, &removal), kept, "the group has committed on the copy");
     // As in a fail-back, the group's own commit is older than the copy.
-    removal.removed = vec![(partition(1, 0), i64::MAX), (partition(1, 2), i64::MAX)];
+    (removal.removed, removal.removed_since_ms) =
+        (vec![partition(1, 0), partition(1, 2)], i64::MAX);
     let outcomes = vec![Ok(()), Err(ErrorCode::GroupNotEmpty)];
     assert_eq!(mirror(&mut world, &removal), GroupResponse::CommitOffsets(outcomes));
     assert_eq!(listed(&world, None), [1]);
