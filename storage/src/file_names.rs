@@ -16,6 +16,8 @@ pub(crate) const TRUNCATIONS_FILE: &str = "truncations";
 pub(crate) const REPLACED_FILE: &str = "compacted";
 /// Where the last tombstone was that compaction dropped.
 pub(crate) const REMOVALS_FILE: &str = "removals";
+/// The same again, because nothing else would reveal a lost write of that file.
+pub(crate) const REMOVALS_COPY_FILE: &str = "removals.copy";
 /// The offsets whose bytes are damaged.
 pub(crate) const QUARANTINE_FILE: &str = "quarantine";
 /// A summary of the log's contents; see [`crate::Summary`].

@@ -5,7 +5,7 @@
 //! of their deletion. The log therefore stores the offset after the last tombstone that it dropped,
 //! and a follower whose log ends before that offset must start over (see
 //! `docs/design/replication.md`). The offset is made durable before the tombstones are
-//! dropped.
+//! dropped. It is stored twice, and the higher copy counts, because a lost write leaves a valid, lower one.
 //!
 //! The offset exceeds the log end only while the log is being copied from a leader that lacks these
 //! tombstones.
@@ -18,7 +18,7 @@ use super::Log;
 use crate::{
     disk::{DirEntry, Disk, DiskError},
     error::{OpenError, StorageError},
-    file_names::REMOVALS_FILE,
+    file_names::{REMOVALS_COPY_FILE, REMOVALS_FILE},
     state_file::{self, Kind},
 };
 
@@ -87,8 +87,9 @@ impl<D: Disk> Log<D> {
     }
 
     pub(super) fn write_removals(&self, end: Offset) -> Result<(), DiskError> {
-        let path = self.shared.path(REMOVALS_FILE);
-        state_file::write(self.shared.disk(), &path, Kind::Removals, &end)
+        [REMOVALS_FILE, REMOVALS_COPY_FILE].into_iter().try_for_each(|name| {
+            state_file::write(self.shared.disk(), &self.shared.path(name), Kind::Removals, &end)
+        })
     }
 }
 
@@ -103,5 +104,7 @@ pub(super) fn stored<D: Disk>(
     }
     let path = dir.join(REMOVALS_FILE);
     let stored = state_file::read(disk, &path, Kind::Removals, REMOVALS_BYTES_MAX)?;
-    Ok(stored.unwrap_or(0))
+    let path = dir.join(REMOVALS_COPY_FILE);
+    let copy = state_file::read_cache(disk, &path, Kind::Removals, REMOVALS_BYTES_MAX);
+    Ok(stored.max(copy).unwrap_or(0))
 }

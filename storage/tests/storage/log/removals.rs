@@ -39,6 +39,22 @@ fn a_tombstone_is_kept_for_a_follower_that_has_yet_to_read_it() {
 }
 
 #[test]
+fn the_end_of_dropped_tombstones_survives_a_lost_write_of_either_file() {
+    for name in ["removals", "removals.copy"] {
+        let (place, mut log, now_ms) = with_a_tombstone(1);
+        let mut files = place.disk.files().into_iter().map(|(path, _)| path);
+        let path = files.find(|path| path.ends_with(name)).unwrap();
+        let earlier = place.disk.content(&path);
+        compact(&mut log, now_ms, 1000).unwrap().expect("a pass is due");
+        let end = log.removals_end();
+        drop(log);
+        place.disk.overwrite(&path, &earlier);
+        let (log, _) = place.open(&config(), None).unwrap();
+        assert!(end > 0 && log.removals_end() == end, "{name}");
+    }
+}
+
+#[test]
 fn the_end_of_dropped_tombstones_is_stored_until_a_restart() {
     let (place, mut log, now_ms) = with_a_tombstone(1);
     compact(&mut log, now_ms, 1000).unwrap().expect("a pass is due");
