@@ -57,6 +57,8 @@ pub struct Node {
     pub incarnation: u64,
     /// Whether its last process ended with a clean shutdown.
     pub has_stopped: bool,
+    /// How many power losses have changed the `vote` file, whose end mark is not fsynced.
+    pub lost_end_marks: u64,
     /// How far its wall clock is ahead of simulated time.
     pub wall_skew_ms: i64,
     /// The feature level that its next process supports.
@@ -112,6 +114,7 @@ impl Node {
             paused: false,
             backlog: VecDeque::new(),
             flush_us,
+            lost_end_marks: 0,
             fault_counts: FaultCounts::default(),
             refused: 0,
         }
@@ -209,7 +212,10 @@ impl Node {
     /// Cuts the power.
     pub fn lose_power(&mut self, core: &mut Core, net: &mut Network) {
         self.end(core, net, Ending::Host);
+        let vote = root().join("metadata/vote");
+        let before = self.disk.content(&vote);
         self.disk.power_loss();
+        self.lost_end_marks += u64::from(self.disk.content(&vote) != before);
     }
 
     /// Adds the disk's faults since the last call to the statistics. Returns whether a flush has

@@ -12,7 +12,7 @@ use crate::{
 impl Tiers {
     /// Checks a replica that has just committed records.
     pub fn check_producers(
-        &self,
+        &mut self,
         model: &Model,
         chains: &Chains,
         (broker, key): (&SimBroker, ReplicaKey),
@@ -35,7 +35,13 @@ impl Tiers {
             let is_transactional = committed.open.contains_key(producer_id)
                 || committed.coordinators.contains_key(producer_id);
             let is_owed = !is_transactional && committed.known_idempotent(*producer_id).is_some();
-            if is_owed && offloaded.contains(&producer.last_offset) {
+            // After five later batches, or one in a new epoch, it will not retry this one, even if those are lost.
+            if broker.oldest_batch(id, *producer_id) > Some(producer.last_offset) {
+                self.superseded.insert((id, *producer_id), producer.last_offset);
+            }
+            let is_superseded =
+                self.superseded.get(&(id, *producer_id)) == Some(&producer.last_offset);
+            if is_owed && !is_superseded && offloaded.contains(&producer.last_offset) {
                 figures.check("offloaded producers");
                 require(known.contains(producer_id), "B21", || {
                     format!(
@@ -44,10 +50,7 @@ impl Tiers {
                         producer.last_offset
                     )
                 })?;
-                // After five later batches, or one in a new epoch, it will not retry this one.
-                let has_moved_on =
-                    broker.oldest_batch(id, *producer_id) > Some(producer.last_offset);
-                require(has_moved_on || chains.snapshot_floor(id) >= leader.start, "B21", || {
+                require(chains.snapshot_floor(id) >= leader.start, "B21", || {
                     format!("{id} is offloaded up to {}, without its producers", leader.start)
                 })?;
             }
