@@ -42,6 +42,8 @@ pub(super) struct Producer {
 /// The state derived from the committed records of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Committed {
+    /// For each producer, the last offset of a batch that later ones have displaced from a replica's state.
+    superseded: BTreeMap<i64, Offset>,
     pub(super) end: Offset,
     /// The highest log start offset of any replica. A replica that was added after that deletion
     /// knows no older producers.
@@ -420,10 +422,18 @@ impl Committed {
     }
 
     /// Like [`Self::known`], for a producer without transactions. It must also be known while its
-    /// last batch is offloaded.
+    /// last batch is offloaded, unless it will not retry that batch.
     pub(super) fn known_idempotent(&self, producer_id: i64) -> Option<&Producer> {
-        let from = self.deleted_end.min(self.start);
-        self.producers.get(&producer_id).filter(|producer| producer.last_offset >= from)
+        let producer = self.producers.get(&producer_id)?;
+        let is_superseded = self.superseded.get(&producer_id) == Some(&producer.last_offset);
+        let from = if is_superseded { self.start } else { self.deleted_end.min(self.start) };
+        (producer.last_offset >= from).then_some(producer)
+    }
+
+    /// Notes the producers that have appended five uncommitted batches, or one in a new epoch.
+    pub(super) fn note_superseded(&mut self, oldest_batch: impl Fn(i64) -> Option<Offset>) {
+        let all = self.producers.iter().map(|(id, producer)| (*id, producer.last_offset));
+        self.superseded.extend(all.filter(|(id, last)| oldest_batch(*id) > Some(*last)));
     }
 
     /// The first offset of the oldest open transaction, or else the end offset.

@@ -12,13 +12,16 @@ use crate::{
 impl Tiers {
     /// Checks a replica that has just committed records.
     pub fn check_producers(
-        &mut self,
-        model: &Model,
+        &self,
+        model: &mut Model,
         chains: &Chains,
         (broker, key): (&SimBroker, ReplicaKey),
         figures: &mut Figures,
     ) -> Verdict {
         let (node, id) = key;
+        if let Some(committed) = model.scan.partitions.get_mut(&id) {
+            committed.note_superseded(|producer_id| broker.oldest_batch(id, producer_id));
+        }
         let leader = model.replicas.get(&key).filter(|it| it.led.is_some());
         let (Some(leader), Some(committed)) = (leader, model.scan.partitions.get(&id)) else {
             return Ok(());
@@ -35,13 +38,7 @@ impl Tiers {
             let is_transactional = committed.open.contains_key(producer_id)
                 || committed.coordinators.contains_key(producer_id);
             let is_owed = !is_transactional && committed.known_idempotent(*producer_id).is_some();
-            // After five later batches, or one in a new epoch, it will not retry this one, even if those are lost.
-            if broker.oldest_batch(id, *producer_id) > Some(producer.last_offset) {
-                self.superseded.insert((id, *producer_id), producer.last_offset);
-            }
-            let is_superseded =
-                self.superseded.get(&(id, *producer_id)) == Some(&producer.last_offset);
-            if is_owed && !is_superseded && offloaded.contains(&producer.last_offset) {
+            if is_owed && offloaded.contains(&producer.last_offset) {
                 figures.check("offloaded producers");
                 require(known.contains(producer_id), "B21", || {
                     format!(

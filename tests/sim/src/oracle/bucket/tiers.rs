@@ -41,8 +41,6 @@ pub struct Tiers {
     pub(super) archives: BTreeMap<TopicPartition, Archive>,
     /// For each partition, the offset below which retention or a trim may have deleted records.
     deleted: BTreeMap<TopicPartition, Offset>,
-    /// For each producer, the last offset of a committed batch that it will not retry.
-    pub(super) superseded: BTreeMap<(TopicPartition, i64), Offset>,
     /// The acknowledged trims.
     pub(super) trimmed: BTreeMap<TopicPartition, Offset>,
     floors: BTreeSet<(TopicPartition, Offset)>,
