@@ -424,10 +424,16 @@ impl Committed {
     /// Like [`Self::known`], for a producer without transactions. It must also be known while its
     /// last batch is offloaded, unless it will not retry that batch.
     pub(super) fn known_idempotent(&self, producer_id: i64) -> Option<&Producer> {
-        let producer = self.producers.get(&producer_id)?;
-        let is_superseded = self.superseded.get(&producer_id) == Some(&producer.last_offset);
-        let from = if is_superseded { self.start } else { self.deleted_end.min(self.start) };
-        (producer.last_offset >= from).then_some(producer)
+        if self.is_superseded(producer_id) {
+            return self.known(producer_id);
+        }
+        let from = self.deleted_end.min(self.start);
+        self.producers.get(&producer_id).filter(|producer| producer.last_offset >= from)
+    }
+
+    pub(super) fn is_superseded(&self, producer_id: i64) -> bool {
+        let last = self.producers.get(&producer_id).map(|producer| &producer.last_offset);
+        last.is_some() && self.superseded.get(&producer_id) == last
     }
 
     /// Notes the producers that have appended five uncommitted batches, or one in a new epoch.

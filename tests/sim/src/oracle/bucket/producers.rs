@@ -37,7 +37,9 @@ impl Tiers {
         for (producer_id, producer) in &committed.producers {
             let is_transactional = committed.open.contains_key(producer_id)
                 || committed.coordinators.contains_key(producer_id);
-            let is_owed = !is_transactional && committed.known_idempotent(*producer_id).is_some();
+            let is_owed = !is_transactional
+                && !committed.is_superseded(*producer_id)
+                && committed.known_idempotent(*producer_id).is_some();
             if is_owed && offloaded.contains(&producer.last_offset) {
                 figures.check("offloaded producers");
                 require(known.contains(producer_id), "B21", || {
