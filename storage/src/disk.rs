@@ -188,6 +188,10 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
         Ok(bytes.into())
     }
 
+    /// Asks the device to begin writing the range, so that a later [`DiskFile::sync`] waits less. It
+    /// makes nothing durable, and that sync reports any error.
+    fn begin_write_back(&self, _range: Range<u64>) {}
+
     /// Makes the bytes of the range durable, and on most disks everything written before. After an
     /// error it is not known which of the unsynced bytes are durable, and every later call on this
     /// file fails with [`DiskError::Poisoned`].

@@ -44,6 +44,8 @@ const ENTRY_BYTES_MAX: u64 = 128 << 10;
 /// Most bytes that wait for a commit. Beyond it the disk is the bottleneck, and writing batches
 /// twice would make that worse.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// A frame is written in pieces of this size, which is the largest operation of a cloud volume.
+const PIECE_BYTES: usize = 256 << 10;
 /// One frame is filled while another is committed.
 const SPARE_BUFFERS_MAX: usize = 2;
 
@@ -338,7 +340,7 @@ impl<D: Disk> CommitJob<D> {
         let length = frame.bytes.len();
         format::seal_frame(&mut frame.bytes, shared.run_id, frame.sequence);
         let range = frame.position..frame.position + padded(length);
-        let written = frame.file.write_at(range.start, &frame.bytes);
+        let written = write_frame(&*frame.file, range.start, &frame.bytes);
         frame.bytes.truncate(length);
         let may_retry = written.as_ref().is_err_and(DiskError::is_full);
         if let Err(error) = written.and_then(|()| frame.file.sync(range)) {
@@ -359,6 +361,17 @@ impl<D: Disk> CommitJob<D> {
         }
         Ok(Committed { sequence, entries, bytes: (length - HEADER_BYTES) as u64 })
     }
+}
+
+/// The device writes each piece while the next is copied into the page cache.
+fn write_frame(file: &impl DiskFile, position: u64, frame: &[u8]) -> Result<(), DiskError> {
+    let mut written = position..position;
+    for piece in frame.chunks(PIECE_BYTES) {
+        file.begin_write_back(written.clone());
+        written = written.end..written.end + piece.len() as u64;
+        file.write_at(written.start, piece)?;
+    }
+    Ok(())
 }
 
 impl<D: Disk> Drop for CommitJob<D> {

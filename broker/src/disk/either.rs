@@ -226,6 +226,10 @@ impl DiskFile for File {
         each!(Self: self, file => file.read_stored(range))
     }
 
+    fn begin_write_back(&self, range: Range<u64>) {
+        each!(Self: self, file => file.begin_write_back(range));
+    }
+
     fn sync(&self, range: Range<u64>) -> Result<()> {
         each!(Self: self, file => file.sync(range))
     }

@@ -387,6 +387,12 @@ impl DiskFile for MappedFile {
         read.map_err(failed)
     }
 
+    fn begin_write_back(&self, range: Range<u64>) {
+        if !self.skips_fsync && !range.is_empty() {
+            platform::begin_write_back(&self.file, range.start, range.end - range.start);
+        }
+    }
+
     fn sync(&self, _range: Range<u64>) -> Result<()> {
         if self.skips_fsync {
             return Ok(());

@@ -103,6 +103,12 @@ impl<D: Disk> FlushJob<D> {
         self.parts.iter().map(|part| part.range.end - part.range.start).sum()
     }
 
+    /// Hands the batches to the device without waiting for it, so that several jobs overlap on one thread.
+    #[doc(hidden)]
+    pub fn begin_write_back(&self) {
+        self.parts.iter().for_each(|part| part.file.file.begin_write_back(part.range.clone()));
+    }
+
     /// Blocks until everything is on stable storage. After any error but [`FlushError::Full`] and
     /// [`FlushError::Deleted`] the log is fenced.
     pub fn run(mut self) -> Result<FlushOutcome, FlushError> {

@@ -73,6 +73,15 @@ pub(super) fn cached_pages(file: &File, offset: u64, len: u64) -> io::Result<u64
     if outcome == 0 { Ok(found.cached) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Without a flag to wait, the call does not consume the file's write-back error, so the next fsync
+/// still reports it. Its own result therefore does not matter.
+#[expect(unsafe_code, reason = "`sync_file_range` has no safe wrapper")]
+pub(super) fn begin_write_back(file: &File, offset: u64, len: u64) {
+    let (offset, len) = (offset.cast_signed(), len.cast_signed());
+    // SAFETY: the call takes no pointers, and the descriptor is open.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
 pub(super) fn fallocate(file: &File, from: u64, to: u64) -> Result<(), Errno> {
     rustix::io::retry_on_intr(|| {
         rustix::fs::fallocate(file, FallocateFlags::empty(), from, to - from)

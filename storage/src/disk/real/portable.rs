@@ -12,6 +12,8 @@ pub(super) fn cached_pages(_file: &File, _offset: u64, _len: u64) -> io::Result<
     Err(Errno::NOSYS.into())
 }
 
+pub(super) fn begin_write_back(_file: &File, _offset: u64, _len: u64) {}
+
 pub(super) fn fallocate(_file: &File, _from: u64, _to: u64) -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }

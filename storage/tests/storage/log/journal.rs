@@ -7,7 +7,7 @@ mod random;
 mod write_cache;
 
 use tidemark_storage::{
-    Disk, Journaled, OpenError, ReadOutcome, Residency,
+    Disk, Journaled, LogConfig, OpenError, ReadOutcome, Residency,
     testing::{Faults, SimDisk},
 };
 
@@ -54,6 +54,27 @@ fn a_commit_is_two_writes_and_one_sync_for_any_number_of_logs() {
         assert_eq!(disk.operations() - before, 2 * count as u64 + 3);
         assert!(node.logs.iter().all(|log| log.flushed_offset() == log.log_end_offset()));
     }
+}
+
+#[test]
+fn a_frame_that_is_written_in_pieces_is_replayed_whole() {
+    let disk = SimDisk::new(1);
+    let mut node = Node::warm_with(&disk, 2, 512 << 20);
+    let log = &mut node.logs[0];
+    log.set_config(LogConfig {
+        segment_bytes: 1 << 20,
+        max_batch_bytes: 1 << 20,
+        ..node::config(0)
+    });
+    for number in 1..=20 {
+        node.append(0, (0, number), 8_000).unwrap();
+        let outcome = node.logs[0].write_to_journal(&node.journal, &mut Vec::new());
+        assert!(matches!(outcome, Journaled::Queued(_)), "{outcome:?}");
+    }
+    assert!(node.journal.commit_job().unwrap().run().unwrap().bytes > 512 << 10);
+    drop(node);
+    disk.power_loss();
+    assert_eq!(numbers(&Node::start(&disk, 2).unwrap(), 0)[2..], (1..=20).collect::<Vec<_>>());
 }
 
 #[test]

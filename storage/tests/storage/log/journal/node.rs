@@ -63,12 +63,16 @@ pub(super) fn path(name: &str) -> PathBuf {
 impl Node {
     /// Recovers the directory and opens `count` logs, as a broker does.
     pub(super) fn start(disk: &SimDisk, count: usize) -> Result<Self, OpenError> {
+        Self::start_with(disk, count, JOURNAL_BYTES)
+    }
+
+    fn start_with(disk: &SimDisk, count: usize, journal_bytes: u64) -> Result<Self, OpenError> {
         let dir = data_dir(disk)?;
         let mut checkpoints = dir.recover(1)?;
         let mut known = checkpoints.take_logs();
         let (cache, policy) = (WriteCacheMemory::new(CACHE_BYTES), WritePolicy::Through);
         let files = SegmentFiles::new(disk.clone(), 64).with_write_cache(Arc::clone(&cache));
-        let journal = Journal::new(&dir, JOURNAL_BYTES, disk.operations());
+        let journal = Journal::new(&dir, journal_bytes, disk.operations());
         let replayed = checkpoints.replayed().clone();
         let mut node = Self { dir, files, journal, logs: Vec::new(), replayed, cache, policy };
         for partition in 0..count {
@@ -88,7 +92,11 @@ impl Node {
 
     /// A node whose logs have a synced record each, and whose journal has all its files.
     pub(super) fn warm(disk: &SimDisk, count: usize) -> Self {
-        let mut node = Self::start(disk, count).unwrap();
+        Self::warm_with(disk, count, JOURNAL_BYTES)
+    }
+
+    pub(super) fn warm_with(disk: &SimDisk, count: usize, journal_bytes: u64) -> Self {
+        let mut node = Self::start_with(disk, count, journal_bytes).unwrap();
         for partition in 0..count {
             node.append(partition, (0, 0), 10).unwrap();
             flush(&mut node.logs[partition]).unwrap();
