@@ -4,6 +4,7 @@
 //! without involving the shard. [`committer`] and [`flusher`] make appended records durable on other
 //! threads, through the journal or through an fsync of the segment.
 
+pub(crate) mod bypass;
 pub(crate) mod candidacy;
 pub(crate) mod case_guard;
 pub(crate) mod committer;

@@ -12,6 +12,7 @@ pub(crate) mod copying;
 mod isr;
 mod outbox;
 mod pace;
+mod pipeline;
 pub(crate) mod push;
 mod routes;
 mod session;

@@ -43,7 +43,7 @@ use crate::{
     cluster::controller::Runner,
     disk::{CommitJob, waits::DiskWait},
     partitions::{
-        flusher::{Flush, Flusher},
+        flusher::{Flush, FlushKind, Flusher, Work},
         shard::{ReplicaFingerprint, Shard},
     },
     process::{clock::ManualClock, sandbox::Report, tasks::Shutdown},
@@ -66,7 +66,7 @@ pub type FlushId = u64;
 
 #[derive(Debug)]
 enum DiskWork {
-    Flush(Box<Flush>),
+    Flush(Work<Flush>),
     Commit(CommitJob),
     Check(oneshot::Sender<()>),
 }
@@ -116,6 +116,12 @@ impl SimBroker {
         lock(&self.sandbox.state).push_bytes_max = bytes;
     }
 
+    /// Sets from how many bytes per second a log bypasses the journal. With 0, the broker decides.
+    #[doc(hidden)]
+    pub fn set_busy_rate(&mut self, bytes_per_second: u64) {
+        self.flusher.set_busy_rate(bytes_per_second);
+    }
+
     /// Lets tasks, shards and controller work until all of them wait, or until the disk stops.
     pub fn run(&mut self) -> Vec<Output> {
         for _ in 0..ROUNDS_MAX {
@@ -136,11 +142,13 @@ impl SimBroker {
         panic!("a task never waits; these run: {}", self.broker.tasks.running());
     }
 
-    /// How long shards and controller can sleep if nothing arrives. Tasks have tokio's timers.
+    /// How long shards, flusher and controller can sleep if nothing arrives. Tasks have tokio's timers.
     pub fn wake_in(&self) -> Option<Duration> {
         let controller = self.controller.iter().filter(|_| !self.is_controller_blocked);
         let all = self.shards.iter().map(Shard::wake_in).chain(controller.map(Runner::tick_in));
-        all.min()
+        let pause =
+            self.flusher.due_at().map(|at| at.saturating_duration_since(self.broker.clock.now()));
+        all.chain(pause).min()
     }
 
     pub fn flush(&mut self, id: FlushId) {
@@ -150,7 +158,12 @@ impl SimBroker {
             wait.end(true);
         }
         match work {
-            DiskWork::Flush(flush) => self.flusher.run(*flush, clock, metrics),
+            DiskWork::Flush(work) => {
+                if work.kind == FlushKind::Grouped {
+                    self.broker.tasks.report(Report::Happened("flushes of busy logs"));
+                }
+                self.flusher.run(work, clock, metrics);
+            }
             DiskWork::Commit(job) => {
                 self.flusher.committer().expect("it made the job").run(job, clock, metrics);
                 self.broker.tasks.report(Report::Happened("journal commits"));
@@ -255,12 +268,14 @@ impl SimBroker {
     }
 
     fn begin_flushes(&mut self) {
-        let flushes = self.flusher.take_waiting().into_iter().map(Box::new).map(DiskWork::Flush);
+        let flushes =
+            self.flusher.take_due(self.broker.clock.now()).into_iter().map(DiskWork::Flush);
         let commit = self.flusher.committer().and_then(|it| it.journal().commit_job());
         let checks = std::mem::take(&mut lock(&self.sandbox.state).checks);
         let checks = checks.into_iter().map(DiskWork::Check);
         for flush in flushes.chain(commit.map(DiskWork::Commit)).chain(checks) {
-            let is_background = matches!(&flush, DiskWork::Flush(it) if !it.urgent);
+            let is_background =
+                matches!(&flush, DiskWork::Flush(it) if it.kind == FlushKind::Background);
             let now_ms = self.broker.clock.monotonic_ms();
             let wait = (!is_background).then(|| self.broker.monitor.disk_waits.begin(now_ms));
             self.next_flush += 1;

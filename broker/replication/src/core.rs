@@ -21,6 +21,8 @@ pub(crate) struct Core {
     pub(crate) now_ms: u64,
     /// See [`crate::Replica::repaired_by_caller`].
     pub(crate) is_repaired_by_caller: bool,
+    /// See [`crate::Replica::pipelined`].
+    pub(crate) is_pipelined: bool,
 }
 
 impl Core {
@@ -35,6 +37,7 @@ impl Core {
             round: 0,
             now_ms: 0,
             is_repaired_by_caller: false,
+            is_pipelined: false,
         }
     }
 

@@ -199,6 +199,7 @@ impl Leader {
             follower.leader_appended(durability, (before, end_offset), core.now_ms);
         }
         self.await_acks(core, produced, effects);
+        self.serve_ahead(core, effects);
         self.serve(core, effects);
         self.advance(core, effects);
     }
@@ -234,11 +235,20 @@ impl Leader {
 
     /// Sends new batches to the followers that wait for them.
     fn serve(&mut self, core: &Core, effects: &mut Vec<Effect>) {
-        let (epoch, watermark) = (self.epoch, core.high_watermark);
         let behind = |follower: &&mut Progress| follower.log_end() < core.log.log_end_offset;
         for follower in self.followers.iter_mut().filter(behind) {
-            if let Some(round) = follower.take_fetch(watermark, core.log.log_start_offset) {
-                let to = fetch_id(follower, epoch, round);
+            if let Some(round) = follower.take_fetch(core) {
+                let to = fetch_id(follower, self.epoch, round);
+                effects.push(Effect::Serve { to, offset: follower.log_end() });
+            }
+        }
+    }
+
+    /// Sends new batches to the distant followers that have not asked for them yet.
+    fn serve_ahead(&mut self, core: &Core, effects: &mut Vec<Effect>) {
+        for follower in &mut self.followers {
+            if let Some(round) = follower.serve_ahead(core) {
+                let to = fetch_id(follower, self.epoch, round);
                 effects.push(Effect::Serve { to, offset: follower.log_end() });
             }
         }
@@ -283,7 +293,7 @@ impl Leader {
         let durability = core.config.durability;
         let log_end = core.log.log_end_offset;
         let follower = &mut self.followers[index];
-        match follower.classify(position) {
+        match follower.classify(position, core.now_ms) {
             PositionKind::Ignored => return,
             PositionKind::Report => follower.accept(position),
             PositionKind::Fetch => {

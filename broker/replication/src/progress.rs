@@ -13,6 +13,9 @@ use crate::{
 
 /// How long a follower may take to report a new log start before it is made to fetch again.
 const LOG_START_REPORT_MS: u64 = 500;
+/// From this round trip on, a follower is sent batches before it asks. A nearer one would gain little time, and
+/// pay for more and smaller pushes.
+const DISTANT_MS: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
@@ -34,6 +37,10 @@ pub(crate) struct Progress {
     /// The log end of the last accepted position in this leader epoch, from this or an earlier run.
     reported_end: Option<Offset>,
     last_fetch: LastFetch,
+    /// The shortest time from sending it batches to its next fetch. Unlike a mean, it does not grow with the load.
+    round_trip_ms: Option<u64>,
+    /// It may have been sent the batches below this offset before it asked for them.
+    served_ahead_end: Offset,
     /// The high watermark and log start that were last sent to it.
     sent_offsets: Option<(Offset, Offset)>,
     /// When it is last known to have had the whole log.
@@ -63,8 +70,8 @@ enum LastFetch {
     Refused,
     /// Held until there is something to send.
     Held,
-    /// Answered with batches.
-    Served,
+    /// Answered with batches, at this time unless they may have been sent ahead.
+    Served { at_ms: Option<u64> },
 }
 
 /// What a position means, according to its round.
@@ -93,6 +100,8 @@ impl Progress {
             round: 0,
             reported_end: None,
             last_fetch: LastFetch::Refused,
+            round_trip_ms: None,
+            served_ahead_end: 0,
             sent_offsets: None,
             // The allowed lag of an in-sync replica is counted from now. Any other has to report
             // first.
@@ -194,13 +203,17 @@ impl Progress {
     }
 
     /// Classifies a position by its round, and records the round.
-    pub(crate) fn classify(&mut self, position: &Position) -> PositionKind {
+    pub(crate) fn classify(&mut self, position: &Position, now_ms: u64) -> PositionKind {
         if position.round > self.round {
-            let took_answer =
-                self.last_fetch == LastFetch::Served && position.fetch_offset > self.log_end;
-            if !took_answer {
-                // The last response may have been lost with its stream.
-                self.sent_offsets = None;
+            match self.last_fetch {
+                LastFetch::Served { at_ms: Some(at_ms) }
+                    if position.fetch_offset > self.log_end =>
+                {
+                    let took_ms = now_ms.saturating_sub(at_ms);
+                    self.round_trip_ms = Some(self.round_trip_ms.unwrap_or(took_ms).min(took_ms));
+                }
+                // The last response may have been lost with its stream, or be older than its fetch.
+                _ => self.sent_offsets = None,
             }
             self.round = position.round;
             self.last_fetch = LastFetch::Refused;
@@ -294,14 +307,28 @@ impl Progress {
         Some(caught_up_ms.saturating_add(within_ms).saturating_add(1))
     }
 
-    /// Answers its open fetch, if there is one, with batches and these offsets. Returns the round.
-    pub(crate) fn take_fetch(&mut self, watermark: Offset, log_start: Offset) -> Option<u64> {
+    /// Answers its open fetch, if there is one, with batches and the log's offsets. Returns the round.
+    pub(crate) fn take_fetch(&mut self, core: &Core) -> Option<u64> {
         if self.last_fetch != LastFetch::Held {
             return None;
         }
-        self.last_fetch = LastFetch::Served;
-        self.sent_offsets = Some((watermark, log_start));
+        let at_ms = (self.log_end >= self.served_ahead_end).then_some(core.now_ms);
+        self.last_fetch = LastFetch::Served { at_ms };
+        self.sent_offsets = Some((core.high_watermark, core.log.log_start_offset));
         Some(self.round)
+    }
+
+    /// The log has grown. Returns the round of its last fetch, if that is answered and it is worth
+    /// sending the new batches before the next.
+    pub(crate) fn serve_ahead(&mut self, core: &Core) -> Option<u64> {
+        let is_due = core.is_pipelined
+            && matches!(self.last_fetch, LastFetch::Served { .. })
+            && self.is_in_sync()
+            && self.round_trip_ms >= Some(DISTANT_MS);
+        is_due.then(|| {
+            self.served_ahead_end = core.log.log_end_offset;
+            self.round
+        })
     }
 
     /// Holds its last fetch until there is something to send.

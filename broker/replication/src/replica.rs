@@ -173,6 +173,15 @@ impl Replica {
         self
     }
 
+    /// A replica whose caller can send batches before the follower asks for them. As the leader, it
+    /// repeats the [`Effect::Serve`] of a distant follower's last fetch whenever the log has grown.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pipelined(mut self) -> Self {
+        self.core.is_pipelined = true;
+        self
+    }
+
     /// Whether this replica would refuse to truncate its log to `offset`; see
     /// [`Self::protect_committed`].
     #[doc(hidden)]

@@ -18,7 +18,10 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::flusher::{Completion, FlushedSender};
+use super::{
+    bypass::{Bypass, Path},
+    flusher::{Completion, FlushedSender},
+};
 use crate::{
     disk::{CommitJob, Journal, waits::DiskWaits, watch::DiskWatch},
     metrics::Metrics,
@@ -39,6 +42,7 @@ pub(crate) struct Committer {
 #[derive(Debug)]
 struct Shared {
     journal: Journal,
+    bypass: Bypass,
     disk_watch: DiskWatch,
     state: Mutex<State>,
     requested: Condvar,
@@ -92,6 +96,7 @@ impl Committer {
         let slow_from_ms = AtomicU64::new(u64::MAX);
         let shared = Shared {
             journal,
+            bypass: Bypass::default(),
             disk_watch,
             state,
             requested,
@@ -105,6 +110,10 @@ impl Committer {
 
     pub(crate) fn journal(&self) -> &Journal {
         &self.shared.journal
+    }
+
+    pub(crate) fn bypass(&self) -> &Bypass {
+        &self.shared.bypass
     }
 
     /// Whether a commit is waiting for the disk, so that any other write may block too.
@@ -187,7 +196,11 @@ impl Committer {
         let outcome = job.run();
         self.shared.slow_from_ms.store(u64::MAX, Ordering::Relaxed);
         match outcome {
-            Ok(done) => metrics.disk().committed(clock.since(began), done.bytes, done.entries),
+            Ok(done) => {
+                let took = clock.since(began);
+                metrics.disk().committed(took, done.bytes, done.entries);
+                self.bypass().record(Path::Journal, took, clock.monotonic_ms());
+            }
             Err(error) if self.journal().has_failed() => {
                 self.shared.disk_watch.fail(&format!("journal commit failed: {error}"));
             }

@@ -1,14 +1,15 @@
 //! Fsyncs the segments of all partitions, off the shards' threads.
 //!
-//! Small flushes go through the [`Committer`] instead. This module handles large flushes, flushes
-//! that must also sync a directory or the leader epochs, and the periodic syncs that free the
-//! journal.
+//! Small flushes go through the [`Committer`] instead. This module handles large flushes, those of
+//! busy logs, those that must also sync a directory or the leader epochs, and the periodic syncs that
+//! free the journal. [`schedule`] decides their order.
 //!
 //! A partition has at most one flush in progress; the next one covers whatever is appended
 //! meanwhile. Nothing is retried here: the shard handles a failed flush.
 
+mod schedule;
+
 use std::{
-    collections::VecDeque,
     io,
     sync::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError,
@@ -20,17 +21,19 @@ use tidemark_protocol::TopicPartition;
 use tidemark_storage::{FlushError, FlushOutcome};
 use tokio::sync::{Notify, mpsc};
 
+pub(crate) use self::schedule::{FlushKind, Work};
+use self::schedule::{Schedule, Scheduled, THREADS};
 use crate::{
     disk::{FlushJob, waits::DiskWaits},
     metrics::Metrics,
-    partitions::{committer::Committer, shard::ShardExecutor},
+    partitions::{
+        bypass::{BUSY_BYTES_PER_SECOND, Path},
+        committer::Committer,
+        shard::ShardExecutor,
+    },
     process::{clock::Clock, tasks::Tasks},
 };
 
-/// Maximum number of concurrent flushes.
-const FLUSH_THREADS: usize = 8;
-/// How many of these may be flushes that no request waits for.
-const BACKGROUND_THREADS_MAX: usize = 2;
 /// A checkpoint is due after this many flushed bytes, which bounds the recovery scan.
 const CHECKPOINT_BYTES: u64 = 64 << 20;
 
@@ -94,9 +97,25 @@ pub(crate) struct Flush {
     pub(crate) partition: TopicPartition,
     pub(crate) log: LogToken,
     pub(crate) job: FlushJob,
-    /// Whether a request waits for it.
-    pub(crate) urgent: bool,
+    /// How many appends of a busy log it covers.
+    pub(crate) appends: u64,
+    /// Whether it also writes records that the journal has made durable, which takes longer.
+    pub(crate) frees_journal: bool,
     pub(crate) done: FlushedSender,
+}
+
+impl Scheduled for Flush {
+    fn bytes(&self) -> u64 {
+        self.job.bytes()
+    }
+
+    fn appends(&self) -> u64 {
+        self.appends
+    }
+
+    fn is_typical(&self) -> bool {
+        !self.frees_journal
+    }
 }
 
 /// The flush threads' queue. It holds at most one flush per partition, because a shard submits the
@@ -113,6 +132,9 @@ struct Queue {
     state: Mutex<State>,
     arrived: Condvar,
     progress: Progress,
+    /// Replaces [`Flusher::busy_rate`] unless it is 0, because a simulation writes little.
+    #[cfg(feature = "simulation")]
+    busy_rate: AtomicU64,
 }
 
 /// The data that became durable since the last checkpoint.
@@ -137,9 +159,7 @@ impl Progress {
 
 #[derive(Debug, Default)]
 struct State {
-    urgent: VecDeque<Flush>,
-    background: VecDeque<Flush>,
-    background_running: usize,
+    schedule: Schedule<Flush>,
     closed: bool,
 }
 
@@ -152,6 +172,15 @@ impl Flusher {
         self.committer.as_ref()
     }
 
+    /// From how many bytes per second a log is [busy](super::bypass).
+    pub(crate) fn busy_rate(&self) -> u64 {
+        #[cfg(feature = "simulation")]
+        if let rate @ 1.. = self.queue.busy_rate.load(Ordering::Relaxed) {
+            return rate;
+        }
+        self.committer().map_or(BUSY_BYTES_PER_SECOND, |it| it.bypass().busy_rate())
+    }
+
     /// Starts the flush threads and the committer thread. The simulator has no threads: it dequeues
     /// the flushes and runs them itself.
     pub(crate) fn start_threads(
@@ -161,11 +190,11 @@ impl Flusher {
         metrics: &Metrics,
         waits: &DiskWaits,
     ) -> io::Result<()> {
-        for index in 0..FLUSH_THREADS {
-            let (queue, clock, metrics) = (Arc::clone(&self.queue), clock.clone(), metrics.clone());
-            let waits = waits.clone();
+        for index in 0..THREADS {
+            let (flusher, clock) = (self.clone(), clock.clone());
+            let (metrics, waits) = (metrics.clone(), waits.clone());
             tasks.spawn_thread(&format!("flush-{index}"), move || {
-                queue.serve(&clock, &metrics, &waits);
+                flusher.serve(&clock, &metrics, &waits);
             })?;
         }
         if let Some(committer) = self.committer.clone() {
@@ -176,42 +205,17 @@ impl Flusher {
         Ok(())
     }
 
-    /// Takes all waiting flushes, in the order in which the threads would begin them.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn take_waiting(&self) -> Vec<Flush> {
-        let mut state = self.queue.lock();
-        let State { urgent, background, .. } = &mut *state;
-        urgent.drain(..).chain(background.drain(..)).collect()
-    }
-
-    /// Runs a flush and reports its outcome.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn run(&self, flush: Flush, clock: &Clock, metrics: &Metrics) {
-        self.queue.run(flush, clock, metrics);
-    }
-
     /// Queues a flush. Never blocks.
-    pub(crate) fn submit(&self, flush: Flush) {
-        let mut state = self.queue.lock();
-        if flush.urgent {
-            state.urgent.push_back(flush);
-        } else {
-            state.background.push_back(flush);
-        }
-        drop(state);
-        self.queue.arrived.notify_one();
-    }
-
-    /// Moves this partition's flush ahead of the background flushes, unless it is already running.
-    pub(crate) fn hurry(&self, partition: TopicPartition) {
-        let mut state = self.queue.lock();
-        let queued = state.background.iter().position(|flush| flush.partition == partition);
-        if let Some(mut flush) = queued.and_then(|index| state.background.remove(index)) {
-            flush.urgent = true;
-            state.urgent.push_back(flush);
-            drop(state);
+    pub(crate) fn submit(&self, kind: FlushKind, flush: Flush) {
+        let needs_thread = self.queue.lock().schedule.submit(kind, flush);
+        if needs_thread {
             self.queue.arrived.notify_one();
         }
+    }
+
+    /// Takes back the flush of this log, if it has not begun.
+    pub(crate) fn withdraw(&self, kind: FlushKind, log: &LogToken) -> Option<Flush> {
+        self.queue.lock().schedule.withdraw(kind, |flush| flush.log == *log)
     }
 
     /// Waits until enough was flushed for a checkpoint.
@@ -235,53 +239,92 @@ impl Flusher {
             committer.close();
         }
     }
+
+    fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
+        while let Some(work) = self.queue.next(clock) {
+            // A background flush may be large enough to take long on a working disk.
+            let is_awaited = work.kind != FlushKind::Background;
+            let wait = is_awaited.then(|| waits.begin(clock.monotonic_ms()));
+            self.run(work, clock, metrics);
+            if let Some(wait) = wait {
+                wait.end(true);
+            }
+        }
+    }
+
+    /// Runs flushes and reports their outcomes. The device gets the writes of all before the first
+    /// fsync, so that it works on them in parallel.
+    pub(crate) fn run(&self, work: Work<Flush>, clock: &Clock, metrics: &Metrics) {
+        work.flushes.iter().skip(1).for_each(|flush| flush.job.begin_write_back());
+        for Flush { partition, log, job, done, .. } in work.flushes {
+            let (began, bytes) = (clock.now(), job.bytes());
+            let outcome = job.run();
+            if outcome.is_ok() {
+                metrics.disk().flushed(clock.since(began), bytes, 1);
+                self.queue.progress.add(bytes);
+            }
+            done.send(Completion::Flush(Flushed { partition, log, outcome }));
+        }
+        let took = self.queue.lock().schedule.end(work.kind, clock.now());
+        if let (Some(took), Some(committer)) = (took, self.committer()) {
+            committer.bypass().record(Path::Segments, took, clock.monotonic_ms());
+        }
+    }
+}
+
+/// What a simulation does in place of the threads.
+#[cfg(feature = "simulation")]
+impl Flusher {
+    pub(crate) fn set_busy_rate(&self, bytes_per_second: u64) {
+        self.queue.busy_rate.store(bytes_per_second, Ordering::Relaxed);
+    }
+
+    /// Takes the work that threads would begin now.
+    pub(crate) fn take_due(&self, now: std::time::Instant) -> Vec<Work<Flush>> {
+        let mut state = self.queue.lock();
+        std::iter::from_fn(|| state.schedule.begin(now)).collect()
+    }
+
+    /// When more may be due, although nothing has happened.
+    pub(crate) fn due_at(&self) -> Option<std::time::Instant> {
+        self.queue.lock().schedule.paused_until()
+    }
+
+    /// Runs what is due, or will be after the pause. Returns whether there was anything.
+    #[cfg(test)]
+    pub(crate) fn run_waiting(&self, clock: &Clock, metrics: &Metrics) -> bool {
+        let due = self.take_due(self.due_at().unwrap_or_else(|| clock.now()));
+        let has_work = !due.is_empty();
+        for work in due {
+            self.run(work, clock, metrics);
+        }
+        has_work
+    }
 }
 
 impl Queue {
-    fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
-        while let Some(flush) = self.next() {
-            // A background flush may be large enough to take long on a working disk.
-            let wait = flush.urgent.then(|| waits.begin(clock.monotonic_ms()));
-            self.run(flush, clock, metrics);
-            if let Some(wait) = wait {
-                wait.end(true);
-            } else {
-                self.lock().background_running -= 1;
-                self.arrived.notify_one();
-            }
-        }
-    }
-
-    fn run(&self, flush: Flush, clock: &Clock, metrics: &Metrics) {
-        let Flush { partition, log, job, urgent: _, done } = flush;
-        let (began, bytes) = (clock.now(), job.bytes());
-        let outcome = job.run();
-        if outcome.is_ok() {
-            metrics.disk().flushed(clock.since(began), bytes, 1);
-            self.progress.add(bytes);
-        }
-        done.send(Completion::Flush(Flushed { partition, log, outcome }));
-    }
-
-    /// Waits for the next flush. Returns `None` once the queue is closed and empty.
-    fn next(&self) -> Option<Flush> {
+    /// Waits for work. Returns `None` once the queue is closed and empty.
+    fn next(&self, clock: &Clock) -> Option<Work<Flush>> {
         let mut state = self.lock();
         loop {
-            if let Some(flush) = state.urgent.pop_front() {
-                return Some(flush);
+            let now = clock.now();
+            let work = state.schedule.begin(now);
+            if work.is_some() || state.closed && state.schedule.is_empty() {
+                // A thread that ends wakes the next, which may have seen flushes waiting.
+                let wakes_another = work.is_none() || state.schedule.needs_thread();
+                drop(state);
+                if wakes_another {
+                    self.arrived.notify_one();
+                }
+                return work;
             }
-            if state.background_running < BACKGROUND_THREADS_MAX
-                && let Some(flush) = state.background.pop_front()
-            {
-                state.background_running += 1;
-                return Some(flush);
-            }
-            if state.closed && state.background.is_empty() {
-                // Wakes the next thread that waited for the last background flush to be taken.
-                self.arrived.notify_one();
-                return None;
-            }
-            state = self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = match state.schedule.paused_until() {
+                Some(until) => {
+                    let waited = self.arrived.wait_timeout(state, until - now);
+                    waited.unwrap_or_else(PoisonError::into_inner).0
+                }
+                None => self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
+            };
         }
     }
 

@@ -76,7 +76,7 @@ use crate::{
     disk::{Log, SummaryJob, watch::DiskWatch},
     metrics::Metrics,
     partitions::{
-        flusher::{Completion, Flushed, FlushedSender, Flusher},
+        flusher::{Completion, FlushKind, Flushed, FlushedSender, Flusher},
         producers::Producers,
         view::{PartitionView, unknown_partition},
     },
@@ -516,7 +516,7 @@ impl Shard {
     fn begin_flushes(&mut self) {
         for id in std::mem::take(&mut self.context.flush_soon) {
             if let Some(partition) = self.partitions.get_mut(&id) {
-                partition.begin_flush(true, &mut self.context);
+                partition.begin_flush(FlushKind::Urgent, &mut self.context);
             }
         }
         self.commit_journal();

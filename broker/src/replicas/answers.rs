@@ -25,7 +25,7 @@ use crate::{
 /// The response that a leader owes a follower for one partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaAnswer {
-    to: FetchId,
+    pub(super) to: FetchId,
     pub(super) due: Due,
 }
 
@@ -98,7 +98,7 @@ impl ReplicaAnswer {
             let headers_crc = follower_checks.then(|| batches.headers_crc());
             // After the log start in `push`, which it explains because it is recorded first.
             let deleted_below = view.and_then(|view| view.start().deleted_below);
-            PushedAnswer { push, batches, headers_crc, deleted_below }
+            PushedAnswer { push, batches, headers_crc, deleted_below, next_offset: None }
         };
         let refused_with = |why, payload: Bytes| {
             let batch_bytes = u32::try_from(payload.len()).expect("a batch is shorter than 4 GiB");
@@ -136,7 +136,8 @@ impl ReplicaAnswer {
                     .expect("a segment is shorter than 4 GiB"),
                 ..push
             };
-            Ok(with(push, read.bytes))
+            let next_offset = (!read.bytes.is_empty()).then_some(read.next_offset);
+            Ok(PushedAnswer { next_offset, ..with(push, read.bytes) })
         };
         let (epoch, wanted) = (self.to.leader_epoch, (offset, bytes_max));
         match reads::read_to_log_end(cold_reads, view, epoch, wanted, metrics, served).await {

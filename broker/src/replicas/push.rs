@@ -16,6 +16,8 @@ pub(crate) struct PushedAnswer {
     pub(crate) headers_crc: Option<u32>,
     /// See [`ExplainedPushHeader::deleted_below`].
     pub(crate) deleted_below: Option<Offset>,
+    /// Where batches of the log end. It does not travel.
+    pub(super) next_offset: Option<Offset>,
 }
 
 /// The header and payload of a push frame.
@@ -63,7 +65,7 @@ impl Push {
             }
             let batches = payload.split_to(push.batch_bytes as usize).into();
             let (headers_crc, deleted_below) = (headers_crcs.next(), reasons.next().flatten());
-            Ok(PushedAnswer { push, batches, headers_crc, deleted_below })
+            Ok(PushedAnswer { push, batches, headers_crc, deleted_below, next_offset: None })
         });
         answers.collect()
     }
@@ -92,6 +94,7 @@ mod tests {
                 batches: Bytes::from_static(batches).into(),
                 headers_crc: headers_crc.map(|crc| crc + partition),
                 deleted_below: (partition == 1).then_some(5),
+                next_offset: None,
             });
         }
         push

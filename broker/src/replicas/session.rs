@@ -11,13 +11,14 @@ use tidemark_protocol::{
     Offset, TopicPartition,
     messages::{AwaitedPositionsRequest, ReplicaPosition},
 };
-use tidemark_replication::ReplicaId;
+use tidemark_replication::{FetchId, ReplicaId};
 use tokio::sync::Notify;
 
 use super::{
     answers::{Due, PushSource, ReplicaAnswer},
     copying::Copying,
     outbox::Outbox,
+    pipeline::{Fetch, Next, Pipeline},
     push::{Push, PushedAnswer},
     sessions::Sessions,
 };
@@ -27,7 +28,7 @@ use crate::{
         shard::{Command, FollowerPosition, ShardBatch, Urgency},
         view::PartitionView,
     },
-    process::tasks::Shutdown,
+    process::{sandbox::Report, tasks::Shutdown},
 };
 
 /// Most bytes of batches in one push; a batch is never split, so that one may exceed it.
@@ -48,8 +49,8 @@ pub(crate) struct Session {
     pub(super) due: Outbox<ReplicaAnswer>,
     /// The same for partitions in which it catches up: sent one by one, as there is room for them.
     copies: Outbox<ReplicaAnswer>,
-    /// Partitions it has asked for, each with the offset from which it was last sent batches.
-    partitions: Mutex<BTreeMap<TopicPartition, Option<Offset>>>,
+    /// Partitions it has asked for, each with the batches that it was sent last.
+    partitions: Mutex<BTreeMap<TopicPartition, Pipeline>>,
     /// Partitions in which consumers wait at the follower, as of its last position in each.
     awaited: Mutex<BTreeSet<TopicPartition>>,
     /// The follower wants a sign of life.
@@ -167,14 +168,9 @@ impl Session {
             let mut push = Push::default();
             let is_ping = due.is_empty();
             for (partition, answer) in due {
-                let view = (!answer.is_moved()).then(|| node.partitions.get(partition)).flatten();
-                if let (Due::Batches { offset }, Some(view)) = (answer.due, &view)
-                    && self.is_copy(node, view, offset)
-                {
-                    self.copies.put(partition, answer, ReplicaAnswer::stays);
-                    continue;
+                if let Some(answer) = self.answer(node, partition, answer).await {
+                    push.add(answer);
                 }
-                push.add(self.read(node, (partition, view), answer).await);
                 if push.payload_bytes() >= PUSH_BYTES_MAX && !pushes.push(take(&mut push)).await {
                     return;
                 }
@@ -193,7 +189,7 @@ impl Session {
             for (partition, answer) in self.copies.take(1).await {
                 let mut push = Push::default();
                 let view = node.partitions.get(partition);
-                push.add(self.read(node, (partition, view), answer).await);
+                push.add(self.read(node, partition, view.as_ref(), answer).await);
                 copying.sent(push.payload_bytes());
                 if !pushes.push(push).await {
                     return;
@@ -209,27 +205,58 @@ impl Session {
             && view.bytes_from(offset) > partition_bytes_max(node) as u64
     }
 
+    /// Reads what is to be sent at once for an answer that is due.
+    async fn answer(
+        &self,
+        node: &Node,
+        partition: TopicPartition,
+        answer: ReplicaAnswer,
+    ) -> Option<PushedAnswer> {
+        let view = (!answer.is_moved()).then(|| node.partitions.get(partition)).flatten();
+        let (Due::Batches { offset }, Some(view)) = (answer.due, &view) else {
+            return Some(self.read(node, partition, view.as_ref(), answer).await);
+        };
+        let asked = Fetch { leader_epoch: answer.to.leader_epoch, round: answer.to.round, offset };
+        let next = self.lock_partitions().entry(partition).or_default().due(asked);
+        let fetch = match next {
+            Next::Answer { is_repeated } => {
+                // The follower has refused these batches, perhaps for their checksum. If they are
+                // corrupt here, this broker has to find out and give up the leadership.
+                if is_repeated {
+                    view.reader.verify_again(offset);
+                }
+                if self.is_copy(node, view, offset) {
+                    self.copies.put(partition, answer, ReplicaAnswer::stays);
+                    return None;
+                }
+                asked
+            }
+            Next::Ahead(fetch) if fetch.offset < view.reader.log_end_offset() => fetch,
+            Next::Ahead(_) | Next::Wait => return None,
+        };
+        let to = FetchId { round: fetch.round, ..answer.to };
+        let answer = ReplicaAnswer::new(to, Due::Batches { offset: fetch.offset });
+        let read = self.read(node, partition, Some(view), answer).await;
+        let Some(next_offset) = read.next_offset else {
+            return (fetch == asked).then_some(read);
+        };
+        if fetch != asked {
+            node.tasks.report(Report::Happened("batches pushed ahead"));
+        }
+        self.lock_partitions().entry(partition).or_default().sent(fetch, next_offset);
+        Some(read)
+    }
+
     async fn read(
         &self,
         node: &Node,
-        (partition, view): (TopicPartition, Option<Arc<PartitionView>>),
+        partition: TopicPartition,
+        view: Option<&Arc<PartitionView>>,
         answer: ReplicaAnswer,
     ) -> PushedAnswer {
         let Node { cold_reads, metrics, .. } = node;
-        // A follower that asks for the same batches again has refused them, perhaps for their
-        // checksum. If they are corrupt here, this broker has to find out and give up the leadership.
-        if let Due::Batches { offset } = answer.due
-            && self.lock_partitions().insert(partition, Some(offset)) == Some(Some(offset))
-            && let Some(view) = &view
-        {
-            view.reader.verify_again(offset);
-        }
-        let source = PushSource {
-            view: view.as_ref(),
-            cold_reads,
-            metrics,
-            follower_checks: self.follower_checks,
-        };
+        let source =
+            PushSource { view, cold_reads, metrics, follower_checks: self.follower_checks };
         answer.read(partition, source, partition_bytes_max(node)).await
     }
 
@@ -237,7 +264,7 @@ impl Session {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_partitions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Option<Offset>>> {
+    fn lock_partitions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Pipeline>> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

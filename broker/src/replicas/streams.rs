@@ -300,7 +300,7 @@ impl Link {
         node.metrics.cluster().received(payload.len() as u64);
         let (mut batch, is_throttled) = (ShardBatch::default(), self.throttle.budget.is_bounded());
         for answer in Push::answers(header, payload)? {
-            let PushedAnswer { push, batches: bytes, headers_crc, deleted_below } = answer;
+            let PushedAnswer { push, batches: bytes, headers_crc, deleted_below, .. } = answer;
             // Only replicas that catch up count against the bound on copying.
             if is_throttled && !bytes.is_empty() && !is_in_sync(node, push.partition) {
                 self.throttle.budget.spend(bytes.len());

@@ -110,9 +110,7 @@ fn finish<T>(sim: &mut SimBroker, work: impl Future<Output = T>) -> T {
             return done;
         }
         sim.shards.retain_mut(Shard::wake);
-        for flush in sim.flusher.take_waiting() {
-            sim.flusher.run(flush, &sim.broker.clock, &sim.broker.metrics);
-        }
+        sim.flusher.run_waiting(&sim.broker.clock, &sim.broker.metrics);
     }
     panic!("it waits for something that no shard does");
 }

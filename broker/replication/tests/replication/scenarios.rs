@@ -73,6 +73,7 @@ impl Player {
     fn new(line: &Line<'_>) -> Self {
         let replica = Replica::new(line.config());
         let replica = if line.has("repair") { replica.repaired_by_caller() } else { replica };
+        let replica = if line.has("pipelined") { replica.pipelined() } else { replica };
         let (log, history) = (LogState::default(), EpochHistory::default());
         Self { replica, assignment: None, log, history }
     }

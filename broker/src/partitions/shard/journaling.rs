@@ -16,7 +16,10 @@ use tidemark_protocol::TopicPartition;
 use tidemark_storage::{JournalReceipt, Journaled};
 
 use super::{Shard, ShardContext, partition::Partition};
-use crate::{disk::Journal, partitions::flusher::LogToken};
+use crate::{
+    disk::Journal,
+    partitions::flusher::{FlushKind, LogToken},
+};
 
 /// The longest cycle. Linux writes back older dirty pages by itself, in bursts.
 const CYCLE_MS_MAX: u64 = 30_000;
@@ -24,13 +27,9 @@ const CYCLE_MS_MAX: u64 = 30_000;
 const STEPS_PER_CYCLE: u64 = 1 << 16;
 /// How often an otherwise idle shard looks for segments to sync.
 const IDLE_WAKE: Duration = Duration::from_secs(1);
-/// A log that is written this fast bypasses the journal, until its rate has halved. Its own group
-/// commits are large enough, and writing it twice would cost bandwidth.
-const STREAM_BYTES_PER_SECOND: u64 = 8 << 20;
 /// A log is synced before its phase when it has journaled this much. Commits queue behind the sync in
 /// the device, so its size decides their tail latency.
 const UNSYNCED_BYTES_MAX: u64 = 1 << 20;
-const RATE_WINDOW_MS: u64 = 100;
 
 /// The journal entries of a shard's partitions.
 #[derive(Debug, Default)]
@@ -48,31 +47,6 @@ impl Journaling {
     /// How long the shard may sleep.
     pub(super) fn wake_in(&self) -> Option<Duration> {
         (!self.syncs.is_empty()).then_some(IDLE_WAKE)
-    }
-}
-
-/// Tells whether a log is a stream, from the bytes that it flushes.
-#[derive(Debug, Default)]
-pub(super) struct WriteRate {
-    window_start_ms: u64,
-    window_bytes: u64,
-    is_stream: bool,
-}
-
-impl WriteRate {
-    pub(super) fn is_stream(&self) -> bool {
-        self.is_stream
-    }
-
-    fn add(&mut self, bytes: u64, now_ms: u64) -> bool {
-        let elapsed_ms = now_ms.saturating_sub(self.window_start_ms);
-        if elapsed_ms >= RATE_WINDOW_MS {
-            self.is_stream &= self.window_bytes * 1000 / elapsed_ms >= STREAM_BYTES_PER_SECOND / 2;
-            (self.window_start_ms, self.window_bytes) = (now_ms, 0);
-        }
-        self.window_bytes += bytes;
-        self.is_stream |= self.window_bytes * 1000 / RATE_WINDOW_MS >= STREAM_BYTES_PER_SECOND;
-        self.is_stream
     }
 }
 
@@ -97,9 +71,6 @@ impl Partition {
     pub(super) fn write_to_journal(&mut self, context: &mut ShardContext) -> bool {
         let Some(committer) = context.flusher.committer() else { return false };
         let bytes = self.log.uncovered_bytes();
-        if self.rate.add(bytes, context.now_ms) {
-            return false;
-        }
         let journaling = &mut context.journaling;
         match self.log.write_to_journal(committer.journal(), &mut journaling.buffer) {
             Journaled::Queued(receipt) => {
@@ -108,7 +79,7 @@ impl Partition {
                 self.schedule_sync(context);
                 self.journaled_bytes += bytes;
                 if self.journaled_bytes >= UNSYNCED_BYTES_MAX {
-                    self.begin_sync(false, context);
+                    self.begin_sync(FlushKind::Background, context);
                 }
                 true
             }
@@ -156,7 +127,7 @@ impl Shard {
             partition.is_sync_scheduled = false;
             if partition.log.pins_journal() {
                 // If a sync is in progress, its end schedules the next.
-                partition.begin_sync(false, &mut self.context);
+                partition.begin_sync(FlushKind::Background, &mut self.context);
             }
         }
     }
@@ -192,19 +163,6 @@ mod tests {
     use tidemark_protocol::TopicId;
 
     use super::*;
-
-    #[test]
-    fn a_log_is_a_stream_from_8_mib_per_second_until_its_rate_has_halved() {
-        let (mut rate, mut now_ms) = (WriteRate::default(), 0);
-        let mut after_a_second_at = |mib_per_second: u64| {
-            let seen = (0..100).map(|_| {
-                now_ms += 10;
-                rate.add((mib_per_second << 20) / 100, now_ms)
-            });
-            seen.collect::<Vec<_>>()[99]
-        };
-        assert_eq!([7, 9, 5, 3, 5].map(&mut after_a_second_at), [false, true, true, false, false]);
-    }
 
     #[test]
     fn syncs_are_due_within_a_cycle_and_spread_over_it() {

@@ -85,10 +85,10 @@ impl Partition {
             }
         };
         let appended = self.log.append_of_any_size(&batches, epoch, context.wall_ms);
-        appended.map_err(|error| self.not_appended(&error, context))?;
-        self.view.traffic.written(batches.iter().map(|batch| batch.bytes().len() as u64).sum());
+        let bytes = appended.map_err(|error| self.not_appended(&error, context))?.bytes;
+        self.view.traffic.written(bytes);
         self.producers_wrote(|producers| producers.replay(|it| it.appended(&batches, end)));
-        self.dirtied(context);
+        self.grew(bytes, context);
         Ok(())
     }
 

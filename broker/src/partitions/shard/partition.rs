@@ -11,13 +11,13 @@ use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig,
 use tidemark_tiering::boundary::Boundary;
 
 use super::{
-    ShardContext, effects, flush_times::FlushTimes, journaling::WriteRate, port::Urgency,
-    verification::Unverified,
+    ShardContext, effects, flush_times::FlushTimes, port::Urgency, verification::Unverified,
 };
 use crate::{
     disk::{Log, SummaryJob, watch::DiskState},
     partitions::{
-        flusher::{Flush, LogToken},
+        bypass::WriteRate,
+        flusher::{Flush, FlushKind, LogToken},
         producers::Producers,
         view::PartitionView,
     },
@@ -25,15 +25,6 @@ use crate::{
 
 /// Bytes of batches per index entry.
 const INDEX_INTERVAL_BYTES: u64 = 4096;
-
-/// The fsync of a log's segments that is in progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SegmentSync {
-    None,
-    Background,
-    /// A request waits for it.
-    Urgent,
-}
 
 #[derive(Debug)]
 pub(super) struct Partition {
@@ -44,13 +35,16 @@ pub(super) struct Partition {
     pub(super) view: Arc<PartitionView>,
     /// Identifies this log. Its flushes carry the token.
     pub(super) token: LogToken,
-    sync: SegmentSync,
+    /// The fsync of the segments that is in progress.
+    sync: Option<FlushKind>,
     /// A request waits until everything below this offset is flushed.
     pub(super) flush_wanted: Offset,
     /// Whether the partition is in the shard's `flush_later`.
     flush_later: bool,
     pub(super) flush_times: FlushTimes,
     pub(super) rate: WriteRate,
+    /// The appends since the last sync was submitted, while the log was busy.
+    busy_appends: u64,
     /// The bytes that went to the journal since the last sync began.
     pub(super) journaled_bytes: u64,
     /// Whether a sync that frees the log's journal entries is scheduled.
@@ -81,7 +75,7 @@ impl Partition {
         view: Arc<PartitionView>,
         replica: tidemark_replication::Config,
     ) -> Self {
-        let replica = Replica::new(replica).repaired_by_caller();
+        let replica = Replica::new(replica).repaired_by_caller().pipelined();
         view.set_aborted(producers.aborted());
         view.set_gaps(producers.gaps());
         view.remote.set_unknown_producers_end(producers.unknown_end());
@@ -93,11 +87,12 @@ impl Partition {
             replica,
             view,
             token: LogToken::default(),
-            sync: SegmentSync::None,
+            sync: None,
             flush_wanted: 0,
             flush_later: false,
             flush_times: FlushTimes::default(),
             rate: WriteRate::default(),
+            busy_appends: 0,
             journaled_bytes: 0,
             is_sync_scheduled: false,
             write_due_ms: None,
@@ -187,6 +182,13 @@ impl Partition {
         self.producers.summary_job(&self.log, committed, may_be_early)
     }
 
+    /// Like [`Self::dirtied`], for batches that count towards the log's rate.
+    pub(super) fn grew(&mut self, bytes: u64, context: &mut ShardContext) {
+        self.rate.add(bytes, context.flusher.busy_rate(), context.now_ms);
+        self.busy_appends += u64::from(self.rate.is_busy());
+        self.dirtied(context);
+    }
+
     /// Marks appended data that no flush covers yet.
     pub(super) fn dirtied(&mut self, context: &mut ShardContext) {
         self.schedule_write(context);
@@ -198,37 +200,47 @@ impl Partition {
 
     pub(super) fn flush_in_background(&mut self, context: &mut ShardContext) {
         self.flush_later = false;
-        if self.sync != SegmentSync::None {
+        if self.sync.is_some() {
             // The flush in progress may have begun before the last append.
             self.dirtied(context);
         } else {
-            self.begin_flush(false, context);
+            self.begin_flush(FlushKind::Background, context);
         }
     }
 
     /// Makes everything durable that is not: through the journal if possible, else with a sync.
-    pub(super) fn begin_flush(&mut self, urgent: bool, context: &mut ShardContext) {
+    pub(super) fn begin_flush(&mut self, kind: FlushKind, context: &mut ShardContext) {
         // An entry now would repeat the bytes that bypass the journal in that sync.
-        if self.sync == SegmentSync::Urgent || !self.write_to_journal(context) {
-            self.begin_sync(urgent, context);
+        let is_bypassing = self.sync.is_some_and(|current| current != FlushKind::Background);
+        if self.rate.is_busy() && kind == FlushKind::Urgent {
+            self.begin_sync(FlushKind::Grouped, context);
+        } else if self.rate.is_busy() || is_bypassing || !self.write_to_journal(context) {
+            self.begin_sync(kind, context);
         }
     }
 
-    /// Submits a sync of the segments. If one is in progress, its end begins the next flush.
-    pub(super) fn begin_sync(&mut self, urgent: bool, context: &mut ShardContext) {
-        if self.sync != SegmentSync::None {
-            if urgent && self.sync == SegmentSync::Background {
-                self.sync = SegmentSync::Urgent;
-                context.flusher.hurry(self.view.id);
+    /// Submits a sync of the segments. If a request waits, it replaces one that has not begun, which
+    /// covers less. Otherwise the end of the one in progress begins the next flush.
+    pub(super) fn begin_sync(&mut self, kind: FlushKind, context: &mut ShardContext) {
+        if let Some(current) = self.sync {
+            if kind == FlushKind::Background {
+                return;
             }
-            return;
+            let Some(withdrawn) = context.flusher.withdraw(current, &self.token) else {
+                self.sync = Some(FlushKind::Urgent);
+                return;
+            };
+            self.busy_appends += withdrawn.appends;
         }
-        if let Some(job) = self.log.flush_job() {
+        let job = self.log.flush_job();
+        self.sync = job.is_some().then_some(kind);
+        if let Some(job) = job {
             self.journaled_bytes = 0;
-            self.sync = if urgent { SegmentSync::Urgent } else { SegmentSync::Background };
             let (partition, log) = (self.view.id, self.token.clone());
-            let done = context.flushed.clone();
-            context.flusher.submit(Flush { partition, log, job, urgent, done });
+            let (frees_journal, done) = (self.log.pins_journal(), context.flushed.clone());
+            let appends = std::mem::take(&mut self.busy_appends);
+            let flush = Flush { partition, log, job, appends, frees_journal, done };
+            context.flusher.submit(kind, flush);
         }
     }
 
@@ -236,9 +248,9 @@ impl Partition {
     /// progress.
     pub(super) fn flush_rest(&mut self, context: &mut ShardContext) -> bool {
         if !self.log.is_synced() {
-            self.begin_sync(true, context);
+            self.begin_sync(FlushKind::Urgent, context);
         }
-        self.sync != SegmentSync::None
+        self.sync.is_some()
     }
 
     /// Flushes recovered records that could not be flushed when the log was opened. The next append
@@ -256,7 +268,7 @@ impl Partition {
         outcome: Result<FlushOutcome, FlushError>,
         context: &mut ShardContext,
     ) {
-        self.sync = SegmentSync::None;
+        self.sync = None;
         match outcome {
             Ok(done) => {
                 self.log.finish_flush(done);

@@ -208,7 +208,7 @@ impl Partition {
         let flow = Flow { batches: produce.batches.len() as u64, records, bytes: produce.bytes() };
         self.view.metrics.produced(produce.protocol, flow);
         self.view.traffic.written(flow.bytes);
-        self.dirtied(context);
+        self.grew(flow.bytes, context);
         let offsets = base_offset..base_offset + records;
         let produced = self.await_acks(produce, offsets, context);
         self.step(Event::Produced(produced), context);

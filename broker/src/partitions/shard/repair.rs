@@ -8,6 +8,7 @@ use tidemark_tiering::boundary::Start;
 use tokio::sync::oneshot;
 
 use super::{Command, Shard, ShardContext, Urgency, effects, partition::Partition};
+use crate::partitions::flusher::FlushKind;
 use crate::{
     disk::{RepairJob, RepairOutcome},
     partitions::{remote::Leadership, view::PartitionView},
@@ -110,7 +111,7 @@ impl Partition {
         let job = self.log.repair_job(offset, context.wall_ms);
         let job = job.map_err(|error| self.storage_failure("the repair", &error, context))?;
         if job.is_none() {
-            self.begin_sync(true, context);
+            self.begin_sync(FlushKind::Urgent, context);
         }
         Ok(job)
     }
@@ -122,7 +123,7 @@ impl Partition {
     ) -> Result<(), Failure> {
         let requested = self.log.request_compaction(end, context.wall_ms);
         if requested.map_err(|error| self.storage_failure("a new segment", &error, context))? {
-            self.begin_sync(true, context);
+            self.begin_sync(FlushKind::Urgent, context);
         }
         Ok(())
     }

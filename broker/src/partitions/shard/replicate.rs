@@ -332,7 +332,7 @@ impl Partition {
         match self.log.append_as_follower_with(policy, batches, context.wall_ms) {
             Ok(appended) => {
                 self.producers_wrote(|producers| producers.followed(batches));
-                self.dirtied(context);
+                self.grew(appended.bytes, context);
                 Event::Appended {
                     end_offset: appended.next_offset,
                     last_epoch: appended.leader_epoch,
@@ -355,7 +355,7 @@ impl Partition {
     /// more during the flush, which is worth a frame only where much data arrives.
     pub(super) fn urgency_after_append(&self) -> Urgency {
         let is_flushed_next = self.replica.config().durability == StorageDurability::Disk;
-        let is_small = self.log.uncovered_bytes() < SMALL_APPEND_BYTES && !self.rate.is_stream();
+        let is_small = self.log.uncovered_bytes() < SMALL_APPEND_BYTES && !self.rate.is_busy();
         if is_flushed_next && is_small { Urgency::Deferred } else { Urgency::Now }
     }
 

@@ -10,6 +10,7 @@ use tidemark_replication::StorageDurability;
 use tidemark_storage::WritePolicy;
 
 use super::{Shard, ShardContext, partition::Partition};
+use crate::partitions::flusher::FlushKind;
 
 /// A batch is written to its segment after about this time.
 const CACHED_MS_MAX: u64 = 5_000;
@@ -41,7 +42,7 @@ impl Partition {
     /// waits for their flush.
     pub(super) fn replicated_write_policy(&self, context: &ShardContext) -> WritePolicy {
         let is_flushed_first = self.replica.config().durability == StorageDurability::Disk;
-        let is_journaled = context.flusher.committer().is_some() && !self.rate.is_stream();
+        let is_journaled = context.flusher.committer().is_some() && !self.rate.is_busy();
         if is_flushed_first && is_journaled { WritePolicy::Behind } else { WritePolicy::Through }
     }
 
@@ -82,7 +83,7 @@ impl Shard {
                 partition.write_due_ms = None;
                 if partition.log.write_cached().is_err() {
                     // The sync tries again, and reports the error.
-                    partition.begin_sync(false, &mut self.context);
+                    partition.begin_sync(FlushKind::Background, &mut self.context);
                 }
             }
             self.context.cached.0.pop_front();

@@ -150,14 +150,10 @@ impl Bench {
         let mut has_flushed = false;
         loop {
             self.shard.wake();
-            let flushes = self.flusher.take_waiting();
-            if flushes.is_empty() {
+            if !self.flusher.run_waiting(&self.clock, &self.metrics) {
                 return has_flushed;
             }
             has_flushed = true;
-            for flush in flushes {
-                self.flusher.run(flush, &self.clock, &self.metrics);
-            }
         }
     }
 

@@ -194,12 +194,8 @@ impl Node {
         loop {
             self.combine();
             self.shard.wake();
-            let flushes = self.flusher.take_waiting();
-            if flushes.is_empty() {
+            if !self.flusher.run_waiting(&self.clock, &self.metrics) {
                 return;
-            }
-            for flush in flushes {
-                self.flusher.run(flush, &self.clock, &self.metrics);
             }
         }
     }
@@ -235,7 +231,7 @@ impl Node {
     /// The partition leaves and comes back, empty, and only then a flush is run that was asked for before.
     pub(super) fn come_back_before_a_flush(&mut self) {
         self.shard.wake();
-        let flushes = self.flusher.take_waiting();
+        let flushes = self.flusher.take_due(self.clock.now());
         assert!(!flushes.is_empty(), "nothing is to be flushed");
         self.take_log().delete().expect("the disk works");
         let log = open_log(&self.disk, None);
