@@ -268,6 +268,7 @@ mod tests {
         load.run(FAST, 6_000, 5);
         load.now_ms += 100;
         load.bypass.record(Path::Segments, Duration::from_millis(100), load.now_ms);
+        load.rate.add(600 << 10, load.bypass.busy_rate(), load.now_ms);
         assert_eq!(load.run(FAST, 6_000, 5), 100);
     }
 
