@@ -1,7 +1,7 @@
 //! Decides which logs are *busy*: they bypass the journal, so that their records are written once.
 //!
 //! The journal saves I/O operations and costs bandwidth, and fsyncs of segments do the opposite. No
-//! interface says which of the two a device is short of, so the broker compares how long both take.
+//! interface says which of the two a device is short of, so the broker measures both paths.
 //! See `docs/design/journal.md`.
 //!
 //! # Invariants
@@ -17,6 +17,8 @@ use std::{
     time::Duration,
 };
 
+use tidemark_protocol::quantity::millis;
+
 /// A log that is written this fast is busy, however quick the device is.
 pub(crate) const BUSY_BYTES_PER_SECOND: u64 = 4 << 20;
 /// A slower log is busy if it receives this much during one flush, which is more than a default batch
@@ -25,12 +27,14 @@ const BUSY_BYTES_PER_FLUSH: u64 = 24 << 10;
 /// Below this, one batch in a window of [`WriteRate`] would make a log busy.
 const BUSY_BYTES_PER_SECOND_MIN: u64 = 512 << 10;
 /// If a group of fsyncs takes no longer, the device has operations to spare.
-const QUICK: Duration = Duration::from_millis(5);
-/// The time over which durations are averaged. Throttled devices alternate between bursts and pauses.
+const QUICK_GROUP: Duration = Duration::from_millis(5);
+/// If a commit takes no longer, the device has bandwidth to spare.
+const QUICK_COMMIT: Duration = Duration::from_millis(1);
+/// The time over which flushes are averaged. Throttled devices alternate between bursts and pauses.
 const WINDOW_MS: u64 = 250;
-/// After this time the other path is measured again, for one window. It doubles while the choice stays.
-const MEASUREMENT_MS_MIN: u64 = 4_000;
-const MEASUREMENT_MS_MAX: u64 = 60_000;
+/// After this time the other path is tried again. It doubles with each trial.
+const MEASUREMENT_MS_MIN: u64 = 15_000;
+const MEASUREMENT_MS_MAX: u64 = 120_000;
 const RATE_WINDOW_MS: u64 = 100;
 
 /// How the records of busy logs become durable.
@@ -60,88 +64,104 @@ impl Bypass {
         self.busy_rate.load(Ordering::Relaxed)
     }
 
-    /// Notes how long a commit of the journal took, or a group of fsyncs of busy logs.
-    pub(crate) fn record(&self, path: Path, took: Duration, now_ms: u64) {
+    /// Notes a commit of the journal, or a group of fsyncs of busy logs.
+    pub(crate) fn record(&self, path: Path, sample: Sample, now_ms: u64) {
         let mut policy = self.policy.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(busy_rate) = policy.record(path, took, now_ms) {
+        if let Some(busy_rate) = policy.record(path, sample, now_ms) {
             self.busy_rate.store(busy_rate, Ordering::Relaxed);
         }
     }
 }
 
+/// One commit or group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sample {
+    pub(crate) took: Duration,
+    pub(crate) bytes: u64,
+}
+
 #[derive(Debug, Default)]
 struct Policy {
     path: Path,
+    /// The start of the current window, and the bytes that both paths have flushed in it.
     window_start_ms: u64,
-    segments: Durations,
-    journal: Durations,
+    window_bytes: u64,
+    segments: History,
+    journal: History,
 }
 
-/// How long the flushes of one path take.
+/// What is known of one path.
 #[derive(Debug, Default)]
-struct Durations {
+struct History {
     /// Of the current window.
     sum: Duration,
     count: u32,
-    measured: Option<Measurement>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Measurement {
-    mean: Duration,
-    at_ms: u64,
+    performance: Option<Performance>,
+    measured_ms: u64,
+    /// How long `performance` counts.
     lasts_ms: u64,
 }
 
-impl Durations {
+/// How the broker did while busy logs used a path.
+#[derive(Clone, Copy, Debug)]
+struct Performance {
+    flush: Duration,
+    bytes_per_ms: u64,
+}
+
+impl History {
     fn end_window(&mut self) -> Option<Duration> {
         std::mem::take(&mut self.sum).checked_div(std::mem::take(&mut self.count))
     }
 
-    fn measure(&mut self, mean: Duration, now_ms: u64) {
-        let (mean, lasts_ms) = match self.measured {
-            Some(last) if now_ms.saturating_sub(last.at_ms) >= last.lasts_ms => {
-                (mean, (last.lasts_ms * 2).min(MEASUREMENT_MS_MAX))
+    fn measure(&mut self, new: Performance, now_ms: u64) {
+        let (performance, lasts_ms) = match self.recent(now_ms) {
+            // One slow window, as after a stall of the machine, changes little.
+            Some(last) => {
+                let flush = (last.flush * 3 + new.flush.min(last.flush * 3)) / 4;
+                let bytes_per_ms = last.bytes_per_ms.midpoint(new.bytes_per_ms);
+                (Performance { flush, bytes_per_ms }, self.lasts_ms.saturating_sub(WINDOW_MS))
             }
-            // The path is in use. One slow window, as after a stall of the machine, changes little.
-            Some(last) => ((last.mean * 3 + mean.min(last.mean * 4)) / 4, MEASUREMENT_MS_MIN),
-            None => (mean, MEASUREMENT_MS_MIN),
+            None => (new, self.lasts_ms * 2),
         };
-        self.measured = Some(Measurement { mean, at_ms: now_ms, lasts_ms });
+        (self.performance, self.measured_ms) = (Some(performance), now_ms);
+        self.lasts_ms = lasts_ms.clamp(MEASUREMENT_MS_MIN, MEASUREMENT_MS_MAX);
     }
 
-    fn mean(&self, now_ms: u64) -> Option<Duration> {
-        let is_recent = |it: &Measurement| now_ms.saturating_sub(it.at_ms) < it.lasts_ms;
-        self.measured.filter(is_recent).map(|it| it.mean)
+    fn recent(&self, now_ms: u64) -> Option<Performance> {
+        self.performance.filter(|_| now_ms.saturating_sub(self.measured_ms) < self.lasts_ms)
     }
 }
 
 impl Policy {
     /// At the end of a window, returns the rate from which a log is busy in the next.
-    fn record(&mut self, path: Path, took: Duration, now_ms: u64) -> Option<u64> {
+    fn record(&mut self, path: Path, sample: Sample, now_ms: u64) -> Option<u64> {
         if self.segments.count + self.journal.count == 0 {
-            self.window_start_ms = now_ms;
+            self.window_start_ms = now_ms.saturating_sub(millis(sample.took));
         }
-        let durations = self.durations(path);
-        durations.sum += took;
-        durations.count += 1;
-        if now_ms.saturating_sub(self.window_start_ms) < WINDOW_MS {
+        self.window_bytes += sample.bytes;
+        let history = self.history(path);
+        history.sum += sample.took;
+        history.count += 1;
+        let elapsed_ms = now_ms.saturating_sub(self.window_start_ms);
+        if elapsed_ms < WINDOW_MS {
             return None;
         }
+        let bytes_per_ms = std::mem::take(&mut self.window_bytes) / elapsed_ms;
         // The journal's commits say what it would do for busy logs only while it has all logs.
-        let (path, mean) = match (self.segments.end_window(), self.journal.end_window()) {
-            (Some(mean), _) if self.path == Path::Segments => (Path::Segments, mean),
-            (_, mean) => (Path::Journal, mean?),
+        let (path, flush) = match (self.segments.end_window(), self.journal.end_window()) {
+            (Some(flush), _) if self.path == Path::Segments => (Path::Segments, flush),
+            (_, flush) => (Path::Journal, flush?),
         };
-        self.durations(path).measure(mean, now_ms);
-        self.path = choose(self.segments.mean(now_ms), self.journal.mean(now_ms));
+        self.history(path).measure(Performance { flush, bytes_per_ms }, now_ms);
+        self.path = choose(self.segments.recent(now_ms), self.journal.recent(now_ms));
         Some(match self.path {
-            Path::Segments => busy_rate(mean),
+            Path::Segments => busy_rate(flush),
             Path::Journal => u64::MAX,
         })
     }
 
-    fn durations(&mut self, path: Path) -> &mut Durations {
+    fn history(&mut self, path: Path) -> &mut History {
         match path {
             Path::Segments => &mut self.segments,
             Path::Journal => &mut self.journal,
@@ -149,15 +169,17 @@ impl Policy {
     }
 }
 
-/// A path without a measurement is tried. The journal must be much quicker, because its commits leave
-/// the second write of each byte for later, and cover fewer requests than a group does.
-fn choose(segments: Option<Duration>, journal: Option<Duration>) -> Path {
-    match segments {
-        Some(segments) if segments > QUICK && journal.is_none_or(|it| it * 3 < segments) => {
-            Path::Journal
-        }
-        _ => Path::Segments,
-    }
+/// A path without a measurement is tried. Commits are nearly always quicker than groups, which cover more
+/// requests. So the journal must also keep up, within the noise of the load.
+fn choose(segments: Option<Performance>, journal: Option<Performance>) -> Path {
+    let Some(segments) = segments.filter(|it| it.flush > QUICK_GROUP) else {
+        return Path::Segments;
+    };
+    let is_better = |journal: Performance| {
+        let keeps_up = journal.bytes_per_ms * 10 >= segments.bytes_per_ms * 9;
+        journal.flush <= QUICK_COMMIT || journal.flush < segments.flush && keeps_up
+    };
+    if journal.is_none_or(is_better) { Path::Journal } else { Path::Segments }
 }
 
 fn busy_rate(flush: Duration) -> u64 {
@@ -195,16 +217,23 @@ impl WriteRate {
 mod tests {
     use super::*;
 
-    /// The milliseconds that a flush takes on each path.
+    /// What one path of a device can do.
     #[derive(Clone, Copy)]
-    struct Device {
-        segments_ms: u64,
-        journal_ms: u64,
+    struct Limits {
+        flush_ms: u64,
+        kib_per_second: u64,
     }
 
-    const FAST: Device = Device { segments_ms: 3, journal_ms: 1 };
-    const FEW_OPERATIONS: Device = Device { segments_ms: 12, journal_ms: 1 };
-    const LITTLE_BANDWIDTH: Device = Device { segments_ms: 25, journal_ms: 20 };
+    /// The limits of the segments and of the journal.
+    type Device = [Limits; 2];
+
+    const fn limits(flush_ms: u64, kib_per_second: u64) -> Limits {
+        Limits { flush_ms, kib_per_second }
+    }
+
+    const FAST: Device = [limits(3, 90_000), limits(1, 90_000)];
+    const FEW_OPERATIONS: Device = [limits(12, 40_000), limits(3, 70_000)];
+    const LITTLE_BANDWIDTH: Device = [limits(25, 2_500), limits(15, 1_700)];
 
     /// One log, whose flushes follow each other without a gap.
     #[derive(Default)]
@@ -220,18 +249,20 @@ mod tests {
             let (end_ms, mut bypassed_ms) = (self.now_ms + seconds * 1000, 0);
             while self.now_ms < end_ms {
                 let is_busy = self.rate.is_busy();
-                let (path, took_ms) = if is_busy {
-                    (Path::Segments, device.segments_ms)
-                } else {
-                    (Path::Journal, device.journal_ms)
-                };
-                self.now_ms += took_ms;
-                bypassed_ms += took_ms * u64::from(is_busy);
-                self.bypass.record(path, Duration::from_millis(took_ms), self.now_ms);
-                let bytes = (kib_per_second << 10) * took_ms / 1000;
-                self.rate.add(bytes, self.bypass.busy_rate(), self.now_ms);
+                let limits = device[usize::from(!is_busy)];
+                self.flush(limits.flush_ms, kib_per_second.min(limits.kib_per_second));
+                bypassed_ms += limits.flush_ms * u64::from(is_busy);
             }
             bypassed_ms / (seconds * 10)
+        }
+
+        fn flush(&mut self, took_ms: u64, kib_per_second: u64) {
+            let path = if self.rate.is_busy() { Path::Segments } else { Path::Journal };
+            let (took, bytes) =
+                (Duration::from_millis(took_ms), (kib_per_second << 10) * took_ms / 1000);
+            self.now_ms += took_ms;
+            self.bypass.record(path, Sample { took, bytes }, self.now_ms);
+            self.rate.add(bytes, self.bypass.busy_rate(), self.now_ms);
         }
     }
 
@@ -240,8 +271,9 @@ mod tests {
         for (device, kib_per_second, percent) in [
             (FAST, 6_000, 99..=100),
             (FAST, 3_000, 0..=0),
-            (FEW_OPERATIONS, 60_000, 0..=1),
-            (LITTLE_BANDWIDTH, 1_600, 98..=100),
+            (FEW_OPERATIONS, 6_000, 0..=0),
+            (FEW_OPERATIONS, 90_000, 0..=0),
+            (LITTLE_BANDWIDTH, 90_000, 98..=100),
             (LITTLE_BANDWIDTH, 400, 0..=0),
         ] {
             let bypassed = Load::default().run(device, kib_per_second, 600);
@@ -257,8 +289,8 @@ mod tests {
             .into_iter()
             .chain([(FEW_OPERATIONS, 0), (FAST, 100)])
         {
-            load.run(device, 6_000, MEASUREMENT_MS_MAX / 1000 + 2);
-            assert!(load.run(device, 6_000, 120).abs_diff(percent) <= 2, "at {}", load.now_ms);
+            load.run(device, 90_000, MEASUREMENT_MS_MAX / 1000 + 5);
+            assert!(load.run(device, 90_000, 120).abs_diff(percent) <= 2, "at {}", load.now_ms);
         }
     }
 
@@ -266,9 +298,7 @@ mod tests {
     fn a_short_stall_does_not_change_the_path() {
         let mut load = Load::default();
         load.run(FAST, 6_000, 5);
-        load.now_ms += 100;
-        load.bypass.record(Path::Segments, Duration::from_millis(100), load.now_ms);
-        load.rate.add(600 << 10, load.bypass.busy_rate(), load.now_ms);
+        load.flush(WINDOW_MS, 6_000);
         assert_eq!(load.run(FAST, 6_000, 5), 100);
     }
 

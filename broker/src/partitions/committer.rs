@@ -19,7 +19,7 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    bypass::{Bypass, Path},
+    bypass::{Bypass, Path, Sample},
     flusher::{Completion, FlushedSender},
 };
 use crate::{
@@ -199,7 +199,11 @@ impl Committer {
             Ok(done) => {
                 let took = clock.since(began);
                 metrics.disk().committed(took, done.bytes, done.entries);
-                self.bypass().record(Path::Journal, took, clock.monotonic_ms());
+                self.bypass().record(
+                    Path::Journal,
+                    Sample { took, bytes: done.bytes },
+                    clock.monotonic_ms(),
+                );
             }
             Err(error) if self.journal().has_failed() => {
                 self.shared.disk_watch.fail(&format!("journal commit failed: {error}"));

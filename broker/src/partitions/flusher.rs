@@ -265,9 +265,9 @@ impl Flusher {
             }
             done.send(Completion::Flush(Flushed { partition, log, outcome }));
         }
-        let took = self.queue.lock().schedule.end(work.kind, clock.now());
-        if let (Some(took), Some(committer)) = (took, self.committer()) {
-            committer.bypass().record(Path::Segments, took, clock.monotonic_ms());
+        let group = self.queue.lock().schedule.end(work.kind, clock.now());
+        if let (Some(group), Some(committer)) = (group, self.committer()) {
+            committer.bypass().record(Path::Segments, group, clock.monotonic_ms());
         }
     }
 }

@@ -15,6 +15,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::partitions::bypass::Sample;
+
 pub(super) const THREADS: usize = 16;
 /// How many threads run background flushes. Commits queue behind those in the device, so only a backlog,
 /// which shows that each single fsync is slow, adds threads.
@@ -75,7 +77,8 @@ enum Turn {
         began: Instant,
         appends: u64,
         threads: usize,
-        is_typical: bool,
+        /// `None` unless all its flushes are typical.
+        bytes: Option<u64>,
     },
     /// A producer with a limited number of requests in flight replaces those that were just
     /// acknowledged. Without this pause they would miss the next group, and each fsync would cover only
@@ -128,10 +131,10 @@ impl<T: Scheduled> Schedule<T> {
             self.turn = Turn::Idle;
         }
         if self.is_group_due() {
-            let (appends, is_typical) =
-                (self.sum(T::appends), self.next_group.iter().all(T::is_typical));
+            let appends = self.sum(T::appends);
+            let bytes = self.next_group.iter().all(T::is_typical).then(|| self.sum(T::bytes));
             let threads = self.share_group(FlushKind::Grouped);
-            self.turn = Turn::Running { began: now, appends, threads, is_typical };
+            self.turn = Turn::Running { began: now, appends, threads, bytes };
         }
         self.awaited.pop_front().or_else(|| {
             let flush = self.may_begin_background().then(|| self.background.pop_front())??;
@@ -140,19 +143,19 @@ impl<T: Scheduled> Schedule<T> {
         })
     }
 
-    /// If this ends a typical group, it returns how long that took.
-    pub(super) fn end(&mut self, kind: FlushKind, now: Instant) -> Option<Duration> {
+    /// If this ends a typical group, it returns its size and duration.
+    pub(super) fn end(&mut self, kind: FlushKind, now: Instant) -> Option<Sample> {
         match (kind, &mut self.turn) {
             (FlushKind::Background, _) => self.background_running -= 1,
             (FlushKind::Urgent, _) => {}
             (FlushKind::Grouped, Turn::Running { threads: threads @ 2.., .. }) => *threads -= 1,
-            (FlushKind::Grouped, &mut Turn::Running { began, appends, is_typical, .. }) => {
+            (FlushKind::Grouped, &mut Turn::Running { began, appends, bytes, .. }) => {
                 // On a quick device, a longer pause would cost more than the fsyncs that it saves.
                 let took = now.duration_since(began);
                 let until = now + (took * 2).min(PAUSE_MAX);
                 self.turn =
                     Turn::Paused { until, expected_appends: appends + self.sum(T::appends) };
-                return is_typical.then_some(took);
+                return bytes.map(|bytes| Sample { took, bytes });
             }
             (FlushKind::Grouped, turn) => panic!("no group runs: {turn:?}"),
         }
@@ -243,7 +246,7 @@ mod tests {
         let later = now + PAUSE_MAX;
         assert_eq!(schedule.end(Grouped, later), None);
         assert!(begun(&mut schedule, later).is_empty());
-        assert_eq!(schedule.end(Grouped, later), Some(PAUSE_MAX));
+        assert_eq!(schedule.end(Grouped, later), Some(Sample { took: PAUSE_MAX, bytes: 3 << 10 }));
         assert!(begun(&mut schedule, later).is_empty() && schedule.needs_thread());
         assert_eq!(schedule.withdraw(Grouped, |flush| *flush == 4), Some(4));
         assert!(!schedule.submit(Grouped, 6) && schedule.submit(Grouped, 1));
@@ -261,7 +264,7 @@ mod tests {
             (PAUSE_MAX / 4, 0, PAUSE_MAX / 2),
         ] {
             now += took;
-            assert_eq!(schedule.end(Grouped, now), Some(took));
+            assert_eq!(schedule.end(Grouped, now).map(|group| group.took), Some(took));
             schedule.submit(Grouped, flush);
             if let Some(earlier) = pause.checked_sub(Duration::from_micros(1)) {
                 assert!(begun(&mut schedule, now + earlier).is_empty());
