@@ -42,6 +42,7 @@ use tidemark_protocol::{
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
+    Isolation,
     cluster::{Cluster, Retry, Target},
     coordinator::Coordinator,
     error::{AdminError, RequestError},
@@ -156,6 +157,7 @@ pub struct TopicChanges {
 pub struct Admin {
     cluster: Arc<Cluster>,
     timeout: Duration,
+    isolation: Isolation,
     /// Set in a copy that makes the requests of one call, so that they share its deadline.
     call_deadline: Option<Instant>,
     /// The coordinator of the last group used, so that repeated calls do not look it up again.
@@ -165,7 +167,13 @@ pub struct Admin {
 impl Admin {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         let timeout = cluster.config().request_timeout;
-        Self { cluster, timeout, call_deadline: None, coordinator: Arc::default() }
+        Self {
+            cluster,
+            timeout,
+            isolation: Isolation::default(),
+            call_deadline: None,
+            coordinator: Arc::default(),
+        }
     }
 
     /// Sets the time limit for each call, retries included. Default: the client's
@@ -173,6 +181,14 @@ impl Admin {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Makes [`Self::list_offsets`] see a partition as a consumer with this isolation does. Default:
+    /// [`Isolation::ReadUncommitted`].
+    #[must_use]
+    pub fn with_isolation(mut self, isolation: Isolation) -> Self {
+        self.isolation = isolation;
         self
     }
 
@@ -364,7 +380,7 @@ impl Admin {
         &self,
         questions: &[(T, PartitionIndex, OffsetSpec)],
     ) -> Result<Vec<Result<ListedOffset, AdminError>>, AdminError> {
-        partitions::list_offsets(&self.cluster, questions, self.deadline()).await
+        partitions::list_offsets(&self.cluster, questions, self.isolation, self.deadline()).await
     }
 
     /// Like [`Self::list_offsets`], but refreshes the metadata and then asks each leader only once.
@@ -377,7 +393,7 @@ impl Admin {
         let mut topics: Vec<Arc<str>> = questions.iter().map(|it| it.0.as_ref().into()).collect();
         topics.dedup();
         self.cluster.refresh(&topics, deadline).await?;
-        partitions::list_offsets_once(&self.cluster, questions, deadline).await
+        partitions::list_offsets_once(&self.cluster, questions, self.isolation, deadline).await
     }
 
     /// Deletes, for good, the records of each partition below an offset; `None`: all records below

@@ -314,7 +314,8 @@ impl Consumer {
         Some(slot.high_watermark?.saturating_sub(slot.position))
     }
 
-    /// Fetches the end (the high watermark) of every assigned partition from the brokers.
+    /// Fetches the end of every assigned partition from the brokers: its high watermark, or with
+    /// `ReadCommitted` the first offset of its oldest open transaction.
     pub async fn end_offsets(
         &self,
     ) -> Result<Vec<(Arc<str>, PartitionIndex, Offset)>, ConsumeError> {
@@ -439,7 +440,9 @@ impl Consumer {
             questions.push((topic.clone(), *partition, spec));
         }
         let deadline = self.cluster.deadline();
-        let asked = partitions::list_offsets(&self.cluster, &questions, deadline).await;
+        let asked =
+            partitions::list_offsets(&self.cluster, &questions, self.config.isolation, deadline)
+                .await;
         let mut answers = asked.map_err(to_consume_error)?.into_iter();
         let mut offsets = Vec::with_capacity(wanted.len());
         for (_, _, position) in wanted {

@@ -27,10 +27,11 @@ use crate::{
 pub enum OffsetSpec {
     /// The log start offset: that of the first record that still exists.
     Earliest,
-    /// The high watermark: where the next record will be readable.
+    /// Where the next record will be readable: the high watermark, or with
+    /// [`Isolation::ReadCommitted`] the first offset of the oldest open transaction.
     Latest,
     /// That of the first record with this timestamp or a later one, in milliseconds since the Unix
-    /// epoch; the high watermark if there is none.
+    /// epoch; the same as [`Self::Latest`] if there is none.
     Timestamp(TimestampMs),
     /// That of the record with the largest timestamp.
     MaxTimestamp,
@@ -43,10 +44,11 @@ pub(crate) type LedPartition = (usize, TopicPartition, LeaderEpoch);
 pub(crate) async fn list_offsets<T: AsRef<str>>(
     cluster: &Cluster,
     questions: &[(T, PartitionIndex, OffsetSpec)],
+    isolation: Isolation,
     deadline: Instant,
 ) -> Result<Vec<Result<ListedOffset, AdminError>>, AdminError> {
     let leaders = LeaderRequests { cluster, retry: Retry::Read, deadline };
-    let request = list_request(questions);
+    let request = list_request(questions, isolation);
     leaders.ask(&partitions(questions), request, |answer| answer.partitions).await
 }
 
@@ -55,11 +57,12 @@ pub(crate) async fn list_offsets<T: AsRef<str>>(
 pub(crate) async fn list_offsets_once<T: AsRef<str>>(
     cluster: &Cluster,
     questions: &[(T, PartitionIndex, OffsetSpec)],
+    isolation: Isolation,
     deadline: Instant,
 ) -> Result<Vec<Result<ListedOffset, AdminError>>, AdminError> {
     let leaders = LeaderRequests { cluster, retry: Retry::Read, deadline };
     let all: Vec<usize> = (0..questions.len()).collect();
-    let request = list_request(questions);
+    let request = list_request(questions, isolation);
     let outcomes = |answer: ListOffsetsResponse| answer.partitions;
     let mut asked = leaders.ask_once(&partitions(questions), &all, &request, &outcomes).await?;
     asked.sort_by_key(|(at, _)| *at);
@@ -72,8 +75,9 @@ fn partitions<T>(questions: &[(T, PartitionIndex, OffsetSpec)]) -> Vec<(&T, Part
 
 fn list_request<T>(
     questions: &[(T, PartitionIndex, OffsetSpec)],
+    isolation: Isolation,
 ) -> impl Fn(&[LedPartition]) -> ListOffsetsRequest {
-    |chosen| ListOffsetsRequest {
+    move |chosen| ListOffsetsRequest {
         partitions: chosen
             .iter()
             .map(|(at, partition, epoch)| {
@@ -87,7 +91,7 @@ fn list_request<T>(
                 ListOffsetsPartition { partition: *partition, leader_epoch, query, timestamp_ms }
             })
             .collect(),
-        isolation: Isolation::default(),
+        isolation,
     }
 }
 

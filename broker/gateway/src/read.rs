@@ -37,7 +37,7 @@ const DEFAULT_BYTES: usize = 1 << 20;
 const BYTES_MAX: usize = 2 << 20;
 pub(crate) const WAIT_MAX: Duration = Duration::from_mins(1);
 const PREFETCH_BYTES: u32 = 256 << 10;
-/// How long a read waits for records that are known to exist. An open transaction can hold them back.
+/// How long a read waits for records that are known to exist.
 const KNOWN_WAIT: Duration = Duration::from_secs(2);
 /// The same for further records, once it has some.
 const MORE_WAIT: Duration = Duration::from_millis(100);
@@ -46,10 +46,12 @@ const POLL_WAIT: Duration = Duration::from_millis(100);
 const CONSUMERS_KEPT: usize = 16;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
+fn isolation(read_uncommitted: bool) -> Isolation {
+    if read_uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+}
+
 fn consumer_config(prefetch_bytes: u32, read_uncommitted: bool) -> ConsumerConfig {
-    let isolation =
-        if read_uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted };
-    let response_bytes = prefetch_bytes / 2;
+    let (response_bytes, isolation) = (prefetch_bytes / 2, isolation(read_uncommitted));
     ConsumerConfig { prefetch_bytes, response_bytes, isolation, ..ConsumerConfig::default() }
 }
 
@@ -76,7 +78,8 @@ impl Call {
         self.require_read(&start)?;
         let (_memory, session) =
             (self.reserve(2 * PREFETCH_BYTES as usize)?, self.session().await?);
-        let cursor = start.resolve(&session.admin()).await?;
+        let admin = session.admin().with_isolation(isolation(request.read_uncommitted));
+        let cursor = start.resolve(&admin).await?;
         let is_shared = !request.read_uncommitted;
         let kept = is_shared.then(|| lock(&session.consumers).pop()).flatten();
         let config = consumer_config(PREFETCH_BYTES, request.read_uncommitted);

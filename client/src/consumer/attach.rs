@@ -114,9 +114,9 @@ impl Consumer {
         if wanted.is_empty() {
             return Ok(());
         }
-        let cluster = self.cluster.clone();
+        let (cluster, isolation) = (self.cluster.clone(), self.config.isolation);
         let list = |questions: Vec<_>| async move {
-            partitions::list_offsets_once(&cluster, &questions, cluster.deadline()).await
+            partitions::list_offsets_once(&cluster, &questions, isolation, cluster.deadline()).await
         };
         let answers = match self.lookups.positions.answer(questions, list).await {
             Ok(answers) => answers,

@@ -187,7 +187,13 @@ impl Finder {
         let questions: Vec<_> =
             uncommitted.iter().map(|(id, topic)| (topic.clone(), id.partition, spec)).collect();
         let cluster = self.coordinator.cluster();
-        let asked = partitions::list_offsets_once(cluster, &questions, deadline).await;
+        let asked = partitions::list_offsets_once(
+            cluster,
+            &questions,
+            self.config.consumer.isolation,
+            deadline,
+        )
+        .await;
         let answers = asked.map_err(to_consume_error)?;
         for ((partition, topic), answer) in uncommitted.into_iter().zip(answers) {
             match answer {

@@ -7,8 +7,8 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use tidemark_client::{
-    Client, ConsumerConfig, ErrorCode, GroupConfig, Isolation, NewTopic, Position, ProducerConfig,
-    ProducerRecord, TransactionError, TransactionalConfig, TransactionalProducer,
+    Client, ConsumerConfig, ErrorCode, GroupConfig, Isolation, NewTopic, OffsetSpec, Position,
+    ProducerConfig, ProducerRecord, TransactionError, TransactionalConfig, TransactionalProducer,
 };
 use tidemark_tests::cluster::{self, ClusterConfig, TIMEOUT};
 
@@ -59,6 +59,37 @@ fn read_committed_returns_only_committed_records() -> Result<()> {
             producer.commit().await?;
             let committed = flat(&client, "t", Isolation::ReadCommitted).await?;
             ensure!(committed.len() == 7, "{committed:?}");
+            producer.close().await;
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn every_start_at_the_end_gets_an_open_transaction_whole() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        cluster.create_topic(NewTopic::new("t").partitions(1))?;
+        runtime()?.block_on(async {
+            let client = Client::connect(cluster.client_config()).await?;
+            let other = client.producer(ProducerConfig::default());
+            other.send(ProducerRecord::to("t").partition(0).value("before")).await?.await?;
+            let mut producer = client.transactional_producer(config("one")).await?;
+            producer.begin()?;
+            send(&mut producer, "t", "open").await?;
+            for (isolation, end) in [(Isolation::ReadCommitted, 1), (Isolation::ReadUncommitted, 2)]
+            {
+                let config = ConsumerConfig { isolation, ..ConsumerConfig::default() };
+                let mut consumer = client.consumer(config);
+                for position in [Position::Latest, Position::Timestamp(i64::MAX)] {
+                    consumer.assign([("t", 0, position)]).await?;
+                    ensure!(consumer.position("t", 0) == Some(end), "{isolation:?}, {position:?}");
+                }
+                ensure!(consumer.end_offsets().await?[0].2 == end, "{isolation:?}");
+                let admin = client.admin().with_isolation(isolation);
+                let listed =
+                    admin.list_offsets(&[("t", 0, OffsetSpec::Latest)]).await?.remove(0)?;
+                ensure!(listed.offset == end, "{isolation:?}");
+            }
             producer.close().await;
             Ok(())
         })

@@ -174,6 +174,9 @@ async fn offsets_at(
     keys: Vec<PartitionKey>,
     point: Point,
 ) -> Result<Vec<(PartitionKey, Offset)>, ApiError> {
+    // An offset within an open transaction exists, and the read waits there.
+    let uncommitted = admin.clone().with_isolation(tidemark_client::Isolation::ReadUncommitted);
+    let admin = if matches!(point, Point::At(_) | Point::Plus(_)) { &uncommitted } else { admin };
     // The end does not depend on the start, which a leader may not know while its bucket is unavailable.
     let lowest = if point == Point::End { OffsetSpec::Latest } else { OffsetSpec::Earliest };
     let mut specs = vec![lowest, OffsetSpec::Latest];

@@ -99,8 +99,8 @@ impl Call {
         self.require_read(&start)?;
         let (memory, session) =
             (self.reserve(2 * pace.prefetch_bytes as usize)?, self.session().await?);
-        let (admin, config) =
-            (session.admin(), consumer_config(pace.prefetch_bytes, request.read_uncommitted));
+        let config = consumer_config(pace.prefetch_bytes, request.read_uncommitted);
+        let admin = session.admin().with_isolation(config.isolation);
         let (source, cursor) = if start.group.is_empty() {
             if acks.is_some() || !instance.is_empty() {
                 return Err(ApiError::invalid("acknowledgements and `instance` need a `group`"));

@@ -242,7 +242,7 @@ async fn consume(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliEr
     if let Some(group) = &args.queue.group {
         return Box::pin(queue::run((session, &client), &args, group, range, printer)).await;
     }
-    let admin = client.admin();
+    let admin = client.admin().with_isolation(args.isolation());
     args.topics = pattern::expand(&admin, &args.topics).await?;
     let may_lack_starts = args.last.is_some() || !starts::counts_from_start(range);
     let chosen = (&args.topics[..], &args.partition[..]);
