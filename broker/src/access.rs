@@ -126,6 +126,19 @@ impl Caller {
         access.allows(asker, operation, resource, name)
     }
 
+    /// Like [`Self::may`], for a request as a whole. As in Kafka, the right to create or delete on the
+    /// cluster covers creating or deleting any topic, whatever the topic's ACLs say.
+    pub(crate) fn may_request(
+        &self,
+        access: &Access,
+        operation: Operation,
+        resource: (ResourceKind, &str),
+    ) -> bool {
+        let is_covered = resource.0 == ResourceKind::Topic
+            && matches!(operation, Operation::Create | Operation::Delete);
+        is_covered && self.may(access, operation, CLUSTER) || self.may(access, operation, resource)
+    }
+
     /// Whether there can be a resource of the kind to which the caller may do it.
     pub(crate) fn may_some(
         &self,

@@ -101,7 +101,7 @@ function User({ name, cluster }) {
     <${Enforcement} of=${found.data} />
     <h2>ACLs</h2>
     <${Listing} list=${acls} ...${ACLS} none="No ACL applies to this principal." />
-    <p><small>A deny ACL overrides every allow ACL. Allowing read, write, delete or alter also allows describe.</small></p>
+    <p><small>A deny ACL overrides every allow ACL of its resource, but create or delete on the cluster covers every topic. Allowing read, write, delete or alter also allows describe.</small></p>
     <h2>Quotas</h2>
     <${Listing} list=${quotas} ...${QUOTAS} none="No user quota applies. Quotas for client IDs and IP addresses still do." />
     ${!SPECIAL.has(name) && html`<${Command} cluster=${cluster} words=${['user', 'can', ...operand(name), 'read', 'TOPIC']} />`}`;

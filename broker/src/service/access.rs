@@ -76,7 +76,8 @@ pub(crate) fn describe_access(
     });
     let may = asked.iter().flat_map(|asked| {
         let questions = request.may.iter();
-        questions.map(|(operation, kind, name)| asked.may(access, *operation, (*kind, name)))
+        questions
+            .map(|(operation, kind, name)| asked.may_request(access, *operation, (*kind, name)))
     });
     let quotas = access.quotas.iter();
     let quotas = quotas

@@ -40,6 +40,27 @@ async fn the_metadata_directory_is_private() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_right_on_the_cluster_covers_creating_and_deleting_a_denied_topic() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start(dir.path()).await;
+    let mut client = broker.connect().await;
+    let denied = Rule { operation: Operation::All, permission: Permission::Deny, ..rule("shop") };
+    let (resource, name) = (ResourceKind::Cluster, "kafka-cluster".to_owned());
+    let change = ChangeAccessRequest {
+        set_verifiers: vec![("shop".to_owned(), verifier())],
+        add_rules: vec![denied, Rule { resource, name, operation: Operation::All, ..rule("shop") }],
+        timeout_ms: 10_000,
+        ..ChangeAccessRequest::default()
+    };
+    client.call(&change, Bytes::new()).await.0.unwrap();
+    let may = [Operation::Create, Operation::Delete, Operation::Alter]
+        .map(|operation| (operation, ResourceKind::Topic, "orders".to_owned()));
+    let question = DescribeAccessRequest { user: Some("shop".to_owned()), may: may.into() };
+    assert_eq!(client.call(&question, Bytes::new()).await.0.unwrap().may, [true, true, false]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_change_of_users_and_acls_has_its_own_outcome() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;

@@ -29,6 +29,9 @@ pub(crate) async fn change(
             other => other.as_ref().err(),
         };
         attempt.message = match failure.map(|failure| failure.code) {
+            None if matches!(change, AccessChange::RemoveRule(it) if !image.access().rules.contains(it)) => {
+                None
+            }
             None => Some(format!("access changed: {}", InWords(change))),
             Some(ErrorCode::Timeout) => {
                 Some(format!("access change may still take effect: {}", InWords(change)))
@@ -69,7 +72,8 @@ pub(crate) fn begin(broker: &Guarded, access: &Access, change: &AccessChange) ->
             of_rule(Action::AclCreate, rule).with("acl", before, Some(Acl(rule)))
         }
         AccessChange::RemoveRule(rule) => {
-            of_rule(Action::AclDelete, rule).with("acl", Some(Acl(rule)), NONE)
+            let before = access.rules.contains(rule).then_some(Acl(rule));
+            of_rule(Action::AclDelete, rule).with("acl", before, NONE)
         }
         AccessChange::SetQuota { entity, quota } => {
             let before = access.quotas.get(entity).copied().unwrap_or_default();

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     exit::{CliError, Exit},
-    format::output::{Page, Report, Rows, Tone},
+    format::output::{self, Page, Report, Rows, Tone},
     session::Session,
 };
 
@@ -181,8 +181,13 @@ pub(super) async fn revoke(session: &Session, args: RevokeArgs) -> Result<Exit, 
     let known = admin.describe_access(Some(&user)).await?.rules;
     // A subject may be stored in several spellings, and its own groups are named after the one that was granted.
     let spellings: BTreeSet<&str> = known.iter().map(|rule| &*rule.user).chain([&*user]).collect();
-    let named = spellings.iter().flat_map(|user| named(user, &rights, &allow)).collect();
-    let remove_rules = revoked(spellings, &rights, named, &known);
+    let named: Vec<_> = spellings.iter().flat_map(|user| named(user, &rights, &allow)).collect();
+    let remove_rules = revoked(spellings, &rights, &named, &known);
+    if remove_rules.is_empty() {
+        output::note(format_args!(
+            "nothing is revoked: user {user} has no such ACL; name it exactly as it is listed"
+        ));
+    }
     change(session, &admin, user, AccessChanges { remove_rules, ..AccessChanges::default() }).await
 }
 
@@ -190,18 +195,23 @@ pub(super) async fn revoke(session: &Session, args: RevokeArgs) -> Result<Exit, 
 fn revoked<'a>(
     spellings: impl IntoIterator<Item = &'a str>,
     rights: &Rights,
-    named: Vec<Rule>,
+    named: &[Rule],
     known: &[Rule],
 ) -> Vec<Rule> {
-    // What goes with the right to topics stays as long as there is another one.
-    let has_other = |operation| {
-        let mut left = known.iter().filter(|rule| !named.contains(rule));
-        left.any(|rule| rule.resource == ResourceKind::Topic && rule.operation == operation)
+    // What goes with the right to topics is revoked together with the last of them.
+    let is_last = |operation| {
+        let allows = |rule: &&Rule| {
+            rule.resource == ResourceKind::Topic
+                && rule.permission == Permission::Allow
+                && [operation, Operation::All].contains(&rule.operation)
+        };
+        let mut topics = known.iter().filter(allows).peekable();
+        topics.peek().is_some() && topics.all(|rule| named.contains(rule))
     };
     let own =
         spellings.into_iter().flat_map(|user| [rights.own(user), rights.former(user)].concat());
-    let own: Vec<_> = own.filter(|rule| !has_other(rule.operation)).collect();
-    [named, own].concat()
+    let own: Vec<_> = own.filter(|rule| is_last(rule.operation)).collect();
+    known.iter().filter(|rule| named.contains(rule) || own.contains(rule)).cloned().collect()
 }
 
 /// The rules that the options name.
@@ -263,12 +273,17 @@ mod tests {
         let former = [orders.named("shop"), orders.former("shop")].concat();
         let known = [prices.rules("shop"), former].concat();
         let revoke = |rights: &Rights, known: &[Rule]| {
-            let revoked = revoked(["shop"], rights, rights.named("shop"), known);
+            let revoked = revoked(["shop"], rights, &rights.named("shop"), known);
             known.iter().filter(|rule| !revoked.contains(rule)).cloned().collect::<Vec<_>>()
         };
         let left = revoke(&prices, &known);
         assert_eq!(left.len(), known.len() - 1);
         assert_eq!(revoke(&orders, &left), []);
+        // Only what exists is revoked, and the groups stay with any right to read a topic.
+        assert_eq!(revoked(["shop"], &orders, &orders.named("shop"), &orders.own("shop")), []);
+        let all = parse_allowed("all topic prices").unwrap().rule("shop");
+        let with_all = [orders.rules("shop"), vec![all.clone()]].concat();
+        assert_eq!(revoke(&orders, &with_all), [orders.own("shop"), vec![all]].concat());
         // Named, it is taken away in any case.
         let group = Rights { group: vec!["shop".to_owned()], ..Rights::default() };
         assert_eq!(revoke(&group, &known).len(), known.len() - 1);
