@@ -357,11 +357,12 @@ impl GroupCoordinator {
         let before = std::mem::replace(&mut self.context.topics, topics);
         // A new coordinator knows no topics yet, and does not know which were deleted.
         let is_new = before.iter().next().is_none();
-        if is_new || before.iter().any(|topic| self.context.topics.get(topic.id).is_none()) {
+        let changes = (!is_new).then(|| self.context.topics.changes_since(&before));
+        if changes.as_ref().is_none_or(|changes| changes.has_deletions) {
             self.offsets().drop_offsets_of_deleted_topics();
             self.context.schedule_share_sweep();
         }
-        self.context.invalidate_targets();
+        self.context.invalidate_targets(changes.as_ref());
         self.update_stale_targets();
         self.context.finish_decision()
     }

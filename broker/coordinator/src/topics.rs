@@ -60,9 +60,8 @@ pub trait Readers: Debug + Send + Sync {
 
 impl PartialEq for Topics {
     fn eq(&self, other: &Self) -> bool {
-        let version = |topics: &Self| topics.readers.as_ref().map(|readers| readers.version());
         self.by_id == other.by_id
-            && version(self) == version(other)
+            && self.readers_version() == other.readers_version()
             && self.has_first_release == other.has_first_release
     }
 }
@@ -106,6 +105,39 @@ impl Topics {
     /// In the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.values().filter_map(|id| self.by_id.get(id))
+    }
+}
+
+/// How [`Topics`] differ from earlier ones, as far as assignments depend on them.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The topics that were created or deleted, or have more partitions.
+    pub(crate) names: BTreeSet<String>,
+    pub(crate) has_deletions: bool,
+    pub(crate) has_other_readers: bool,
+}
+
+impl Topics {
+    pub(crate) fn changes_since(&self, before: &Self) -> Changes {
+        let has_other_readers = self.readers_version() != before.readers_version();
+        let mut changes = Changes { has_other_readers, ..Changes::default() };
+        let mut known = before.by_id.values().peekable();
+        for topic in self.by_id.values().map(Some).chain([None]) {
+            while let Some(gone) = known.next_if(|old| topic.is_none_or(|new| old.id < new.id)) {
+                changes.names.insert(gone.name.clone());
+                changes.has_deletions = true;
+            }
+            let Some(topic) = topic else { break };
+            let old = known.next_if(|old| old.id == topic.id);
+            if old.is_none_or(|old| old.partitions != topic.partitions || old.name != topic.name) {
+                changes.names.extend(old.into_iter().chain([topic]).map(|it| it.name.clone()));
+            }
+        }
+        changes
+    }
+
+    fn readers_version(&self) -> Option<usize> {
+        self.readers.as_ref().map(|readers| readers.version())
     }
 }
 

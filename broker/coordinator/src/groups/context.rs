@@ -16,14 +16,14 @@ use super::{
     request::{GroupEffect, GroupResponse, Removal},
     state::{Group, State},
     streams::{self, StreamsGroup},
-    unknown_member,
+    subscription, unknown_member,
 };
 use crate::{
     deadlines::Deadlines,
     decision::{Decision, Now, Reply, Token},
     limits::{DECISION_BYTES_MAX, REMOVALS_KEPT},
     record::Record,
-    topics::Topics,
+    topics::{Changes, Topics},
 };
 
 #[derive(Debug)]
@@ -261,15 +261,20 @@ impl Context {
         self.state.group(group)?.streams()
     }
 
-    /// Marks all targets as possibly outdated, after the cluster's topics have changed.
-    pub(super) fn invalidate_targets(&mut self) {
+    /// Marks the targets that these changes can affect as possibly outdated, or else all.
+    pub(super) fn invalidate_targets(&mut self, changes: Option<&Changes>) {
         // There may be many groups that came and went, and they have no targets.
         let has_targets = |group: &Group| {
             !group.members.is_empty()
                 || group.topics.is_some()
                 || group.streams().is_some_and(|streams| streams.plan.is_some())
         };
-        for (name, _) in self.state.groups().filter(|(_, group)| has_targets(group)) {
+        let is_affected = |group: &Group| match changes {
+            Some(changes) if group.streams().is_some() => !changes.names.is_empty(),
+            Some(changes) => subscription::is_affected(&group.members, changes),
+            None => true,
+        };
+        for (name, _) in self.state.groups().filter(|(_, it)| has_targets(it) && is_affected(it)) {
             self.stale_targets.entry(name.to_owned()).or_insert(Cause::Topics);
         }
     }

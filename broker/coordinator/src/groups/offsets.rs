@@ -87,12 +87,16 @@ impl<'a> OffsetManager<'a> {
         let name = &delete.group;
         check_group_name(name)?;
         let group = self.context.state.group(name).ok_or_else(|| unknown_group(name))?;
-        if group.epochs.is_none() {
+        let topics = &self.context.topics;
+        let of_members = match self.context.classic(name) {
+            Some(classic) => classic.read_topics(topics),
+            None => group.streams().map(|streams| streams.read_topics(topics)),
+        };
+        if group.epochs.is_none() && of_members.is_none() {
             self.check_empty(name)?;
         }
-        let of_streams = group.streams().map(|streams| streams.read_topics(&self.context.topics));
         let is_read = |group: &Group, topic: TopicId| {
-            of_streams.as_ref().is_some_and(|topics| topics.contains(&topic))
+            of_members.as_ref().is_some_and(|topics| topics.contains(&topic))
                 || group
                     .topics
                     .as_ref()

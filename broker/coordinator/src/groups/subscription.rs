@@ -1,6 +1,9 @@
 //! Resolves the subscriptions of members to existing topics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId, is_internal_topic, limits::TOPIC_NAME_BYTES_MAX,
@@ -10,7 +13,7 @@ use super::{record::Member, request::Subscription};
 use crate::{
     limits::SUBSCRIPTION_TOPICS_MAX,
     pattern::Pattern,
-    topics::{Reader, Topic, Topics},
+    topics::{Changes, Reader, Topic, Topics},
 };
 
 /// Refuses a subscription that can never be resolved. An empty one is valid: Kafka's clients may
@@ -30,12 +33,26 @@ pub(super) fn check(subscription: &Subscription) -> Result<(), Failure> {
     }
 }
 
-/// The topics of each member, by its id. A pattern matches what the member may read: another topic would have no reader, and
+/// Whether [`resolve`] or the partitions of its topics may differ after these changes. Patterns are
+/// matched only against the changed names.
+pub(super) fn is_affected(members: &BTreeMap<String, Member>, changes: &Changes) -> bool {
+    let names = &changes.names;
+    let matches_any = |pattern| {
+        Pattern::new(pattern).is_ok_and(|pattern| names.iter().any(|name| pattern.matches(name)))
+    };
+    let patterns: BTreeSet<_> = members.values().filter_map(|it| it.regex.as_deref()).collect();
+    changes.has_other_readers && !patterns.is_empty()
+        || !names.is_empty()
+            && (members.values().any(|member| !member.topics.is_disjoint(names))
+                || patterns.into_iter().any(matches_any))
+}
+
+/// The topics of each member, by its id. Members with the same subscription share them.
+pub(super) type Resolved<'a> = BTreeMap<&'a str, Rc<BTreeSet<TopicId>>>;
+
+/// Resolves all subscriptions. A pattern matches what the member may read: another topic would have no reader, and
 /// the member would learn its name.
-pub(super) fn resolve<'a>(
-    members: &'a BTreeMap<String, Member>,
-    topics: &Topics,
-) -> BTreeMap<&'a str, BTreeSet<TopicId>> {
+pub(super) fn resolve<'a>(members: &'a BTreeMap<String, Member>, topics: &Topics) -> Resolved<'a> {
     // Members are many and mostly alike: each pattern is matched once, and rules are asked once for each reader of it.
     let mut matched: BTreeMap<&str, Vec<&Topic>> = BTreeMap::new();
     let mut readable: BTreeMap<(&str, Reader<'_>), BTreeSet<TopicId>> = BTreeMap::new();
@@ -48,11 +65,15 @@ pub(super) fn resolve<'a>(
             readable.map(|topic| topic.id).collect()
         });
     }
-    let of_member = |member: &'a Member| {
-        let named = member.topics.iter().filter_map(|name| topics.by_name(name));
-        let named = named.map(|topic| topic.id);
-        let matched = member.regex.as_deref().map(|pattern| &readable[&(pattern, member.reader())]);
-        named.chain(matched.into_iter().flatten().copied()).collect()
+    let mut known = BTreeMap::new();
+    let mut of_member = |member: &'a Member| {
+        let pattern = member.regex.as_deref().map(|pattern| (pattern, member.reader()));
+        let resolved = known.entry((&member.topics, pattern)).or_insert_with(|| {
+            let named = member.topics.iter().filter_map(|name| topics.by_name(name));
+            let matched = pattern.iter().flat_map(|pattern| &readable[pattern]);
+            Rc::new(named.map(|topic| topic.id).chain(matched.copied()).collect())
+        });
+        Rc::clone(resolved)
     };
     members.iter().map(|(id, member)| (id.as_str(), of_member(member))).collect()
 }
@@ -119,16 +140,8 @@ mod tests {
         let topics: Topics =
             (1..).zip(["orders", "invoices"]).map(|(id, name)| topic(id, name)).collect();
         let member = |user: Option<&str>| Member {
-            instance: None,
-            rack: None,
-            client_id: String::new(),
-            host: String::new(),
-            topics: BTreeSet::new(),
-            regex: Some(".*".to_owned()),
-            rebalance_timeout_ms: 1,
-            assignor: None,
-            classic: None,
             user: user.map(str::to_owned),
+            ..member(&[], Some(".*"))
         };
         let users = [None, Some("shop"), Some("audit")];
         let members = users.map(|user| (user.unwrap_or("-").to_owned(), member(user))).into();
@@ -139,6 +152,54 @@ mod tests {
         let ruled = topics.clone().with_readers(Some(Arc::new(OrdersOnly)));
         assert_eq!(matched(&ruled), [0, 0, 1]);
         assert_ne!(ruled, topics, "other rules are a change");
+    }
+
+    /// Every pair of some sets of topics is a change.
+    #[test]
+    fn a_group_is_affected_exactly_if_its_topics_or_their_partitions_change() {
+        let grown = Topic { partitions: 2, ..topic(1, "a1") };
+        let choices = [topic(1, "a1"), topic(2, "b"), topic(3, "a2"), topic(4, "c")];
+        let subset =
+            |bits: u8| (0..4).filter(move |at| bits >> at & 1 == 1).map(|at| choices[at].clone());
+        let mut worlds: Vec<Topics> = (0..16).map(|bits| subset(bits).collect()).collect();
+        worlds.push([grown, topic(2, "b")].into_iter().collect());
+        worlds.push([topic(1, "a1"), topic(9, "b")].into_iter().collect());
+        for member in [member(&["b"], None), member(&[], Some("a.")), member(&["c"], Some("a1"))] {
+            let members = BTreeMap::from([("m".to_owned(), member)]);
+            let seen = |topics: &Topics| -> Vec<_> {
+                resolve(&members, topics)["m"].iter().map(|id| topics.get(*id).cloned()).collect()
+            };
+            for (before, after) in worlds.iter().flat_map(|a| worlds.iter().map(move |b| (a, b))) {
+                let changes = after.changes_since(before);
+                assert_eq!(
+                    is_affected(&members, &changes),
+                    seen(before) != seen(after),
+                    "{changes:?}"
+                );
+                assert_eq!(
+                    changes.has_deletions,
+                    before.iter().any(|it| after.get(it.id).is_none())
+                );
+            }
+            let ruled = worlds[15].clone().with_readers(Some(Arc::new(OrdersOnly)));
+            let changes = ruled.changes_since(&worlds[15]);
+            assert_eq!(is_affected(&members, &changes), members["m"].regex.is_some());
+        }
+    }
+
+    fn member(topics: &[&str], regex: Option<&str>) -> Member {
+        Member {
+            instance: None,
+            rack: None,
+            client_id: String::new(),
+            host: String::new(),
+            topics: topics.iter().map(ToString::to_string).collect(),
+            regex: regex.map(str::to_owned),
+            rebalance_timeout_ms: 1,
+            assignor: None,
+            classic: None,
+            user: None,
+        }
     }
 
     fn topic(id: u8, name: &str) -> Topic {

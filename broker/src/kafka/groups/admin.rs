@@ -321,8 +321,7 @@ pub(in crate::kafka) async fn delete_offsets(
     let count = delete.partitions.len();
     let outcomes = match offsets::delete_offsets(context.broker.clone(), delete).await {
         Ok(deleted) => deleted.partitions,
-        // The broker does not know which topics the members of a classic group read, so all offsets
-        // may be in use.
+        // The members are no consumers, so their topics are unknown and all offsets may be in use.
         Err(failure) if failure.code == ErrorCode::GroupNotEmpty => vec![Err(failure); count],
         Err(failure) => {
             let code = refused(&context, ApiKey::OffsetDelete, &failure);

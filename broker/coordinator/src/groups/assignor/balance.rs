@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use tidemark_protocol::{TopicId, TopicPartition};
 
-use super::{Candidate, subscribers};
+use super::Candidate;
 use crate::topics::{Topic, Topics};
 
 /// Whether previous targets count.
@@ -82,8 +82,7 @@ impl<'a> Balance<'a> {
             class_of[member] = class;
             classes[class].insert((0, rank[member]));
         }
-        let topics =
-            subscribers(members).keys().filter_map(|id| topics.get(*id)).collect::<Vec<_>>();
+        let topics = classes_of.keys().filter_map(|id| topics.get(*id)).collect();
         let assigned = vec![BTreeSet::new(); members.len()];
         let before = Vec::new();
         Self { members, topics, rank, class_of, classes, classes_of, by_rank, before, assigned }
@@ -205,15 +204,13 @@ impl<'a> Balance<'a> {
     /// those far from it and near to the new owner, then the last one.
     fn surplus(&self, member: usize) -> Option<(TopicPartition, usize)> {
         let load = self.assigned[member].len();
-        let Candidate { topics, rack, .. } = &self.members[member];
-        let before = self.before[member];
+        let (rack, before) = (self.members[member].rack, self.before[member]);
+        let mut topics: Vec<_> = self.assigned[member].iter().map(|it| it.topic_id).collect();
+        topics.dedup();
         let takers: Vec<(TopicId, usize)> = topics
-            .iter()
-            .filter_map(|topic| Some((*topic, self.least_of(*topic)?)))
-            .filter(|(topic, taker)| {
-                self.assigned[*taker].len() + 1 < load
-                    && self.of_topic(member, *topic).next().is_some()
-            })
+            .into_iter()
+            .filter_map(|topic| Some((topic, self.least_of(topic)?)))
+            .filter(|(_, taker)| self.assigned[*taker].len() + 1 < load)
             .collect();
         let least = takers.iter().map(|(_, taker)| self.assigned[*taker].len()).min()?;
         let best = takers.into_iter().filter(|(_, taker)| self.assigned[*taker].len() == least);
@@ -224,7 +221,7 @@ impl<'a> Balance<'a> {
             let is_near =
                 |rack: Option<&str>| rack.is_some_and(|rack| self.is_near(partition, rack));
             let taker_rack = self.members[*taker].rack;
-            (!before.contains(partition), !is_near(*rack), is_near(taker_rack), *partition)
+            (!before.contains(partition), !is_near(rack), is_near(taker_rack), *partition)
         })
     }
 

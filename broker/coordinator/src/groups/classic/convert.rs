@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{ErrorCode, Failure};
+use tidemark_protocol::{ErrorCode, Failure, TopicId};
 
 use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase, rebalance_in_progress};
 use crate::{
@@ -54,6 +54,20 @@ impl ClassicMembership<'_> {
 }
 
 impl ClassicGroup {
+    /// The topics that its members may be reading. `None`: they are no consumers, so that is unknown.
+    pub(in crate::groups) fn read_topics(&self, topics: &Topics) -> Option<BTreeSet<TopicId>> {
+        let mut read = BTreeSet::new();
+        for member in self.members.values() {
+            self.protocol_type.as_deref().filter(|kind| *kind == CONSUMER)?;
+            for (_, metadata) in &member.protocols {
+                let subscribed = read_subscription(metadata, topics)?;
+                read.extend(subscribed.topics.iter().filter_map(|it| Some(topics.by_name(it)?.id)));
+                read.extend(subscribed.owned.iter().map(|partition| partition.topic_id));
+            }
+        }
+        Some(read)
+    }
+
     /// The group with server-side assignment that a classic group with members can become. Each
     /// member has what it may be consuming: what its leader assigned to it, and what it owned when it
     /// joined and no other member got.

@@ -1,6 +1,9 @@
 //! Target assignments: a new group epoch and the partitions that each member will have in it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use tidemark_protocol::TopicId;
 
@@ -12,7 +15,7 @@ use crate::{
         context::Cause,
         record::{Change, Epochs, SubscribedTopics, Target},
         state::Group,
-        subscription,
+        subscription::{self, Resolved},
     },
     topics::Topics,
 };
@@ -25,12 +28,14 @@ impl ConsumerMembership<'_> {
             return;
         }
         let resolved = subscription::resolve(&group.members, &self.context.topics);
-        let topics = subscribed_topics(resolved.values(), &self.context.topics);
+        let topics = subscribed_topics(&resolved, &self.context.topics);
         let topics = (!topics.partitions.is_empty()).then_some(topics);
         let same_topics = topics == group.topics;
-        let is_valid =
-            same_topics && covers_all_partitions(group) && is_subscribed(group, &resolved);
-        if is_valid && cause == Cause::Topics {
+        if cause == Cause::Topics
+            && same_topics
+            && covers_all_partitions(group)
+            && is_subscribed(group, &resolved)
+        {
             return;
         }
         let assignor = assignor_of(Some(group), &self.context.config);
@@ -59,11 +64,9 @@ pub(in crate::groups) fn assignor_of(group: Option<&Group>, config: &GroupConfig
     group.and_then(preferred_assignor).unwrap_or(config.assignor)
 }
 
-fn subscribed_topics<'a>(
-    subscriptions: impl Iterator<Item = &'a BTreeSet<TopicId>>,
-    topics: &Topics,
-) -> SubscribedTopics {
-    let ids: BTreeSet<TopicId> = subscriptions.flatten().copied().collect();
+fn subscribed_topics(resolved: &Resolved<'_>, topics: &Topics) -> SubscribedTopics {
+    let distinct: BTreeMap<_, _> = resolved.values().map(|ids| (Rc::as_ptr(ids), ids)).collect();
+    let ids: BTreeSet<TopicId> = distinct.values().flat_map(|ids| ids.iter().copied()).collect();
     let counts = ids.into_iter().filter_map(|id| Some((id, topics.get(id)?.partitions)));
     SubscribedTopics { partitions: counts.collect() }
 }
@@ -78,7 +81,7 @@ fn covers_all_partitions(group: &Group) -> bool {
 
 /// Whether each member has only partitions of its topics. When rules change, one that it may not read any more may still be
 /// that of another member.
-fn is_subscribed(group: &Group, resolved: &BTreeMap<&str, BTreeSet<TopicId>>) -> bool {
+fn is_subscribed(group: &Group, resolved: &Resolved<'_>) -> bool {
     group.targets.iter().all(|(id, target)| {
         let topics = resolved.get(id.as_str());
         topics.is_some_and(|it| target.partitions.iter().all(|one| it.contains(&one.topic_id)))
@@ -98,7 +101,7 @@ fn preferred_assignor(group: &Group) -> Option<Assignor> {
 
 fn compute_targets(
     group: &Group,
-    resolved: &BTreeMap<&str, BTreeSet<TopicId>>,
+    resolved: &Resolved<'_>,
     assignor: Assignor,
     topics: &Topics,
 ) -> BTreeMap<String, Target> {
@@ -109,7 +112,7 @@ fn compute_targets(
         .map(|(id, member)| Candidate {
             order: member.instance.as_deref().unwrap_or(id),
             rack: member.rack.as_deref(),
-            topics: resolved[id.as_str()].clone(),
+            topics: BTreeSet::clone(&resolved[id.as_str()]),
             before: group.targets.get(id).map_or(&nothing, |target| &target.partitions),
         })
         .collect();

@@ -9,8 +9,9 @@ use proptest::prelude::*;
 use tidemark_coordinator::{
     GroupConfig,
     groups::{
-        ClassicHeartbeat, GroupRequest, GroupResponse, Heartbeat, JOIN_EPOCH, JoinGroup,
-        LeaveGroup, LeavingMember, Subscription, SyncGroup,
+        ClassicHeartbeat, CommitOffsets, Committer, DeleteOffsets, GroupRequest, GroupResponse,
+        Heartbeat, JOIN_EPOCH, JoinGroup, LeaveGroup, LeavingMember, OffsetToCommit, Subscription,
+        SyncGroup,
     },
 };
 use tidemark_protocol::{
@@ -410,4 +411,35 @@ fn a_late_copy_of_the_first_join_takes_nothing() {
     drop(group.world.answer(token));
     group.settle();
     assert!(group.classics.iter().all(|classic| classic.run == 0), "a member lost its place");
+}
+
+#[test]
+fn only_the_offsets_that_a_classic_group_may_read_cannot_be_deleted() {
+    let config = GroupConfig { initial_rebalance_delay_ms: 0, ..GroupConfig::default() };
+    for (kind, expected) in [
+        ("consumer", Ok(vec![Err(ErrorCode::GroupNotEmpty), Ok(())])),
+        ("connect", Err(ErrorCode::GroupNotEmpty)),
+    ] {
+        let topics = [topic(1, "a", 1), topic(2, "b", 1)];
+        let mut world = World::new(config.clone(), topics.into_iter().collect());
+        let (group, protocol_type) = (GROUP.to_owned(), kind.to_owned());
+        let offsets = [partition(1, 0), partition(2, 0)].map(|partition| OffsetToCommit {
+            partition,
+            offset: 7,
+            leader_epoch: None,
+            metadata: String::new(),
+        });
+        let partitions = offsets.iter().map(|offset| offset.partition).collect();
+        let commit = CommitOffsets {
+            group: group.clone(),
+            committer: Committer::NonMember,
+            offsets: offsets.into(),
+        };
+        world.call(GroupRequest::CommitOffsets(commit)).unwrap();
+        let join =
+            JoinGroup { protocol_type, session_timeout_ms: 6_000, ..Classic::default().join() };
+        world.call(GroupRequest::JoinGroup(join)).unwrap();
+        let deleted = world.call(GroupRequest::DeleteOffsets(DeleteOffsets { group, partitions }));
+        assert_eq!(deleted.map_err(|it| it.code), expected.map(GroupResponse::DeleteOffsets));
+    }
 }
