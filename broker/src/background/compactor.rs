@@ -27,9 +27,8 @@ use crate::{
 const MARKER_REMOVAL: Feature = Feature::new(FeatureLevel::V3, "removing transaction markers");
 const RAISE_LEVEL_TIMEOUT_MS: u32 = 2_000;
 
-/// Most keys in one pass, if the memory budget allows them, and what a key takes in the table at worst.
-const KEYS_MAX: usize = 1 << 20;
-const KEY_BYTES: usize = 80;
+/// What a key takes in the table of a pass.
+const KEY_BYTES: usize = 19;
 
 /// Compacts every `retention_interval`, until shutdown.
 pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
@@ -82,10 +81,7 @@ async fn compact(node: &Node, partition: TopicPartition) {
     if may_remove_markers(node, job.has_expired_markers()).await {
         job = job.removing_markers();
     }
-    let table = node
-        .memory
-        .compaction
-        .charge(node.memory.compaction.capacity_bytes().min(KEYS_MAX * KEY_BYTES));
+    let table = node.memory.compaction.charge(node.memory.compaction.capacity_bytes());
     let job = job.with_keys_max(table.bytes() / KEY_BYTES);
     let (tasks, memory, runtime) =
         (node.tasks.clone(), Arc::clone(&node.memory), Handle::current());

@@ -42,8 +42,7 @@ use crate::{
     state_file::{self, Kind},
 };
 
-/// Most keys that one pass keeps in memory, at about 40 bytes each. No batch has more records than
-/// this.
+/// Most keys that one pass keeps in memory by default. No batch has more records than this.
 const KEYS_MAX: usize = 1 << 20;
 
 pub(super) const REPLACED_BYTES_MAX: usize = 64 << 20;
@@ -229,7 +228,9 @@ impl<D: Disk> CompactionJob<D> {
     fn rewrite(self, gate: Gate<'_>) -> Result<CompactionOutcome<D>, StorageError> {
         // Reading the segment reports the error, and quarantines it.
         let live_from = self.live_from().unwrap_or_default();
-        let mut latest = LatestOffsets::new(self.keys_max);
+        let dirty =
+            usize::try_from(self.end.saturating_sub(self.cleaned_end)).unwrap_or(usize::MAX);
+        let mut latest = LatestOffsets::new(self.keys_max.min(dirty));
         let mut latest_end = self.end;
         for segment in &self.segments {
             let dirty = segment.sealed().is_some_and(|end| end.offset > self.cleaned_end);
