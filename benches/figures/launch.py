@@ -88,7 +88,7 @@ class Launcher:
     def add_tools(self, commands: list[Command], benchmarks: Path | None, system_tests: Path | None) -> None:
         """Builds what these commands need, unless its path is given."""
         if names := benchmark_programs(commands):
-            build = ["build", "--release", "-p", "tidemark-benches", *(f"--bin={name}" for name in names)]
+            build = ["build", "--release", "--workspace", *(f"--bin={name}" for name in names)]
             built = {name: benchmarks / name for name in names} if benchmarks else cargo_build(*build)
             for name in names:
                 self.add(name, built[name])

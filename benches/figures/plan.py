@@ -1,4 +1,4 @@
-"""The commands of each section. Their rounds and durations let a whole run finish in about an hour on two cores."""
+"""The commands of each section. Their rounds and durations let a whole run finish in about 90 minutes on two cores."""
 
 from dataclasses import dataclass
 
@@ -6,6 +6,8 @@ from dataclasses import dataclass
 REPORT = "results.json"
 JSON = f"--json {{scratch}}/{REPORT}"
 PLACES = "--programs {programs} --dir {scratch}"
+ONE_PROGRAM = "--tidemarkd {programs}/tidemarkd --dir {scratch}"
+STOCK_PLACES = f"{ONE_PROGRAM} --output {{scratch}}"
 RUST_TEST = "cargo test -p tidemark-tests --test"
 SYSTEM_TEST = f"{RUST_TEST} system --"
 RELEASE = "target/release"
@@ -39,6 +41,10 @@ def plan(quick: bool) -> dict[str, Section]:
     rounds, faults = size(3, 1), size(100, 2)
     restart = f"{RELEASE}/restart --evict"
     pauses = f"{RELEASE}/pauses --only-kills --rounds {rounds} --clients"
+    three_nodes = (
+        f"benches/stock/run.py --clients java --partitions {size('12,1000', 12)} --caps none --repeats {size(3, 0)} "
+        f"--disk-gib {size(16, 2)}"
+    )
     return {
         "start-up": Section(
             {
@@ -128,9 +134,32 @@ def plan(quick: bool) -> dict[str, Section]:
                 "one-broker": Command(
                     f"benches/stock/one_broker.py --records {size(700_000, 5000)} --rounds {rounds} "
                     f"--warm-up {size(120, 0)} --repeats {size(3, 0)}",
-                    f"--tidemarkd {{programs}}/tidemarkd --dir {{scratch}} {JSON}",
-                )
+                    f"{ONE_PROGRAM} {JSON}",
+                ),
+                "limited": Command(
+                    f"benches/stock/one_broker.py --mb-per-s 40 --records {size(350_000, 5000)} --rounds {rounds} "
+                    f"--warm-up {size(120, 0)} --repeats {size(3, 0)}",
+                    f"{ONE_PROGRAM} {JSON}",
+                ),
             },
+            standalone=True,
+        ),
+        "three-nodes": Section(
+            {
+                "fixed": Command(
+                    f"{three_nodes} --systems kafka,tidemark --loads fixed --rate {size(5000, 500)} --rounds {size(2, 1)} "
+                    f"--seconds {size(32, 3)} --warm-up {size(200, 0)}",
+                    STOCK_PLACES,
+                ),
+                "peak": Command(
+                    f"{three_nodes} --systems tidemark,stand-in --stand-in {RELEASE}/stand-in --loads peak --rounds {rounds} "
+                    f"--seconds {size(5, 3)} --warm-up {size(30, 0)}",
+                    STOCK_PLACES,
+                ),
+            }
+        ),
+        "links": Section(
+            {"links": Command(f"benches/stock/links.py --rounds {rounds} --seconds {size(4, 1)}", f"{ONE_PROGRAM} {JSON}")},
             standalone=True,
         ),
         "stock": Section(
@@ -140,7 +169,7 @@ def plan(quick: bool) -> dict[str, Section]:
                     "benches/stock/run.py --systems kafka,tidemark --loads fixed,peak --caps none "
                     f"--partitions {size('100,1000,12', 12)} --rounds {rounds} --seconds {size(12, 3)} "
                     f"--warm-up {size(200, 0)} --disk-gib {size(16, 2)}",
-                    "--tidemarkd {programs}/tidemarkd --dir {scratch} --output {scratch}",
+                    STOCK_PLACES,
                 )
             }
         ),

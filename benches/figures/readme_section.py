@@ -13,7 +13,7 @@ from typeset import blocks, listed, paragraph, table, table_rows
 PERFORMANCE = re.compile(r"(?<=^## Performance\n).*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 ORIGIN = re.compile(r"figures are of Tidemark (\S+) \(commit \S+\), measured .*? with (\d+ CPUs)")
 # The sections that the README quotes.
-QUOTED = ("one-broker", "throughput", "scale", "failover", "half-alive")
+QUOTED = ("one-broker", "three-nodes", "throughput", "scale", "failover", "half-alive")
 
 
 def found(pattern: str, text: str) -> str:
@@ -47,10 +47,9 @@ def score(winners: list[str]) -> str:
     return f"**Tidemark loses most of this test.** {counts}" if 2 * lost > len(winners) else counts
 
 
-def one_broker(section: str) -> str:
-    if section.startswith(UNMEASURED):
-        return ""
-    rows = table_rows(section)
+def comparisons(section: str, head: str) -> tuple[str, str]:
+    """The score and a short form of the first table of a section."""
+    rows = table_rows(next(block for block in section.split("\n\n") if block.startswith("|")))
     cases: dict[str, list[str]] = {}
     winners = []
     for case, _, ours, theirs, ratio, ahead in rows:
@@ -58,17 +57,39 @@ def one_broker(section: str) -> str:
         if ratio != NOT_COMPARABLE:
             sides = {TIDEMARK: without_range(ours), KAFKA: without_range(theirs)}
             texts = (f"**{text}**" if system == winner else text for system, text in sides.items())
-            cell = (" ≈ " if ahead.endswith(OVERLAP) else " / ").join(texts)
+            cell = (" ≈ " if ahead.endswith(OVERLAP) else " / ").join(texts) + f" ({ratio})"
             winners.append(winner)
         cases.setdefault(case, []).append(cell)
+    columns = [head, *dict.fromkeys(row[1] for row in rows)]
+    return score(winners), table(columns, ([case, *cells] for case, cells in cases.items()))
+
+
+def one_broker(section: str) -> str:
+    if section.startswith(UNMEASURED):
+        return ""
+    result, cells = comparisons(section, "Records")
     kafka = found(r"producer test of (Kafka \S+),", section)
     return blocks(
         paragraph(
             f"[One broker](docs/figures.md#one-broker) of each system runs under Kafka's own producer test, with default "
-            f"settings. {score(winners)} Only Tidemark waits for the disk before it acknowledges. Cells show Tidemark / {kafka} "
-            "with the winner in bold."
+            f"settings. {result} Only Tidemark waits for the disk before it acknowledges. Cells show Tidemark / {kafka} "
+            "and their ratio, with the winner in bold. MB/s is a limit on the disk."
         ),
-        table(["Records", *dict.fromkeys(row[1] for row in rows)], ([case, *cells] for case, cells in cases.items())),
+        cells,
+    )
+
+
+def three_nodes(section: str) -> str:
+    if section.startswith(UNMEASURED):
+        return ""
+    result, cells = comparisons(section, "Partitions")
+    rate = found(r"at a fixed (\S+) records/s", section)
+    return blocks(
+        paragraph(
+            f"[Three nodes](docs/figures.md#three-nodes) store three replicas of {rate} records/s of 1 KiB. {result} The "
+            "costs are the sum over all brokers."
+        ),
+        cells,
     )
 
 
@@ -113,6 +134,7 @@ def updated_readme(readme: str, figures: str) -> str:
             QUICK_WARNING if QUICK_WARNING in figures else "",
             introduction(page),
             one_broker(page.sections["one-broker"]),
+            three_nodes(page.sections["three-nodes"]),
             "\n".join(paragraph(item, indent="  ") for item in items),
             table(HALF_ALIVE_COLUMNS, table_rows(page.sections["half-alive"])),
         )

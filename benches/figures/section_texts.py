@@ -7,6 +7,7 @@ from statistics import median_high
 
 from comparison import COLD_JVM, Comparison, Figure, explain_flags
 from one_broker_text import one_broker
+from replicated_text import links, three_nodes
 from saved import FiguresError, Run, Runs
 from stock_clients import StockResults
 from typeset import blocks, counted, listed, number, paragraph, spread, table
@@ -252,6 +253,8 @@ def mutants(runs: Runs) -> str:
 # The heading and text of each section, in the order of the page. Other pages link to the headings.
 TEXTS: dict[str, tuple[str, Callable[[Runs], str]]] = {
     "one-broker": ("One broker", one_broker),
+    "three-nodes": ("Three nodes", three_nodes),
+    "links": ("Limited links", links),
     "stock": ("Stock clients", stock),
     "throughput": ("Large batches", throughput),
     "failover": ("Failover", failover),

@@ -106,7 +106,7 @@ def stock_report(change: Callable[[Round], None] = lambda _: None) -> dict[str, 
     for system, client, load, partitions, noise in cases:
         cost = noise * (20 if system == "kafka" else 10)
         metrics = dict.fromkeys(("end_to_end_p50_ms", "end_to_end_p99_ms", "broker_cpu_us", "device_writes_per_s"), cost)
-        metrics |= {"records_per_s": 400_000 / cost, "busy_share": 0.5}
+        metrics |= {"device_bytes": 100 * cost, "records_per_s": 400_000 / cost, "busy_share": 0.5}
         case = {"client": client, "load": load, "partitions": partitions, "rate": 2000 if load == "fixed" else 0}
         rounds.append({"case": case, "system": system, "metrics": metrics, "caveats": []})
         change(rounds[-1])
@@ -127,8 +127,25 @@ def one_broker_report(change: Callable[[Round], None] = lambda _: None) -> dict[
     return {"environment": {"Kafka": "4.4.0"}, "rounds": rounds, "replaced": []}
 
 
+def replicated_reports() -> dict[str, Any]:
+    def is_used(each: Round, load: str) -> bool:
+        return (each["case"]["client"], each["case"]["load"]) == ("java", load) and int(each["case"]["partitions"]) != 100
+
+    stock = stock_report()
+    fixed = [each for index, each in enumerate(stock["rounds"]) if is_used(each, "fixed") and index % 3]
+    peak = [each | {"system": each["system"].replace("kafka", "stand-in")} for each in stock["rounds"] if is_used(each, "peak")]
+    limited = [each for each in one_broker_report()["rounds"] if each["case"]["record_bytes"] == 100]
+    return {
+        "fixed": stock | {"rounds": fixed},
+        "peak": stock | {"rounds": peak},
+        "limited": {"rounds": [each | {"case": each["case"] | {"mb_per_s": 40}} for each in limited], "replaced": []},
+        "links": {"link_mb_per_s": 2, "round_trip_ms": 30, "peak_mb_per_s": {"1": [5], "4": [20]}, "latency_ms": [33]},
+    }
+
+
 def measurements(changed_reports: dict[str, Any] | None = None) -> dict[str, Measurement]:
-    reports = REPORTS | {"stock": stock_report(), "one-broker": one_broker_report()} | (changed_reports or {})
+    reports = REPORTS | replicated_reports() | {"stock": stock_report(), "one-broker": one_broker_report()}
+    reports |= changed_reports or {}
     return {
         name: Measurement(
             ORIGIN,
@@ -187,8 +204,15 @@ class Rendering(unittest.TestCase):
     def test_the_one_broker_results_name_each_winner(self) -> None:
         page, readme = published({})
         self.assertIn("| 1 KiB, 1 partition | Records/s | 60,000 (54,000 to 66,000) | 80,000 (72,000 to 88,000) | 0.75 |", page)
-        self.assertIn("| 100 B, 12 partitions | 60,000 / **80,000** | 5.0 ≈ 5.5 | 2,000 / **1,000** |", readme)
-        self.assertIn("loses most of this test.** Kafka wins 6 of the 9 comparisons, and Tidemark 0. In the other 3,", readme)
+        self.assertIn("| 100 B, 12 partitions | 60,000 / **80,000** (0.75) | 5.0 ≈ 5.5 (0.91) | 2,000 / **1,000**", readme)
+        self.assertIn("loses most of this test.** Kafka wins 8 of the 12 comparisons, and Tidemark 0. In the other 4,", readme)
+        self.assertIn("| 100 B, 12 partitions, 40 MB/s | 60,000 /", readme)
+
+    def test_replicated_results_have_their_ratios(self) -> None:
+        page, readme = published({})
+        self.assertIn("| 1,000 | **10** / 21 (0.50) | **1,050** / 2,100 (0.50) |", readme)
+        self.assertIn("| 12 | 40,000 (36,400 to 44,400) | 20,000 (18,200 to 22,200) | 2.00 |", page)
+        self.assertRegex(page, r"\| 4 \| 20 \| 4\.00 \|.* 33 ms, or 1\.10 round trips")
 
     def test_the_readme_quotes_memory_and_failover(self) -> None:
         self.assertRegex(published({})[1], r"2\.0 MiB when empty, and 9\.0 MiB .* 900 MiB.* 140 ms with Java \(Kafka: 140 ms\)")
@@ -254,7 +278,7 @@ class Flags(unittest.TestCase):
             self.assertEqual(pages(system, 100), (page, readme))
             self.assertIn("none of the 12 cells that can be compared", page)
             self.assertEqual(page.count(f"{system.title()}'s flags were: busy."), 2)
-            self.assertIn("Kafka wins 2 of the 3 comparisons", readme)
+            self.assertIn("Kafka wins 4 of the 6 comparisons", readme)
             self.assertIn("| 1 KiB, 12 partitions | not comparable | not comparable | not comparable |", readme)
 
     def test_latency_is_said_to_be_incomparable_only_if_it_is(self) -> None:

@@ -92,6 +92,7 @@ class Kafka:
 class Tidemark:
     program: Path
     topic_config: dict[str, str] = field(default_factory=dict)
+    # `{node}` in a value stands for the node's id.
     settings: dict[str, str] = field(default_factory=dict)
 
     def prepare(self, node: int, data: Path, port: int, nodes: Sequence[int]) -> list[str]:
@@ -102,7 +103,7 @@ class Tidemark:
             "listen": address(port, node),
             "http-listen": address(port, node, second=True),
             "controllers": ",".join(f"{voter}@{address(port, voter)}" for voter in nodes),
-            **self.settings,
+            **{name: value.replace("{node}", str(node)) for name, value in self.settings.items()},
         }
         return [str(self.program), *(f"--{name}={value}" for name, value in settings.items())]
 

@@ -1,17 +1,18 @@
-"""The block device under the brokers: its write counter, and cgroups that count and cap each broker's writes."""
+"""The block device under the brokers: its write counter, cgroups that count and cap writes, and a volume with a limit."""
 
 import contextlib
 import os
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from host import LIBC, BenchmarkError, run_tool
+from host import CLONE_NEWNS, LIBC, BenchmarkError, run_tool
 
 CGROUPS = Path("/sys/fs/cgroup")
 PROBE_WRITES = 60
 PROBE_IOPS = 100
+PROBE_MB = 20
 
 
 def sync_filesystem(directory: Path) -> None:
@@ -62,6 +63,17 @@ class IoCgroup:
         else:
             (self.path / "io.max").write_text(f"{self.device} wiops={iops or 'max'}")
 
+    def cap_bandwidth(self, mb_per_s: int | None) -> None:
+        rate = (mb_per_s or 0) * 10**6
+        if self.version == 1:
+            (self.path / "blkio.throttle.write_bps_device").write_text(f"{self.device} {rate}")
+        else:
+            (self.path / "io.max").write_text(f"{self.device} wbps={rate or 'max'}")
+
+    def enter(self) -> list[str]:
+        """The prefix that runs a command in this cgroup."""
+        return ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(self.path / "cgroup.procs")]
+
     def writes(self) -> int:
         """Write operations charged to this cgroup, which are the ones that its cap throttles."""
         name, label = ("blkio.throttle.io_serviced", "Write ") if self.version == 1 else ("io.stat", "wios=")
@@ -103,8 +115,7 @@ def probe(cgroup: IoCgroup, directory: Path) -> str:
     file = directory / "probe"
 
     def write(*flags: str) -> None:
-        enter = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup.path / "cgroup.procs")]
-        run_tool([*enter, "dd", "if=/dev/zero", f"of={file}", "bs=4096", f"count={PROBE_WRITES}", *flags])
+        run_tool([*cgroup.enter(), "dd", "if=/dev/zero", f"of={file}", "bs=4096", f"count={PROBE_WRITES}", *flags])
 
     before = cgroup.writes()
     write()
@@ -126,3 +137,53 @@ def probe(cgroup: IoCgroup, directory: Path) -> str:
         f"{counted / PROBE_WRITES:.1f} writes per synchronous 4 KiB overwrite; "
         f"background writeback is {'counted and capped' if sees_writeback else 'neither counted nor capped'}"
     )
+
+
+@dataclass(frozen=True)
+class Volume:
+    """A file system on its own device, whose bandwidth can be limited for the processes in `cgroup`."""
+
+    directory: Path
+    cgroup: IoCgroup
+
+    @contextlib.contextmanager
+    def limited(self, mb_per_s: int) -> Iterator[None]:
+        try:
+            self.cgroup.cap_bandwidth(mb_per_s)
+            yield
+        finally:
+            self.cgroup.cap_bandwidth(None)
+
+    def probe(self) -> None:
+        """Verifies that the limit applies to background writeback, without which it would not bind Kafka."""
+        file = self.directory / "probe"
+        with self.limited(PROBE_MB):
+            started = time.monotonic()
+            run_tool([*self.cgroup.enter(), "dd", "if=/dev/zero", f"of={file}", "bs=1MB", f"count={PROBE_MB}"])
+            sync_filesystem(self.directory)
+            seconds = time.monotonic() - started
+        file.unlink()
+        if seconds < 0.7:
+            raise BenchmarkError(f"{self.cgroup.path} allowed {PROBE_MB / seconds:.0f} MB/s under a limit of {PROBE_MB}")
+
+
+@contextlib.contextmanager
+def loop_volume(parent: Path, gib: int) -> Iterator[Volume]:
+    """Mounts a new ext4 in a mount namespace of this process, so that even a killed run leaves no device behind."""
+    if LIBC.unshare(CLONE_NEWNS):
+        raise BenchmarkError("cannot make a mount namespace; run as root")
+    image, directory = parent / "volume.img", parent / "volume"
+    directory.mkdir(exist_ok=True)
+    run_tool(["mount", "--make-rprivate", "/"])
+    run_tool(["mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0", image, f"{gib}G"])
+    run_tool(["mount", "-o", "loop", image, directory])
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(run_tool, ["umount", directory])
+        device = Device.holding(directory)
+        assert device
+        run_tool(["losetup", "--direct-io=on", f"/dev/{device.sysfs.name}"])
+        cgroup = cleanup.enter_context(io_cgroup(parent.name, device))
+        # Version 1 charges writeback to the root cgroup. A limit there applies only to this device.
+        volume = Volume(directory, replace(cgroup, path=cgroup.path.parent) if cgroup.version == 1 else cgroup)
+        volume.probe()
+        yield volume

@@ -20,10 +20,9 @@ from clients import CLIENTS, ClientProcess, client_pair
 from cluster import NODES, REPOSITORY, Cluster, Kafka, System, Tidemark, address, kafka_classpath
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
-from host import LIBC, BenchmarkError, child, exit_on_signals, run_tool, wait_until
+from host import CLONE_NEWNET, CLONE_NEWNS, LIBC, BenchmarkError, child, exit_on_signals, run_tool, wait_until
 
 FAULTS = ("hung-disk", "partial-cut", "silent-machine")
-CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 PORT = 19092
 # Each broker runs with this group id plus its node id, by which the packet filter tells the senders apart.
 FIRST_GROUP = 45000

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO
 
 LIBC = ctypes.CDLL(None, use_errno=True)
+CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 # HotSpot's JIT compiler threads. The kernel truncates thread names to 15 bytes.
 JIT_THREADS = ("C1 CompilerThre", "C2 CompilerThre")
 # Keeps idle compiler threads alive, so that their CPU time stays visible.

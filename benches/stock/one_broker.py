@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import itertools
 import json
+import math
 import os
 import re
 import resource
@@ -26,7 +27,7 @@ except ImportError:
     sys.exit("error: this benchmark needs librdkafka; run `pip install confluent-kafka`")
 
 from cluster import KAFKA_SCRIPT_JVM, NODES, REPOSITORY, Cluster, Kafka, Tidemark, java, kafka_classpath, running_cluster
-from disk import Device, sync_filesystem
+from disk import Device, loop_volume, sync_filesystem
 from host import (
     BenchmarkError,
     child,
@@ -66,9 +67,12 @@ class Workload:
     record_bytes: int
     partitions: int
     records: int
+    # The limit on the disk's bandwidth.
+    mb_per_s: int | None = None
 
     def title(self) -> str:
-        return f"{self.record_bytes} B, {self.partitions} partition{'s' if self.partitions > 1 else ''}"
+        limit = f", {self.mb_per_s} MB/s" if self.mb_per_s else ""
+        return f"{self.record_bytes} B, {self.partitions} partition{'s' if self.partitions > 1 else ''}{limit}"
 
 
 @dataclass(frozen=True)
@@ -99,8 +103,10 @@ class Round:
     caveats: list[str]
 
 
-def workloads(records: int) -> list[Workload]:
+def workloads(records: int, mb_per_s: int | None = None) -> list[Workload]:
     """Small records are sent about four times as fast, so all cases take a similar time."""
+    if mb_per_s:
+        return [Workload(1024, 12, records, mb_per_s)]
     return [Workload(100, 12, 4 * records), Workload(1024, 12, records), Workload(1024, 1, records)]
 
 
@@ -142,6 +148,9 @@ def evaluate(system: str, case: Workload, report: ToolReport, stored: int, count
         caveats.append("the producer had to retry")
     if start.device_bytes is not None and synced.device_bytes is not None:
         metrics["device_bytes"] = (synced.device_bytes - start.device_bytes) / case.records
+        if case.mb_per_s:
+            # The page cache hides the limit for gigabytes, which is longer than a round.
+            metrics["records_per_s"] = min(report.records_per_s, case.mb_per_s * 1e6 / metrics["device_bytes"])
         if metrics["device_bytes"] < case.record_bytes:
             caveats.append("the device counted fewer bytes than were sent")
     return Round(case, system, metrics, caveats)
@@ -251,8 +260,9 @@ class Brokers:
         stored = end_offsets(cluster, topic, case.partitions) - first
         result = evaluate(system, case, report, stored, (start, end, synced), cpu_count())
         cluster.delete_topic(topic)
+        rate = result.metrics["records_per_s"]
         shares = f"JIT {result.metrics['jit_share']:.0%} and others {result.metrics['other_share']:.0%} of the CPUs"
-        progress("; ".join([f"{system}, {case.title()}: {report.records_per_s:,.0f} records/s", shares, *result.caveats]))
+        progress("; ".join([f"{system}, {case.title()}: {rate:,.0f} records/s", shares, *result.caveats]))
         return result
 
 
@@ -263,6 +273,7 @@ def parse_options() -> argparse.Namespace:
     option("--rounds", type=count, default=3, help="rounds of each case")
     option("--warm-up", type=amount, default=120, help="seconds after which a broker starts no further pass of its warm-up")
     option("--repeats", type=int, default=3, help="how many flagged rounds of the whole run are replaced")
+    option("--mb-per-s", type=count, help="measures 12 partitions on a volume with this bandwidth instead; needs root")
     option("--tidemarkd", type=Path, default=REPOSITORY / "target/release/tidemarkd", help="the broker to measure")
     option("--dir", type=Path, default=REPOSITORY / "target/stock", help="where the brokers store their data")
     option("--port", type=count, default=19092, help="first of twelve ports on 127.0.0.1")
@@ -293,14 +304,22 @@ def benchmark(options: argparse.Namespace) -> str:
     }
     with contextlib.ExitStack() as cleanup:
         directory = cleanup.enter_context(scratch_directory(options))
+        volume = None
+        if options.mb_per_s:
+            # The journal may use a sixteenth of it, and should have its default size.
+            volume = cleanup.enter_context(loop_volume(directory, max(math.ceil(2 * options.disk_gib), 17)))
+            directory = volume.directory
+        cgroups = [volume.cgroup] if volume else []
         systems: tuple[Kafka | Tidemark, ...] = Kafka(broker_classpath), Tidemark(options.tidemarkd.resolve())
         clusters = {
-            name: cleanup.enter_context(running_cluster(system, directory / name, port, [], NODES[:1]))
+            name: cleanup.enter_context(running_cluster(system, directory / name, port, cgroups, NODES[:1]))
             for name, system, port in zip(SYSTEMS, systems, (options.port, options.port + 6), strict=True)
         }
-        brokers, cases = Brokers(clusters, tool_classpath, directory), workloads(options.records)
+        brokers, cases = Brokers(clusters, tool_classpath, directory), workloads(options.records, options.mb_per_s)
         progress("warming up")
         warm_up(brokers.run, cases, options.warm_up)
+        if volume:
+            cleanup.enter_context(volume.limited(options.mb_per_s))
         progress("measuring")
         kept, replaced = alternate(brokers.run, cases, options.rounds, options.repeats)
     if options.json:

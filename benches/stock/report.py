@@ -31,6 +31,7 @@ COST = {
     "producer_cpu_us": "Producer CPU, µs/record",
     "consumer_cpu_us": "Consumer CPU, µs/record",
     "broker_rss_mib": "Anonymous RSS, MiB/broker",
+    "device_bytes": "Device bytes/record",
     "device_writes_per_s": "Device writes/s per broker",
     "cgroup_writes_per_s": "cgroup writes/s per broker",
 }

@@ -101,6 +101,7 @@ def parse_options() -> argparse.Namespace:
     option("--seconds", amount, "10", "measured time of a round")
     option("--ramp", amount, "2", "seconds of load before the measured time")
     option("--rounds", count, "3", "rounds of each case")
+    option("--repeats", amount, "0", "how many flagged rounds of each case are replaced")
     option("--warm-up", amount, "120", "longest JVM warm-up per system and client, in seconds")
     option("--rate", count, "2000", "records per second of the fixed load")
     option("--idle-partitions", count, "2000", "partitions of the idle load")
@@ -269,7 +270,9 @@ class Benchmark:
     def measure(self, rig: Rig, system: str, case: Case) -> None:
         options, largest_round = self.options, 0
         label = f"{system}, {case.title()}, {case.partitions} partitions"
-        for _ in range(options.rounds):
+        rounds, repeats = options.rounds, options.repeats
+        while rounds:
+            rounds -= 1
             try:
                 try:
                     metrics, notes = self.run_round(rig, case, largest_round, options.seconds), []
@@ -286,8 +289,12 @@ class Benchmark:
             assert self.topic
             if not rig.cluster.is_in_sync(self.topic):
                 notes.append("replicas left the ISR")
-            self.results.rounds.append(Result(case, system, metrics, notes))
-            self.results.save(options.output)
+            if notes and repeats >= 1:
+                rounds, repeats = rounds + 1, repeats - 1
+                notes.append("it is repeated")
+            else:
+                self.results.rounds.append(Result(case, system, metrics, notes))
+                self.results.save(options.output)
             progress(
                 f"{label}: {metrics['records_per_s']:,.0f} records/s, "
                 f"end-to-end p50 {metrics['end_to_end_p50_ms']:.1f} ms" + "".join(f"; {note}" for note in notes)
@@ -297,7 +304,7 @@ class Benchmark:
         load = self.make_room(rig, case, largest_round)
         assert self.topic
         wait_until(partial(rig.cluster.is_in_sync, self.topic), "all replicas to be in sync")
-        sync_filesystem(self.directory)
+        written = self.synced_bytes()
         try:
             with capped(self.cgroups, case.cap):
                 metrics = rig.run(load, self.options.ramp, seconds)
@@ -305,7 +312,14 @@ class Benchmark:
             self.stored_records += load.max_records
             raise
         self.stored_records += int(metrics["verified_records"])
+        if self.device:
+            metrics["device_bytes"] = (self.synced_bytes() - written) / metrics["verified_records"]
         return metrics
+
+    def synced_bytes(self) -> int:
+        """The bytes written to the device so far, including those that were still in the page cache."""
+        sync_filesystem(self.directory)
+        return self.device.writes()[1] if self.device else 0
 
 
 def record_budget(options: argparse.Namespace) -> int:

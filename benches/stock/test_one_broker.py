@@ -61,6 +61,12 @@ class Rounds(unittest.TestCase):
         self.assertEqual(([result.metrics[name] for name in names], result.caveats), ([100_000, 5, 1100, 0.05, 0.05], []))
         self.assertNotIn("device_bytes", self.evaluated(device_bytes=None).metrics)
 
+    def test_no_rate_exceeds_what_a_limited_device_can_sustain(self) -> None:
+        counters, report = (self.START, self.END, self.SYNCED), ToolReport(100_000, 300, retried=False)
+        for limit, rate in ((55, 50_000), (200, 100_000)):
+            result = evaluate("kafka", replace(CASE, mb_per_s=limit), report, CASE.records, counters, cpus=2)
+            self.assertEqual(result.metrics["records_per_s"], rate)
+
     def test_missing_and_surplus_records_are_errors(self) -> None:
         for stored in (CASE.records - 1, CASE.records + 1):
             self.assertRaisesRegex(BenchmarkError, f"grew by {stored}", self.evaluated, stored)

@@ -16,11 +16,17 @@ MS = 10**6
 
 
 class Stalls(unittest.TestCase):
-    def measure(self, *outcomes: object) -> Mock:
-        benchmark = Mock(options=Mock(rounds=1, seconds=10), results=Mock(rounds=[]), run_round=Mock(side_effect=outcomes))
+    def measure(self, *outcomes: object, repeats: int = 0) -> Mock:
+        options = Mock(rounds=1, seconds=10, repeats=repeats)
+        benchmark = Mock(options=options, results=Mock(rounds=[]), run_round=Mock(side_effect=outcomes))
         with patch("run.progress"), patch("run.caveats", return_value=[]):
             Benchmark.measure(benchmark, Mock(), "kafka", Case("java", "peak", 0, None, 12))
         return benchmark
+
+    def test_a_flagged_round_is_repeated_until_the_repeats_are_used_up(self) -> None:
+        first, second = ({"verified_records": count, "records_per_s": 1, "end_to_end_p50_ms": 1} for count in (1, 2))
+        rounds = self.measure(Stalled(), first, Stalled(), second, repeats=1).results.rounds
+        self.assertEqual([(each.metrics, len(each.caveats)) for each in rounds], [(second, 1)])
 
     def test_a_stalled_peak_round_is_replaced_by_a_longer_one_and_flagged(self) -> None:
         benchmark = self.measure(Stalled(), {"verified_records": 1, "records_per_s": 1, "end_to_end_p50_ms": 1})
@@ -132,7 +138,7 @@ class Reports(unittest.TestCase):
 
     def test_ratios_divide_medians_of_the_same_case(self) -> None:
         ratios = [line for line in markdown(self.results).splitlines() if "÷" in line]
-        self.assertEqual(ratios, ["| 100 | **tidemark ÷ kafka** |  | 0.50" + " | n/a" * 10 + " |"])
+        self.assertEqual(ratios, ["| 100 | **tidemark ÷ kafka** |  | 0.50" + " | n/a" * 11 + " |"])
 
     def test_saved_results_load_unchanged(self) -> None:
         with tempfile.TemporaryDirectory() as name:
