@@ -183,7 +183,7 @@ impl Process {
     /// Passes a packet to the broker. Returns whether it has a produce request.
     fn deliver(
         &mut self,
-        Delivery { connection, from, packet, .. }: Delivery,
+        Delivery { connection, from, to, packet }: Delivery,
         hosts: &Hosts,
     ) -> bool {
         let mut is_produce = false;
@@ -200,6 +200,8 @@ impl Process {
                 self.served.opened(connection);
                 self.broker.accept_client(connection, &user_name(id));
             }
+            // After a change of addresses a process can dial itself, and may have closed the other end already.
+            (Packet::Accepted, _) if from == to && !self.dialling.contains_key(&connection) => {}
             (Packet::Accepted, _) => {
                 let dial = self.dialling.remove(&connection).expect("this process has dialled");
                 self.broker.connected(connection, dial);
