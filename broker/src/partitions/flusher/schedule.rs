@@ -25,7 +25,7 @@ const BACKGROUND_THREADS_MAX: usize = 8;
 const BACKLOG_PER_THREAD: usize = 8;
 /// How many threads share a group. Linux merges the cache flushes of concurrent fsyncs.
 const GROUP_THREADS_MAX: usize = 12;
-/// Flushes of this size gain nothing by waiting for more.
+/// Flushes of this size gain nothing by waiting for a group.
 const LARGE_FLUSH_BYTES: u64 = 128 << 10;
 /// A group of so many flushes does not wait for its turn.
 const GROUP_FLUSHES_MAX: usize = 64;
@@ -101,13 +101,15 @@ impl<T: Scheduled> Schedule<T> {
     pub(super) fn submit(&mut self, kind: FlushKind, flush: T) -> bool {
         match kind {
             FlushKind::Background => self.background.push_back(flush),
-            FlushKind::Urgent => self.awaited.push_back(Work { kind, flushes: vec![flush] }),
-            FlushKind::Grouped => {
+            FlushKind::Grouped if flush.bytes() < LARGE_FLUSH_BYTES => {
                 self.next_group.push(flush);
                 if self.next_group.len() < GROUP_FLUSHES_MAX {
                     return self.is_group_due();
                 }
                 self.share_group(FlushKind::Urgent);
+            }
+            FlushKind::Grouped | FlushKind::Urgent => {
+                self.awaited.push_back(Work { kind: FlushKind::Urgent, flushes: vec![flush] });
             }
         }
         true
@@ -182,15 +184,11 @@ impl<T: Scheduled> Schedule<T> {
     }
 
     fn is_group_due(&self) -> bool {
-        let flushes = self.next_group.len() as u64;
-        flushes > 0
+        !self.next_group.is_empty()
             && match self.turn {
                 Turn::Idle => true,
                 Turn::Running { .. } => false,
-                Turn::Paused { expected_appends, .. } => {
-                    self.sum(T::appends) >= expected_appends
-                        || self.sum(T::bytes) >= flushes * LARGE_FLUSH_BYTES
-                }
+                Turn::Paused { expected_appends, .. } => self.sum(T::appends) >= expected_appends,
             }
     }
 
@@ -254,12 +252,12 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_ends_in_time_or_for_a_large_flush() {
+    fn a_pause_ends_in_time() {
         let (mut schedule, mut now) = (Schedule::default(), Instant::now());
-        schedule.submit(Grouped, 9 * LARGE);
+        schedule.submit(Grouped, 9 * BATCH);
         assert_eq!(begun(&mut schedule, now).len(), 1);
         for (took, flush, pause) in [
-            (PAUSE_MAX, LARGE, Duration::ZERO),
+            (PAUSE_MAX, 9 * BATCH, Duration::ZERO),
             (PAUSE_MAX * 9, 2 * BATCH, PAUSE_MAX),
             (PAUSE_MAX / 4, 0, PAUSE_MAX / 2),
         ] {
@@ -276,10 +274,12 @@ mod tests {
     }
 
     #[test]
-    fn a_full_group_does_not_wait_for_the_running_one() {
+    fn a_large_flush_or_a_full_group_does_not_wait_for_the_running_one() {
         let (mut schedule, now) = (Schedule::default(), Instant::now());
         schedule.submit(Grouped, BATCH);
         assert_eq!(begun(&mut schedule, now), [[BATCH]]);
+        assert!(schedule.submit(Grouped, LARGE));
+        assert_eq!(begun(&mut schedule, now), [[LARGE]]);
         let flushes: Vec<_> = (1..=GROUP_FLUSHES_MAX as u64).collect();
         let due = flushes.iter().position(|flush| schedule.submit(Grouped, *flush));
         assert_eq!(due, Some(GROUP_FLUSHES_MAX - 1));
