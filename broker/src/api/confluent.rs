@@ -20,6 +20,7 @@ use tidemark_protocol::{
 use tokio::sync::Semaphore;
 
 pub(super) use self::error::Error;
+use self::error::Named;
 use crate::{
     http_server::budget::Upload,
     service::{Guarded, registry},
@@ -68,7 +69,8 @@ pub(super) async fn serve(
             .any(|it| parts.headers.contains_key(*it));
         let mut exchange =
             Exchange { broker, lists, parts: &parts, target, body, context, takes_new_fields };
-        Box::pin(exchange.route(parts.method.as_str(), segments)).await
+        let outcome = Box::pin(exchange.route(parts.method.as_str(), segments)).await;
+        outcome.map_err(|error| error.about(&Named::by(segments)))
     };
     serving.await.unwrap_or_else(Error::into_response)
 }

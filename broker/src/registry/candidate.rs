@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use tidemark_formats::{confluent::EXTRA_BYTES_MAX, schemas::parse};
+use tidemark_formats::{
+    confluent::EXTRA_BYTES_MAX,
+    schemas::{Dependencies, parse},
+};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{RegistryCall, SchemaDefinition, SchemaDigests, SchemaId, SchemaType},
@@ -32,6 +35,8 @@ pub(crate) struct Parsed {
     pub(crate) schema: Arc<Schema>,
     normalized: Arc<str>,
     fingerprint: [u8; 16],
+    /// Why a valid schema is not what its author meant, and so is not registered.
+    pub(crate) mistake: Option<&'static str>,
 }
 
 impl Registry {
@@ -73,12 +78,38 @@ impl Registry {
             let parsed = parse(&definition, &dependencies).map(|schema| Parsed {
                 normalized: schema.normalized_text().into(),
                 fingerprint: schema.fingerprint(),
+                mistake: mistake(&definition, &dependencies, &schema),
                 schema: Arc::new(schema),
             });
             Candidate { definition, dependencies: ids, parsed }
         };
         self.compute(parsing).await
     }
+}
+
+fn mistake(
+    definition: &SchemaDefinition,
+    dependencies: &Dependencies,
+    schema: &Schema,
+) -> Option<&'static str> {
+    if definition.schema_type != SchemaType::Protobuf {
+        return None;
+    }
+    if definition.text.replace("\r\n", "").contains('\r') {
+        let mut meant = definition.clone();
+        meant.text = definition.text.replace('\r', "\n");
+        if parse(&meant, dependencies).is_ok_and(|it| it.fingerprint() != schema.fingerprint()) {
+            return Some(
+                "a `//` comment hides declarations, because its line ends with CR; use LF or CRLF",
+            );
+        }
+    }
+    // Serializers upload every import as a descriptor, which has no white space, even an empty file.
+    let is_descriptor =
+        !definition.text.is_empty() && !definition.text.contains(char::is_whitespace);
+    let mut statements = schema.text().split(';').map(str::trim);
+    (!is_descriptor && statements.all(|it| it.is_empty() || it.starts_with("syntax ")))
+        .then_some("the file declares nothing; check that it is the right one")
 }
 
 fn check_sizes(definition: &SchemaDefinition) -> Result<(), Failure> {

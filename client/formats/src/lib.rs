@@ -3,6 +3,8 @@
 pub mod confluent;
 pub mod json;
 #[doc(hidden)]
+pub mod listing;
+#[doc(hidden)]
 pub mod newest;
 pub mod position;
 pub mod schemas;

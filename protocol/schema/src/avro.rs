@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::encode::Source;
 use self::logical::Logical;
-use crate::json::Json;
+use crate::{cells::CellType, json::Json};
 
 type TypeId = usize;
 type Properties = Vec<(String, Json)>;
@@ -71,6 +71,34 @@ struct Field {
 impl Avro {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    /// What the field with this name takes, in the record or map at the root.
+    pub(crate) fn cell_types(&self, column: &str) -> Vec<CellType> {
+        let fields = self.branches(self.root).filter_map(|root| match &root.kind {
+            Kind::Record { fields, index, .. } => Some(fields[*index.get(column)?].type_id),
+            Kind::Map(values) => Some(*values),
+            _ => None,
+        });
+        let cell_type = |branch: &Type| match &branch.kind {
+            _ if branch.logical.is_some() => CellType::Word,
+            Kind::String | Kind::Bytes => CellType::Text,
+            Kind::Null => CellType::Null,
+            Kind::Boolean => CellType::Boolean,
+            Kind::Int | Kind::Long | Kind::Float | Kind::Double => CellType::Number,
+            Kind::Array(_) | Kind::Map(_) | Kind::Record { .. } => CellType::Structure,
+            _ => CellType::Word,
+        };
+        fields.flat_map(|id| self.branches(id)).map(cell_type).collect()
+    }
+
+    /// The branches of a union, or else the type itself.
+    fn branches(&self, id: TypeId) -> impl Iterator<Item = &Type> {
+        let (own, branches) = match &self.types[id].kind {
+            Kind::Union(branches) => (None, branches.as_slice()),
+            _ => (Some(id), &[][..]),
+        };
+        branches.iter().copied().chain(own).map(|id| &self.types[id])
     }
 }
 

@@ -9,13 +9,16 @@ mod pattern;
 mod resolve;
 mod validate;
 
-use std::{collections::BTreeMap, sync::OnceLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
+};
 
 use serde_json::{Map, Value};
 
 use self::validate::Validator;
 pub(crate) use self::validate::minify;
-use crate::SchemaError;
+use crate::{SchemaError, cells::CellType};
 
 type NodeId = usize;
 
@@ -59,6 +62,44 @@ enum Children {
 impl JsonSchema {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    /// The types that any of the root's subschemas names for this property.
+    pub(crate) fn cell_types(&self, column: &str) -> Vec<CellType> {
+        let properties = self.alternatives([self.root]).filter_map(|node| {
+            node.named("properties").get(column).copied().or(node.one("additionalProperties"))
+        });
+        let mut types = Vec::new();
+        for node in self.alternatives(properties) {
+            let named = node.assertions.get("type");
+            let names = node.array("type").unwrap_or_default().iter().chain(named);
+            types.extend(names.filter_map(Value::as_str).map(|name| match name {
+                "null" => CellType::Null,
+                "boolean" => CellType::Boolean,
+                "integer" | "number" => CellType::Number,
+                "array" | "object" => CellType::Structure,
+                _ => CellType::Text,
+            }));
+            types.extend(node.array("enum").unwrap_or_default().iter().map(|value| match value {
+                Value::Null => CellType::Null,
+                Value::Bool(_) => CellType::Boolean,
+                Value::Number(_) => CellType::Number,
+                Value::Array(_) | Value::Object(_) => CellType::Structure,
+                Value::String(_) => CellType::Text,
+            }));
+        }
+        types
+    }
+
+    /// These nodes, and those that they combine or refer to.
+    fn alternatives(&self, ids: impl IntoIterator<Item = NodeId>) -> impl Iterator<Item = &Node> {
+        let (mut pending, mut seen) = (Vec::from_iter(ids), BTreeSet::new());
+        std::iter::from_fn(move || {
+            let id = std::iter::from_fn(|| pending.pop()).find(|id| seen.insert(*id))?;
+            let node = &self.nodes[id];
+            pending.extend(["allOf", "anyOf", "oneOf"].into_iter().flat_map(|it| node.list(it)));
+            Some(node)
+        })
     }
 }
 

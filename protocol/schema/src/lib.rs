@@ -8,6 +8,7 @@ pub mod wire;
 
 mod avro;
 mod budget;
+mod cells;
 mod compatibility;
 mod error;
 mod json;
@@ -178,6 +179,21 @@ impl Schema {
         }
     }
 
+    /// Whether both are Protobuf files with the same types, whatever their message indexes and their imports' types.
+    #[doc(hidden)]
+    pub fn declares_the_same(&self, other: &Self) -> bool {
+        match (&self.model, &other.model) {
+            (Model::Protobuf(own), Model::Protobuf(its)) => own.loose_digest == its.loose_digest,
+            _ => false,
+        }
+    }
+
+    /// Whether writers number the messages of this Protobuf file differently, because a map precedes a nested one.
+    #[doc(hidden)]
+    pub fn has_ambiguous_indexes(&self) -> bool {
+        matches!(&self.model, Model::Protobuf(protobuf) if protobuf.has_ambiguous_indexes())
+    }
+
     /// Equal for schemas that count as the same version of a subject. It covers the content of
     /// dependencies. The registry stores it: after a change, equivalent schemas would get new versions.
     pub fn fingerprint(&self) -> [u8; 16] {
@@ -271,6 +287,19 @@ impl Schema {
                 let payload = json_schema::minify(json.as_bytes())?.into_bytes();
                 schema.validate(&payload).map(|()| payload)
             }
+        }
+    }
+
+    /// Converts a JSON object of strings, such as a row of CSV, to the types of the fields with those names. What
+    /// does not fit stays a string, for [`encode`](Self::encode) to refuse.
+    #[doc(hidden)]
+    pub fn type_cells(&self, row: &str, message: Option<&str>) -> Result<String, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => cells::convert(row, |column| avro.cell_types(column)),
+            Model::Protobuf(protobuf) => {
+                cells::convert(row, |column| protobuf.cell_types(message, column))
+            }
+            Model::Json(schema) => cells::convert(row, |column| schema.cell_types(column)),
         }
     }
 

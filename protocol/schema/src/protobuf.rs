@@ -37,7 +37,7 @@ pub(crate) struct Protobuf {
     roots: Vec<MessageId>,
     by_name: BTreeMap<String, MessageId>,
     /// Of the text in [`print::Style::Loose`].
-    loose_digest: [u8; 32],
+    pub(crate) loose_digest: [u8; 32],
     counting: Counting,
     /// Whether custom options or imports were skipped.
     is_partial: bool,
@@ -60,6 +60,10 @@ impl Protobuf {
     /// Whether its indexes would change in the normalized text, which has no placeholders.
     pub(crate) fn needs_placeholders(&self) -> bool {
         self.counting == Counting::Entries
+    }
+
+    pub(crate) fn has_ambiguous_indexes(&self) -> bool {
+        self.counting == Counting::Unknown
     }
 
     /// See [`crate::Schema::matches`].

@@ -161,14 +161,16 @@ async fn write(
     let beyond = records.len().checked_sub(produce::RECORDS_MAX);
     let _more = beyond.map(|count| call.reserve(count * RECORD_BYTES)).transpose()?;
     partition.map_or(Ok(()), |partition| assign(&mut records, partition))?;
+    if matches!(format, Format::Schema(_))
+        && !(write.schema.is_empty() && write.key_schema.is_empty())
+    {
+        return Err(ApiError::invalid("name the schemas in the body, not in the query"));
+    }
 
     let key_schema_id = schema_id(call, (topic, Part::Key), key_schema).await?;
     let value_schema_id = schema_id(call, (topic, Part::Value), value_schema).await?;
     if let Format::Schema(schema_type) = format {
         let choice = |id: Option<u32>| id.map(|id| id.to_string()).unwrap_or_default();
-        if !write.schema.is_empty() || !write.key_schema.is_empty() {
-            return Err(ApiError::invalid("name the schemas in the body, not in the query"));
-        }
         (write.key_schema, write.schema) = (choice(key_schema_id), choice(value_schema_id));
         write.standard = Some(schema_type);
     }
@@ -219,6 +221,10 @@ async fn schema_id(
         Some(Schema::Id(id)) => Some(id),
         Some(Schema::Given(definition)) => {
             let admin = call.admin().await?;
+            // A write to a misspelt topic must not leave a subject behind.
+            if admin.newest_metadata(Some(vec![topic.to_owned()])).await?.topics.is_empty() {
+                return Err(ApiError::unknown_topic(topic));
+            }
             Some(admin.register_schema(&part.subject(topic), definition).await?.id)
         }
     })

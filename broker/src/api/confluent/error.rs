@@ -1,4 +1,5 @@
-//! The errors of Confluent's API. Clients act on their codes.
+//! The errors of Confluent's API. Clients act on their codes, and tests match the phrases with which Confluent's
+//! messages begin.
 
 use axum::{
     body::Body,
@@ -24,6 +25,57 @@ pub(in crate::api) struct Error {
     message: String,
 }
 
+/// What the path of a request names.
+#[derive(Default)]
+pub(super) struct Named<'a> {
+    subject: &'a str,
+    version: &'a str,
+    id: Option<&'a str>,
+}
+
+impl<'a> Named<'a> {
+    pub(super) fn by(segments: &[&'a str]) -> Self {
+        match *segments {
+            ["compatibility", ref rest @ ..] => Self::by(rest),
+            ["subjects", subject, "versions", version, ..] => Self { subject, version, id: None },
+            ["subjects" | "config" | "mode", subject, ..] => Self { subject, ..Self::default() },
+            ["schemas", "ids", id, ..] => Self { id: Some(id), ..Self::default() },
+            _ => Self::default(),
+        }
+    }
+
+    /// How Confluent's registry words this error.
+    fn phrase(&self, error_code: u32) -> Option<String> {
+        const SOFT: &str = "was soft deleted.Set permanent=true to delete permanently;";
+        const NOT_SOFT: &str = "was not deleted first before being permanently deleted;";
+        let Self { subject, version, id } = self;
+        let lacks =
+            |it| format!("Subject '{subject}' does not have subject-level {it} configured;");
+        Some(match (error_code, id) {
+            (40401, _) if !subject.is_empty() => format!("Subject '{subject}' not found."),
+            (40402, _) if !version.is_empty() => format!("Version {version} not found."),
+            (SCHEMA_NOT_FOUND, Some(id)) => format!("Schema {id} not found;"),
+            (SCHEMA_NOT_FOUND, None) => "Schema not found;".to_owned(),
+            (40404, _) => format!("Subject '{subject}' {SOFT}"),
+            (40405, _) => format!("Subject '{subject}' {NOT_SOFT}"),
+            (40406, _) => format!("Subject '{subject}' Version {version} {SOFT}"),
+            (40407, _) => format!("Subject '{subject}' Version {version} {NOT_SOFT}"),
+            (NO_LEVEL, _) => lacks("compatibility"),
+            (NO_MODE, _) => lacks("mode"),
+            (409, _) => format!(
+                "Schema being registered is incompatible with an earlier schema for subject \"{subject}\";"
+            ),
+            (INVALID_SCHEMA, _) => "Invalid schema:".to_owned(),
+            (INVALID_VERSION, _) => {
+                format!("The specified version '{version}' is not a valid version id.")
+            }
+            (INVALID_LEVEL, _) => "Invalid compatibility level.".to_owned(),
+            (INVALID_MODE, _) => "Invalid mode.".to_owned(),
+            _ => return None,
+        })
+    }
+}
+
 impl Error {
     pub(super) fn new(error_code: u32, message: impl Into<String>) -> Self {
         Self { error_code, message: message.into() }
@@ -35,6 +87,14 @@ impl Error {
             404,
             "HTTP 404 Not Found: the schema registry has no such route; the API for records is under /v1",
         )
+    }
+
+    /// Puts Confluent's phrase before the explanation.
+    pub(super) fn about(mut self, named: &Named<'_>) -> Self {
+        if let Some(phrase) = named.phrase(self.error_code) {
+            self.message = format!("{phrase} {}", self.message);
+        }
+        self
     }
 
     pub(super) fn is_not_found(&self) -> bool {

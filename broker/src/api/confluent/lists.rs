@@ -1,11 +1,11 @@
 //! The routes that list. All of them take `offset` and `limit`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde_json::Value;
 use tidemark_api::Target;
-use tidemark_formats::confluent::SchemaBody;
+use tidemark_formats::{confluent::SchemaBody, listing::Listing};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},
@@ -24,7 +24,6 @@ const ANY_CONTEXT: &str = ":*:";
 /// Most entries in a list of whole schemas, as in Confluent's registry.
 const SCHEMAS_MAX: usize = 1_000;
 const LIST_BYTES_MAX: usize = 16 << 20;
-const ATTEMPTS_MAX: usize = 100;
 
 #[derive(Serialize)]
 struct SubjectVersion {
@@ -32,12 +31,9 @@ struct SubjectVersion {
     version: u32,
 }
 
-/// The schemas that a request has read, with their sizes. Its later attempts read only new ones, so
-/// they are unlikely to meet another deletion.
-type Bodies = BTreeMap<(String, u32, u32), (SchemaBody, usize)>;
-
-fn key(version: &SchemaVersion) -> (String, u32, u32) {
-    (version.subject.clone(), version.version, version.id)
+struct Read {
+    body: SchemaBody,
+    bytes: usize,
 }
 
 /// `None` if a version, or one that it references, has been deleted permanently since it was listed.
@@ -65,16 +61,23 @@ impl Exchange<'_> {
         Ok(json(&versions.into_iter().map(|it| it.subject).collect::<Vec<_>>()))
     }
 
-    /// Lists again if a version is deleted permanently before its schema is read. Skipping it would
-    /// shorten a page, or hide a subject from `latestOnly`.
     pub(super) async fn list_schemas(&mut self) -> Outcome {
-        let (mut read, _turn) = (Bodies::default(), self.lists.acquire().await);
-        for _ in 0..ATTEMPTS_MAX {
+        let (mut listing, _turn) = (Listing::<Read>::default(), self.lists.acquire().await);
+        while listing.may_attempt() {
             let latest_only = self.target.flag("latestOnly")?;
             let versions = self.by_prefix(latest_only, SCHEMAS_MAX).await?;
-            if self.read_missing(&versions, &mut read).await? {
-                let bodies = versions.iter().map(|it| &read[&key(it)].0);
-                return Ok(json(&bodies.collect::<Vec<_>>()));
+            let unread = listing.attempt(&versions);
+            let mut total_bytes: usize = listing.values().map(|it| it.bytes).sum();
+            for version in unread {
+                let Some(read) = unless_deleted(self.read(version).await)? else { continue };
+                total_bytes += read.bytes;
+                if total_bytes > LIST_BYTES_MAX {
+                    return Err(too_large());
+                }
+                listing.insert(version, read);
+            }
+            if let Some(all) = listing.complete(&versions) {
+                return Ok(json(&all.iter().map(|it| &it.body).collect::<Vec<_>>()));
             }
             // The attempt has taken the parameters.
             self.target = Target::parse(&self.parts.uri)?;
@@ -83,32 +86,10 @@ impl Exchange<'_> {
         Err(Failure::new(ErrorCode::RegistryChanged, message).into())
     }
 
-    /// Returns whether `read` now has all of `versions`.
-    async fn read_missing(
-        &mut self,
-        versions: &[SchemaVersion],
-        read: &mut Bodies,
-    ) -> Result<bool, Error> {
-        let (mut earlier, mut total_bytes) = (std::mem::take(read), 0);
-        for version in versions {
-            let found = match earlier.remove(&key(version)) {
-                None => unless_deleted(self.body_of(version).await)?,
-                known => known,
-            };
-            let Some((body, bytes)) = found else { continue };
-            total_bytes += bytes;
-            if total_bytes > LIST_BYTES_MAX {
-                return Err(too_large());
-            }
-            read.insert(key(version), (body, bytes));
-        }
-        Ok(read.len() == versions.len())
-    }
-
-    async fn body_of(&mut self, version: &SchemaVersion) -> Result<(SchemaBody, usize), Error> {
+    async fn read(&mut self, version: &SchemaVersion) -> Result<Read, Error> {
         let stored = self.schema_of(version).await?;
         let bytes = stored.definition.bytes();
-        Ok((self.describe(Some(version.clone()), stored).await?, bytes))
+        Ok(Read { body: self.describe(Some(version.clone()), stored).await?, bytes })
     }
 
     async fn schema_of(&self, version: &SchemaVersion) -> Result<StoredSchema, Error> {

@@ -2,12 +2,15 @@
 //!
 //! The coordinator cannot: it compares stored digests, which must keep their meaning across releases.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::FutureExt as _;
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{RegistryCall, RegistryResponse, SchemaKey, SchemaType, StoredSchema},
+    messages::{
+        RegistryCall, RegistryResponse, SchemaDefinition, SchemaId, SchemaKey, SchemaType,
+        StoredSchema,
+    },
     subject::context_of,
 };
 use tokio::time::Instant;
@@ -41,12 +44,19 @@ impl Call<'_> {
             let comparing = async {
                 let stored =
                     registry.schema(SchemaKey::Id(id), context_of(subject), self.deadline).await?;
-                if !differs_only_in_text(candidate, &stored) {
+                let accepts_other_imports =
+                    is_look_up && candidate.definition.schema_type == SchemaType::Protobuf;
+                let Some(imports) = other_imports(candidate, &stored)
+                    .filter(|imports| imports.is_empty() || accepts_other_imports)
+                else {
                     return Ok(None);
-                }
+                };
                 let its = registry.parsed(Arc::clone(&stored), self.deadline).await?;
                 let miscounts = candidate.skips_entries(normalize) && its.needs_placeholders();
-                if miscounts || !parsed.schema.matches(&its, is_look_up) {
+                if miscounts
+                    || !parsed.schema.matches(&its, is_look_up)
+                    || !self.declare_the_same(imports).await?
+                {
                     return Ok(None);
                 }
                 let (subject, version) = (subject.to_owned(), Some(version));
@@ -65,6 +75,39 @@ impl Call<'_> {
         }
         Ok(())
     }
+
+    /// Whether both versions of each import, and of what they import, declare the same types. A Protobuf file can
+    /// have several such versions, for writers that count messages differently. A record's indexes only count the
+    /// messages of the importing file, so it does not matter which of them that file references.
+    async fn declare_the_same(&self, mut imports: Vec<Import>) -> Result<bool, Failure> {
+        let registry = &self.broker.registry;
+        let read = |id: SchemaId| async move {
+            registry.schema(SchemaKey::Id(id.id), &id.context, self.deadline).await
+        };
+        let mut compared = BTreeSet::new();
+        while let Some(import) = imports.pop() {
+            if !compared.insert(import.clone()) {
+                continue;
+            }
+            let (own, its) = (read(import.own).await?, read(import.its).await?);
+            let Some(more) = paired(&own.definition, &own.dependencies, &its) else {
+                return Ok(false);
+            };
+            let own = registry.parsed(own, self.deadline).await?;
+            if !own.declares_the_same(&*registry.parsed(its, self.deadline).await?) {
+                return Ok(false);
+            }
+            imports.extend(more);
+        }
+        Ok(true)
+    }
+}
+
+/// A reference for which the request and a stored schema have different versions.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Import {
+    own: SchemaId,
+    its: SchemaId,
 }
 
 /// The version cannot be parsed, or has just been deleted.
@@ -78,11 +121,29 @@ fn is_unusable(code: ErrorCode) -> bool {
     )
 }
 
-/// The order of references does not count.
-fn differs_only_in_text(candidate: &Candidate, stored: &StoredSchema) -> bool {
+/// `None` if more differs than the text and the versions of references.
+fn other_imports(candidate: &Candidate, stored: &StoredSchema) -> Option<Vec<Import>> {
     let (own, its) = (&candidate.definition, &stored.definition);
-    let is_shared = |wanted| its.references.iter().zip(&stored.dependencies).any(|it| it == wanted);
-    (own.schema_type, &own.metadata, &own.rules) == (its.schema_type, &its.metadata, &its.rules)
-        && own.references.len() == its.references.len()
-        && own.references.iter().zip(&candidate.dependencies).all(is_shared)
+    if (own.schema_type, &own.metadata, &own.rules) != (its.schema_type, &its.metadata, &its.rules)
+    {
+        return None;
+    }
+    paired(own, &candidate.dependencies, stored)
+}
+
+/// The references that differ in their version. `None` if they differ otherwise; their order does not count.
+fn paired(own: &SchemaDefinition, ids: &[SchemaId], stored: &StoredSchema) -> Option<Vec<Import>> {
+    if own.references.len() != stored.definition.references.len() {
+        return None;
+    }
+    let mut imports = Vec::new();
+    for (wanted, id) in own.references.iter().zip(ids) {
+        let mut its = stored.definition.references.iter().zip(&stored.dependencies);
+        let (found, its) =
+            its.find(|(it, _)| it.name == wanted.name && it.subject == wanted.subject)?;
+        if (found, its) != (wanted, id) {
+            imports.push(Import { own: id.clone(), its: its.clone() });
+        }
+    }
+    Some(imports)
 }

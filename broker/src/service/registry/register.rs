@@ -15,6 +15,9 @@ use tidemark_protocol::{
 use super::{Call, compatibility::to_check};
 use crate::registry::Candidate;
 
+const AMBIGUOUS_INDEXES: &str = "a map precedes a nested message, which clients then number differently; if that message \
+    is ever a whole record, declare it before the map";
+
 impl Call<'_> {
     /// Finds what the registry serves, even if it was imported and cannot be parsed.
     pub(super) async fn look_up(
@@ -83,7 +86,11 @@ impl Call<'_> {
         if state.schema.is_some() {
             return Ok(state);
         }
-        let schema = candidate.parsed.clone()?.schema;
+        let parsed = candidate.parsed.clone()?;
+        if let Some(mistake) = parsed.mistake {
+            return Err(Failure::new(ErrorCode::InvalidSchema, mistake));
+        }
+        let schema = parsed.schema;
         // In any other mode the coordinator refuses it, with a better reason.
         if effective.mode == Some(RegistryMode::ReadWrite) {
             let reasons = self
@@ -102,6 +109,9 @@ impl Call<'_> {
         let mut response =
             self.add(subject, candidate, None, AddBasis::Checked { live, effective }).await?;
         response.reasons.extend(schema.check_defaults().err().map(|error| error.to_string()));
+        response
+            .reasons
+            .extend(schema.has_ambiguous_indexes().then(|| AMBIGUOUS_INDEXES.to_owned()));
         Ok(response)
     }
 

@@ -34,7 +34,12 @@ impl Call<'_> {
             Some(resource) => self.broker.require(operation, resource),
             None => self.broker.require(Operation::Alter, CLUSTER),
         };
+        let may_alter = |it| {
+            self.broker.caller().may(self.broker.image().access(), Operation::AlterConfigs, it)
+        };
         match call {
+            // As with the settings of a topic, who may change them may see them.
+            RegistryCall::Settings { scope } if resource(scope).is_some_and(may_alter) => Ok(()),
             RegistryCall::Version { subject, .. }
             | RegistryCall::LookUp { subject, .. }
             | RegistryCall::Check { subject, .. }

@@ -107,6 +107,15 @@ impl Encoder {
         Ok(wire::frame(id, &payload).into())
     }
 
+    /// Like [`Self::encode`], for a row of a table: an object of strings, which get the types of their fields.
+    #[doc(hidden)]
+    pub fn encode_cells(&self, row: &[u8]) -> Result<Bytes, String> {
+        let text = std::str::from_utf8(row).ok();
+        let typed = text.and_then(|it| self.schema.type_cells(it, self.message.as_deref()).ok());
+        // Encoding reports a row that cannot be read.
+        self.encode(typed.as_ref().map_or(row, String::as_bytes))
+    }
+
     /// Like [`Self::encode`], for text that may also be a string without its quotation marks.
     pub fn encode_text(&self, text: &[u8]) -> Result<Bytes, String> {
         self.encode(text).or_else(|error| {

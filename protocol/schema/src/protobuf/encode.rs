@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     SchemaError,
+    cells::CellType,
     error::invalid_data,
     json::Json,
     limits,
@@ -27,9 +28,37 @@ impl Protobuf {
         payload.extend(self.table.encode_message(message, &Json::parse_data(json)?, 0)?);
         Ok(payload)
     }
+
+    /// What the field with this name takes. Null leaves it unset.
+    pub(crate) fn cell_types(&self, message: Option<&str>, column: &str) -> Vec<CellType> {
+        let Ok(message) = self.find_message(message) else { return Vec::new() };
+        let Some(field) = message.by_name.get(column).map(|at| &message.fields[*at]) else {
+            return Vec::new();
+        };
+        let unset = (!message.required.contains(&field.number)).then_some(CellType::Null);
+        self.table.cell_types(field).iter().copied().chain(unset).collect()
+    }
 }
 
 impl Table {
+    fn cell_types(&self, field: &Field) -> &'static [CellType] {
+        if field.is_repeated() {
+            return &[CellType::Structure];
+        }
+        match (self.message_of(field), field.kind) {
+            (Some(message), _) => match message.form {
+                Form::Wrapper => self.cell_types(&message.fields[0]),
+                Form::Timestamp | Form::Duration => &[CellType::Word],
+                Form::Value => &[CellType::Text],
+                Form::Object | Form::MapEntry => &[CellType::Structure],
+            },
+            (None, Type::String | Type::Bytes) => &[CellType::Text],
+            (None, Type::Bool) => &[CellType::Boolean],
+            (None, Type::Enum) => &[CellType::Word, CellType::Number],
+            (None, _) => &[CellType::Number],
+        }
+    }
+
     fn encode_message(&self, message: &Message, value: &Json, depth: usize) -> Encoded {
         limits::check_data_nesting(depth)?;
         let mut output = Vec::new();

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod avro;
+mod cells;
 #[expect(unreachable_pub, reason = "a library for the fuzz targets")]
 #[path = "../../fuzz/entry.rs"]
 mod entry;

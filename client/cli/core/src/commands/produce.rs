@@ -49,7 +49,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 ///
 /// With --csv, each row becomes a JSON object. The apostrophe that escapes a spreadsheet formula,
 /// as in '=1+1, is removed. Lines that start with `#` above the header are skipped; unnamed and
-/// duplicate columns become `column_1` and `name_2`.
+/// duplicate columns become `column_1` and `name_2`. Cells are strings, unless --schema gives their
+/// fields another type; an empty cell is then null, or else the field's default.
 ///
 /// The command stops at the first invalid record. Correct it, then resume with --skip.
 #[derive(Debug, Args)]
@@ -362,7 +363,12 @@ pub fn run(session: &Session, args: ProduceArgs) -> Running<'_> {
 
 async fn produce(session: &Session, args: ProduceArgs) -> Result<Exit, CliError> {
     let mut source = Source::open(&args.files, &args.input.values, args.skip)?;
-    source.encoders = args.schemas.encoders(session, &args.topic, args.input.json).await?;
+    let input = match (args.input.csv, args.input.json) {
+        (true, _) => encode::Input::Csv,
+        (_, true) => encode::Input::Json,
+        _ => encode::Input::Plain,
+    };
+    source.encoders = args.schemas.encoders(session, &args.topic, input).await?;
     if args.check {
         return check(session, &args, source).await;
     }

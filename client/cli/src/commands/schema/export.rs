@@ -1,11 +1,14 @@
 //! `tidemark schema export`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidemark_client::{Admin, ErrorCode};
-use tidemark_formats::confluent::{ConfigBody, SchemaBody, format_guid};
+use tidemark_formats::{
+    confluent::{ConfigBody, SchemaBody, format_guid},
+    listing::Listing,
+};
 use tidemark_protocol::{
     messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},
     subject::{canonical, context_of, qualified},
@@ -18,7 +21,6 @@ use crate::{
 };
 
 const REQUESTS_IN_FLIGHT: usize = 16;
-const ATTEMPTS_MAX: usize = 100;
 
 /// Print all subjects, ids and compatibility levels as JSON, which `schema import` reads
 #[derive(Debug, Args)]
@@ -53,25 +55,20 @@ struct Versions {
     is_complete: bool,
 }
 
-/// Lists again if a version is deleted permanently before its schema is read. It cannot be skipped,
-/// because a version that has been read may reference it.
 async fn all_versions(admin: &Admin) -> Result<Versions, CliError> {
-    let key = |it: &SchemaVersion| (it.subject.clone(), it.version, it.id);
-    // Each schema is read once, so later attempts are short and unlikely to meet a deletion.
-    let mut schemas = BTreeMap::new();
-    let mut missing_before = BTreeSet::new();
-    for _ in 0..ATTEMPTS_MAX {
+    let (mut listing, mut missing_before) = (Listing::default(), BTreeSet::new());
+    while listing.may_attempt() {
         let all = VersionFilter::Prefix { prefix: String::new(), latest_only: false };
         let versions = admin.schema_versions(all).await?;
-        let unread: Vec<_> = versions.iter().filter(|it| !schemas.contains_key(&key(it))).collect();
+        let unread = listing.attempt(&versions);
         let reading = stream::iter(&unread).map(|it| schema_of(admin, it));
         let read: Vec<_> = reading.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
-        let is_complete = read.iter().all(Option::is_some);
-        schemas.extend(unread.iter().zip(read).filter_map(|(it, schema)| Some((key(it), schema?))));
-        if !is_complete {
-            continue;
+        for (version, schema) in unread.iter().zip(read).filter_map(|(it, read)| Some((it, read?)))
+        {
+            listing.insert(version, schema);
         }
-        let entries: Vec<_> = versions.iter().map(|it| (it, &schemas[&key(it)])).collect();
+        let Some(schemas) = listing.complete(&versions) else { continue };
+        let entries: Vec<_> = versions.iter().zip(schemas).collect();
         // The list comes in pages, so it can lack a version that was added or deleted between two of
         // them. One that is missing twice is hidden from this user.
         let missing = missing_references(&entries);

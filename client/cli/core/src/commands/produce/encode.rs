@@ -26,12 +26,11 @@ pub(super) struct SchemaArgs {
 }
 
 impl SchemaArgs {
-    /// `is_json`: the input is JSON records, whose keys and values are JSON as they are written.
     pub(super) async fn encoders(
         &self,
         session: &Session,
         topic: &str,
-        is_json: bool,
+        input: Input,
     ) -> Result<Encoders, CliError> {
         let encoder = async |part, choice: &Option<SchemaChoice>| {
             let Some(choice) = choice else { return Ok::<_, CliError>(None) };
@@ -43,8 +42,19 @@ impl SchemaArgs {
             Ok(Some(encoder))
         };
         let key = encoder(Part::Key, &self.key_schema).await?;
-        Ok(Encoders { key, value: encoder(Part::Value, &self.schema).await?, is_json })
+        Ok(Encoders { key, value: encoder(Part::Value, &self.schema).await?, input })
     }
+}
+
+/// How the input writes keys and values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Input {
+    #[default]
+    Plain,
+    /// JSON records, whose keys and values are JSON as they are written.
+    Json,
+    /// Each value is an object of strings.
+    Csv,
 }
 
 /// The default encodes nothing.
@@ -52,7 +62,7 @@ impl SchemaArgs {
 pub(super) struct Encoders {
     key: Option<Encoder>,
     value: Option<Encoder>,
-    is_json: bool,
+    input: Input,
 }
 
 impl Encoders {
@@ -63,15 +73,40 @@ impl Encoders {
     pub(super) fn encode(&self, record: &mut InputRecord) -> Result<(), String> {
         self.encode_key(&mut record.key)?;
         if let (Some(encoder), Some(value)) = (&self.value, &mut record.value) {
-            *value = encoder.encode(value)?;
+            *value = if self.input == Input::Csv {
+                encoder.encode_cells(value)
+            } else {
+                encoder.encode(value)
+            }?;
         }
         Ok(())
+    }
+
+    /// What to do about a record that [`Self::encode`] has refused.
+    pub(super) fn cure(&self, record: &InputRecord) -> &'static str {
+        let ends_early = |value: &Bytes| {
+            matches!(value.trim_ascii_start().first(), Some(b'{' | b'['))
+                && serde_json::from_slice::<serde::de::IgnoredAny>(value)
+                    .is_err_and(|it| it.is_eof())
+        };
+        if self.input == Input::Plain
+            && self.value.is_some()
+            && record.value.as_ref().is_some_and(ends_early)
+        {
+            "each line is one record; if the file is one JSON value on several lines, pass --whole"
+        } else {
+            "correct the record"
+        }
     }
 
     /// Outside of JSON records, a key that is a string needs no quotation marks.
     pub(super) fn encode_key(&self, key: &mut Option<Bytes>) -> Result<(), String> {
         if let (Some(encoder), Some(key)) = (&self.key, key) {
-            *key = if self.is_json { encoder.encode(key) } else { encoder.encode_text(key) }?;
+            *key = if self.input == Input::Json {
+                encoder.encode(key)
+            } else {
+                encoder.encode_text(key)
+            }?;
         }
         Ok(())
     }

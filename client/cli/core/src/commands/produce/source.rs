@@ -133,10 +133,11 @@ impl Reader<'_> {
             self.passed += count as u64;
             return self.sender.blocking_send(Ok(chunk)).is_ok();
         };
+        let cure = self.encoders.cure(&chunk.records[at]);
         chunk.records.truncate(at);
         let passed = self.passed + (skipped + at) as u64;
         let error = CliError::error(format!("record {}: {problem}", passed + 1));
-        for item in [Ok(chunk), Err(resumable(error, "correct the record", passed))] {
+        for item in [Ok(chunk), Err(resumable(error, cure, passed))] {
             // The sender may have stopped already.
             let _gone = self.sender.blocking_send(item);
         }

@@ -1,0 +1,75 @@
+//! Converts the cells of a table, which are all text, to the JSON values that a schema asks for.
+
+use crate::{SchemaError, json::Json};
+
+/// Kinds of JSON value that a field takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CellType {
+    Null,
+    Boolean,
+    Number,
+    /// A string that can be empty.
+    Text,
+    /// A string that cannot: a symbol, a date or a decimal.
+    Word,
+    /// An array or an object, which a cell has as JSON.
+    Structure,
+}
+
+/// `types_of` returns nothing for a column that the schema does not describe.
+pub(crate) fn convert(
+    row: &str,
+    types_of: impl Fn(&str) -> Vec<CellType>,
+) -> Result<String, SchemaError> {
+    let Json::Object(cells) = Json::parse_data(row)? else { return Ok(row.to_owned()) };
+    let typed = cells.into_iter().filter_map(|(column, cell)| {
+        let value = match cell {
+            Json::String(text) => typed(text, &types_of(&column))?,
+            other => other,
+        };
+        Some((column, value))
+    });
+    Ok(Json::Object(typed.collect()).to_string())
+}
+
+/// `None` leaves the field out, so that it gets its default. A field that takes text keeps the cell as it is,
+/// so `007` is never shortened by a guess.
+fn typed(text: String, types: &[CellType]) -> Option<Json> {
+    let takes = |wanted| types.contains(&wanted);
+    let is_text = types.is_empty() || takes(CellType::Text);
+    let trimmed = text.trim();
+    if text.is_empty() && takes(CellType::Null) {
+        return Some(Json::Null);
+    }
+    if is_text {
+        return Some(Json::String(text));
+    }
+    if trimmed.is_empty() {
+        return takes(CellType::Null).then_some(Json::Null);
+    }
+    let converted = types.iter().find_map(|kind| match kind {
+        CellType::Boolean => trimmed.to_ascii_lowercase().parse().ok().map(Json::Bool),
+        CellType::Number => number(trimmed),
+        CellType::Structure if trimmed.starts_with(['[', '{']) => Json::parse_data(trimmed).ok(),
+        _ => None,
+    });
+    Some(converted.unwrap_or(Json::String(text)))
+}
+
+/// Also takes `+1`, `007`, `.5` and `5.`, which JSON does not. No digit is rounded.
+fn number(text: &str) -> Option<Json> {
+    let (sign, unsigned) = match text.strip_prefix('-') {
+        Some(rest) => ("-", rest),
+        None => ("", text.strip_prefix('+').unwrap_or(text)),
+    };
+    let (mantissa, exponent) =
+        unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let mut digits = whole.bytes().chain(fraction.bytes()).peekable();
+    if digits.peek().is_none() || !digits.all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let (whole, point) =
+        (whole.trim_start_matches('0'), if fraction.is_empty() { "" } else { "." });
+    Json::parse_data(&format!("{sign}{whole:0>1}{point}{fraction}{exponent}")).ok()
+}
