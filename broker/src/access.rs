@@ -3,6 +3,7 @@
 mod readers;
 mod refusals;
 mod slots;
+pub(crate) mod tally;
 
 use std::{
     fmt::{self, Display, Formatter},
@@ -126,17 +127,17 @@ impl Caller {
         access.allows(asker, operation, resource, name)
     }
 
-    /// Like [`Self::may`], for a request as a whole. As in Kafka, the right to create or delete on the
-    /// cluster covers creating or deleting any topic, whatever the topic's ACLs say.
+    /// Like [`Self::may`], by [`Access::allows_request`].
     pub(crate) fn may_request(
         &self,
         access: &Access,
         operation: Operation,
-        resource: (ResourceKind, &str),
+        (resource, name): (ResourceKind, &str),
     ) -> bool {
-        let is_covered = resource.0 == ResourceKind::Topic
-            && matches!(operation, Operation::Create | Operation::Delete);
-        is_covered && self.may(access, operation, CLUSTER) || self.may(access, operation, resource)
+        match self.asker(access) {
+            Ok(asker) => access.allows_request(asker, operation, resource, name),
+            Err(is_allowed) => is_allowed,
+        }
     }
 
     /// Whether there can be a resource of the kind to which the caller may do it.

@@ -71,6 +71,15 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
 
     fn metadata_view(image: &Image) -> Self::MetadataView;
 
+    /// Like [`Self::metadata_view`], given the view of an earlier image.
+    fn next_metadata_view(
+        _view: &Self::MetadataView,
+        _before: &Image,
+        image: &Image,
+    ) -> Self::MetadataView {
+        Self::metadata_view(image)
+    }
+
     fn replay(loader: &mut Self::Loader, offset: Offset, record: &Record) -> Result<(), LoadError>;
 
     /// The machine, and what it wants first.

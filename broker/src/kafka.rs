@@ -443,7 +443,7 @@ impl Context {
 /// refused where ids are looked up. There [`HIDDEN`] is refused like a topic that the client may not see.
 fn topic_id(broker: &Guarded, image: &Image, name: &str) -> TopicId {
     let may_see = |topic: &Topic| broker.require_id(image, Operation::Describe, topic.id).is_ok();
-    match image.topic(name) {
+    match image.topic(image.real_name(name)) {
         Some(topic) if may_see(topic) => topic.id,
         None if broker.may_describe_named(image, name) => TopicId::ZERO,
         _ => HIDDEN,

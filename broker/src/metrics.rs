@@ -30,6 +30,7 @@ use std::{
 
 use tidemark_protocol::{api::Api, messages::DescribeHistoryResponse};
 
+pub(crate) use self::traffic::IDLE_TOPICS_MAX;
 use self::{
     api::GatewayMetrics, audit::AuditMetrics, bucket::BucketMetrics, cluster::ClusterMetrics,
     connections::ConnectionMetrics, groups::GroupMetrics, kafka::KafkaMetrics,

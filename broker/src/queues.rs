@@ -72,6 +72,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Table {
     by_group: BTreeMap<Arc<str>, BTreeMap<TopicPartition, Arc<Queue>>>,
+    /// For groups with queues here: when a fetch last counted as a member.
+    workers_seen_ms: BTreeMap<Arc<str>, u64>,
     slots: Vec<Option<(Arc<Queue>, Watching)>>,
     free_slots: Vec<u32>,
 }
@@ -135,6 +137,19 @@ impl Queues {
         Ok(queue)
     }
 
+    /// Notes a fetch for a worker that cannot be a member of the group.
+    pub(crate) fn note_worker(&self, group: &str) {
+        let mut table = lock(&self.table);
+        if let Some(group) = table.by_group.get_key_value(group).map(|it| Arc::clone(it.0)) {
+            table.workers_seen_ms.insert(group, self.shared.now().mono_ms);
+        }
+    }
+
+    fn worker_seen_ms_ago(&self, group: &str) -> Option<u64> {
+        let seen_ms = *lock(&self.table).workers_seen_ms.get(group)?;
+        Some(self.shared.now().mono_ms.saturating_sub(seen_ms))
+    }
+
     /// Unlocks all records of a holder that has gone.
     pub(crate) fn release_all(&self, group: &str, holder: Holder) {
         // Then the broker has ended the connection, which must not count against the records.
@@ -161,6 +176,7 @@ impl Queues {
         of_group.remove(&queue.view.id);
         if of_group.is_empty() {
             table.by_group.remove(&queue.group);
+            table.workers_seen_ms.remove(&queue.group);
         }
     }
 

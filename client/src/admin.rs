@@ -8,8 +8,10 @@ mod balancing;
 mod bucket;
 mod copies;
 mod damage;
+mod group_summaries;
 mod groups;
 mod history;
+mod log_dirs;
 mod mirror;
 mod operations;
 mod paged;
@@ -34,9 +36,8 @@ use tidemark_protocol::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
         CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse,
         DeleteTopicRequest, DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
-        DescribeLogDirsResponse, DescribeTopicResponse, HealthFinding, ListedOffset,
-        MetadataRequest, MetadataResponse, PagedLogDirsRequest, TopicMetadata, TopicSettings,
-        TrimRequest,
+        DescribeTopicResponse, HealthFinding, ListedOffset, MetadataRequest, MetadataResponse,
+        TopicMetadata, TopicSettings, TrimRequest,
     },
 };
 use tokio::time::{Instant, sleep_until};
@@ -343,37 +344,6 @@ impl Admin {
         self.read(&Target::Address(address.into()), &request).await
     }
 
-    /// Describes the data directories of a broker. `None`: any broker.
-    pub async fn describe_log_dirs(
-        &self,
-        broker: Option<BrokerId>,
-    ) -> Result<DescribeLogDirsResponse, AdminError> {
-        let call = self.begin_call();
-        call.read_log_dirs(&call.locate(broker).await?).await
-    }
-
-    /// Like [`Admin::describe_log_dirs`], for callers that need no sizes of topics. The response
-    /// lists no topics, unless the broker is of an older release.
-    pub async fn describe_disks(
-        &self,
-        broker: Option<BrokerId>,
-    ) -> Result<DescribeLogDirsResponse, AdminError> {
-        let request = PagedLogDirsRequest::new(None, true);
-        Ok(self.ask_about_itself(broker, &request).await?.split().0)
-    }
-
-    /// Describes the data directories of all brokers that are not fenced, which are asked
-    /// concurrently.
-    pub async fn describe_all_log_dirs(
-        &self,
-    ) -> Result<Vec<(BrokerId, Result<DescribeLogDirsResponse, AdminError>)>, AdminError> {
-        let call = &self.begin_call();
-        let brokers = call.metadata(Some(Vec::new())).await?.brokers;
-        let serving = brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
-        let asked = serving.map(async |id| (id, call.read_log_dirs(&Target::Broker(id)).await));
-        Ok(join_all(asked).await)
-    }
-
     /// Looks up offsets of partitions by position or time. The outcomes are in the order of
     /// `questions`.
     pub async fn list_offsets<T: AsRef<str>>(
@@ -494,7 +464,7 @@ impl Admin {
         request: &R,
     ) -> Result<(Vec<TopicMetadata>, Answers<R>), AdminError> {
         let call = &self.begin_call();
-        let metadata = call.metadata(Some(topics)).await?;
+        let metadata = call.read_with_hidden(&Target::Any, Some(topics)).await?;
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
         let asked = serving.map(async |id| (id, call.read(&Target::Broker(id), request).await));
         let answers = join_all(asked).await;

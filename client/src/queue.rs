@@ -60,6 +60,9 @@ pub struct QueueConfig {
     pub lock_duration: Option<Duration>,
     /// Limit on the bytes that one call receives; a single batch may exceed it. Default: 4 MiB.
     pub max_bytes: u32,
+    /// Keeps the group from being deleted for a while after each call, for workers that cannot join it.
+    #[doc(hidden)]
+    pub counts_as_member: bool,
 }
 
 impl QueueConfig {
@@ -70,6 +73,7 @@ impl QueueConfig {
             starts_at_end: false,
             lock_duration: None,
             max_bytes: 4 << 20,
+            counts_as_member: false,
         }
     }
 

@@ -285,4 +285,10 @@ apis! {
     NodeStatus = 154, "node_status": NodeStatusRequest => NodeStatusResponse;
     /// Note the ends of all logs at one moment.
     ConsistentCut = 155, "consistent_cut": ConsistentCutRequest => ConsistentCutResponse;
+    /// The total lag of many groups.
+    SummarizeGroups = 156, "summarize_groups": SummarizeGroupsRequest => SummarizeGroupsResponse;
+    /// The tasks of a Streams group, and why it is not ready.
+    DescribeTasks = 157, "describe_tasks": DescribeTasksRequest => DescribeTasksResponse;
+    /// Whether the caller has a right on the cluster.
+    ClusterRight = 158, "cluster_right": ClusterRightRequest => ClusterRightResponse;
 }

@@ -33,6 +33,9 @@ pub const REGISTRY_TOPIC: &str = "__tidemark_registry";
 /// The internal topic of the audit log. No release lets a user create a topic with `+` in its name.
 /// Metadata includes it only if a request names it.
 pub const AUDIT_TOPIC: &str = "__tidemark+audit";
+/// A second name of [`AUDIT_TOPIC`] in Kafka's protocol, for clients that reject the `+`. A topic that
+/// already has this name keeps it.
+pub const AUDIT_TOPIC_ALIAS: &str = "__tidemark_audit";
 
 /// The first producer id of [keyed writes](is_keyed_producer). The controller allocates none so high.
 pub const KEYED_PRODUCER_ID_MIN: i64 = 1 << 62;

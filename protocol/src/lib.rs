@@ -30,6 +30,8 @@ pub mod random;
 #[doc(hidden)]
 pub mod release;
 pub mod scram;
+#[doc(hidden)]
+pub mod shared_map;
 pub mod subject;
 pub mod wildcard;
 

@@ -7,7 +7,10 @@
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{LeaderEpoch, Offset};
 
-use crate::{epochs::EpochStart, index::IndexEntry, segment::first_entry, summary::Summary};
+use crate::{
+    compaction::Tombstones, epochs::EpochStart, index::IndexEntry, segment::first_entry,
+    summary::Summary,
+};
 
 /// What is known to be durable in one log. Made by [`crate::Log::checkpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,12 +35,23 @@ pub struct Checkpoint {
     /// Exclusive end of the records that the replica knows to be committed, and the leader epoch in
     /// which it learned that. The caller sets it, from feature level 4 on.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub committed: Option<(Offset, LeaderEpoch)>,
+    /// How far compaction has come. It holds only for exactly the segments in `sealed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) compaction: Option<Cleaned>,
     /// The log was closed after this checkpoint and nothing was written since, so recovery reads
     /// nothing. Set when the data directory has the marker of a clean shutdown; never stored.
     #[serde(skip)]
     pub clean: bool,
+}
+
+/// What the passes of compaction have found so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cleaned {
+    /// Every key has at most one record below this offset.
+    pub end: Offset,
+    pub tombstones: Tombstones,
 }
 
 /// A complete segment.

@@ -8,8 +8,8 @@
 //!
 //! Every key has at most one record below the end of the last pass. A tombstone may therefore only
 //! be dropped in a *later* pass than the one that removed the older records of its key: by then
-//! none of them is left that would become visible again. The end of the last pass is not stored, so
-//! a crash costs another pass and nothing else.
+//! none of them is left that would become visible again. The checkpoint has the end of the last pass.
+//! Its loss costs more passes and nothing else.
 //!
 //! This module only writes smaller copies of segments, one for several neighbours where the caller
 //! asks for it. `log::compact` decides when and which, and replaces the segments. The caller passes

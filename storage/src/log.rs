@@ -391,6 +391,7 @@ impl<D: Disk> Log<D> {
             epochs: self.epochs.entries().to_vec(),
             summary: None,
             committed: None,
+            compaction: self.cleaned(),
             clean: false,
         }
     }

@@ -26,8 +26,12 @@ pub fn get(address: SocketAddr, path: &str) -> Result<Response> {
 }
 
 pub fn post_json(address: SocketAddr, path: &str, body: &str) -> Result<Response> {
+    post(address, path, "application/json", body)
+}
+
+pub fn post(address: SocketAddr, path: &str, content_type: &str, body: &str) -> Result<Response> {
     let length = body.len();
-    let rest = format!("Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}");
+    let rest = format!("Content-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n{body}");
     request(address, &format!("POST {path}"), &rest)
 }
 

@@ -1,7 +1,7 @@
-//! Schemas in the console, and the metrics and the switch of the HTTP API.
+//! The schema registry and the HTTP API, without other programs.
 
 use anyhow::Result;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidemark_tests::{cli::Cli, http, process::BrokerConfig};
 
 #[test]
@@ -30,5 +30,138 @@ fn requests_are_counted_and_the_api_can_be_turned_off() -> Result<()> {
     assert_eq!(broker.metric(series)?, Some(1.0));
     let _broker = broker.kill()?.flag("api", "false").start()?;
     assert!(!http::get(config.listen, "/subjects").is_ok_and(|it| it.status == 200));
+    Ok(())
+}
+
+#[test]
+fn the_registrys_errors_begin_as_confluents_do() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = BrokerConfig::new(dir.path())?;
+    let _broker = config.start()?;
+    let post = |path, schema: &str| {
+        http::post_json(config.listen, path, &json!({ "schema": schema }).to_string())
+    };
+    let get = |path| http::get(config.listen, path);
+    assert_eq!(post("/subjects/s/versions", r#""long""#)?.status, 200);
+    for (response, phrase) in [
+        (get("/subjects/none/versions/1")?, "Subject 'none' not found. "),
+        (get("/subjects/s/versions/7")?, "Version 7 not found. "),
+        (get("/subjects/s/versions/0")?, "The specified version '0' is not a valid version id. "),
+        (get("/schemas/ids/7")?, "Schema 7 not found"),
+        (get("/config/s")?, "Subject 's' does not have subject-level compatibility configured"),
+        (post("/subjects/s", r#""int""#)?, "Schema not found"),
+        (post("/subjects/s/versions", "{")?, "Invalid schema"),
+        (
+            post("/subjects/s/versions", r#""string""#)?,
+            "Schema being registered is incompatible with an earlier schema",
+        ),
+    ] {
+        let body: Value = serde_json::from_str(&response.body)?;
+        let explanation = body["message"].as_str().and_then(|it| it.strip_prefix(phrase));
+        assert!(explanation.is_some_and(|it| it.len() > 10), "{body}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_mistaken_request_registers_no_schema() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = BrokerConfig::new(dir.path())?;
+    let broker = config.start()?;
+    let cli = Cli::new(&broker);
+    let register = |text: &str| {
+        cli.pipe(&["schema", "register", "s", "-", "--type", "protobuf"], text.as_bytes())
+    };
+    for text in ["", "// nothing\n", "syntax = \"proto3\";\n"] {
+        register(text).exits(1).says(&["declares nothing"]);
+    }
+    register("syntax = \"proto3\";\rmessage A {}\r// B\rmessage B {}\r")
+        .exits(1)
+        .says(&["ends with CR"]);
+    let body = json!({ "value_schema": r#""long""#, "records": [{ "value": 1 }] }).to_string();
+    let written =
+        http::post(config.listen, "/topics/missing", "application/vnd.kafka.avro.v2+json", &body)?;
+    assert_eq!((written.status, http::get(config.listen, "/subjects")?.body.as_str()), (404, "[]"));
+    register("syntax = \"proto3\";\rmessage A { map<int32, int32> m = 1; message B {} }\r")
+        .exits(0)
+        .says(&["a map precedes"]);
+    Ok(())
+}
+
+/// One writer's registration gives an import a second version, which another writer then references.
+#[test]
+fn a_look_up_accepts_another_version_of_an_import_only_if_it_declares_the_same() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = BrokerConfig::new(dir.path())?;
+    let _broker = config.start()?;
+    let post = |path: &str, text: &str, import: Option<(&str, u32)>| {
+        let references =
+            Vec::from_iter(import.map(
+                |(name, version)| json!({ "name": name, "subject": name, "version": version }),
+            ));
+        let import = import.map(|(name, _)| format!("import \"{name}\";")).unwrap_or_default();
+        let schema = format!("syntax = \"proto3\"; {import} {text}");
+        let body = json!({ "schemaType": "PROTOBUF", "schema": schema, "references": references });
+        Ok::<_, anyhow::Error>(
+            http::post_json(config.listen, &format!("/subjects/{path}"), &body.to_string())?.status,
+        )
+    };
+    let (map, nested) = ("map<int32, int32> m = 1;", "message Nested {}");
+    let placeholder = "message MEntry_Placeholder {}";
+    let leaves = [
+        format!("{placeholder} {nested} {map}"),
+        format!("{nested} {map}"),
+        format!("{nested} {map} int32 added = 2;"),
+    ];
+    let (middle, root) =
+        ("message Middle { Leaf leaf = 1; }", "message Root { Middle middle = 1; }");
+    for (version, leaf) in (1..).zip(leaves) {
+        assert_eq!(post("leaf/versions", &format!("message Leaf {{ {leaf} }}"), None)?, 200);
+        assert_eq!(post("middle/versions", middle, Some(("leaf", version)))?, 200);
+    }
+    assert_eq!(post("root/versions", root, Some(("middle", 1)))?, 200);
+    assert_eq!(post("root", root, Some(("middle", 2)))?, 200);
+    assert_eq!(post("root", root, Some(("middle", 3)))?, 404);
+    Ok(())
+}
+
+#[test]
+fn csv_gets_the_schemas_types_and_a_file_of_several_lines_a_hint() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(dir.path())?.start()?;
+    let cli = Cli::new(&broker);
+    cli.done(&["topic", "create", "prices", "--partitions", "1"]);
+    let fields = json!([{ "name": "price", "type": "double" }, { "name": "note", "type": ["null", "string"] }]);
+    let schema = json!({ "type": "record", "name": "Price", "fields": fields }).to_string();
+    cli.pipe(&["schema", "register", "prices-value", "-", "--type", "avro"], schema.as_bytes())
+        .exits(0);
+    cli.pipe(&["produce", "prices", "--csv", "--schema", "latest"], b"price,note\n12.5,\n")
+        .exits(0);
+    assert_eq!(
+        cli.done(&["consume", "prices", "--decode", "-e"]).text(),
+        "{\"price\":12.5,\"note\":null}\n"
+    );
+    cli.pipe(&["produce", "prices", "--schema", "latest"], b"{\n\"price\": 1\n}\n")
+        .exits(1)
+        .says(&["--whole"]);
+    Ok(())
+}
+
+#[test]
+fn a_queue_is_not_deleted_under_an_idle_worker() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = BrokerConfig::new(dir.path())?;
+    let broker = config.start()?;
+    let cli = Cli::new(&broker);
+    cli.done(&["topic", "create", "jobs", "--partitions", "1"]);
+    for group in ["stopped", "idle"] {
+        cli.done(&["consume", "jobs", "--queue", group, "-e"]);
+    }
+    assert_eq!(
+        http::post_json(config.listen, "/v1/queues/idle/receive", r#"{"topic":"jobs"}"#)?.status,
+        200
+    );
+    cli.run(&["group", "delete", "idle", "--yes"]).exits(4).says(&["HTTP or gRPC worker"]);
+    cli.done(&["group", "delete", "stopped", "--yes"]);
     Ok(())
 }

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
+use tidemark_controller::access::{ANY, Access, Verdict};
 use tidemark_protocol::messages::{
     DescribeAccessResponse, Pattern, Permission, Quota, QuotaEntity, Rule, UserDescription,
 };
 
-use self::effective::{ANY, Verdict};
 use crate::{
     failure::{Failure, Outcome, respond},
     paging::Page,
@@ -169,29 +169,14 @@ struct Rights<'a> {
 /// What each principal that the topic's ACLs name may do to it.
 pub(crate) async fn topic(session: Session, Query(query): Query<TopicQuery>) -> Outcome {
     let TopicQuery { topic, skip } = query;
-    let access = describe(&session, None).await?;
-    let decides = |rule: &&Rule| effective::decides_topic(rule, &topic);
-    let rules: Vec<_> = access.rules.iter().filter(decides).collect();
+    let DescribeAccessResponse { enforced, mut rules, .. } = describe(&session, None).await?;
+    rules.retain(|rule| effective::decides_topic(rule, &topic));
     let names: BTreeSet<_> = rules.iter().map(|rule| rule.user.as_str()).collect();
     let rows = names.into_iter().map(|name| Rights { name, operations: BTreeMap::new() });
     let mut page = Page::of(rows, skip, ROWS_PER_PAGE);
-    // Only brokers know whether a denial names the same certificate in another notation.
-    let denies_certificate =
-        rules.iter().any(|rule| rule.permission == Permission::Deny && has_notations(&rule.user));
+    let access = Access { rules: rules.clone().into(), ..Access::default() };
     for Rights { name, operations } in &mut page.rows {
-        let mut own: Vec<_> = rules.iter().copied().filter(|rule| rule.user == *name).collect();
-        let spellings;
-        if denies_certificate && has_notations(name) {
-            spellings = describe(&session, Some(name)).await?.rules;
-            own = spellings.iter().filter(decides).collect();
-        }
-        own.extend(rules.iter().filter(|rule| effective::is_inherited(rule, name)));
-        *operations = effective::verdicts(&own);
+        *operations = effective::verdicts(&access, name, &topic);
     }
-    respond(&Listed { is_enforced: access.enforced, page })
-}
-
-/// Whether the principal is a certificate's subject or alternative name.
-fn has_notations(principal: &str) -> bool {
-    principal.contains(['=', ':'])
+    respond(&Listed { is_enforced: enforced, page })
 }

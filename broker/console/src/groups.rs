@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::Query;
-use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tidemark_api::describe::{state_name, topic_names};
 use tidemark_client::{
@@ -11,8 +10,8 @@ use tidemark_client::{
     protocol::{
         TopicId, TopicPartition,
         messages::{
-            GroupLag, GroupSeek, GroupState, MemberDescription, OffsetChange, RemovalReason,
-            STREAMS,
+            GroupLag, GroupSeek, GroupState, GroupSummary, MemberDescription, OffsetChange,
+            RemovalReason, STREAMS,
         },
         queue::SHARE,
     },
@@ -22,11 +21,6 @@ use crate::{
     failure::{Outcome, respond},
     session::Session,
 };
-
-/// Groups whose lag is looked up for the list. Further ones are listed without.
-const LAGS_MAX: usize = 1_000;
-/// Groups whose lag is requested at the same time.
-const LAGS_IN_FLIGHT: usize = 32;
 
 #[derive(Serialize)]
 struct List {
@@ -45,7 +39,7 @@ struct Listed {
 }
 
 /// The lag of all partitions of a group.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 struct Sum {
     /// Whether the lag of some partitions is unknown, so that the sums are lower bounds.
     is_partial: bool,
@@ -58,41 +52,23 @@ struct Sum {
     deleted_in_ms: Option<u64>,
 }
 
-impl Sum {
-    fn of(lags: &[GroupLag]) -> Self {
-        let mut sum =
-            Self { is_partial: lags.iter().any(|one| one.lag.is_err()), ..Self::default() };
-        for lag in lags.iter().filter_map(|one| one.lag.as_ref().ok()) {
-            sum.records += lag.records;
-            sum.age_ms = sum.age_ms.max(lag.age_ms);
-            sum.lost_records += lag.lost_records;
-            sum.deleted_in_ms = [sum.deleted_in_ms, lag.deleted_in_ms].into_iter().flatten().min();
-        }
-        sum
+impl From<GroupSummary> for Sum {
+    fn from(summary: GroupSummary) -> Self {
+        let GroupSummary { is_partial, records, age_ms, lost_records, deleted_in_ms, .. } = summary;
+        Self { is_partial, records, age_ms, lost_records, deleted_in_ms }
     }
 }
 
 pub(crate) async fn list(session: Session) -> Outcome {
-    let admin = session.admin().await?;
-    let list = admin.list_groups().await?;
+    let (list, mut summaries) = session.admin().await?.summarize_groups(None).await?;
     let is_complete = list.unavailable.is_empty() && list.unreachable.is_empty();
-    let listed = list.groups.into_iter().enumerate().map(async |(at, group)| {
-        let lags = if at < LAGS_MAX { lags(&session, &group.group).await } else { None };
-        Listed {
-            name: group.group,
-            state: state_name(group.state),
-            members: group.members,
-            lag: lags.map(|lags| Sum::of(&lags)),
-        }
+    let listed = list.groups.into_iter().map(|group| Listed {
+        lag: summaries.remove(&group.group).map(Sum::from),
+        name: group.group,
+        state: state_name(group.state),
+        members: group.members,
     });
-    let groups = stream::iter(listed).buffered(LAGS_IN_FLIGHT).collect().await;
-    respond(&List { groups, is_complete })
-}
-
-/// `None`: the coordinator does not respond.
-async fn lags(session: &Session, group: &str) -> Option<Vec<GroupLag>> {
-    // An `Admin` remembers the coordinator of one group only.
-    session.admin().await.ok()?.group_lag(group).await.ok()
+    respond(&List { groups: listed.collect(), is_complete })
 }
 
 #[derive(Serialize)]
@@ -115,21 +91,16 @@ struct Reader {
 pub(crate) async fn readers(session: Session, Query(query): Query<Name>) -> Outcome {
     let admin = session.admin().await?;
     let topics = admin.metadata(Some(vec![query.name])).await?.topics;
-    let id = topics.first().map(|topic| topic.id);
-    let list = admin.list_groups().await?;
-    let has_all = list.unavailable.is_empty() && list.unreachable.is_empty();
-    let mut is_complete = has_all && list.groups.len() <= LAGS_MAX;
-    let asked = list.groups.into_iter().take(LAGS_MAX);
-    let asked = asked.map(async |group| (lags(&session, &group.group).await, group));
-    let answers: Vec<_> = stream::iter(asked).buffered(LAGS_IN_FLIGHT).collect().await;
+    let id = topics.first().map_or(TopicId::ZERO, |topic| topic.id);
+    let (list, mut summaries) = admin.summarize_groups(Some(id)).await?;
+    let mut is_complete = list.unavailable.is_empty() && list.unreachable.is_empty();
     let mut groups = Vec::new();
-    for (lags, group) in answers {
-        is_complete &= lags.is_some();
-        let mut lags = lags.unwrap_or_default();
-        lags.retain(|lag| Some(lag.partition.topic_id) == id);
-        if !lags.is_empty() {
+    for group in list.groups {
+        let summary = summaries.remove(&group.group);
+        is_complete &= summary.is_some();
+        if let Some(summary) = summary.filter(|it| it.has_partitions) {
             let state = state_name(group.state);
-            groups.push(Reader { name: group.group, state, lag: Sum::of(&lags) });
+            groups.push(Reader { name: group.group, state, lag: summary.into() });
         }
     }
     respond(&Readers { groups, is_complete })
@@ -238,7 +209,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome
         coordinator: group.coordinator,
         is_share_group: !group.is_classic && group.protocol.as_deref() == Some(SHARE),
         members: group.members.into_iter().map(member).collect(),
-        lag: Sum::of(&lags),
+        lag: GroupSummary::of(&lags, None).into(),
         partitions,
         seeks: seeks.into_iter().rev().map(|seek| names.seek(seek)).collect(),
         removals: removals.collect(),

@@ -39,16 +39,7 @@ struct Listed<'a> {
 pub(crate) async fn list(session: Session) -> Outcome {
     let admin = session.admin().await?;
     let metadata = admin.metadata(None).await?;
-    let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
-    let has_sizes = session.may_describe_cluster();
-    let responses = if has_sizes { admin.describe_all_log_dirs().await.ok() } else { None };
-    for (_broker, response) in responses.into_iter().flatten() {
-        // The sizes lack the replicas of brokers that do not respond; the list is useful anyway.
-        let Ok(response) = response else { continue };
-        for topic in response.dirs.into_iter().flat_map(|dir| dir.topics) {
-            *sizes.entry(topic.name).or_default() += topic.size_bytes;
-        }
-    }
+    let (has_sizes, sizes) = (session.may_describe_cluster(), admin.topic_sizes().await);
     let has_settings = |topic: &TopicMetadata| {
         session.may(Operation::DescribeConfigs, ResourceKind::Topic, &topic.name)
     };

@@ -114,7 +114,7 @@ function useRecords(topic, filter, isLive) {
     };
   }, [key, isLive]);
 
-  return { ...state, stop, more: () => read(state.cursor) };
+  return { ...state, stop, more: () => read(state.cursor), reload: () => read() };
 }
 
 function save(name, type, text) {
@@ -236,7 +236,8 @@ function Messages({ topic, fields, cluster }) {
       </div>
     </form>
     <${Problem} text=${list.error ?? error} />
-    ${list.skipped > 0 && html`<p role="status">${counted(list.skipped, 'record')} arrived too fast to display.</p>`}
+    ${list.skipped > 0 && html`<p role="status">${counted(list.skipped, 'record')} arrived too fast to display.
+      ${' '}<button type="button" onClick=${() => { setLive(false); list.reload(); }}>Pause and list all</button></p>`}
     <div class="rows ${canWrite ? 'can-choose' : ''} ${isDated ? 'dated' : ''}" hidden=${list.records.length === 0}>${list.records.map((record) => html`<${Row} key=${placeOf(record)} topic=${topic} record=${record} canWrite=${canWrite}
       isChosen=${Boolean(chosen[placeOf(record)])} choose=${() => setChosen((old) => ({ ...old, [placeOf(record)]: !old[placeOf(record)] }))} />`)}</div>
     <p class="foot" role="status">
@@ -270,7 +271,7 @@ function Readers({ name }) {
 const marked = (text) => text.split('`').map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
 
 const Settings = ({ of }) => html`<dl>${of.map((it) => html`<dt key=${it.name}><code>${it.name}</code></dt>
-  <dd title=${it.value}><strong>${setting(it.name, it.value)}</strong>${it.value !== it.default && html` <small>default ${setting(it.name, it.default)}</small>`}
+  <dd title=${it.value}><strong>${setting(it.name, it.value)}</strong>${it.value !== it.default && html` <small>${it.source === 'cluster' && 'inherited from the cluster; built-in '}default ${setting(it.name, it.default)}</small>`}
     <br /><small>${marked(it.doc)}</small></dd>`)}</dl>`;
 
 function Details({ name, cluster }) {

@@ -21,6 +21,8 @@ use tidemark_protocol::{
 
 pub use tidemark_protocol::messages::ANONYMOUS;
 
+#[doc(hidden)]
+pub use self::rules::verdict::Verdict;
 pub use self::{
     principal::{PRINCIPAL_BYTES_MAX, canonical_principal, is_same_principal},
     quotas::Quotas,
@@ -105,7 +107,8 @@ impl Access {
         let mut changes = vec![change.clone()];
         match change {
             AccessChange::RemoveRule(rule) => {
-                changes.extend(self.rules.other_spellings(rule).map(AccessChange::RemoveRule));
+                let others = self.rules.other_spellings(rule);
+                changes.extend(others.into_iter().map(AccessChange::RemoveRule));
             }
             AccessChange::SetQuota { entity, .. } => {
                 let remove = |entity| AccessChange::SetQuota { entity, quota: Quota::default() };
@@ -146,7 +149,7 @@ impl Access {
                 if self.rules.len() >= RULES_MAX && !self.rules.contains(rule) {
                     return Err(full("ACLs", RULES_MAX));
                 }
-                self.rules.insert(rule.clone());
+                self.rules.insert(rule);
             }
             AccessChange::RemoveRule(rule) => self.rules.remove(rule),
             AccessChange::SetQuota { entity, quota } => self.quotas.set(entity, *quota)?,

@@ -11,7 +11,7 @@ mod pause;
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{BrokerId, TimestampMs, TopicPartition, wildcard};
+use tidemark_protocol::{BrokerId, TimestampMs, TopicPartition, shared_map::SharedMap, wildcard};
 
 pub use self::{
     balancer::{Balancer, Measurement, Outcome, State},
@@ -22,7 +22,6 @@ use crate::{
     feature_level::{Feature, FeatureLevel},
     image::{Image, Partition, Topic},
     plan::{Goal, Kind, Step},
-    shared_map::SharedMap,
 };
 
 pub const BALANCING: Feature = Feature::new(FeatureLevel::V4, "continuous balancing");

@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, DirectoryId, ErrorCode, Failure, LeaderEpoch, PartitionEpoch,
     PartitionIndex, TopicId, TopicPartition,
+    ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS},
     messages::{BrokerMetadata, PartitionMetadata, TopicMetadata, TopicSettings},
+    shared_map::SharedMap,
 };
 
 pub use crate::definitions::REPLICAS_MAX;
@@ -28,7 +30,6 @@ use crate::{
     mirror::Mirrors,
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
-    shared_map::SharedMap,
     tiering::Tiering,
     topic_defaults::TopicDefaults,
 };
@@ -223,6 +224,12 @@ impl Image {
         self.topics.get(self.names.get(name)?)
     }
 
+    /// The topic that `name` stands for: itself, unless it is the audit topic's alias.
+    #[doc(hidden)]
+    pub fn real_name<'a>(&self, name: &'a str) -> &'a str {
+        if name == AUDIT_TOPIC_ALIAS && self.topic(name).is_none() { AUDIT_TOPIC } else { name }
+    }
+
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.get(&id)
     }
@@ -258,7 +265,8 @@ impl Image {
 
     /// Topics that may differ from those of `other`, sorted by id. Takes no longer than there are changes between the
     /// two, as long as one was made from the other.
-    pub(crate) fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {
+    #[doc(hidden)]
+    pub fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {
         self.topics.unshared(&other.topics).map(|(_, it)| it).collect()
     }
 

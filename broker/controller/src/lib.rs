@@ -38,7 +38,6 @@ pub mod quorum;
 pub mod record;
 mod recovery;
 pub mod settings;
-mod shared_map;
 pub mod snapshot;
 mod tiering;
 mod topic_defaults;

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs, TopicId, TopicPartition,
     messages::{MirrorConfig, Quota, QuotaEntity, Rule},
+    shared_map::SharedMap,
 };
 
 use self::facts::{FACTS, Fact, Facts};
@@ -34,7 +35,6 @@ use crate::{
     feature_level::{Feature, FeatureLevel},
     image::{Image, Topic},
     settings::TopicConfig,
-    shared_map::SharedMap,
 };
 
 pub(crate) const MIRRORS: Feature = Feature::new(FeatureLevel::V3, "mirrors");

@@ -15,6 +15,7 @@
 //! of a call. A rejected request changes nothing.
 
 pub mod assignor;
+mod batching;
 mod classic;
 mod consumer;
 mod context;
@@ -205,6 +206,12 @@ impl GroupCoordinator {
         self.context.limit_bytes = bytes;
     }
 
+    /// Lets small consumer groups batch their changes too. For tests.
+    #[doc(hidden)]
+    pub fn set_assignment_interval(&mut self, least_ms: u64) {
+        self.context.assignment_interval_ms = least_ms;
+    }
+
     #[doc(hidden)]
     pub fn take_memory_use(&mut self) -> MemoryUse {
         let refusals = std::mem::take(&mut self.refusals);
@@ -338,7 +345,11 @@ impl GroupCoordinator {
                     self.classic().pending_join_expired(now, &group, &member);
                 }
                 Timer::FirstAssignment { group } => self.streams().delay_expired(now, &group),
-                Timer::NextAssignment { group } => self.streams().interval_expired(now, &group),
+                Timer::NextAssignment { group } if !self.context.is_assignment_pending(&group) => {}
+                Timer::NextAssignment { group } if self.context.streams(&group).is_some() => {
+                    self.streams().reassign(now, &group);
+                }
+                Timer::NextAssignment { group } => self.consumer().reassign(now, &group),
                 Timer::Expire => {
                     self.offsets().expire(now);
                     self.shares(now).sweep(true);

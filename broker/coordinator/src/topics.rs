@@ -1,12 +1,12 @@
 //! A group coordinator's view of the cluster's topics, which the broker builds from the metadata.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Debug,
-    sync::Arc,
-};
+use std::{any::Any, collections::BTreeSet, fmt::Debug, sync::Arc};
 
-use tidemark_protocol::{PartitionIndex, TopicId, TopicPartition};
+use tidemark_protocol::{
+    PartitionIndex, TopicId, TopicPartition,
+    ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS},
+    shared_map::SharedMap,
+};
 
 /// What a group coordinator needs to know of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,10 +37,11 @@ impl Topic {
 /// broker the coordinator, and offsets are only committed for topics that are in it.
 #[derive(Clone, Debug, Default)]
 pub struct Topics {
-    by_id: BTreeMap<TopicId, Topic>,
-    by_name: BTreeMap<String, TopicId>,
+    by_id: SharedMap<TopicId, Arc<Topic>>,
+    by_name: SharedMap<Arc<str>, TopicId>,
     readers: Option<Arc<dyn Readers>>,
     has_first_release: bool,
+    batches_assignments: bool,
 }
 
 /// Whose subscription it is.
@@ -56,6 +57,36 @@ pub trait Readers: Debug + Send + Sync {
     fn may_read(&self, reader: Reader<'_>, topic: &str) -> bool;
     /// Differs between rules that may answer differently, for as long as both exist.
     fn version(&self) -> usize;
+
+    /// Lets [`Self::changed_since`] of later rules see these.
+    #[doc(hidden)]
+    fn as_any(&self) -> Option<&dyn Any> {
+        None
+    }
+
+    /// For whom these rules may answer differently than earlier ones.
+    #[doc(hidden)]
+    fn changed_since(&self, _before: &dyn Readers) -> ChangedReaders {
+        ChangedReaders::All
+    }
+}
+
+/// The users whose right to read some topic may have changed.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum ChangedReaders {
+    All,
+    /// As [`Reader::user`] names them.
+    Only(BTreeSet<Option<String>>),
+}
+
+impl ChangedReaders {
+    pub(crate) fn contains(&self, user: Option<&String>) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(users) => !users.is_empty() && users.contains(&user.cloned()),
+        }
+    }
 }
 
 impl PartialEq for Topics {
@@ -63,6 +94,7 @@ impl PartialEq for Topics {
         self.by_id == other.by_id
             && self.readers_version() == other.readers_version()
             && self.has_first_release == other.has_first_release
+            && self.batches_assignments == other.batches_assignments
     }
 }
 
@@ -82,6 +114,36 @@ impl Topics {
         Self { has_first_release, ..self }
     }
 
+    /// Whether every broker can take over a consumer group whose assignment is pending.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_batched_assignments(self, batches_assignments: bool) -> Self {
+        Self { batches_assignments, ..self }
+    }
+
+    /// Adds or replaces a topic. A changed clone shares the others.
+    #[doc(hidden)]
+    pub fn insert(&mut self, topic: Topic) {
+        if self.get(topic.id) != Some(&topic) {
+            self.remove(topic.id);
+            self.by_name.insert(topic.name.as_str().into(), topic.id);
+            self.by_id.insert(topic.id, Arc::new(topic));
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn remove(&mut self, id: TopicId) {
+        if let Some(topic) = self.by_id.remove(&id)
+            && self.by_name.get(&*topic.name) == Some(&id)
+        {
+            self.by_name.remove(&*topic.name);
+        }
+    }
+
+    pub(crate) fn batches_assignments(&self) -> bool {
+        self.batches_assignments
+    }
+
     pub(crate) fn has_first_release(&self) -> bool {
         self.has_first_release
     }
@@ -91,11 +153,12 @@ impl Topics {
     }
 
     pub fn get(&self, id: TopicId) -> Option<&Topic> {
-        self.by_id.get(&id)
+        self.by_id.get(&id).map(AsRef::as_ref)
     }
 
     pub fn by_name(&self, name: &str) -> Option<&Topic> {
-        self.by_id.get(self.by_name.get(name)?)
+        let audit = || self.by_name.get(AUDIT_TOPIC).filter(|_| name == AUDIT_TOPIC_ALIAS);
+        self.get(*self.by_name.get(name).or_else(audit)?)
     }
 
     pub fn contains(&self, partition: &TopicPartition) -> bool {
@@ -104,34 +167,46 @@ impl Topics {
 
     /// In the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = &Topic> {
-        self.by_name.values().filter_map(|id| self.by_id.get(id))
+        self.by_name.iter().filter_map(|(_, id)| self.get(*id))
     }
 }
 
 /// How [`Topics`] differ from earlier ones, as far as assignments depend on them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Changes {
     /// The topics that were created or deleted, or have more partitions.
+    pub(crate) ids: BTreeSet<TopicId>,
+    /// The names by which a member can subscribe to these.
     pub(crate) names: BTreeSet<String>,
     pub(crate) has_deletions: bool,
-    pub(crate) has_other_readers: bool,
+    pub(crate) readers: ChangedReaders,
 }
 
 impl Topics {
+    /// It takes no longer than there are changes, if these topics were made from `before`.
     pub(crate) fn changes_since(&self, before: &Self) -> Changes {
-        let has_other_readers = self.readers_version() != before.readers_version();
-        let mut changes = Changes { has_other_readers, ..Changes::default() };
-        let mut known = before.by_id.values().peekable();
-        for topic in self.by_id.values().map(Some).chain([None]) {
-            while let Some(gone) = known.next_if(|old| topic.is_none_or(|new| old.id < new.id)) {
-                changes.names.insert(gone.name.clone());
-                changes.has_deletions = true;
+        let readers = match (&self.readers, &before.readers) {
+            _ if self.readers_version() == before.readers_version() => {
+                ChangedReaders::Only(BTreeSet::new())
             }
-            let Some(topic) = topic else { break };
-            let old = known.next_if(|old| old.id == topic.id);
-            if old.is_none_or(|old| old.partitions != topic.partitions || old.name != topic.name) {
-                changes.names.extend(old.into_iter().chain([topic]).map(|it| it.name.clone()));
+            (Some(now), Some(before)) => now.changed_since(&**before),
+            _ => ChangedReaders::All,
+        };
+        let (ids, names) = Default::default();
+        let mut changes = Changes { ids, names, has_deletions: false, readers };
+        for (one, other) in [(self, before), (before, self)] {
+            for (id, topic) in one.by_id.unshared(&other.by_id) {
+                let is_same =
+                    |it: &Topic| it.partitions == topic.partitions && it.name == topic.name;
+                if !other.get(*id).is_some_and(is_same) {
+                    changes.ids.insert(*id);
+                    changes.names.insert(topic.name.clone());
+                    changes.has_deletions |= self.get(*id).is_none();
+                }
             }
+        }
+        if changes.names.contains(AUDIT_TOPIC) {
+            changes.names.insert(AUDIT_TOPIC_ALIAS.to_owned());
         }
         changes
     }
@@ -142,9 +217,11 @@ impl Topics {
 }
 
 impl FromIterator<Topic> for Topics {
-    fn from_iter<I: IntoIterator<Item = Topic>>(topics: I) -> Self {
-        let by_id: BTreeMap<_, _> = topics.into_iter().map(|topic| (topic.id, topic)).collect();
-        let by_name = by_id.values().map(|topic| (topic.name.clone(), topic.id)).collect();
-        Self { by_id, by_name, readers: None, has_first_release: false }
+    fn from_iter<I: IntoIterator<Item = Topic>>(all: I) -> Self {
+        let mut topics = Self::default();
+        for topic in all {
+            topics.insert(topic);
+        }
+        topics
     }
 }

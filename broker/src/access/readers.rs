@@ -2,13 +2,18 @@
 //! may read.
 
 use std::{
+    any::Any,
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 
-use tidemark_controller::Access;
-use tidemark_coordinator::topics::{Reader, Readers};
-use tidemark_protocol::messages::{Operation, ResourceKind};
+use tidemark_controller::{
+    Access,
+    access::{ANONYMOUS, ANY, canonical_principal},
+};
+use tidemark_coordinator::topics::{ChangedReaders, Reader, Readers};
+use tidemark_protocol::messages::{Operation, ResourceKind, Rule};
 
 use super::{Caller, Identity};
 
@@ -52,5 +57,62 @@ impl Readers for ByRules {
 
     fn version(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+
+    fn changed_since(&self, before: &dyn Readers) -> ChangedReaders {
+        let Some(Self(before)) = before.as_any().and_then(<dyn Any>::downcast_ref) else {
+            return ChangedReaders::All;
+        };
+        let (old, new, mut users) = (&before.rules, &self.0.rules, BTreeSet::new());
+        let changed = old.difference(new).chain(new.difference(old));
+        // Patterns never match the audit topic, which an ACL on the cluster can open.
+        for Rule { user, .. } in changed.filter(|rule| rule.resource == ResourceKind::Topic) {
+            if user == ANY {
+                return ChangedReaders::All;
+            }
+            users.insert((user != ANONYMOUS).then(|| canonical_principal(&user).into_owned()));
+            users.insert(Some(user));
+        }
+        ChangedReaders::Only(users)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::messages::{Pattern, Permission};
+
+    use super::*;
+
+    #[test]
+    fn a_change_of_acls_names_exactly_the_users_that_it_can_affect() {
+        let rule = |user: &str, resource| Rule {
+            resource,
+            pattern: Pattern::Prefixed,
+            name: "orders".to_owned(),
+            user: user.to_owned(),
+            host: ANY.to_owned(),
+            operation: Operation::Read,
+            permission: Permission::Allow,
+        };
+        let with = |rules: Vec<Rule>| {
+            ByRules(Arc::new(Access { rules: rules.into(), ..Access::default() }))
+        };
+        let kept = rule("kept", ResourceKind::Topic);
+        let before = with(vec![kept.clone()]);
+        for (changed, expected) in [
+            (rule("shop", ResourceKind::Topic), r#"Only({Some("shop")})"#),
+            (rule("DNS:A", ResourceKind::Topic), r#"Only({Some("DNS:A"), Some("DNS:a")})"#),
+            (rule(ANONYMOUS, ResourceKind::Topic), r#"Only({None, Some("ANONYMOUS")})"#),
+            (rule(ANY, ResourceKind::Topic), "All"),
+            (rule(ANY, ResourceKind::Group), "Only({})"),
+        ] {
+            let after = with(vec![kept.clone(), changed]);
+            assert_eq!(format!("{:?}", after.changed_since(&before)), expected);
+            assert_eq!(format!("{:?}", before.changed_since(&after)), expected);
+        }
     }
 }

@@ -16,14 +16,14 @@ use tidemark_controller::{Access, Image, access::ANONYMOUS};
 use tidemark_protocol::messages::{Operation, Permission, Rule};
 use tokio::sync::watch;
 
-use super::{Identity, network};
+use super::{Identity, network, tally::Tally};
 use crate::process::tasks::Shutdown;
 
 /// The minimum interval between two warnings about evictions.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The most that any ACL allows unauthenticated clients to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AnonymousAccess {
     None,
     /// An ACL allows them to read or describe, and none allows more.
@@ -34,8 +34,7 @@ pub(crate) enum AnonymousAccess {
 
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionSlots {
-    /// The cached anonymous access, and the ACLs from which it was computed.
-    anonymous: Mutex<Option<(Arc<Access>, AnonymousAccess)>>,
+    anonymous: Mutex<Tally<AnonymousAccess>>,
     registry: Arc<Mutex<Registry>>,
 }
 
@@ -60,22 +59,12 @@ pub(crate) struct ConnectionSlot {
 
 impl ConnectionSlots {
     /// What a client may do before it authenticates.
-    ///
-    /// The result is the same for all addresses and requests, so it is cached until the ACLs change. Evaluating 100,000
-    /// ACLs for each unauthenticated client would cost more than serving it.
     pub(crate) fn anonymous_access(&self, access: &Arc<Access>) -> AnonymousAccess {
         if !access.enforced {
             return AnonymousAccess::Write;
         }
-        let mut known = lock(&self.anonymous);
-        if let Some((acls, level)) = &*known
-            && Arc::ptr_eq(acls, access)
-        {
-            return *level;
-        }
-        let level = evaluate(access.rules.iter());
-        *known = Some((Arc::clone(access), level));
-        level
+        let most = lock(&self.anonymous).of(access, granted).keys().next_back().copied();
+        most.unwrap_or(AnonymousAccess::None)
     }
 
     /// Registers a new, unauthenticated connection, which must end when `close` is started.
@@ -175,14 +164,10 @@ impl Registry {
     }
 }
 
-fn evaluate(rules: impl Iterator<Item = Rule>) -> AnonymousAccess {
-    let allowed = rules.filter(|it| it.user == ANONYMOUS && it.permission == Permission::Allow);
-    allowed.fold(AnonymousAccess::None, |known, rule| match rule.operation {
-        Operation::Read | Operation::Describe | Operation::DescribeConfigs
-            if known != AnonymousAccess::Write =>
-        {
-            AnonymousAccess::Read
-        }
+fn granted(rule: Rule) -> Option<AnonymousAccess> {
+    let Rule { user, permission, operation, .. } = rule;
+    (user == ANONYMOUS && permission == Permission::Allow).then_some(match operation {
+        Operation::Read | Operation::Describe | Operation::DescribeConfigs => AnonymousAccess::Read,
         _ => AnonymousAccess::Write,
     })
 }

@@ -2,7 +2,6 @@
 //! port, being local grants nothing.
 
 use std::{
-    collections::BTreeSet,
     future::pending,
     net::{IpAddr, Ipv4Addr},
     sync::{Arc, Mutex, PoisonError},
@@ -23,7 +22,7 @@ use tidemark_protocol::{
 
 use super::Api;
 use crate::{
-    access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
+    access::{AnonymousAccess, Caller, ConnectionSlot, Identity, tally::Tally},
     http_server::{self, Peer, budget::Upload, connection::Version},
     login::of_authorization,
     process::tasks::Shutdown,
@@ -40,27 +39,21 @@ pub(super) struct Authenticated {
     until_ms: Option<TimestampMs>,
 }
 
-/// A version of the ACLs, and the principals of those ACLs that name a host.
-type Examined = (Arc<Access>, BTreeSet<String>);
-
-/// Finds the users whose permissions depend on their address. It scans the ACLs once per change.
+/// Finds the users whose permissions depend on their address.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HostRules(Arc<Mutex<Option<Examined>>>);
+pub(super) struct HostRules(Arc<Mutex<Tally<String>>>);
 
 impl HostRules {
     fn apply_to(&self, identity: &Identity, access: &Arc<Access>) -> bool {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.take_if(|(examined, _)| !Arc::ptr_eq(examined, access));
-        let (_, principals) = known.get_or_insert_with(|| {
-            let mut principals = BTreeSet::new();
-            for rule in access.rules.iter().filter(|rule| rule.host != ANY) {
-                // An ACL applies to both spellings of a certificate's subject.
-                principals.insert(canonical_principal(&rule.user).into_owned());
-                principals.insert(rule.user);
-            }
-            (Arc::clone(access), principals)
+        let mut tally = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let principals = tally.of(access, |rule| {
+            // An ACL applies to both spellings of a certificate's subject.
+            let spellings = (rule.host != ANY)
+                .then(|| [canonical_principal(&rule.user).into_owned(), rule.user]);
+            spellings.into_iter().flatten()
         });
-        principals.contains(ANY) || principals.contains(identity.name().unwrap_or(ANONYMOUS))
+        principals.contains_key(ANY)
+            || principals.contains_key(identity.name().unwrap_or(ANONYMOUS))
     }
 }
 

@@ -1,12 +1,11 @@
-//! Compacts logs by key, one at a time, so that compaction uses at most one core and one disk
-//! stream. Storage decides when and what to compact; the shard only begins the job and installs its
-//! result.
+//! Compacts logs by key, one at a time in each [`Lane`], which bounds its cores and disk streams.
+//! Storage decides when and what to compact; the shard only begins the job and installs its result.
 
 use std::{any::Any, sync::Arc};
 
 use futures_util::FutureExt;
 use tidemark_controller::{Feature, FeatureLevel};
-use tidemark_protocol::TopicPartition;
+use tidemark_protocol::{TopicPartition, is_internal_topic};
 use tokio::{
     runtime::Handle,
     time::{Instant, MissedTickBehavior},
@@ -30,26 +29,49 @@ const RAISE_LEVEL_TIMEOUT_MS: u32 = 2_000;
 /// What a key takes in the table of a pass.
 const KEY_BYTES: usize = 19;
 
+/// Topics that are compacted one after the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Users,
+    /// A new coordinator reads its whole log, so these must not wait for a large topic.
+    Internal,
+}
+
+impl Lane {
+    fn of(topic: &str) -> Self {
+        if is_internal_topic(topic) { Self::Internal } else { Self::Users }
+    }
+
+    fn table_bytes(self, pool_bytes: usize) -> usize {
+        match self {
+            Self::Users => pool_bytes,
+            Self::Internal => pool_bytes / 5,
+        }
+    }
+}
+
 /// Compacts every `retention_interval`, until shutdown.
-pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
+pub(crate) async fn run(node: Arc<Node>, lane: Lane, shutdown: Shutdown) {
     let period = node.config.retention_interval;
     let mut rounds = tokio::time::interval_at(Instant::now() + period, period);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while shutdown.or_stop(rounds.tick()).await.is_some() {
-        for partition in compacted(&node) {
+        for partition in compacted(&node, lane) {
             // Compaction writes new segments before it deletes old ones, so it needs free space.
             if shutdown.has_started() || node.disk_watch.state() != DiskState::Ok {
                 break;
             }
-            compact(&node, partition).await;
+            compact(&node, lane, partition).await;
         }
     }
 }
 
 /// The partitions here whose topics are compacted.
-fn compacted(node: &Node) -> Vec<TopicPartition> {
+fn compacted(node: &Node, lane: Lane) -> Vec<TopicPartition> {
     let image = node.image();
-    let topics = image.topics_by_id().filter(|topic| topic.config.cleanup_policy.compact);
+    let topics = image
+        .topics_by_id()
+        .filter(|topic| topic.config.cleanup_policy.compact && Lane::of(&topic.name) == lane);
     let mut topics: Vec<_> = long_scan(image.topic_count(), || topics.collect());
     topics.sort_unstable_by_key(|topic| &topic.name);
     let ids = topics.into_iter().flat_map(|topic| {
@@ -68,7 +90,7 @@ async fn may_remove_markers(node: &Node, is_needed: bool) -> bool {
     raised.inspect_err(|failure| tracing::info!(%failure, "compaction keeps markers")).is_ok()
 }
 
-async fn compact(node: &Node, partition: TopicPartition) {
+async fn compact(node: &Node, lane: Lane, partition: TopicPartition) {
     let Some(view) = node.partitions.get(partition) else { return };
     if !node.retention_permit().is_complete(partition)
         || node.image().may_have_own_records(partition)
@@ -81,7 +103,8 @@ async fn compact(node: &Node, partition: TopicPartition) {
     if may_remove_markers(node, job.has_expired_markers()).await {
         job = job.removing_markers();
     }
-    let table = node.memory.compaction.charge(node.memory.compaction.capacity_bytes());
+    let pool = &node.memory.compaction;
+    let table = pool.charge(lane.table_bytes(pool.capacity_bytes()));
     let job = job.with_keys_max(table.bytes() / KEY_BYTES);
     let (tasks, memory, runtime) =
         (node.tasks.clone(), Arc::clone(&node.memory), Handle::current());

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-use tidemark_controller::Image;
+use tidemark_controller::{FeatureLevel, Image};
 use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
     groups::{
@@ -15,7 +15,7 @@ use tidemark_coordinator::{
     memory::MemoryUse,
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
+    BrokerId, ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
     kafka::{decode_assignment, streams::DescribedGroup},
     messages::ProducerIdentity,
     quantity::millis,
@@ -32,6 +32,13 @@ use crate::{
 
 /// Longest wait until a decision about share groups or Streams groups is committed.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a group coordinator starts with.
+pub(crate) struct Settings {
+    pub(crate) groups: GroupConfig,
+    /// See [`GroupCoordinator::set_assignment_interval`].
+    assignment_interval_ms: u64,
+}
 
 /// What a group coordinator is asked.
 #[derive(Debug)]
@@ -127,16 +134,35 @@ impl From<GroupRequest> for GroupCall {
 impl Coordinator for GroupCoordinator {
     const TOPIC: &'static str = topics::GROUPS;
     type Loader = GroupLoader;
-    type Config = GroupConfig;
+    type Config = Settings;
     type Request = GroupCall;
     type Response = GroupResponse;
     type Effect = GroupEffect;
     type MetadataView = Arc<Topics>;
 
     fn metadata_view(image: &Image) -> Arc<Topics> {
-        let racks = image.brokers().any(|node| node.rack.is_some());
-        let topics: Topics = image.topics().map(|topic| topic_view(image, topic, racks)).collect();
-        let topics = topics.with_first_release(image.first_release_broker().is_some());
+        Self::next_metadata_view(&Arc::default(), &Image::default(), image)
+    }
+
+    fn next_metadata_view(view: &Arc<Topics>, before: &Image, image: &Image) -> Arc<Topics> {
+        let mut topics = Topics::clone(view);
+        for topic in before.topics_unshared(image) {
+            if image.topic_by_id(topic.id).is_none() {
+                topics.remove(topic.id);
+            }
+        }
+        let changed = if racks(before) == racks(image) {
+            image.topics_unshared(before)
+        } else {
+            image.topics_by_id().collect()
+        };
+        let has_racks = !racks(image).is_empty();
+        for topic in changed {
+            topics.insert(topic_view(image, topic, has_racks));
+        }
+        let topics = topics
+            .with_first_release(image.first_release_broker().is_some())
+            .with_batched_assignments(image.feature_level() >= FeatureLevel::V5);
         Arc::new(topics.with_readers(readers(image.access())))
     }
 
@@ -152,12 +178,10 @@ impl Coordinator for GroupCoordinator {
         loader: GroupLoader,
         start: Start<'_, Self>,
     ) -> Result<(Self, DecisionOf<Self>), LoadError> {
-        loader.finish(
-            start.first_offset,
-            start.config.clone(),
-            Arc::clone(start.metadata_view),
-            start.now,
-        )
+        let (config, topics) = (start.config.groups.clone(), Arc::clone(start.metadata_view));
+        let (mut machine, first) = loader.finish(start.first_offset, config, topics, start.now)?;
+        machine.set_assignment_interval(start.config.assignment_interval_ms);
+        Ok((machine, first))
     }
 
     fn started_transactions(&self) -> impl Iterator<Item = Started> {
@@ -260,9 +284,11 @@ fn send_result<D, T>((decision, result): (D, Option<T>), sender: oneshot::Sender
 }
 
 impl CarryOut for GroupCoordinator {
-    fn config(node: &Node) -> GroupConfig {
+    fn config(node: &Node) -> Settings {
         if let Some(sandbox) = &node.tasks.sandbox {
-            return sandbox.limits().groups.clone();
+            let limits = sandbox.limits();
+            let assignment_interval_ms = limits.assignment_interval_ms;
+            return Settings { groups: limits.groups.clone(), assignment_interval_ms };
         }
         let config = &node.config;
         let retention_ms = millis(config.group_offset_retention);
@@ -270,7 +296,7 @@ impl CarryOut for GroupCoordinator {
         let (_, session_max_ms) = defaults.classic_session_timeout_ms;
         let session_min_ms = u32::try_from(millis(config.group_session_timeout_min));
         let session_min_ms = session_min_ms.unwrap_or(u32::MAX).min(session_max_ms);
-        GroupConfig {
+        let groups = GroupConfig {
             classic_session_timeout_ms: (session_min_ms, session_max_ms),
             session_timeout_ms: millis(config.group_session_timeout),
             heartbeat_interval_ms: millis(config.group_heartbeat_interval),
@@ -278,7 +304,8 @@ impl CarryOut for GroupCoordinator {
             initial_rebalance_delay_ms: millis(config.group_initial_rebalance_delay),
             offset_retention_ms: (retention_ms > 0).then_some(retention_ms),
             ..defaults
-        }
+        };
+        Settings { groups, assignment_interval_ms: 0 }
     }
 
     fn memory(node: &Node) -> Option<&Share> {
@@ -319,14 +346,19 @@ pub(crate) fn assigned(
     let is_readable = protocol_type == CONSUMER && !assignment.is_empty();
     let read = is_readable.then(|| decode_assignment(Bytes::copy_from_slice(assignment))).flatten();
     let topics = read.map(|read| read.assigned_partitions).unwrap_or_default();
-    let known =
-        topics.into_iter().filter_map(|of| Some((image.topic(&of.topic)?.id, of.partitions)));
+    let known = topics
+        .into_iter()
+        .filter_map(|of| Some((image.topic(image.real_name(&of.topic))?.id, of.partitions)));
     let ids = known.flat_map(|(topic_id, partitions)| {
         let partitions = partitions.into_iter().filter_map(|it| u32::try_from(it).ok());
         partitions.map(move |partition| TopicPartition { topic_id, partition })
     });
     // What a client writes names anything.
     ids.filter(|id| image.partition(*id).is_some()).collect()
+}
+
+fn racks(image: &Image) -> Vec<(BrokerId, &String)> {
+    image.brokers().filter_map(|broker| Some((broker.id, broker.rack.as_ref()?))).collect()
 }
 
 fn topic_view(image: &Image, topic: &tidemark_controller::Topic, racks: bool) -> Topic {

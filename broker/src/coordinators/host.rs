@@ -45,7 +45,10 @@ pub(crate) struct Host<C: Coordinator> {
     slots: Vec<Slot<C>>,
     /// Notes which partitions have changed, by their index.
     waiter: Arc<Waiter>,
-    metadata_view: Option<C::MetadataView>,
+    /// The last view of the metadata, and the image from which it was made.
+    metadata: Option<(C::MetadataView, Image)>,
+    /// Whether a coordinator has been loaded since, with a view of its own.
+    has_new_coordinator: bool,
     /// When to look at newer metadata.
     metadata_due_ms: Option<u64>,
     next_look_ms: u64,
@@ -137,7 +140,8 @@ impl<C: Coordinator> Host<C> {
         Self {
             slots: Vec::new(),
             waiter,
-            metadata_view: None,
+            metadata: None,
+            has_new_coordinator: false,
             metadata_due_ms: None,
             next_look_ms: 0,
             actions: Vec::new(),
@@ -395,7 +399,7 @@ impl<C: Coordinator> Host<C> {
                 slot.state = State::Serving(Box::new(active));
                 slot.instance += 1;
                 // The metadata may have changed while the log was read.
-                self.metadata_view = None;
+                self.has_new_coordinator = true;
                 self.metadata_due_ms = Some(now.mono_ms);
             }
             Err(Unloadable::ForNow(failure)) => {
@@ -483,16 +487,22 @@ impl<C: Coordinator> Host<C> {
         if !self.slots.iter().any(|slot| matches!(slot.state, State::Serving(_))) {
             return;
         }
-        let metadata_view = long_scan(image.partition_count() as usize, || C::metadata_view(image));
-        if self.metadata_view.as_ref() == Some(&metadata_view) {
-            return;
-        }
-        for slot in &mut self.slots {
-            if let State::Serving(active) = &mut slot.state {
-                active.on_metadata_view(&metadata_view);
+        // A change of racks or of an ACL for all users concerns every topic.
+        long_scan(image.partition_count() as usize, || {
+            let view = match &self.metadata {
+                Some((view, before)) => C::next_metadata_view(view, before, image),
+                None => C::metadata_view(image),
+            };
+            let is_known = self.metadata.as_ref().is_some_and(|(known, _)| *known == view);
+            if std::mem::take(&mut self.has_new_coordinator) || !is_known {
+                for slot in &mut self.slots {
+                    if let State::Serving(active) = &mut slot.state {
+                        active.on_metadata_view(&view);
+                    }
+                }
             }
-        }
-        self.metadata_view = Some(metadata_view);
+            self.metadata = Some((view, image.clone()));
+        });
     }
 
     /// Has what was decided appended, and gives out what needs no record.

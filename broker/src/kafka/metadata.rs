@@ -3,9 +3,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use tidemark_controller::names::check_topic_name;
+use tidemark_controller::{Image, names::check_topic_name};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TopicId, is_internal_topic,
+    BrokerId, ErrorCode, Failure, TopicId,
+    ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS},
+    is_internal_topic,
     kafka::{
         ResponseError, StrBytes,
         messages::{
@@ -52,17 +54,28 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
         let missing = asked.iter().filter_map(|topic| missing(&context, topic));
         let missing = missing.filter(|name| !failed.iter().any(|(hidden, _)| hidden == name));
         for name in missing.collect::<Vec<_>>() {
-            let creates =
-                request.allow_auto_topic_creation && context.broker.config.auto_create_topics;
+            // The audit topic appears with the first event.
+            let creates = request.allow_auto_topic_creation
+                && context.broker.config.auto_create_topics
+                && name.as_str() != AUDIT_TOPIC_ALIAS;
             let made = if creates { create(&context, &name).await } else { Err(unknown(&name)) };
             failed.extend(made.err().map(|failure| (name, failure)));
         }
     }
-    let wanted = wanted(asked.as_deref());
+    let mut wanted = wanted(asked.as_deref());
+    let audit_names = resolve_audit_alias(&context.broker.image(), &mut wanted);
     metadata::decided(&context.broker, &wanted).await;
     let found = metadata::metadata(&context.broker, &wanted);
-    let mut topics: Vec<_> =
-        found.topics.iter().map(|topic| shown(topic, &found.brokers)).collect();
+    let mut topics = Vec::with_capacity(found.topics.len());
+    for topic in &found.topics {
+        let shown = shown(topic, &found.brokers);
+        if topic.name == AUDIT_TOPIC && !audit_names.is_empty() {
+            let named = |name: &&'static str| Some(TopicName(StrBytes::from_static_str(name)));
+            topics.extend(audit_names.iter().map(|name| shown.clone().with_name(named(name))));
+        } else {
+            topics.push(shown);
+        }
+    }
     topics.extend(failed.into_iter().map(|(name, failure)| {
         let code = refused(&context, ApiKey::Metadata, &failure);
         MetadataResponseTopic::default().with_name(Some(TopicName(name))).with_error_code(code)
@@ -141,7 +154,21 @@ fn hidden(context: &Context, asked: &[MetadataRequestTopic]) -> Vec<(StrBytes, F
 /// The requested name, if no topic has it.
 fn missing(context: &Context, topic: &MetadataRequestTopic) -> Option<StrBytes> {
     let name = &topic.name.as_ref().filter(|_| !is_by_id(topic))?.0;
-    context.broker.image().topic(name).is_none().then(|| name.clone())
+    let image = context.broker.image();
+    image.topic(image.real_name(name)).is_none().then(|| name.clone())
+}
+
+/// Asks for the audit topic in place of its alias. Returns the names by which the client has asked for it.
+fn resolve_audit_alias(
+    image: &Image,
+    wanted: &mut messages::MetadataRequest,
+) -> BTreeSet<&'static str> {
+    let mut asked = BTreeSet::new();
+    for name in wanted.topics.iter_mut().flatten().filter(|it| image.real_name(it) == AUDIT_TOPIC) {
+        asked.insert(if name == AUDIT_TOPIC { AUDIT_TOPIC } else { AUDIT_TOPIC_ALIAS });
+        AUDIT_TOPIC.clone_into(name);
+    }
+    asked
 }
 
 fn wanted(asked: Option<&[MetadataRequestTopic]>) -> messages::MetadataRequest {

@@ -9,12 +9,17 @@ use tidemark_protocol::{
     scram::ITERATIONS_MIN,
 };
 
+/// No user can have this name.
+const UNKNOWN_NAME: &str = "<unknown>";
+
 /// The verifier for a name.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) verifier: Verifier,
     /// Whether the user exists. If not, nothing can prove that a client is this user.
     pub(super) is_known: bool,
+    /// See [`recorded_name`].
+    pub(super) name: String,
 }
 
 /// The user's verifier for the first of these mechanisms that it has.
@@ -24,7 +29,7 @@ pub(super) fn find(access: &Access, name: &str, mechanisms: &[Mechanism]) -> Fou
         mechanisms.iter().copied().find_map(of).cloned()
     };
     if let Some(verifier) = access.users.get(name).and_then(verifier_of) {
-        return Found { verifier, is_known: true };
+        return Found { verifier, is_known: true, name: name.to_owned() };
     }
     let later = access.users.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
     let mut others = later.chain(&access.users).map(|(_, user)| user);
@@ -35,7 +40,13 @@ pub(super) fn find(access: &Access, name: &str, mechanisms: &[Mechanism]) -> Fou
         stored_key: Vec::new(),
         server_key: Vec::new(),
     });
-    Found { verifier: invent(name, model), is_known: false }
+    Found { verifier: invent(name, model), is_known: false, name: recorded_name(access, name) }
+}
+
+/// The name under which a failed login is recorded. A name that no user has may be a password in the wrong
+/// field, so it is replaced.
+pub(super) fn recorded_name(access: &Access, name: &str) -> String {
+    if access.users.contains_key(name) { name } else { UNKNOWN_NAME }.to_owned()
 }
 
 /// A verifier without a password. It resembles `model`, the next user in the order of names, and depends on

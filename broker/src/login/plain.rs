@@ -40,7 +40,7 @@ pub(super) fn read(message: &[u8], access: &Access) -> Step {
         return malformed("the user's name is not UTF-8");
     };
     if !acts_as.is_empty() && acts_as != user.as_bytes() {
-        return refuse(Some(user.to_owned()), Reason::ForAnother);
+        return refuse(Some(known::recorded_name(access, user)), Reason::ForAnother);
     }
     // Any of the two will do, and this one costs less.
     let mechanisms = [Mechanism::ScramSha256, Mechanism::ScramSha512];
@@ -71,6 +71,6 @@ impl PasswordCheck {
             (true, false) => Reason::WrongPassword,
             (false, _) => Reason::UnknownUser,
         };
-        Err(Refused { user: Some(self.user.to_string()), reason })
+        Err(Refused { user: Some(self.found.name), reason })
     }
 }

@@ -71,7 +71,7 @@ impl Scram {
         let user = unescaped(user);
         let acts_as = acts_as.strip_prefix("a=").unwrap_or(acts_as);
         if !acts_as.is_empty() && unescaped(acts_as) != user {
-            return refuse(Some(user), Reason::ForAnother);
+            return refuse(Some(known::recorded_name(access, &user)), Reason::ForAnother);
         }
         let found = known::find(access, &user, &[self.mechanism]);
         let nonce = format!("{theirs}{nonce}");
@@ -117,7 +117,7 @@ impl Challenged {
             (true, false) => Reason::WrongPassword,
             (false, _) => Reason::UnknownUser,
         };
-        refuse(Some(user.to_string()), reason)
+        refuse(Some(found.name), reason)
     }
 }
 

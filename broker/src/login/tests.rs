@@ -151,11 +151,18 @@ fn a_nonce_of_another_login_is_refused() {
 
 #[test]
 fn names_are_unescaped_once_and_may_be_unescaped_already() {
-    let access = cluster(&[("shop", "secret")]);
     for (sent, known) in [("a=2Cb", "a,b"), ("a=3D2C", "a=2C"), ("a=b", "a=b"), ("=", "=")] {
-        let refused = Client::USUAL.log_in(&access, (sent, "secret")).unwrap_err();
+        let mut access = cluster(&[("shop", "secret")]);
+        access.users.insert(known.to_owned(), access.users["shop"].clone());
+        let refused = Client::USUAL.log_in(&access, (sent, "wrong")).unwrap_err();
         assert_eq!(refused.user.as_deref(), Some(known));
     }
+}
+
+#[test]
+fn a_name_that_no_user_has_is_not_kept_because_it_may_be_a_password() {
+    let refused = Client::USUAL.log_in(&cluster(&[("shop", "secret")]), ("secret", "shop"));
+    assert!(!format!("{:?}", refused.unwrap_err()).contains("secret"));
 }
 
 #[test]

@@ -13,6 +13,9 @@ use std::{
 
 use super::{scrape::Scrape, table};
 
+/// A broker with more topics than this has no series for one that is empty and has had no traffic.
+pub(crate) const IDLE_TOPICS_MAX: usize = 1_000;
+
 /// The protocol by which records came or left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
@@ -118,13 +121,16 @@ impl Topics {
     pub(super) fn scrape(&self, scrape: &Scrape) {
         // Copied, so that creating a topic does not wait while a scrape is written.
         let topics = self.by_name.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let shows_idle = topics.len() <= IDLE_TOPICS_MAX;
         for (name, topic) in topics {
             for protocol in Protocol::ALL {
                 let labels = [name.as_str(), protocol.name()];
                 let produced = topic.produced[protocol as usize].read();
                 let consumed = topic.consumed[protocol as usize].read();
                 // Most topics never see a Kafka client, and get no series for it.
-                if protocol == Protocol::Kafka && produced.batches + consumed.batches == 0 {
+                if (protocol == Protocol::Kafka || !shows_idle)
+                    && produced.batches + consumed.batches == 0
+                {
                     continue;
                 }
                 scrape.counter(&table::BATCHES_IN, &labels, produced.batches);

@@ -100,6 +100,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         Api::CreateTopic | Api::FindCoordinator | Api::Restore => (Senders::Anyone, Needs::Acls),
         // An operator needs these to find out why a node does not start, and to repair the cluster.
         Api::DescribeBroker
+        | Api::ClusterRight
         | Api::DescribeLogDirs
         | Api::DescribeNode
         | Api::DescribeHistory
@@ -131,6 +132,8 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::DeleteGroup
         | Api::RemoveMember
         | Api::DescribeLag
+        | Api::SummarizeGroups
+        | Api::DescribeTasks
         | Api::QueueHeartbeat
         | Api::QueueFetch
         | Api::QueueAcknowledge

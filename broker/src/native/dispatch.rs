@@ -25,7 +25,7 @@ use crate::{
     mirror::{self, standby::queue_store},
     queues::{measure, store},
     service::{
-        access::{change_access, describe_access},
+        access::{change_access, cluster_right, describe_access},
         audit::{search::search, store as audit_store},
         cluster::{
             balancing::{balancer, plan_balance},
@@ -125,6 +125,8 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::DeleteGroup => replier.respond(&frame, administer::delete_group),
         Api::RemoveMember => replier.respond(&frame, administer::remove_member),
         Api::DescribeLag => replier.respond(&frame, lag::describe_lag),
+        Api::SummarizeGroups => replier.respond(&frame, lag::summarize_groups),
+        Api::DescribeTasks => replier.respond(&frame, inspect::describe_tasks),
         Api::MeasureLag => replier
             .respond(&frame, |broker, request| lag::measure_lag(Arc::clone(&broker), request)),
 
@@ -180,6 +182,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::DeclareActor => audit::declare_actor(handler, &frame, replier),
         Api::Relay => Box::pin(relay::begin(handler, &frame, replier)).await,
         Api::ChangeAccess => replier.respond(&frame, change_access),
+        Api::ClusterRight => {
+            replier.respond_now(&frame, |request| Ok(cluster_right(broker, request)))
+        }
         Api::DescribeAccess => {
             replier.respond_now(&frame, |request| describe_access(broker, &request))
         }

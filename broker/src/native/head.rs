@@ -29,10 +29,12 @@ pub(super) fn inspect(handler: &mut NativeHandler, head: &[u8], frame_bytes: usi
             | Api::DescribeLogDirs
             | Api::DescribeReplicas
             | Api::DescribeAccess
+            | Api::ClusterRight
             | Api::PlanMoves
             | Api::ListGroups
             | Api::DescribeGroup
             | Api::DescribeLag
+            | Api::DescribeTasks
             | Api::FetchOffsets
             | Api::SeekHistory
             | Api::ListTransactions

@@ -223,6 +223,11 @@ impl Flusher {
         self.queue.progress.much.notified().await;
     }
 
+    /// Has the next regular checkpoint written, even if nothing becomes durable until then.
+    pub(crate) fn want_checkpoint(&self) {
+        self.queue.progress.add(1);
+    }
+
     /// Whether anything became durable since the last call.
     pub(crate) fn take_progress(&self) -> bool {
         let Progress { bytes, journal_bytes, .. } = &self.queue.progress;

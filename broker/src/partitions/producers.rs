@@ -280,9 +280,9 @@ impl Producers {
         self.limit.refused_ms(header)
     }
 
-    /// Notes that a batch was refused. Without memory for the note, its retry is refused too.
-    pub(crate) fn await_retry(&mut self, header: &BatchHeader, now_ms: u64) {
-        self.limit.note_refusal(header, now_ms);
+    /// See [`Limit::await_retry`].
+    pub(crate) fn await_retry(&mut self, header: &BatchHeader, now_ms: u64) -> bool {
+        self.limit.await_retry(header, now_ms)
     }
 
     /// Like [`Self::has_room`], for a leader that responds with the error.

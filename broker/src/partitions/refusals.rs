@@ -6,6 +6,10 @@
 //! - librdkafka responds to `OUT_OF_ORDER_SEQUENCE_NUMBER` with a new producer epoch for all partitions.
 //!   It resends the batches whose outcome it does not know with new sequence numbers, so they are stored
 //!   twice (its issue 4953). After a retriable error it keeps its epoch.
+//!
+//! This list has the refusals that no partition has seen, such as those for an unknown topic. The partition
+//! remembers its own, because the retry may come on another connection. `may_miss_earlier_batch` of the
+//! shard decides by both.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},

@@ -83,6 +83,8 @@ pub struct Limits {
     /// Most bytes of entries in one answer to a node that follows the metadata.
     pub metadata_bytes_max: usize,
     pub groups: GroupConfig,
+    /// The least time between two assignments of a consumer group.
+    pub assignment_interval_ms: u64,
     pub transactions: TransactionConfig,
 }
 

@@ -9,11 +9,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::time::sleep;
 
 use super::complain;
-use crate::config::NodeConfig;
+use crate::config::{
+    NodeConfig,
+    value::{Address, Kind as _},
+};
 
 /// File system events do not reach every container, so the file is polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -59,7 +62,7 @@ fn first_line(file: &Path) -> Result<Option<String>> {
         !address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified()),
         "{address:?} is a wildcard address; write the host that clients connect to, such as localhost"
     );
-    Ok(Some(address.to_owned()))
+    Address::parse(address).map(Some).map_err(|why| anyhow!("the address {why}"))
 }
 
 #[cfg(test)]
@@ -85,6 +88,9 @@ mod tests {
         }
         for address in ["0.0.0.0:32768\n", "[::]:32768\n"] {
             assert!(read(address).unwrap_err().contains("wildcard"), "{address}");
+        }
+        for address in [":9092\n", "http://localhost:9092\n", "my host:9092\n"] {
+            assert!(read(address).unwrap_err().starts_with("the address must be"), "{address}");
         }
         assert!(read(&"x".repeat(1000)).unwrap_err().contains("too long"));
     }

@@ -13,7 +13,7 @@ use crate::{
     broker::Broker,
     bucket::status::Status,
     coordinators::Counts,
-    metrics::{Scrape, ScrapeSource, table},
+    metrics::{IDLE_TOPICS_MAX, Scrape, ScrapeSource, table},
     partitions::{problems::ProblemKind, view::PartitionView},
     service::{cluster::health, metadata::is_listed},
 };
@@ -41,6 +41,10 @@ impl ScrapeSource for Broker {
             }
         }
         scrape.gauge(&table::SEGMENTS, &[], segments);
+        if sizes.len() > IDLE_TOPICS_MAX {
+            sizes.retain(|_, bytes| *bytes > 0);
+            undecided.retain(|topic, _| sizes.contains_key(topic));
+        }
         for (topic, bytes) in sizes {
             scrape.gauge(&table::LOG_SIZE, &[topic], bytes);
         }

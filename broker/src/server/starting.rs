@@ -188,7 +188,9 @@ impl Server {
             let outlets = (Arc::clone(&broker.balancer), Arc::clone(&broker.audit_log));
             tasks.spawn("balancer", balancer::run(node(), outlets, shutdown()));
         }
-        tasks.spawn("compactor", compactor::run(node(), shutdown()));
+        for lane in [compactor::Lane::Users, compactor::Lane::Internal] {
+            tasks.spawn("compactor", compactor::run(node(), lane, shutdown()));
+        }
         tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
         if broker.bucket.is_some() {

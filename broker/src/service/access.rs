@@ -4,13 +4,23 @@ use tidemark_controller::{AccessChange, Answer, Command, access::canonical_princ
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        ChangeAccessRequest, ChangeAccessResponse, DescribeAccessRequest, DescribeAccessResponse,
-        Operation, UserDescription,
+        ChangeAccessRequest, ChangeAccessResponse, ClusterRightRequest, ClusterRightResponse,
+        DescribeAccessRequest, DescribeAccessResponse, Operation, UserDescription,
     },
 };
 
 use super::{Guarded, audit, wrong_answer};
 use crate::access::{CLUSTER, Caller, Identity};
+
+/// Serves [`ClusterRightRequest`].
+pub(crate) fn cluster_right(
+    broker: &Guarded,
+    request: ClusterRightRequest,
+) -> ClusterRightResponse {
+    let mut response = ClusterRightResponse::default();
+    response.is_allowed = broker.may(&broker.image(), request.operation, CLUSTER);
+    response
+}
 
 pub(crate) async fn change_access(
     broker: Guarded,
@@ -85,7 +95,10 @@ pub(crate) fn describe_access(
     Ok(DescribeAccessResponse {
         enforced: access.enforced,
         users: users.collect(),
-        rules: access.rules.iter().filter(|rule| is_asked_for(&rule.user)).collect(),
+        rules: match principal {
+            Some(principal) => access.rules.of_principal(principal).collect(),
+            None => access.rules.iter().collect(),
+        },
         quotas: quotas.map(|(entity, quota)| (entity.clone(), *quota)).collect(),
         refusals: broker
             .refusals

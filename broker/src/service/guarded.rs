@@ -233,7 +233,7 @@ impl Guarded {
         operation: Operation,
         resource: (ResourceKind, &str),
     ) -> Result<(), Failure> {
-        let access = image.access();
+        let (access, resource) = (image.access(), named_in_acls(image, resource));
         if !access.is_used() || self.caller().may(access, operation, resource) {
             return Ok(());
         }
@@ -278,7 +278,20 @@ impl Guarded {
         resource: (ResourceKind, &str),
     ) -> bool {
         let access = image.access();
-        !access.enforced || self.caller().may(access, operation, resource)
+        !access.enforced || self.caller().may(access, operation, named_in_acls(image, resource))
+    }
+
+    /// Refuses a request that [`Access::allows_request`] does not allow.
+    pub(crate) fn require_request(
+        &self,
+        operation: Operation,
+        resource: (ResourceKind, &str),
+    ) -> Result<(), Failure> {
+        let image = self.image();
+        if self.caller().may_request(image.access(), operation, resource) {
+            return Ok(());
+        }
+        self.require_by(&image, operation, resource)
     }
 
     /// Like [`Guarded::may`], for a topic that the request names. Its response pretends that a hidden
@@ -467,6 +480,14 @@ impl Guarded {
             allowed.topics.insert(what);
         }
     }
+}
+
+/// The audit topic has the same ACLs under both of its names.
+fn named_in_acls<'a>(
+    image: &Image,
+    (kind, name): (ResourceKind, &'a str),
+) -> (ResourceKind, &'a str) {
+    (kind, if kind == ResourceKind::Topic { image.real_name(name) } else { name })
 }
 
 impl Allowed {

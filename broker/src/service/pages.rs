@@ -50,8 +50,11 @@ pub(crate) fn paged_metadata(
 ) -> PagedMetadataResponse {
     let image = broker.image();
     let with_hidden = request.with_hidden && broker.may(&image, Operation::Describe, CLUSTER);
+    // Lists of groups and transactions look for coordinators that have not responded, if they may.
+    let is_probe = request.with_hidden;
     let (request, from) = request.split();
-    for name in request.topics.iter().flatten().filter(|name| *name != AUDIT_TOPIC) {
+    let is_optional = |name: &str| name == AUDIT_TOPIC || is_probe && is_internal_topic(name);
+    for name in request.topics.iter().flatten().filter(|name| !is_optional(name)) {
         broker.may_describe_named(&image, name);
     }
     let Some(from) = from else {

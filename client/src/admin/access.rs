@@ -1,15 +1,21 @@
 //! Administration of users, ACLs and quotas.
 
+use std::time::Duration;
+
 use tidemark_protocol::{
     BrokerId, Failure,
     messages::{
-        AccessRefusal, ChangeAccessRequest, DescribeAccessRequest, DescribeAccessResponse,
-        Mechanism, Operation, Quota, QuotaEntity, ResourceKind, Rule, Verifier,
+        AccessRefusal, ChangeAccessRequest, ClusterRightRequest, DescribeAccessRequest,
+        DescribeAccessResponse, Mechanism, Operation, Quota, QuotaEntity, ResourceKind, Rule,
+        Verifier,
     },
 };
 
 use super::Admin;
 use crate::{cluster::Target, error::AdminError};
+
+/// A broker that hangs must not use up the time of the request that follows.
+const RIGHT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Changes of users, rules and quotas, carried out in the order of the fields. See
 /// [`Admin::change_access`].
@@ -57,6 +63,13 @@ impl Admin {
         let user = user.map(str::to_owned);
         let request = DescribeAccessRequest { user, ..DescribeAccessRequest::default() };
         self.read(&Target::Controller, &request).await
+    }
+
+    /// Whether to send a request that needs this right on the cluster, and that the caller can do without. It would
+    /// otherwise be audited as a denial. If no broker can tell, the request is worth trying.
+    pub(crate) async fn has_cluster_right(&self, operation: Operation) -> bool {
+        let (step, request) = (self.begin_step(RIGHT_TIMEOUT), ClusterRightRequest::new(operation));
+        Box::pin(step.read(&Target::Any, &request)).await.map_or(true, |it| it.is_allowed)
     }
 
     /// Returns whether the rules let a user do this to resources with these names, in the order of `questions`.

@@ -6,14 +6,15 @@ use std::{
 };
 
 use tidemark_protocol::{
-    Failure, Offset, TopicId, TopicPartition,
+    BrokerId, Failure, Offset, TopicId, TopicPartition,
     api::Request,
     messages::{
         CommitOffsetsRequest, CoordinatorKind, DeleteGroupRequest, DeleteOffsetsRequest,
-        DescribeGroupRequest, DescribeGroupResponse, DescribeLagRequest, FetchOffsetsRequest,
-        FetchedOffset, GroupLag, GroupListing, GroupMember, GroupSeek, ListGroupsRequest,
-        MetadataRequest, OffsetToCommit, RemoveMemberRequest, SeekGroupRequest, SeekHistoryRequest,
-        SeekTarget, UnavailableGroups, UndoSeekRequest,
+        DescribeGroupRequest, DescribeGroupResponse, DescribeLagRequest, DescribeTasksRequest,
+        DescribeTasksResponse, FetchOffsetsRequest, FetchedOffset, GroupLag, GroupListing,
+        GroupMember, GroupSeek, ListGroupsRequest, MetadataRequest, OffsetToCommit,
+        RemoveMemberRequest, SeekGroupRequest, SeekHistoryRequest, SeekTarget, UnavailableGroups,
+        UndoSeekRequest,
     },
 };
 
@@ -26,6 +27,9 @@ use crate::{
 
 /// The internal topic whose partitions' leaders coordinate the groups.
 const TOPIC: &str = "__groups";
+
+/// The names of the groups that each broker has listed.
+type ListedBy = BTreeMap<BrokerId, Vec<String>>;
 
 /// The groups of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -42,18 +46,26 @@ impl Admin {
     /// Lists all groups. Waits up to two seconds for coordinators that are loading, as after a
     /// start. If some do not answer, the list is incomplete and says so.
     pub async fn list_groups(&self) -> Result<GroupList, AdminError> {
-        let is_loading =
-            |list: &GroupList| list.unavailable.iter().any(|one| one.failure.code.is_retriable());
+        Ok(self.list_groups_by_broker().await?.0)
+    }
+
+    pub(super) async fn list_groups_by_broker(&self) -> Result<(GroupList, ListedBy), AdminError> {
+        let is_loading = |(list, _): &(GroupList, ListedBy)| {
+            list.unavailable.iter().any(|one| one.failure.code.is_retriable())
+        };
         self.when_loaded(Self::groups_listed_now, is_loading).await
     }
 
-    async fn groups_listed_now(self) -> Result<GroupList, AdminError> {
+    async fn groups_listed_now(self) -> Result<(GroupList, ListedBy), AdminError> {
+        let mut listed_by = ListedBy::new();
         let (mut list, mut answered) = (GroupList::default(), BTreeSet::new());
         let (topics, answers) =
             self.ask_all_with_topics(vec![TOPIC.to_owned()], &ListGroupsRequest {}).await?;
         for (broker, answer) in answers {
             match answer {
                 Ok(mut answer) => {
+                    listed_by
+                        .insert(broker, answer.groups.iter().map(|it| it.group.clone()).collect());
                     list.groups.append(&mut answer.groups);
                     list.unavailable.append(&mut answer.unavailable);
                     answered.extend(answer.partitions);
@@ -68,12 +80,20 @@ impl Admin {
         list.groups.sort_by(|left, right| left.group.cmp(&right.group));
         // A group whose coordinator changed meanwhile may be listed twice.
         list.groups.dedup_by(|left, right| left.group == right.group);
-        Ok(list)
+        Ok((list, listed_by))
     }
 
     /// Describes a group: state, members, assignment.
     pub async fn describe_group(&self, group: &str) -> Result<DescribeGroupResponse, AdminError> {
         let request = DescribeGroupRequest { group: group.to_owned() };
+        self.ask_group(group, &request, Retry::Read).await
+    }
+
+    /// The tasks of a Streams group, and why it is not ready.
+    #[doc(hidden)]
+    pub async fn describe_tasks(&self, group: &str) -> Result<DescribeTasksResponse, AdminError> {
+        let mut request = DescribeTasksRequest::default();
+        group.clone_into(&mut request.group);
         self.ask_group(group, &request, Retry::Read).await
     }
 

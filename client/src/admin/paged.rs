@@ -1,8 +1,7 @@
 //! Reads of the admin client whose responses arrive in pages. All pages share one deadline.
 
 use tidemark_protocol::messages::{
-    DescribeLogDirsResponse, DescribeTopicResponse, MetadataRequest, MetadataResponse,
-    PagedDescribeTopicRequest, PagedLogDirsRequest,
+    DescribeTopicResponse, MetadataRequest, MetadataResponse, PagedDescribeTopicRequest,
 };
 
 use super::Admin;
@@ -28,20 +27,6 @@ impl Admin {
         let pages = pages::join(|from, broker| async move {
             let target = broker.map_or_else(|| target.clone(), Target::Broker);
             let request = PagedDescribeTopicRequest::new(name.to_owned(), Some(from.partition));
-            Ok(call.read(&target, &request).await?.split())
-        });
-        pages.await
-    }
-
-    /// All pages come from one broker.
-    pub(super) async fn read_log_dirs(
-        &self,
-        target: &Target,
-    ) -> Result<DescribeLogDirsResponse, AdminError> {
-        let call = &self.begin_call();
-        let pages = pages::join(|from, broker| async move {
-            let target = broker.map_or_else(|| target.clone(), Target::Broker);
-            let request = PagedLogDirsRequest::new(Some(from.topic), false);
             Ok(call.read(&target, &request).await?.split())
         });
         pages.await

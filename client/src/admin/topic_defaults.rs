@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_protocol::messages::{TopicDefaultsRequest, TopicDefaultsResponse};
+use tidemark_protocol::messages::{Operation, TopicDefaultsRequest, TopicDefaultsResponse};
 
 use super::Admin;
 use crate::{cluster::Target, error::AdminError};
@@ -23,6 +23,16 @@ impl Admin {
     /// The values that topics have for the settings that they do not set themselves.
     pub async fn topic_defaults(&self) -> Result<TopicDefaultsResponse, AdminError> {
         self.alter_topic_defaults(BTreeMap::new(), DefaultsMode::Preview).await
+    }
+
+    /// Why configured defaults are not in effect. Empty for a user who may not read settings, and with brokers of an
+    /// earlier release.
+    #[doc(hidden)]
+    pub async fn topic_defaults_warnings(&self) -> Vec<String> {
+        if !self.has_cluster_right(Operation::DescribeConfigs).await {
+            return Vec::new();
+        }
+        self.topic_defaults().await.unwrap_or_default().warnings
     }
 
     /// Changes defaults atomically, for existing and new topics. `None` removes a default. It requires

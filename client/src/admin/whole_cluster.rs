@@ -37,7 +37,7 @@ impl Admin {
         Ok(self.cache_visible(pages::metadata(MetadataRequest::default(), ask).await?))
     }
 
-    async fn read_with_hidden(
+    pub(super) async fn read_with_hidden(
         &self,
         target: &Target,
         topics: Option<Vec<String>>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidemark_protocol::{
     BrokerId, ErrorCode, NodeId,
-    messages::{DescribeQuorumResponse, MetadataResponse},
+    messages::{DescribeQuorumResponse, MetadataResponse, Operation},
 };
 
 use crate::admin::Admin;
@@ -35,15 +35,18 @@ pub(super) async fn problems(admin: &Admin, metadata: &MetadataResponse) -> Vec<
 }
 
 /// The longest `controllers` setting of any running node. While the quorum grows, only the nodes
-/// that have started since have the new list.
+/// that have started since have the new list. Empty for a user who may not read settings.
 async fn longest_list(admin: &Admin, metadata: &MetadataResponse) -> Vec<(NodeId, String)> {
+    if !admin.has_cluster_right(Operation::DescribeConfigs).await {
+        return Vec::new();
+    }
     let running = metadata.brokers.iter().filter(|it| !it.fenced).map(|it| Some(it.id));
     // The node that the client is connected to may be only a controller.
     let lists = join_all(running.chain([None]).map(|broker| configured(admin, broker))).await;
     lists.into_iter().max_by_key(Vec::len).unwrap_or_default()
 }
 
-/// A broker's `controllers` setting. Empty for a user who may not read settings.
+/// A broker's `controllers` setting.
 async fn configured(admin: &Admin, broker: Option<BrokerId>) -> Vec<(NodeId, String)> {
     let settings = admin.describe_broker(broker, true).await.map(|it| it.settings);
     let setting = settings.into_iter().flatten().find(|it| it.name == "controllers");

@@ -8,10 +8,9 @@ use crate::admin::Admin;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Empty for a user who may not read settings, and with brokers of an earlier release.
 pub(super) async fn notes(admin: &Admin, metadata: &MetadataResponse) -> Vec<String> {
     if metadata.controller_id.is_none() {
         return Vec::new();
     }
-    admin.begin_step(TIMEOUT).topic_defaults().await.unwrap_or_default().warnings
+    admin.begin_step(TIMEOUT).topic_defaults_warnings().await
 }

@@ -322,6 +322,7 @@ impl Shared {
         let topics = routes.topics.keys().copied().collect();
         let mut request = QueueFetchRequest::new(self.config.group.clone(), topics, max_records);
         request.member.clone_from(&self.id);
+        request.counts_as_member = self.config.counts_as_member;
         request
     }
 

@@ -270,3 +270,23 @@ pub struct Quota {
     /// New connections a second. Only for IP addresses, which have no other quota.
     pub connection_creation_rate: Option<u64>,
 }
+
+/// Asks whether the caller may do something on the cluster. A client asks before a request that it can do without,
+/// so that it causes no denial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterRightRequest {
+    pub operation: Operation,
+}
+
+impl ClusterRightRequest {
+    pub fn new(operation: Operation) -> Self {
+        Self { operation }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterRightResponse {
+    pub is_allowed: bool,
+}

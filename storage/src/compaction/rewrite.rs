@@ -13,6 +13,7 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     LeaderEpoch, Offset, TimestampMs,
     batch::{Batch, BatchError, BatchHeader, Record, TimestampType, put_record},
@@ -76,7 +77,7 @@ pub(crate) struct Rewritten {
 }
 
 /// What happened to the tombstones that are not superseded, and to markers without records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tombstones {
     /// The earliest delete horizon that has not passed yet.
     pub delete_horizon: Option<TimestampMs>,

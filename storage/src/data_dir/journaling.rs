@@ -138,6 +138,7 @@ impl Checkpoints {
             epochs: Vec::new(),
             summary: None,
             committed: None,
+            compaction: None,
             clean: false,
         };
         self.by_log.insert(log.partition, checkpoint);

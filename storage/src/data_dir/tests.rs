@@ -27,6 +27,7 @@ fn checkpoint(flushed_offset: u64) -> Checkpoint {
         epochs: Vec::new(),
         summary: None,
         committed: None,
+        compaction: None,
         clean: false,
     }
 }

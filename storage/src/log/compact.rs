@@ -16,6 +16,7 @@
 //! batches are in it, and deletes them: the recorded end of the new one shows which they are.
 
 mod group;
+mod progress;
 
 use std::{
     any::Any,
@@ -25,11 +26,13 @@ use std::{
 };
 
 use group::{Group, Limits};
+pub(super) use progress::{Progress, Stored};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Offset;
 
 use super::{Log, LogReader, SegmentList, Shared, quarantine};
 use crate::{
+    checkpoint::Cleaned,
     compaction::{
         self, AbortedRange, Batches, CleanedSegment, Gate, LastBatches, LatestOffsets, Rewriter,
         Rules, Tombstones, cleaned_path,
@@ -54,20 +57,6 @@ pub(super) struct ReplacedSegment {
     pub base: Offset,
     pub file_bytes: u64,
     pub end: IndexEntry,
-}
-
-/// The progress of compaction.
-#[derive(Debug, Default)]
-pub(super) struct Progress {
-    /// Every key has at most one record below this offset.
-    cleaned_end: Offset,
-    tombstones: Tombstones,
-    /// See [`Log::request_compaction`].
-    pub(super) requested_end: Offset,
-    /// The number of truncations at that time. After another one the progress starts from 0.
-    truncations: u64,
-    /// Alive while there is a job or a result that was not installed yet.
-    under_way: Weak<()>,
 }
 
 /// Rewrites sealed segments into new files, without superseded records. May be run on any thread.
@@ -360,7 +349,7 @@ impl<D: Disk> Log<D> {
             return None;
         }
         if progress.truncations != self.truncations.count() {
-            *progress = Progress { truncations: self.truncations.count(), ..Progress::default() };
+            *progress = Progress::new(Cleaned::default(), self.truncations.count());
         }
         let now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
@@ -373,7 +362,7 @@ impl<D: Disk> Log<D> {
         let durable = last_stable_offset.min(self.shared.flushed.load(Ordering::Acquire));
         // A tombstone must outlive the older records that a repair may still bring back.
         let durable = quarantine::first(&self.shared).map_or(durable, |it| it.min(durable));
-        let cleaned_end = self.compaction.cleaned_end;
+        let cleaned_end = self.compaction.cleaned.end;
         let segments = self.compactable(durable, newest);
         let end = segments.last()?.sealed()?.offset;
         let bytes =
@@ -384,7 +373,7 @@ impl<D: Disk> Log<D> {
         });
         let dirty = bytes(&segments[cleaned..]);
         let Tombstones { delete_horizon, held_end, marker_horizon, .. } =
-            self.compaction.tombstones;
+            self.compaction.cleaned.tombstones;
         let expired = delete_horizon.is_some_and(|horizon| horizon <= now_ms)
             || held_end.is_some_and(|end| end <= removals_max);
         let is_worth_while = || {
@@ -419,13 +408,6 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Below this offset every key has at most one record, and aborted transactions have none. It is
-    /// 0 after the log was opened or truncated, until a pass is installed.
-    pub fn cleaned_end(&self) -> Offset {
-        let is_current = self.compaction.truncations == self.truncations.count();
-        if is_current { self.compaction.cleaned_end } else { 0 }
-    }
-
     /// Whether records that were never compacted may be older than `max_compaction_lag_ms`. They are
     /// in the segments from index `cleaned` on, and younger than everything before them.
     fn lags(&self, segments: &[Arc<Segment<D>>], cleaned: usize, now_ms: i64) -> bool {
@@ -451,7 +433,7 @@ impl<D: Disk> Log<D> {
         let eligible = sealed.iter().take_while(|segment| {
             let dirty = self.dirty.iter().any(|dirty| Arc::ptr_eq(&dirty.segment, segment));
             let old = |end: IndexEntry| {
-                end.offset <= self.compaction.cleaned_end || end.max_timestamp <= newest
+                end.offset <= self.compaction.cleaned.end || end.max_timestamp <= newest
             };
             !dirty && segment.sealed().is_some_and(|end| end.offset <= durable && old(end))
         });
@@ -503,9 +485,9 @@ impl<D: Disk> Log<D> {
             }
         }
         if current {
-            self.compaction.tombstones = done.tombstones;
+            self.compaction.cleaned.tombstones = done.tombstones;
             if complete {
-                self.compaction.cleaned_end = done.cleaned_end;
+                self.compaction.cleaned.end = done.cleaned_end;
             }
         }
         let old = || segments.iter().flat_map(|segment| &segment.old);

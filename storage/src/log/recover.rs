@@ -33,7 +33,7 @@ use scan::{Scan, Stop};
 use tidemark_protocol::Offset;
 use torn::Keep;
 
-use super::{DirtyRange, Log, RebuildPolicy, Tail, quarantine, restore::restore_deferred};
+use super::{DirtyRange, Log, RebuildPolicy, Tail, compact, quarantine, restore::restore_deferred};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
@@ -136,6 +136,7 @@ impl<D: Disk> Log<D> {
             let summary = checkpoint.summary.clone()?;
             Some((checkpoint.incarnation, (checkpoint.truncations, summary)))
         });
+        let compaction = checkpoint.as_ref().and_then(compact::Stored::of);
         let mut meta = meta.unwrap_or(PartitionMeta { partition: identity.partition, incarnation });
         let mut plan = Plan::make(disk, dir, &meta, &names, checkpoint)?;
         if let Some(restart) = plan.truncations.restart {
@@ -161,6 +162,8 @@ impl<D: Disk> Log<D> {
         if opening.is_doubtful() || opening.is_incomplete {
             let end = opening.log.log_end_offset();
             opening.log.shared.incomplete_from.store(end, Ordering::Release);
+        } else if let Some(stored) = compaction {
+            opening.log.resume_compaction(stored);
         }
         Ok((opening.log, opening.report))
     }

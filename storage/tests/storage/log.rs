@@ -4,6 +4,7 @@
 mod claims;
 mod committed;
 mod compaction;
+mod compaction_progress;
 mod compaction_times;
 mod crash;
 mod emptied;

@@ -1,6 +1,7 @@
 """The audit log names the real caller, cannot be changed, and reports its gaps."""
 
 import contextlib
+import csv
 import http.client
 import json
 import shutil
@@ -26,6 +27,8 @@ from wire import Kafka, array, i8, i16, i32, i64, text
 
 # Another address of the loopback interface, which tells a client from the gateway.
 CLIENT = "127.0.0.9"
+UNKNOWN = "<unknown>"
+ALIAS = "__tidemark_audit"
 SEARCH_AUDIT = 140
 
 
@@ -87,27 +90,35 @@ def callers(site: Site) -> None:
 
         hostile = "eve\n\x1b[2J\u202e"
         assert https(nodes, nodes.ports[1], "GET /v1/topics", basic(hostile)) == 401
-        assert only("--action", "login", "--user", "eve*") == (hostile, CLIENT, "http", "denied")
+        assert only("--action", "login") == (UNKNOWN, CLIENT, "http", "denied")
         with contextlib.suppress(KafkaException):
             AdminClient(nodes.librdkafka("nobody") | {"log_level": 0}).list_topics(timeout=2)
-        assert wait_until("the failed login", lambda: search(nodes, "--user", "nobody"))[0]["actor"]["protocol"] == "kafka"
+        wait_until("the failed login", lambda: [it for it in search(nodes, "--user", UNKNOWN) if it["actor"]["protocol"] == "kafka"])
+        assert shop.delete_topics([hostile])[hostile].exception()
+        assert search(nodes, "--resource", "eve*")
         for shown in (nodes.cli("audit"), log_of(nodes)):
-            assert not any(part in shown for part in ("eve\n", "\x1b", "\u202e", PASSWORD)), shown
+            assert not any(part in shown for part in ("eve\n", "\x1b", "\u202e", PASSWORD, "nobody")), shown
         assert 'access changed: user "shop" has a new password' in log_of(nodes)
 
         assert "alter cluster" in nodes.cli("--login", "shop/tidemark.toml", "audit", fails=True)
         assert only("--action", "audit.search") == ("shop", HOST, "native", "denied")
-        assert first_record(nodes, "shop") is None
-        record = first_record(nodes, "alice")
-        assert record and json.loads(record)["version"] == 1
+        nodes.create_user("siem", "--consume", TOPIC, "--group", "siem")
+        nodes.create_user("lookalike", "--consume", ALIAS, "--group", "siem")
+        for name in (TOPIC, ALIAS):
+            assert first_record(nodes, "shop", name) is None and first_record(nodes, "lookalike", name) is None
+            for user in ("alice", "siem"):
+                record = first_record(nodes, user, name)
+                assert record and json.loads(record)["version"] == 1
+        rows = list(csv.DictReader(nodes.cli("audit", "-o", "csv", "--action", "topic.create").splitlines()))
+        assert len(rows) == len(search(nodes, "--action", "topic.create")) > 1, rows
 
 
-def first_record(nodes: Nodes, user: str) -> bytes | None:
+def first_record(nodes: Nodes, user: str, name: str) -> bytes | None:
     """`None` if the user may not read the audit topic."""
     with contextlib.closing(Consumer(nodes.librdkafka(user) | {"group.id": "siem", "enable.auto.commit": False})) as consumer:
-        if consumer.list_topics(TOPIC, timeout=PATIENCE_S).topics[TOPIC].error:
+        if consumer.list_topics(name, timeout=PATIENCE_S).topics[name].error:
             return None
-        consumer.assign([TopicPartition(TOPIC, 0, 0)])
+        consumer.assign([TopicPartition(name, 0, 0)])
         return bytes(consumer.poll(PATIENCE_S).value())
 
 
@@ -128,6 +139,17 @@ def protection(site: Site) -> None:
         attacks = [(event["action"], event["outcome"]) for event in search(nodes, "--resource", TOPIC)]
         assert attacks == [(f"topic.{it}", "failure") for it in ("trim", "configure", "add-partitions", "delete")], attacks
         assert len(search(nodes, "--resource", "orders")) == 1
+        admin = AdminClient({"bootstrap.servers": f"{HOST}:{nodes.ports[1]}"})
+        for attack in (
+            admin.create_topics([NewTopic(ALIAS, 1)])[ALIAS],
+            admin.create_partitions([NewPartitions(ALIAS, 2)])[ALIAS],
+            *admin.delete_records([TopicPartition(ALIAS, 0, 1)]).values(),
+            admin.delete_topics([ALIAS])[ALIAS],
+        ):
+            assert attack.exception()
+        assert "Topic 'orders' already exists." in str(admin.create_topics([NewTopic("orders", 1)])["orders"].exception())
+        misspelt = admin.create_topics([NewTopic("new", 1, config={"retention": "1"})])["new"]
+        assert "Unknown topic config name: retention" in str(misspelt.exception())
 
         secret = array(text("ssl.key.password") + text("hunter2"))
         kafka.call(19, 0, array(text("secret") + i32(1) + i16(1) + array() + secret) + i32(30_000))

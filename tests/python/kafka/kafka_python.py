@@ -60,6 +60,15 @@ def what_is_too_large_is_refused() -> None:
     raise AssertionError("not refused")
 
 
+def the_audit_log_can_be_read() -> None:
+    consumer = KafkaConsumer("__tidemark_audit", **BOOTSTRAP, group_id="siem", auto_offset_reset="earliest", consumer_timeout_ms=PATIENCE * 1000)
+    record = next(consumer)
+    assert b'"version":1' in record.value, record
+    consumer.commit()
+    equal(consumer.committed(TopicPartition(record.topic, 0)), record.offset + 1)
+    consumer.close()
+
+
 class Member(threading.Thread):
     """Reads as a member of a group until it is told to leave, and commits what it has read."""
 
@@ -127,4 +136,5 @@ def members_share_a_topic() -> None:
 every_codec_to_the_byte()
 what_is_too_large_is_refused()
 members_share_a_topic()
+the_audit_log_can_be_read()
 print("ok")

@@ -1,10 +1,12 @@
 """Unusual applications and mistakes. Outcomes are recorded and compared with Kafka's; only the output is checked directly."""
 
+import json
+
 from application import Application, Instance, Refused, Rig, await_no_problems
 from checks import Member
 from confluent_kafka.admin import NewPartitions, NewTopic
 from processes import PATIENCE_S, wait_until
-from systems import Right
+from systems import OnTidemark, Right
 
 MISSING_SOURCE_TOPICS, MISSING_INTERNAL_TOPICS = 1, 3
 
@@ -61,6 +63,8 @@ def missing_source(rig: Rig) -> None:
     application.configure("streams.heartbeat.interval.ms=4000")
     instance = application.start()
     is_waiting = record_status("it is missing", application, instance, MISSING_SOURCE_TOPICS, "late.customers")
+    if is_waiting and isinstance(rig.system, OnTidemark):
+        assert "late.customers" in json.loads(rig.system.tidemark.cli("group", "describe", "late", "-o", "json"))["problem"]
     application.create("customers")
     application.produce_customers()
     if record_outcome("it has appeared", application, instance if is_waiting else application.start()):

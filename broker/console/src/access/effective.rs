@@ -1,20 +1,15 @@
-//! Summarizes what ACLs allow on a topic, for display. It authorizes nothing.
-//!
-//! A broker can only say what a principal may do from the address that asks. This summary covers all
-//! addresses, so it repeats the brokers' rules. The browser test compares the two.
+//! Selects the ACLs that a page lists for a topic or a user, and asks the brokers' function what they allow.
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use tidemark_controller::access::{ANY, Access, Verdict};
 use tidemark_protocol::{
+    ids::AUDIT_TOPIC,
     is_internal_topic,
     messages::{ANONYMOUS, Operation, Pattern, Permission, ResourceKind, Rule},
 };
 
 use crate::session::CLUSTER;
-
-/// In an ACL: every principal, host or name.
-pub(super) const ANY: &str = "*";
 
 const OPERATIONS: [Operation; 8] = [
     Operation::Read,
@@ -26,16 +21,6 @@ const OPERATIONS: [Operation; 8] = [
     Operation::DescribeConfigs,
     Operation::AlterConfigs,
 ];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Verdict {
-    Allowed,
-    /// It depends on the client's address.
-    ByHost,
-    Denied,
-    NotGranted,
-}
 
 /// Whether an ACL for all principals applies to this one. Only denials reach anonymous clients.
 pub(super) fn is_inherited(rule: &Rule, principal: &str) -> bool {
@@ -52,10 +37,11 @@ fn covers_topic(rule: &Rule, topic: &str) -> bool {
     rule.resource == ResourceKind::Topic && (rule.name == topic || (is_wider && may_be_wider))
 }
 
-/// The same, or an ACL on the cluster that can allow creating or deleting any topic.
+/// The same, or an ACL on the cluster that can allow creating, deleting or reading it.
 pub(super) fn decides_topic(rule: &Rule, topic: &str) -> bool {
-    let operations = [Operation::All, Operation::Create, Operation::Delete];
-    covers_topic(rule, topic) || (is_on_cluster(rule) && operations.contains(&rule.operation))
+    let is_wider = matches!(rule.operation, Operation::All | Operation::Create | Operation::Delete)
+        || (rule.operation == Operation::Alter && topic == AUDIT_TOPIC);
+    covers_topic(rule, topic) || (is_on_cluster(rule) && is_wider)
 }
 
 fn is_on_cluster(rule: &Rule) -> bool {
@@ -66,49 +52,14 @@ fn is_on_cluster(rule: &Rule) -> bool {
     rule.resource == ResourceKind::Cluster && names_it
 }
 
-/// The verdict for each operation, given the ACLs that decide for one principal and one topic.
-pub(super) fn verdicts(rules: &[&Rule]) -> BTreeMap<&'static str, Verdict> {
-    let of = |operation| {
-        let on_topic = verdict(rules, ResourceKind::Topic, operation);
-        if !matches!(operation, Operation::Create | Operation::Delete) {
-            return on_topic;
-        }
-        match (on_topic, verdict(rules, ResourceKind::Cluster, operation)) {
-            (Verdict::Allowed, _) | (_, Verdict::Allowed) => Verdict::Allowed,
-            (_, Verdict::ByHost) => Verdict::ByHost,
-            _ => on_topic,
-        }
-    };
+/// The verdict for each operation of a principal on a topic.
+pub(super) fn verdicts(
+    access: &Access,
+    user: &str,
+    topic: &str,
+) -> BTreeMap<&'static str, Verdict> {
+    let of = |operation| access.verdict(user, operation, ResourceKind::Topic, topic);
     OPERATIONS.into_iter().map(|operation| (operation.name(), of(operation))).collect()
-}
-
-fn verdict(rules: &[&Rule], resource: ResourceKind, operation: Operation) -> Verdict {
-    let hosts = |permission| -> Vec<&str> {
-        let applies = |rule: &&&Rule| {
-            let is_named = [Operation::All, operation].contains(&rule.operation);
-            let is_implied = permission == Permission::Allow && implies(rule.operation, operation);
-            (rule.resource, rule.permission) == (resource, permission) && (is_named || is_implied)
-        };
-        rules.iter().filter(applies).map(|rule| rule.host.as_str()).collect()
-    };
-    let (allowed, denied) = (hosts(Permission::Allow), hosts(Permission::Deny));
-    if denied.contains(&ANY) {
-        Verdict::Denied
-    } else if allowed.is_empty() {
-        Verdict::NotGranted
-    } else if allowed.contains(&ANY) && denied.is_empty() {
-        Verdict::Allowed
-    } else {
-        Verdict::ByHost
-    }
-}
-
-fn implies(granted: Operation, other: Operation) -> bool {
-    use Operation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
-    matches!(
-        (granted, other),
-        (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs)
-    )
 }
 
 #[cfg(test)]
@@ -121,25 +72,35 @@ mod tests {
         Rule { resource, pattern, name, user, host, operation, permission }
     }
 
+    /// The page passes only the listed ACLs to the decision.
     #[test]
-    fn denials_and_hosts_limit_what_is_allowed() {
-        let all = rule(Permission::Allow, Operation::All, ANY);
-        let no_read = rule(Permission::Deny, Operation::Read, ANY);
-        let no_write_there = rule(Permission::Deny, Operation::Write, "10.0.0.7");
-        let found = verdicts(&[&all, &no_read, &no_write_there]);
-        let found = ["read", "write", "describe"].map(|operation| found[operation]);
-        assert_eq!(found, [Verdict::Denied, Verdict::ByHost, Verdict::Allowed]);
-        let found = verdicts(&[&rule(Permission::Allow, Operation::Read, "10.0.0.0/8")]);
-        assert_eq!((found["describe"], found["write"]), (Verdict::ByHost, Verdict::NotGranted));
-    }
-
-    #[test]
-    fn an_acl_on_the_cluster_allows_deletion_despite_a_denial_on_the_topic() {
-        let all = rule(Permission::Allow, Operation::All, ANY);
-        let all = Rule { resource: ResourceKind::Cluster, name: CLUSTER.to_owned(), ..all };
-        assert!(decides_topic(&all, "orders") && !covers_topic(&all, "orders"));
-        let found = verdicts(&[&all, &rule(Permission::Deny, Operation::All, ANY)]);
-        assert_eq!((found["delete"], found["read"]), (Verdict::Allowed, Verdict::Denied));
+    fn an_acl_that_is_not_listed_changes_no_verdict() {
+        let on_cluster =
+            |rule| Rule { resource: ResourceKind::Cluster, name: CLUSTER.to_owned(), ..rule };
+        let mut rules = Vec::new();
+        for permission in [Permission::Allow, Permission::Deny] {
+            for operation in OPERATIONS.into_iter().chain([Operation::All]) {
+                let wide = rule(permission, operation, ANY);
+                let prefixed =
+                    Rule { pattern: Pattern::Prefixed, name: "__".to_owned(), ..wide.clone() };
+                rules.extend([on_cluster(wide.clone()), prefixed, wide]);
+            }
+        }
+        for topic in ["orders", "__groups", AUDIT_TOPIC] {
+            let decide = |rules: Vec<Rule>| {
+                verdicts(&Access { rules: rules.into(), ..Access::default() }, "shop", topic)
+            };
+            for unlisted in rules.iter().filter(|rule| !decides_topic(rule, topic)) {
+                for other in &rules {
+                    let both = vec![other.clone(), unlisted.clone()];
+                    assert_eq!(
+                        decide(both),
+                        decide(vec![other.clone()]),
+                        "{unlisted:?} on {topic}"
+                    );
+                }
+            }
+        }
     }
 
     #[test]

@@ -25,6 +25,16 @@ impl Hosts {
         (block.addr() == block.addr().to_canonical()).then_some(Self::Block(block))
     }
 
+    /// The first address of a block, and the one after its last.
+    pub(super) fn boundaries(self) -> impl Iterator<Item = IpAddr> {
+        let Self::Block(block) = self else { return [None, None].into_iter().flatten() };
+        let after = match block.broadcast() {
+            IpAddr::V4(last) => last.to_bits().checked_add(1).map(|it| it.to_be_bytes().into()),
+            IpAddr::V6(last) => last.to_bits().checked_add(1).map(|it| it.to_be_bytes().into()),
+        };
+        [Some(block.network()), after].into_iter().flatten()
+    }
+
     pub(super) fn contains(self, client: IpAddr) -> bool {
         match self {
             Self::Any => true,

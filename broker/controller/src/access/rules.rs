@@ -1,10 +1,9 @@
 //! ACLs and their evaluation. The model is Kafka's, because Kafka's tools list and modify them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    ops::Bound,
-};
+mod index;
+pub(super) mod verdict;
+
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -12,8 +11,10 @@ use tidemark_protocol::{
     ids::AUDIT_TOPIC,
     is_internal_topic,
     messages::{Operation, Pattern, Permission, ResourceKind, Rule},
+    shared_map::SharedMap,
 };
 
+use self::index::of_principal;
 use super::{ANONYMOUS, ANY, Access, PRINCIPAL_BYTES_MAX, canonical_principal, host::Hosts};
 use crate::names::quote;
 
@@ -23,15 +24,22 @@ const RESOURCE_NAME_BYTES_MAX: usize = 1024;
 /// A name, or the end of one, that no rule has.
 const UNNAMED: &str = "\0";
 
+/// The name of the cluster in rules.
+const CLUSTER: &str = "kafka-cluster";
+
+/// The rules for one name or prefix, sorted by principal.
+type Grants = SharedMap<Grant, ()>;
+type Names = SharedMap<Arc<str>, Grants>;
+
 /// A rule without its resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Grant {
-    user: String,
+    /// The canonical form of `user`.
+    principal: Arc<str>,
+    user: Arc<str>,
     host: String,
     operation: Operation,
     permission: Permission,
-    /// The canonical form of `user`, if that is another spelling.
-    canonical_user: Option<Box<str>>,
     /// `None`: `host` is invalid, and matches no client.
     hosts: Option<Hosts>,
 }
@@ -44,11 +52,12 @@ pub struct Asker<'a> {
     pub address: IpAddr,
 }
 
-/// A set of rules, by the names in them: a decision looks at the rules of one name and of its prefixes only.
+/// A set of rules. A decision looks only at those of one principal for one name and its prefixes, and a changed
+/// clone shares all others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<Rule>", into = "Vec<Rule>")]
 pub struct Rules {
-    grants: BTreeMap<(ResourceKind, Pattern), BTreeMap<String, BTreeSet<Grant>>>,
+    grants: BTreeMap<(ResourceKind, Pattern), Names>,
     len: usize,
 }
 
@@ -68,10 +77,11 @@ impl Access {
     ) -> bool {
         let is_internal = resource == ResourceKind::Topic && is_internal_topic(name);
         let mut is_allowed = false;
-        for (pattern, grant) in self.rules.about(resource, name) {
-            if !grant.concerns(asker) {
-                continue;
-            }
+        let principal = asker.principal();
+        let grants = self.rules.about(resource, name).flat_map(|(pattern, grants)| {
+            concerning(grants, &principal, asker).map(move |grant| (pattern, grant))
+        });
+        for (pattern, grant) in grants {
             match grant.permission {
                 Permission::Deny if matches!(grant.operation, Operation::All) => return false,
                 Permission::Deny if grant.operation == operation => return false,
@@ -89,8 +99,23 @@ impl Access {
                 Operation::Read | Operation::Describe | Operation::DescribeConfigs
             );
         is_allowed
-            || (reads_audit
-                && self.allows(asker, Operation::Alter, ResourceKind::Cluster, "kafka-cluster"))
+            || (reads_audit && self.allows(asker, Operation::Alter, ResourceKind::Cluster, CLUSTER))
+    }
+
+    /// Like [`Access::allows`], for a request as a whole. As in Kafka, the right to create or delete on the cluster
+    /// covers any topic, whatever the topic's ACLs say.
+    #[doc(hidden)]
+    pub fn allows_request(
+        &self,
+        asker: Asker<'_>,
+        operation: Operation,
+        resource: ResourceKind,
+        name: &str,
+    ) -> bool {
+        let is_covered = resource == ResourceKind::Topic
+            && matches!(operation, Operation::Create | Operation::Delete);
+        is_covered && self.allows(asker, operation, ResourceKind::Cluster, CLUSTER)
+            || self.allows(asker, operation, resource, name)
     }
 
     /// Whether there can be a resource of the kind for which [`Access::allows`] says yes.
@@ -100,15 +125,17 @@ impl Access {
         operation: Operation,
         resource: ResourceKind,
     ) -> bool {
+        let principal = asker.principal();
         let allows = |grant: &Grant| {
-            let is_allow = grant.permission == Permission::Allow;
-            is_allow && implies(grant.operation, operation) && grant.concerns(asker)
+            grant.permission == Permission::Allow && implies(grant.operation, operation)
         };
         [Pattern::Literal, Pattern::Prefixed].into_iter().any(|pattern| {
             let names = self.rules.grants.get(&(resource, pattern));
-            let mut allowed =
-                names.into_iter().flatten().filter(|(_, grants)| grants.iter().any(allows));
-            allowed.any(|(name, _)| match (pattern, name.as_str()) {
+            let mut allowed = names
+                .into_iter()
+                .flat_map(Names::iter)
+                .filter(|(_, grants)| concerning(grants, &principal, asker).any(allows));
+            allowed.any(|(name, _)| match (pattern, &**name) {
                 (Pattern::Literal, ANY) => self.allows(asker, operation, resource, UNNAMED),
                 (Pattern::Literal, name) => self.allows(asker, operation, resource, name),
                 (Pattern::Prefixed, name) => {
@@ -125,7 +152,10 @@ impl Access {
     #[doc(hidden)]
     pub fn readers_also_read(&self, topic: &str, other: &str) -> bool {
         let reads = |name, permission| -> Vec<&Grant> {
-            let all = self.rules.about(ResourceKind::Topic, name).filter(|(pattern, grant)| {
+            let all = self.rules.about(ResourceKind::Topic, name).flat_map(|(pattern, grants)| {
+                grants.iter().map(move |(grant, ())| (pattern, grant))
+            });
+            let all = all.filter(|(pattern, grant)| {
                 let names_it = !is_internal_topic(name) || *pattern == name;
                 grant.permission == permission
                     && implies(grant.operation, Operation::Read)
@@ -137,12 +167,12 @@ impl Access {
         let denied_both = reads(topic, Permission::Deny);
         reads(topic, Permission::Allow).into_iter().all(|reader| {
             let covers = |it: &&Grant| {
-                (it.principal() == reader.principal()
-                    || (it.user == ANY && reader.user != ANONYMOUS))
+                (it.principal == reader.principal
+                    || (&*it.user == ANY && &*reader.user != ANONYMOUS))
                     && (it.host == ANY || it.hosts == reader.hosts)
             };
             let may_exclude = |it: &&Grant| {
-                (it.principal() == reader.principal() || it.user == ANY || reader.user == ANY)
+                (it.principal == reader.principal || &*it.user == ANY || &*reader.user == ANY)
                     && !denied_both.contains(it)
             };
             allowed.iter().any(covers) && !denied.iter().any(may_exclude)
@@ -164,19 +194,31 @@ fn implies(granted: Operation, other: Operation) -> bool {
 
 impl Grant {
     fn concerns(&self, asker: Asker<'_>) -> bool {
-        let is_user = match (self.user.as_str(), asker.user) {
+        let is_user = match (&*self.user, asker.user) {
             (ANY, user) => user.is_some() || self.permission == Permission::Deny,
             (known, user) => {
                 let user = user.unwrap_or(ANONYMOUS);
-                known == user || self.canonical_user.as_deref() == Some(user)
+                known == user || &*self.principal == user
             }
         };
         is_user && self.hosts.is_some_and(|hosts| hosts.contains(asker.address))
     }
+}
 
-    fn principal(&self) -> &str {
-        self.canonical_user.as_deref().unwrap_or(&self.user)
+impl<'a> Asker<'a> {
+    fn principal(self) -> Cow<'a, str> {
+        canonical_principal(self.user.unwrap_or(ANONYMOUS))
     }
+}
+
+/// The grants that apply to a client with this canonical principal.
+fn concerning<'a>(
+    grants: &'a Grants,
+    principal: &'a str,
+    asker: Asker<'a>,
+) -> impl Iterator<Item = &'a Grant> {
+    let candidates = of_principal(grants, principal).chain(of_principal(grants, ANY));
+    candidates.filter(move |grant| grant.concerns(asker))
 }
 
 /// Checks what a user wrote into a rule.
@@ -197,146 +239,10 @@ pub(super) fn check(rule: &Rule) -> Result<(), Failure> {
     Err(Failure::new(ErrorCode::InvalidRequest, message))
 }
 
-impl Rules {
-    pub fn len(&self) -> usize {
-        self.len
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
-    /// All rules, sorted by resource.
-    pub fn iter(&self) -> impl Iterator<Item = Rule> {
-        self.grants.iter().flat_map(|((resource, pattern), names)| {
-            names.iter().flat_map(|(name, grants)| {
-                grants.iter().map(|grant| Rule {
-                    resource: *resource,
-                    pattern: *pattern,
-                    name: name.clone(),
-                    user: grant.user.clone(),
-                    host: grant.host.clone(),
-                    operation: grant.operation,
-                    permission: grant.permission,
-                })
-            })
-        })
-    }
-
-    pub fn contains(&self, rule: &Rule) -> bool {
-        let names = self.grants.get(&(rule.resource, rule.pattern));
-        let grants = names.and_then(|names| names.get(&rule.name));
-        grants.is_some_and(|grants| grants.contains(&Grant::of(rule)))
-    }
-
-    /// The stored rules that differ from `rule` only in the spelling of the principal.
-    pub(super) fn other_spellings(&self, rule: &Rule) -> impl Iterator<Item = Rule> {
-        let wanted = Grant::of(rule);
-        let names = self.grants.get(&(rule.resource, rule.pattern));
-        let grants = names.and_then(|names| names.get(&rule.name)).into_iter().flatten();
-        let others = grants.filter(move |grant| {
-            (grant.principal(), &grant.host, grant.operation, grant.permission)
-                == (wanted.principal(), &wanted.host, wanted.operation, wanted.permission)
-                && grant.user != wanted.user
-        });
-        others.map(|grant| Rule { user: grant.user.clone(), ..rule.clone() })
-    }
-
-    pub(super) fn insert(&mut self, rule: Rule) {
-        let grant = Grant::of(&rule);
-        let names = self.grants.entry((rule.resource, rule.pattern)).or_default();
-        self.len += usize::from(names.entry(rule.name).or_default().insert(grant));
-    }
-
-    pub(super) fn remove(&mut self, rule: &Rule) {
-        let kind = (rule.resource, rule.pattern);
-        let Some(names) = self.grants.get_mut(&kind) else { return };
-        let Some(grants) = names.get_mut(&rule.name) else { return };
-        self.len -= usize::from(grants.remove(&Grant::of(rule)));
-        if grants.is_empty() {
-            names.remove(&rule.name);
-        }
-        if names.is_empty() {
-            self.grants.remove(&kind);
-        }
-    }
-
-    pub(super) fn remove_user(&mut self, user: &str) {
-        let rules: Vec<_> = self.iter().filter(|rule| rule.user == user).collect();
-        for rule in rules {
-            self.remove(&rule);
-        }
-    }
-
-    /// The grants for a name, with the name or prefix in the rule.
-    fn about<'a>(
-        &'a self,
-        resource: ResourceKind,
-        name: &'a str,
-    ) -> impl Iterator<Item = (&'a str, &'a Grant)> {
-        let literal = self.grants.get(&(resource, Pattern::Literal));
-        let named = [name, ANY].into_iter().take(if name == ANY { 1 } else { 2 });
-        let named = named.filter_map(move |name| literal?.get_key_value(name));
-        let prefixed = self.grants.get(&(resource, Pattern::Prefixed));
-        let prefixed = prefixed.into_iter().flat_map(move |names| prefixes(names, name));
-        named
-            .chain(prefixed)
-            .flat_map(|(name, grants)| grants.iter().map(move |grant| (name.as_str(), grant)))
-    }
-}
-
-impl Grant {
-    fn of(rule: &Rule) -> Self {
-        let canonical = canonical_principal(&rule.user);
-        Self {
-            user: rule.user.clone(),
-            host: rule.host.clone(),
-            operation: rule.operation,
-            permission: rule.permission,
-            canonical_user: (canonical != rule.user).then(|| canonical.into()),
-            hosts: Hosts::parse(&rule.host),
-        }
-    }
-}
-
-impl From<Vec<Rule>> for Rules {
-    fn from(list: Vec<Rule>) -> Self {
-        let mut rules = Self::default();
-        for rule in list {
-            rules.insert(rule);
-        }
-        rules
-    }
-}
-
-impl From<Rules> for Vec<Rule> {
-    fn from(rules: Rules) -> Self {
-        rules.iter().collect()
-    }
-}
-
-/// The entries whose key is a prefix of `name`, the longest first. Looks at few others, however many there are.
-fn prefixes<'a, V>(
-    names: &'a BTreeMap<String, V>,
-    name: &'a str,
-) -> impl Iterator<Item = (&'a String, &'a V)> {
-    let mut end = Some(Bound::Included(name));
-    std::iter::from_fn(move || {
-        loop {
-            let (key, value) = names.range::<str, _>((Bound::Unbounded, end?)).next_back()?;
-            if name.starts_with(key.as_str()) {
-                end = Some(Bound::Excluded(key.as_str()));
-                return Some((key, value));
-            }
-            // Between what both have in common and `name` there is no other prefix of `name`.
-            let common = key.bytes().zip(name.bytes()).take_while(|(one, other)| one == other);
-            end = Some(Bound::Included(&name[..name.floor_char_boundary(common.count())]));
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -444,6 +350,12 @@ mod tests {
             let left: BTreeSet<_> = rules.iter().map(|(rule, _)| rule).filter(|rule| !removed.contains(rule)).cloned().collect();
             prop_assert_eq!(access.rules.iter().collect::<BTreeSet<_>>(), left.clone());
             prop_assert_eq!(access.rules.len(), left.len());
+            let having = |is_it: &dyn Fn(&Rule) -> bool| -> BTreeSet<_> { left.iter().filter(|it| is_it(it)).cloned().collect() };
+            prop_assert_eq!(having(&|it| it.user == "shop"), access.rules.of_principal("shop").collect());
+            prop_assert_eq!(having(&|it| it.name == names[0]), access.rules.named(&names[0]).collect());
+            let all = Rules::from(rules.iter().map(|(rule, _)| rule.clone()).collect::<Vec<_>>());
+            let lost: BTreeSet<_> = all.difference(&access.rules).collect();
+            prop_assert_eq!(lost.iter().collect::<BTreeSet<_>>(), removed);
             let users = [None, Some("shop"), Some("other")];
             let askers = users.into_iter().flat_map(|user| {
                 ADDRESSES.map(|address| Asker { user, address: address.parse().unwrap() })

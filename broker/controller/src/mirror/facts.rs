@@ -9,6 +9,7 @@ use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicId, TopicPartition,
     findings::{Findings, Report},
     messages::TopicSettings,
+    shared_map::SharedMap,
 };
 
 pub use super::access::covers;
@@ -20,7 +21,6 @@ use crate::{
     image::{Image, Topic},
     record::Record,
     settings,
-    shared_map::SharedMap,
 };
 
 pub const FACTS: Feature = Feature::new(FeatureLevel::V5, "this operation of a mirror");

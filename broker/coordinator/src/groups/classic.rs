@@ -346,7 +346,7 @@ impl<'a> ClassicMembership<'a> {
         let has_topics = group.is_some_and(|group| group.topics.is_some());
         // Its last members may have expired together with many others, and its targets may still be
         // pending.
-        self.context.stale_targets.remove(name);
+        self.context.forget_targets(name);
         if has_topics {
             self.context.write(Change::Topics(name.to_owned(), None));
         }

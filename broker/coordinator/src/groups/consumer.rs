@@ -13,7 +13,7 @@ pub(super) use self::target::assignor_of;
 use super::{
     Assignor, check_group_name, check_instance, check_name,
     classic::ClassicMembership,
-    context::{Cause, Context},
+    context::Context,
     reconcile::{MemberTarget, check_epoch, reconcile},
     record::{Change, Current, Member, MemberState},
     request::{Heartbeat, HeartbeatResponse, JOIN_EPOCH, LEAVE_EPOCH, LEAVE_STATIC_EPOCH},
@@ -45,7 +45,7 @@ impl<'a> ConsumerMembership<'a> {
                 self.leave(now, heartbeat)?;
                 return Ok(self.leave_response(heartbeat.epoch));
             }
-            _ => self.stay(heartbeat)?,
+            _ => self.stay(now, heartbeat)?,
         }
         let Heartbeat { group, member, sequence, epoch, .. } = heartbeat;
         self.context.renew_session(now, group, member);
@@ -143,7 +143,7 @@ impl<'a> ConsumerMembership<'a> {
         self.enter(now, name, id, kind, member);
         if self.context.state.group(name).is_some_and(|group| group.topics.is_none()) {
             // Only a static member was replaced, in a group that was a classic one until now.
-            self.update_targets(name, Cause::Members);
+            self.reassign(now, name);
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl<'a> ConsumerMembership<'a> {
             }
         }
         if !same {
-            self.update_targets(name, Cause::Members);
+            self.reassign_for(now, name, id);
         }
     }
 
@@ -205,7 +205,7 @@ impl<'a> ConsumerMembership<'a> {
         self.context.check_member_count(name, group.members.len()).map(|()| JoinKind::New)
     }
 
-    fn stay(&mut self, heartbeat: &Heartbeat) -> Result<(), Failure> {
+    fn stay(&mut self, now: Now, heartbeat: &Heartbeat) -> Result<(), Failure> {
         let Heartbeat { group: name, member: id, .. } = heartbeat;
         let (group, member) =
             self.context.require_member(name, id, heartbeat.instance.as_deref())?;
@@ -220,7 +220,7 @@ impl<'a> ConsumerMembership<'a> {
         let same = has_same_assignor_input(member, &changed);
         self.context.write(Change::Member(name.clone(), id.clone(), Some(changed)));
         if !same {
-            self.update_targets(name, Cause::Members);
+            self.reassign_for(now, name, id);
         }
         Ok(())
     }
@@ -297,7 +297,9 @@ impl<'a> ConsumerMembership<'a> {
         let group = self.context.state.group(name).expect("it has this member");
         let current = &group.currents[id];
         let known = owned == Some(&current.assigned);
-        let settled = current.state == MemberState::Stable && (known || owned.is_none());
+        let settled = current.state == MemberState::Stable
+            && (known || owned.is_none())
+            && !self.context.is_assignment_pending(name);
         HeartbeatResponse {
             epoch: current.epoch,
             heartbeat_interval_ms: if settled {

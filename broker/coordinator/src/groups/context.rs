@@ -16,7 +16,8 @@ use super::{
     request::{GroupEffect, GroupResponse, Removal},
     state::{Group, State},
     streams::{self, StreamsGroup},
-    subscription, unknown_member,
+    subscription::{self, Matches},
+    unknown_member,
 };
 use crate::{
     deadlines::Deadlines,
@@ -33,6 +34,8 @@ pub(super) struct Context {
     /// See [`GroupCoordinator::limit_memory`](super::GroupCoordinator::limit_memory).
     pub(super) limit_bytes: usize,
     pub(super) is_time_trusted: bool,
+    /// The least time between two assignments of a consumer group, however small it is.
+    pub(super) assignment_interval_ms: u64,
     pub(super) topics: Arc<Topics>,
     pub(super) soft_state: BTreeMap<String, SoftState>,
     pub(super) deadlines: Deadlines<Timer>,
@@ -44,8 +47,8 @@ pub(super) struct Context {
 /// Why the targets may be outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// Members joined, left or changed their subscription.
-    Members,
+    /// Members joined, left or changed their subscription, at this time.
+    Members(Now),
     /// The cluster's topics changed, perhaps none that this group subscribes to.
     Topics,
 }
@@ -66,7 +69,7 @@ pub(super) enum Timer {
     PendingJoin { group: String, member: String },
     /// A Streams group that was empty waits for more members before it assigns tasks.
     FirstAssignment { group: String },
-    /// A Streams group may assign its tasks again.
+    /// A group may compute its targets again.
     NextAssignment { group: String },
     /// Time to look for idle offsets and producers.
     Expire,
@@ -87,6 +90,7 @@ pub(super) struct SoftState {
     pub(super) given_up: BTreeMap<String, BTreeSet<TopicPartition>>,
     pub(super) classic: Option<ClassicGroup>,
     pub(super) streams: streams::SoftState,
+    pub(super) matches: Matches,
     /// The most recent ones, oldest first.
     pub(super) removals: VecDeque<Removal>,
 }
@@ -128,6 +132,7 @@ impl Context {
             state,
             limit_bytes: usize::MAX,
             is_time_trusted: true,
+            assignment_interval_ms: 0,
             topics: Arc::default(),
             soft_state: BTreeMap::new(),
             deadlines: Deadlines::default(),
@@ -263,6 +268,15 @@ impl Context {
 
     /// Marks the targets that these changes can affect as possibly outdated, or else all.
     pub(super) fn invalidate_targets(&mut self, changes: Option<&Changes>) {
+        for (name, soft) in self.soft_state.iter_mut().filter(|(_, it)| !it.matches.is_empty()) {
+            match changes {
+                Some(changes) if soft.matches.follow(changes, &self.topics) => {
+                    self.stale_targets.entry(name.clone()).or_insert(Cause::Topics);
+                }
+                Some(_) => {}
+                None => soft.matches = Matches::default(),
+            }
+        }
         // There may be many groups that came and went, and they have no targets.
         let has_targets = |group: &Group| {
             !group.members.is_empty()

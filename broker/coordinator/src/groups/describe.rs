@@ -85,6 +85,8 @@ impl<'a> Inspector<'a> {
 
     fn describe_member(&self, name: &str, group: &Group, id: &str) -> MemberDescription {
         let (member, current) = (&group.members[id], &group.currents[id]);
+        let (target, is_away) =
+            (&group.targets[id].partitions, current.epoch == LEAVE_STATIC_EPOCH);
         MemberDescription {
             member: id.to_owned(),
             instance: member.instance.clone(),
@@ -92,10 +94,11 @@ impl<'a> Inspector<'a> {
             host: member.host.clone(),
             epoch: current.epoch,
             state: current.state,
-            is_away: current.epoch == LEAVE_STATIC_EPOCH,
-            assigned: current.assigned.clone(),
+            is_away,
+            // A member that is away reads nothing, but its partitions wait for it.
+            assigned: if is_away { target } else { &current.assigned }.clone(),
             revoking: current.revoking.clone(),
-            target: group.targets[id].partitions.clone(),
+            target: target.clone(),
             is_classic: member.classic.is_some(),
             subscription: Subscription {
                 topics: member.topics.clone(),
@@ -132,11 +135,8 @@ impl<'a> Inspector<'a> {
         if group.members.is_empty() {
             return GroupState::Empty;
         }
-        let assignment = group.epochs.map_or(0, |epochs| epochs.assignment);
-        let is_settled = group.currents.values().all(|current| {
-            current.epoch == LEAVE_STATIC_EPOCH
-                || (current.state == MemberState::Stable && current.epoch == assignment)
-        });
+        let (epoch, mut currents) = (self.context.group_epoch(name), group.currents.values());
+        let is_settled = currents.all(|it| it.state == MemberState::Stable && it.epoch == epoch);
         if is_settled { GroupState::Stable } else { GroupState::Reconciling }
     }
 }

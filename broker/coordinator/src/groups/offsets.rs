@@ -101,6 +101,11 @@ impl<'a> OffsetManager<'a> {
                     .topics
                     .as_ref()
                     .is_some_and(|topics| topics.partitions.contains_key(&topic))
+                // The group's topics do not yet include those of a member that waits for its target.
+                || topics.get(topic).is_some_and(|topic| {
+                    self.context.is_assignment_pending(name)
+                        && group.members.values().any(|it| it.topics.contains(&topic.name))
+                })
         };
         let check = |one: &TopicPartition| {
             if is_read(group, one.topic_id) { Err(ErrorCode::GroupNotEmpty) } else { Ok(()) }

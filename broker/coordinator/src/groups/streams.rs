@@ -136,6 +136,13 @@ impl GroupCoordinator {
         self.answer_with(now, token, outcome)
     }
 
+    /// Why a Streams group is not ready.
+    #[doc(hidden)]
+    pub fn streams_problem(&self, group: &str) -> Option<String> {
+        let (status, _) = self.context.soft_state.get(group)?.streams.problem.as_ref()?;
+        Some(status.detail.clone())
+    }
+
     /// Like [`Self::reserve_proof`], and for the same reasons.
     #[doc(hidden)]
     pub fn reserve_streams_proof(&mut self, beat: &StreamsHeartbeat, age_ms: u64) -> bool {

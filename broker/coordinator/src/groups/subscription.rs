@@ -6,7 +6,7 @@ use std::{
 };
 
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicId, is_internal_topic, limits::TOPIC_NAME_BYTES_MAX,
+    ErrorCode, Failure, TopicId, TopicPartition, is_internal_topic, limits::TOPIC_NAME_BYTES_MAX,
 };
 
 use super::{record::Member, request::Subscription};
@@ -33,18 +33,62 @@ pub(super) fn check(subscription: &Subscription) -> Result<(), Failure> {
     }
 }
 
-/// Whether [`resolve`] or the partitions of its topics may differ after these changes. Patterns are
-/// matched only against the changed names.
+/// The topics that each pattern of a group matches, whether its members may read them or not. A pattern is
+/// matched against all names once, and from then on only against those that change.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Matches(BTreeMap<String, BTreeSet<TopicId>>);
+
+impl Matches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether the changes concern a topic that a pattern matches, or has matched.
+    pub(super) fn follow(&mut self, changes: &Changes, topics: &Topics) -> bool {
+        let mut is_affected = false;
+        for (pattern, matched) in self.0.iter_mut().filter(|_| !changes.ids.is_empty()) {
+            let changed = changes.ids.iter().filter_map(|id| topics.get(*id));
+            let now = matching(pattern, changed);
+            is_affected |=
+                changes.ids.iter().filter(|id| matched.remove(id)).count() + now.len() > 0;
+            matched.extend(now);
+        }
+        is_affected
+    }
+
+    /// Takes the patterns that the members have now.
+    fn adopt(&mut self, members: &BTreeMap<String, Member>, topics: &Topics) {
+        let mut known = std::mem::take(&mut self.0);
+        for pattern in members.values().filter_map(|member| member.regex.as_ref()) {
+            if !self.0.contains_key(pattern) {
+                let matched = known.remove(pattern);
+                let matched = matched.unwrap_or_else(|| matching(pattern, topics.iter()));
+                self.0.insert(pattern.clone(), matched);
+            }
+        }
+    }
+}
+
+/// Whether the changes concern a topic that a member names, or what a member with a pattern may read.
 pub(super) fn is_affected(members: &BTreeMap<String, Member>, changes: &Changes) -> bool {
-    let names = &changes.names;
-    let matches_any = |pattern| {
-        Pattern::new(pattern).is_ok_and(|pattern| names.iter().any(|name| pattern.matches(name)))
-    };
-    let patterns: BTreeSet<_> = members.values().filter_map(|it| it.regex.as_deref()).collect();
-    changes.has_other_readers && !patterns.is_empty()
-        || !names.is_empty()
-            && (members.values().any(|member| !member.topics.is_disjoint(names))
-                || patterns.into_iter().any(matches_any))
+    members.values().any(|member| {
+        !member.topics.is_disjoint(&changes.names)
+            || member.regex.is_some() && changes.readers.contains(member.user.as_ref())
+    })
+}
+
+/// Those of the partitions to which the member is subscribed.
+pub(super) fn subscribed_among(
+    partitions: &BTreeSet<TopicPartition>,
+    member: &Member,
+    topics: &Topics,
+) -> BTreeSet<TopicPartition> {
+    let ids: BTreeSet<_> = partitions.iter().map(|it| it.topic_id).collect();
+    let candidates = ids.into_iter().filter_map(|id| topics.get(id));
+    let readable = candidates.filter(|topic| topics.may_read(member.reader(), &topic.name));
+    let mut kept = member.regex.as_ref().map(|it| matching(it, readable)).unwrap_or_default();
+    kept.extend(member.topics.iter().filter_map(|name| Some(topics.by_name(name)?.id)));
+    partitions.iter().filter(|it| kept.contains(&it.topic_id)).copied().collect()
 }
 
 /// The topics of each member, by its id. Members with the same subscription share them.
@@ -52,16 +96,20 @@ pub(super) type Resolved<'a> = BTreeMap<&'a str, Rc<BTreeSet<TopicId>>>;
 
 /// Resolves all subscriptions. A pattern matches what the member may read: another topic would have no reader, and
 /// the member would learn its name.
-pub(super) fn resolve<'a>(members: &'a BTreeMap<String, Member>, topics: &Topics) -> Resolved<'a> {
-    // Members are many and mostly alike: each pattern is matched once, and rules are asked once for each reader of it.
-    let mut matched: BTreeMap<&str, Vec<&Topic>> = BTreeMap::new();
+pub(super) fn resolve<'a>(
+    members: &'a BTreeMap<String, Member>,
+    topics: &Topics,
+    matches: &mut Matches,
+) -> Resolved<'a> {
+    matches.adopt(members, topics);
+    // Members are many and mostly alike, so the rules are asked once for each reader of a pattern.
     let mut readable: BTreeMap<(&str, Reader<'_>), BTreeSet<TopicId>> = BTreeMap::new();
     for member in members.values() {
         let Some(pattern) = member.regex.as_deref() else { continue };
-        let matched = matched.entry(pattern).or_insert_with(|| matching(pattern, topics));
         let reader = member.reader();
         readable.entry((pattern, reader)).or_insert_with(|| {
-            let readable = matched.iter().filter(|topic| topics.may_read(reader, &topic.name));
+            let matched = matches.0[pattern].iter().filter_map(|id| topics.get(*id));
+            let readable = matched.filter(|topic| topics.may_read(reader, &topic.name));
             readable.map(|topic| topic.id).collect()
         });
     }
@@ -78,13 +126,13 @@ pub(super) fn resolve<'a>(members: &'a BTreeMap<String, Member>, topics: &Topics
     members.iter().map(|(id, member)| (id.as_str(), of_member(member))).collect()
 }
 
-fn matching<'t>(pattern: &str, topics: &'t Topics) -> Vec<&'t Topic> {
+fn matching<'t>(pattern: &str, topics: impl Iterator<Item = &'t Topic>) -> BTreeSet<TopicId> {
     // The pattern compiled when the member joined. A later build may refuse it; then it matches no
     // topic.
-    let Ok(regex) = Pattern::new(pattern) else { return Vec::new() };
+    let Ok(regex) = Pattern::new(pattern) else { return BTreeSet::new() };
     let matched =
-        topics.iter().filter(|topic| !is_internal_topic(&topic.name) && regex.matches(&topic.name));
-    matched.collect()
+        topics.filter(|topic| !is_internal_topic(&topic.name) && regex.matches(&topic.name));
+    matched.map(|topic| topic.id).collect()
 }
 
 #[cfg(test)]
@@ -113,7 +161,8 @@ mod tests {
         let names = ["orders", "orders-eu", "my-orders", "__groups", "x"];
         let topics: Topics = (1..).zip(names).map(|(id, name)| topic(id, name)).collect();
         let found = |pattern| {
-            matching(pattern, &topics).iter().map(|topic| &topic.name[..]).collect::<Vec<_>>()
+            let ids = matching(pattern, topics.iter()).into_iter();
+            ids.map(|id| &topics.get(id).unwrap().name[..]).collect::<Vec<_>>()
         };
         assert_eq!(found("orders"), ["orders"]);
         assert_eq!(found("orders.*"), ["orders", "orders-eu"]);
@@ -146,7 +195,8 @@ mod tests {
         let users = [None, Some("shop"), Some("audit")];
         let members = users.map(|user| (user.unwrap_or("-").to_owned(), member(user))).into();
         let matched = |topics: &Topics| {
-            resolve(&members, topics).into_values().map(|ids| ids.len()).collect::<Vec<_>>()
+            let resolved = resolve(&members, topics, &mut Matches::default());
+            resolved.into_values().map(|ids| ids.len()).collect::<Vec<_>>()
         };
         assert_eq!(matched(&topics), [2, 2, 2]);
         let ruled = topics.clone().with_readers(Some(Arc::new(OrdersOnly)));
@@ -166,16 +216,20 @@ mod tests {
         worlds.push([topic(1, "a1"), topic(9, "b")].into_iter().collect());
         for member in [member(&["b"], None), member(&[], Some("a.")), member(&["c"], Some("a1"))] {
             let members = BTreeMap::from([("m".to_owned(), member)]);
-            let seen = |topics: &Topics| -> Vec<_> {
-                resolve(&members, topics)["m"].iter().map(|id| topics.get(*id).cloned()).collect()
+            let seen = |topics: &Topics, matches: &mut Matches| -> Vec<_> {
+                let resolved = resolve(&members, topics, matches);
+                resolved["m"].iter().map(|id| topics.get(*id).cloned()).collect()
             };
             for (before, after) in worlds.iter().flat_map(|a| worlds.iter().map(move |b| (a, b))) {
                 let changes = after.changes_since(before);
-                assert_eq!(
-                    is_affected(&members, &changes),
-                    seen(before) != seen(after),
-                    "{changes:?}"
-                );
+                let mut matches = Matches::default();
+                let (old, new) = (seen(before, &mut matches), seen(after, &mut Matches::default()));
+                let is_noticed = matches.follow(&changes, after) || is_affected(&members, &changes);
+                assert_eq!(is_noticed, old != new, "{changes:?}");
+                assert_eq!(seen(after, &mut matches), new, "{changes:?}");
+                let all = after.iter().flat_map(Topic::iter_partitions).collect();
+                let own = new.iter().flatten().flat_map(Topic::iter_partitions).collect();
+                assert_eq!(subscribed_among(&all, &members["m"], after), own);
                 assert_eq!(
                     changes.has_deletions,
                     before.iter().any(|it| after.get(it.id).is_none())

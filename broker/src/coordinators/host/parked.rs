@@ -36,10 +36,8 @@ impl<C: Coordinator> Host<C> {
         reply: Reply<C>,
     ) {
         let needs_metadata = self.metadata_due_ms.is_some()
-            && !self
-                .metadata_view
-                .as_ref()
-                .is_some_and(|metadata_view| C::is_covered(&request, metadata_view));
+            && (self.has_new_coordinator
+                || !self.metadata.as_ref().is_some_and(|(view, _)| C::is_covered(&request, view)));
         if needs_metadata {
             self.metadata_due_ms = Some(now.mono_ms);
         }

@@ -53,7 +53,7 @@ fn a_request_does_not_overtake_one_that_waits_for_metadata() {
     bench.lead(1);
     bench.settle();
     let now = bench.now();
-    bench.host().metadata_view = None;
+    bench.host().metadata = None;
     bench.host().metadata_changed(now);
     let (mut first, mut second) = (bench.ask_patiently(), bench.ask());
     bench.settle();

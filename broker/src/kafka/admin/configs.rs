@@ -226,7 +226,10 @@ pub(in crate::kafka) async fn alter_incrementally(
             Ok(()) => answer.with_error_message(None),
             Err(failure) => answer
                 .with_error_code(refused(&context, ApiKey::IncrementalAlterConfigs, &failure))
-                .with_error_message(Some(StrBytes::from_string(failure.message))),
+                .with_error_message(Some(StrBytes::from_string(topic_configs::explain(
+                    failure,
+                    resource.configs.iter().map(|one| one.name.as_str()),
+                )))),
         });
     }
     IncrementalAlterConfigsResponse::default().with_responses(responses)
@@ -312,7 +315,10 @@ pub(in crate::kafka) async fn alter_configs(
             Ok(()) => answer.with_error_message(None),
             Err(failure) => answer
                 .with_error_code(refused(&context, ApiKey::AlterConfigs, &failure))
-                .with_error_message(Some(StrBytes::from_string(failure.message))),
+                .with_error_message(Some(StrBytes::from_string(topic_configs::explain(
+                    failure,
+                    resource.configs.iter().map(|one| one.name.as_str()),
+                )))),
         });
     }
     AlterConfigsResponse::default().with_responses(responses)

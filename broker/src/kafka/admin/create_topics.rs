@@ -53,7 +53,7 @@ pub(in crate::kafka) async fn create_topics(
             Ok(created) => show(context, result, &topic, &created),
             Err(failure) => result
                 .with_error_code(refusal(context, &topic, &failure))
-                .with_error_message(Some(StrBytes::from_string(failure.message))),
+                .with_error_message(Some(StrBytes::from_string(explain(&topic, failure)))),
         }
     };
     let mut results = change_all(topics, timeout_ms, create_one).await;
@@ -64,6 +64,14 @@ pub(in crate::kafka) async fn create_topics(
             .with_error_message(Some(StrBytes::from_static_str(NAMED_TWICE)))
     }));
     CreateTopicsResponse::default().with_topics(results)
+}
+
+/// Begins with Kafka's phrase, which tests match.
+fn explain(topic: &CreatableTopic, failure: Failure) -> String {
+    if failure.code == ErrorCode::TopicExists {
+        return format!("Topic '{}' already exists. {}", topic.name.as_str(), failure.message);
+    }
+    topic_configs::explain(failure, topic.configs.iter().map(|config| config.name.as_str()))
 }
 
 /// Names that a request has more than once. Nothing is done for them.

@@ -124,6 +124,17 @@ pub(in crate::kafka) fn settings<'a>(
     configs.map(one).collect()
 }
 
+/// The message of a failed change of these settings. For an unknown one it begins with Kafka's phrase, which tests match.
+pub(super) fn explain<'a>(failure: Failure, mut names: impl Iterator<Item = &'a str>) -> String {
+    let is_cause = |name: &&str| {
+        settings::find(name).is_err_and(|unknown| failure.message.contains(&unknown.message))
+    };
+    match names.find(is_cause) {
+        Some(name) => format!("Unknown topic config name: {name:.249}; {}", failure.message),
+        None => failure.message,
+    }
+}
+
 fn without_value(name: &str, code: ErrorCode) -> Failure {
     Failure::new(code, format!("{name} has no value; omit or delete it to use the default"))
 }

@@ -74,7 +74,7 @@ pub(in crate::kafka) async fn join_group(
     let version = context.version;
     let session_timeout_ms = unsigned(request.session_timeout_ms);
     let (least_ms, most_ms) =
-        <GroupCoordinator as CarryOut>::config(&context.broker).classic_session_timeout_ms;
+        <GroupCoordinator as CarryOut>::config(&context.broker).groups.classic_session_timeout_ms;
     // A group without a name is refused for that, by the coordinator.
     if !(least_ms..=most_ms).contains(&session_timeout_ms) && !request.group_id.is_empty() {
         let code = ResponseError::InvalidSessionTimeout.code();

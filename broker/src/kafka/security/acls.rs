@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_controller::access::{ANY, CHANGES_MAX, is_same_principal};
+use tidemark_controller::access::{
+    ANY, CHANGES_MAX, Rules, canonical_principal, is_same_principal,
+};
 use tidemark_protocol::{
     ErrorCode, Failure,
     kafka::{
@@ -52,6 +54,18 @@ struct Filter<'a> {
 }
 
 impl Filter<'_> {
+    /// The matching rules. A filter with a name or a principal does not look at all others.
+    fn select(&self, rules: &Rules) -> Vec<Rule> {
+        let principal =
+            self.principal.and_then(|it| it.strip_prefix(USER)).map(canonical_principal);
+        let candidates: Box<dyn Iterator<Item = Rule>> = match (self.name, &principal) {
+            (Some(name), _) if self.pattern != MATCH => Box::new(rules.named(name)),
+            (_, Some(principal)) => Box::new(rules.of_principal(principal)),
+            _ => Box::new(rules.iter()),
+        };
+        candidates.filter(|rule| self.matches(rule)).collect()
+    }
+
     /// As `AclBindingFilter.matches` in Kafka, except that a certificate subject matches in any spelling.
     fn matches(&self, rule: &Rule) -> bool {
         let is = |wanted: i8, code: u8| wanted == EACH || u8::try_from(wanted) == Ok(code);
@@ -103,7 +117,7 @@ pub(in crate::kafka) async fn describe(
         permission: request.permission_type,
     };
     let mut resources: BTreeMap<_, Vec<AclDescription>> = BTreeMap::new();
-    for rule in image.access().rules.iter().filter(|rule| filter.matches(rule)) {
+    for rule in filter.select(&image.access().rules) {
         let shown = AclDescription::default()
             .with_principal(text(format!("{USER}{}", rule.user)))
             .with_host(text(rule.host))
@@ -217,8 +231,7 @@ pub(in crate::kafka) async fn delete(
             );
             continue;
         }
-        let rules = image.access().rules.iter().filter(|rule| filter.matches(rule));
-        let rules: Vec<_> = rules.collect();
+        let rules = filter.select(&image.access().rules);
         let removed =
             |rules| ChangeAccessRequest { remove_rules: rules, ..ChangeAccessRequest::default() };
         let outcomes = change(&context, rules.clone(), removed).await;

@@ -149,8 +149,16 @@ impl Limit {
         self.producers_max()
     }
 
-    /// Remembers the first refused batch of an unknown producer. Returns `false` if there is no room.
-    pub(super) fn note_refusal(&mut self, header: &BatchHeader, now_ms: u64) -> bool {
+    /// Notes that a batch must be sent again. Returns `false` if there is no memory for that. Its retry is
+    /// then refused too, which counts like any other refusal for lack of memory.
+    pub(super) fn await_retry(&mut self, header: &BatchHeader, now_ms: u64) -> bool {
+        let is_noted = self.note_refusal(header, now_ms);
+        self.memory.share.refusals.fetch_add(u64::from(!is_noted), Relaxed);
+        is_noted
+    }
+
+    /// Remembers the first refused batch of a producer. Returns `false` if there is no room.
+    fn note_refusal(&mut self, header: &BatchHeader, now_ms: u64) -> bool {
         let key = (header.producer_id, header.producer_epoch);
         let note = Refused { sequence: header.base_sequence, until_ms: now_ms + IN_FLIGHT_MS };
         if let Some(known) = self.refused.get_mut(&key) {
@@ -355,13 +363,16 @@ mod tests {
     #[test]
     fn an_appended_retry_makes_room_for_the_next_refusal() {
         // There is memory for one note.
-        let mut producers = Producers::new(memory(4), 0);
+        let memory = memory(4);
+        let mut producers = Producers::new(Arc::clone(&memory), 0);
         for (id, offset) in [(100, 0), (101, 1)] {
             let retried = batch(id, 5);
-            producers.await_retry(&retried.header, 7);
+            assert!(producers.await_retry(&retried.header, 7));
+            assert!(!producers.await_retry(&header(200, 5), 7));
             assert_eq!(producers.refused_ms(&retried.header), Some(7));
             producers.appended(&[retried], offset);
         }
+        assert_eq!(memory.share.refusals.load(Relaxed), 2);
     }
 
     #[test]

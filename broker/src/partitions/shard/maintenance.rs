@@ -36,6 +36,8 @@ impl Shard {
 impl Shard {
     pub(super) fn begin_compaction(&mut self, id: TopicPartition) -> Option<CompactionJob> {
         let partition = self.partitions.get_mut(&id)?;
+        // The pass may remove markers below an end that a checkpoint has brought.
+        partition.forget_aborted(Producers::compacted);
         let known_end = partition.producers.gaps().first().map_or(Offset::MAX, |gap| gap.start);
         let cut_end = partition.view.remote.lead(None, |it| it.compaction_end(self.context.now));
         let known_end = known_end.min(cut_end.flatten().unwrap_or(Offset::MAX));
@@ -77,6 +79,7 @@ impl Partition {
             Err(error) => drop(self.storage_failure("compaction", &error, context)),
         }
         self.forget_aborted(Producers::compacted);
+        context.flusher.want_checkpoint();
     }
 
     /// Tells readers if `forget` removes aborted transactions.

@@ -19,7 +19,7 @@ use crate::{
     disk::watch::DiskState,
     metrics::{Flow, FlushStage, Protocol, Stage},
     partitions::{
-        producers::{Admitted, refusal},
+        producers::Admitted,
         refusals::Received,
         unconfirmed::Step,
         view::{check_epoch, in_sync_of, unknown_partition},
@@ -155,7 +155,10 @@ enum Taken {
     Repeated(Range<Offset>),
     Unverified(Guard),
     /// An earlier batch may be missing, so these are appended only when they are retried.
-    Deferred,
+    Deferred {
+        /// Whether there was memory to recognize the retry by.
+        is_noted: bool,
+    },
 }
 
 impl Partition {
@@ -177,10 +180,15 @@ impl Partition {
                 self.repeated(produce, offsets, context);
             }
             Ok(Taken::Unverified(guard)) => return Some((guard, produce)),
-            Ok(Taken::Deferred) => {
+            Ok(Taken::Deferred { is_noted }) => {
+                let cure = if is_noted {
+                    "retry after its earlier batches have completed"
+                } else {
+                    "retry for up to a minute, or raise `state_memory_bytes`"
+                };
                 let message = format!(
-                    "{}: the producer is unknown here, and does not begin at sequence number 0; \
-                     nothing was appended, so retry after its earlier batches have completed",
+                    "{}: the batch skips sequence numbers that an earlier one of its producer may \
+                     still fill; nothing was appended, so {cure}",
                     self.view.name()
                 );
                 // The partition remembers this refusal, so it needs no room in the connection's list.
@@ -272,13 +280,12 @@ impl Partition {
             return Err(Failure::new(ErrorCode::InvalidUpdateVersion, message));
         }
         if self.needs_retry(produce, context) {
-            self.producers.await_retry(&produce.batches[0].header, context.now_ms);
-            return Ok(Taken::Deferred);
+            return Ok(self.defer(produce, context));
         }
         self.producers.require_room(self.view.id, &produce.batches, context.now_ms)?;
         match self.admit(&produce.batches, guard, produce.keeps_epoch)? {
             Admitted::New if self.would_overtake(produce, context) => {
-                return Err(refusal(ErrorCode::OutOfOrderSequence, self.view.id));
+                return Ok(self.defer(produce, context));
             }
             Admitted::New => {}
             Admitted::Repeated(offsets) => {
@@ -327,12 +334,21 @@ impl Partition {
         admitted
     }
 
+    fn defer(&mut self, produce: &AppendRequest, context: &ShardContext) -> Taken {
+        Taken::Deferred {
+            is_noted: self.producers.await_retry(&produce.batches[0].header, context.now_ms),
+        }
+    }
+
     /// Whether only a retry can show that the request does not overtake its producer's first batch.
     pub(super) fn needs_retry(&self, produce: &AppendRequest, context: &ShardContext) -> bool {
+        self.producers.may_lack_predecessor(&produce.batches[0].header)
+            && self.may_miss_earlier_batch(produce, context)
+    }
+
+    /// Whether a batch that skips sequence numbers must be sent again, to show that none is on its way.
+    fn may_miss_earlier_batch(&self, produce: &AppendRequest, context: &ShardContext) -> bool {
         let header = &produce.batches[0].header;
-        if !self.producers.may_lack_predecessor(header) {
-            return false;
-        }
         let earlier_ms =
             produce.received.as_ref().and_then(|it| it.earlier_refusal_ms(context.now_ms));
         match self.producers.refused_ms(header) {
@@ -349,6 +365,7 @@ impl Partition {
         produce.received.as_ref().is_some_and(|it| it.follows_refusal(context.now_ms))
             && !self.producers.is_next(header)
             && !self.producers.may_lack_predecessor(header)
+            && self.may_miss_earlier_batch(produce, context)
     }
 
     /// Appends admitted batches. Returns their base offset.

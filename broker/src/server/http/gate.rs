@@ -125,7 +125,8 @@ impl Gate {
             Guarded::over(PROTOCOL, broker, caller).audit_denial(Operation::Describe, CLUSTER);
             return Err(HttpRejection(StatusCode::FORBIDDEN, why));
         }
-        let may = move |operation, kind, name: &str| caller.may(&access, operation, (kind, name));
+        let may =
+            move |operation, kind, name: &str| caller.may_request(&access, operation, (kind, name));
         Ok(Some(User::new(principal, may)))
     }
 

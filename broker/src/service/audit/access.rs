@@ -63,7 +63,7 @@ pub(crate) fn begin(broker: &Guarded, access: &Access, change: &AccessChange) ->
             attempt.with(mechanism.name(), password(user, *mechanism), NONE)
         }
         AccessChange::RemoveUser { user } => {
-            let rules = access.rules.iter().filter(|rule| rule.user == *user);
+            let rules = access.rules.of_principal(user);
             let attempt = broker.audit(Action::UserDelete, user);
             rules.fold(attempt, |attempt, rule| attempt.with("acl", Some(Acl(&rule)), NONE))
         }

@@ -6,17 +6,18 @@ use futures_util::future::join_all;
 use tidemark_coordinator::groups::{self, GroupRequest, GroupResponse, record};
 use tidemark_protocol::{
     Failure, PartitionIndex, TopicPartition,
+    kafka::streams::TaskIds,
     messages::{
-        DescribeGroupRequest, DescribeGroupResponse, GroupListing, ListGroupsRequest,
-        ListGroupsResponse, MemberDescription, MemberRemoval, MemberState, Operation,
-        UnavailableGroups,
+        DescribeGroupRequest, DescribeGroupResponse, DescribeTasksRequest, DescribeTasksResponse,
+        GroupListing, ListGroupsRequest, ListGroupsResponse, MemberDescription, MemberRemoval,
+        MemberState, MemberTasks, Operation, UnavailableGroups,
     },
 };
 
-use super::{QUESTION_TIMEOUT_MS, ask, wrong_answer};
+use super::{QUESTION_TIMEOUT_MS, ask, partition_of_group, wrong_answer};
 use crate::{
     coordinators::{groups::assigned, topics::GROUPS},
-    service::{Guarded, group as named},
+    service::{Guarded, group as named, topic},
 };
 
 pub(crate) async fn list_groups(
@@ -94,6 +95,34 @@ pub(crate) async fn describe_group(
         members: members.collect(),
         removals: described.removals.into_iter().map(removal).collect(),
     })
+}
+
+pub(crate) async fn describe_tasks(
+    broker: Guarded,
+    request: DescribeTasksRequest,
+) -> Result<DescribeTasksResponse, Failure> {
+    let group = request.group;
+    let partition = partition_of_group(&broker, (Operation::Describe, &group))?;
+    let described = broker.coordinators.describe_streams(&group).await?;
+    let problem = broker.coordinators.groups.visit(partition, move |it| it.streams_problem(&group));
+    let (mut response, problem, image) =
+        (DescribeTasksResponse::default(), problem.await?, broker.image());
+    let may_see = |name| broker.may(&image, Operation::Describe, topic(name));
+    let sees_all = described.topology.as_ref().is_none_or(|it| it.topics().all(may_see));
+    let hidden = "its topics are missing or wrongly partitioned; their names require `describe` on all of them";
+    response.problem = problem.map(|detail| if sees_all { detail } else { hidden.to_owned() });
+    let names = |tasks: &[TaskIds]| -> Vec<String> {
+        let all = tasks.iter().flat_map(|it| it.partitions.iter().map(move |at| (it, at)));
+        all.map(|(tasks, partition)| format!("{}_{partition}", tasks.subtopology_id)).collect()
+    };
+    for member in described.members {
+        let mut tasks = MemberTasks::default();
+        (tasks.active, tasks.standby) =
+            (names(&member.assignment.active), names(&member.assignment.standby));
+        tasks.member = member.member_id;
+        response.members.push(tasks);
+    }
+    Ok(response)
 }
 
 /// Describes one group, as its coordinator sees it, without topics that the caller may not see.

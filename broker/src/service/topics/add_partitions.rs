@@ -33,7 +33,7 @@ async fn add(
     replicas: Vec<Vec<BrokerId>>,
 ) -> Result<AddPartitionsResponse, Failure> {
     broker.require(Operation::Alter, topic(&request.name))?;
-    refuse_internal(&request.name, "given more partitions")?;
+    refuse_internal(broker.image().real_name(&request.name), "given more partitions")?;
     if !request.validate_only {
         require_disk(&broker)?;
     }

@@ -19,7 +19,7 @@ pub(crate) async fn alter_topic(
 async fn alter(broker: Guarded, request: AlterTopicRequest) -> Result<AlterTopicResponse, Failure> {
     // Before any value is read.
     broker.require(Operation::AlterConfigs, topic(&request.name))?;
-    if request.name == AUDIT_TOPIC {
+    if broker.image().real_name(&request.name) == AUDIT_TOPIC {
         let message = "clients cannot change the audit topic; the nodes' settings `audit_retention` \
                        and `audit_retention_bytes` set its retention";
         return Err(Failure::new(ErrorCode::InvalidConfig, message));

@@ -12,7 +12,6 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    access::CLUSTER,
     broker::Broker,
     service::{
         Guarded, audit, cluster::reassign_partitions::begin_moves, refuse_internal,
@@ -47,7 +46,7 @@ async fn create(
     replicas: Vec<Vec<BrokerId>>,
 ) -> Result<CreateTopicResponse, Failure> {
     may_create(&broker, &request.name)?;
-    refuse_internal(&request.name, "created")?;
+    refuse_internal(broker.image().real_name(&request.name), "created")?;
     if !request.validate_only {
         require_disk(&broker)?;
     }
@@ -84,10 +83,7 @@ async fn create(
 
 /// Refuses a topic that no rule allows the caller to create.
 pub(crate) fn may_create(broker: &Guarded, name: &str) -> Result<(), Failure> {
-    if broker.may(&broker.image(), Operation::Create, CLUSTER) {
-        return Ok(());
-    }
-    broker.require(Operation::Create, topic(name))
+    broker.require_request(Operation::Create, topic(name))
 }
 
 /// Moves new partitions to where the request wants them. Only a controller of an earlier version,

@@ -27,10 +27,8 @@ async fn delete(
     broker: Guarded,
     request: DeleteTopicRequest,
 ) -> Result<DeleteTopicResponse, Failure> {
-    if !may_delete_any(&broker) {
-        broker.require(Operation::Delete, topic(&request.name))?;
-    }
-    refuse_internal(&request.name, "deleted")?;
+    broker.require_request(Operation::Delete, topic(&request.name))?;
+    refuse_internal(broker.image().real_name(&request.name), "deleted")?;
     let known = broker.image().topic(&request.name).map(|topic| topic.id);
     let command = DeleteTopic { id: request.id, known, ..DeleteTopic::by_name(&request.name) };
     let command = Command::DeleteTopic(command);

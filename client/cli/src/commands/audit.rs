@@ -66,6 +66,7 @@ struct Found {
 
 impl Report for Found {
     const SCHEMA: &'static str = "tidemark/audit/1";
+    const ROWS: Option<&'static str> = Some("events");
 
     fn page(&self, page: &mut Page) {
         let mut rows = Rows::new(&[

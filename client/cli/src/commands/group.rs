@@ -17,7 +17,7 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
     Offset, PartitionIndex,
-    messages::{DescribeGroupResponse, GroupSeek, GroupState, STREAMS},
+    messages::{GroupSeek, GroupState, STREAMS},
     queue::SHARE,
 };
 
@@ -84,9 +84,9 @@ fn state(state: GroupState, protocol: &str) -> &'static str {
 }
 
 /// A group's protocol, as JSON and tables show it.
-fn protocol(group: &DescribeGroupResponse) -> &'static str {
-    match group.protocol.as_deref() {
-        _ if group.is_classic => "classic",
+fn protocol(is_classic: bool, described: Option<&str>) -> &'static str {
+    match described {
+        _ if is_classic => "classic",
         Some(SHARE) => SHARE,
         Some(STREAMS) => STREAMS,
         _ => "consumer",

@@ -72,7 +72,11 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
     };
     let may = vec![(Operation::Write, ResourceKind::Topic, "orders".to_owned())];
     api(all, &DescribeAccessRequest { user: Some("shop".to_owned()), may }, answer);
+    identity(all);
+}
 
+fn identity(all: &mut Vec<Sample>) {
+    api(all, &ClusterRightRequest::new(Operation::Describe), ClusterRightResponse::default());
     let message = b"n,,n=shop,r=rOprNGfwEbeRWgbNEkqO".to_vec();
     let login = AuthenticateRequest { mechanism: Mechanism::ScramSha256, message };
     api(all, &login, AuthenticateResponse { message: b"r=,s=,i=4096".to_vec() });

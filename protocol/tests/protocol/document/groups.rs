@@ -204,6 +204,17 @@ fn lag(all: &mut Vec<Sample>) {
     let request = DescribeLagRequest { group: group(), timeout_ms: 30_000 };
     api(all, &request, DescribeLagResponse { partitions: vec![of_group] });
 
+    let (mut summarize, mut summarized) =
+        (SummarizeGroupsRequest::default(), SummarizeGroupsResponse::default());
+    summarize.groups.push(group());
+    summarized.groups = vec![Ok(GroupSummary::default()), Err(failure())];
+    part(all, &GroupSummary::default());
+    api(all, &summarize, summarized);
+    let mut tasks = DescribeTasksResponse::default();
+    tasks.members.push(MemberTasks::default());
+    part(all, &tasks.members[0]);
+    api(all, &DescribeTasksRequest::default(), tasks);
+
     let offset = OffsetToMeasure { partition: PARTITION, offset: 40 };
     part(all, &offset);
     let answer = MeasureLagResponse { partitions: vec![Ok(lag), Err(failure())] };

@@ -27,7 +27,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
         "client/cli",
         &["bucket", "cli-core", "client", "formats", "local", "protocol", "storage", "tls"],
     ),
-    ("console", "broker/console", &["api", "client", "formats", "protocol"]),
+    ("console", "broker/console", &["api", "client", "controller", "formats", "protocol"]),
     ("stand-in", "benches/stand-in", &["protocol"]),
     (
         "broker",

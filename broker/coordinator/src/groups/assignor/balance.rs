@@ -11,12 +11,28 @@
 //! Members with the same subscription form a class, ordered by load, so the least loaded member is
 //! the first of some class.
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
+};
 
 use tidemark_protocol::{TopicId, TopicPartition};
 
 use super::Candidate;
 use crate::topics::{Topic, Topics};
+
+/// How many partitions of a member are compared for one move, so that a move does not cost more for a
+/// member with many.
+const MOVES_COMPARED_MAX: usize = 16;
+
+/// A partition of a member. The order is that in which the member would rather keep them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Held {
+    is_new: bool,
+    /// Whether no replica is in the member's rack.
+    is_far: bool,
+    partition: TopicPartition,
+}
 
 /// Whether previous targets count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +55,7 @@ pub(super) fn assign(
     balance.keep_previous();
     balance.assign_free();
     while balance.move_surplus() {}
-    balance.assigned
+    balance.assigned.iter().map(|held| held.iter().map(|it| it.partition).collect()).collect()
 }
 
 /// An assignment under construction.
@@ -56,7 +72,7 @@ struct Balance<'a> {
     by_rank: Vec<usize>,
     /// The previous target of each member; empty if it does not count.
     before: Vec<&'a BTreeSet<TopicPartition>>,
-    assigned: Vec<BTreeSet<TopicPartition>>,
+    assigned: Vec<BTreeSet<Held>>,
 }
 
 impl<'a> Balance<'a> {
@@ -89,19 +105,17 @@ impl<'a> Balance<'a> {
     }
 
     fn assign(&mut self, partition: TopicPartition, to: usize) {
-        self.change_assigned(to, |assigned| assigned.insert(partition));
+        let is_new = !self.before[to].contains(&partition);
+        let held = Held { is_new, is_far: !self.is_near(&partition, to), partition };
+        self.change_assigned(to, |assigned| assigned.insert(held));
     }
 
-    fn unassign(&mut self, partition: &TopicPartition, from: usize) {
-        self.change_assigned(from, |assigned| assigned.remove(partition));
+    fn unassign(&mut self, held: &Held, from: usize) {
+        self.change_assigned(from, |assigned| assigned.remove(held));
     }
 
     /// Changes a member's partitions and its place in its class.
-    fn change_assigned(
-        &mut self,
-        member: usize,
-        change: impl FnOnce(&mut BTreeSet<TopicPartition>) -> bool,
-    ) {
+    fn change_assigned(&mut self, member: usize, change: impl FnOnce(&mut BTreeSet<Held>) -> bool) {
         let (class, rank) = (self.class_of[member], self.rank[member]);
         self.classes[class].remove(&(self.assigned[member].len(), rank));
         let changed = change(&mut self.assigned[member]);
@@ -129,7 +143,7 @@ impl<'a> Balance<'a> {
     /// Gives free partitions to the members with the fewest. Partitions that can go to a member in
     /// a rack with a replica come first, as long as that member does not exceed its share.
     fn assign_free(&mut self) {
-        let taken: BTreeSet<TopicPartition> = self.assigned.iter().flatten().copied().collect();
+        let taken: BTreeSet<_> = self.assigned.iter().flatten().map(|it| it.partition).collect();
         let topics = self.topics.clone();
         let free = topics.iter().flat_map(|topic| {
             topic.iter_partitions().filter(|one| !taken.contains(one)).map(move |one| (*topic, one))
@@ -184,55 +198,44 @@ impl<'a> Balance<'a> {
             .enumerate()
             .filter_map(|(class, members)| Some((*members.next()?, class)))
             .collect();
+        let least = self.classes.iter().filter_map(|class| Some(class.first()?.0)).min();
         let mut found = None;
         while let Some(((load, rank), class)) = heads.pop() {
+            if least.is_none_or(|least| load < least + 2) {
+                break;
+            }
             let member = self.by_rank[rank];
-            found = self.surplus(member).map(|(partition, to)| (member, partition, to));
-            if found.is_some() || load < 2 {
+            found = self.surplus(member).map(|(held, to)| (member, held, to));
+            if found.is_some() {
                 break;
             }
             heads.extend(by_load[class].next().map(|next| (*next, class)));
         }
-        let Some((from, partition, to)) = found else { return false };
-        self.unassign(&partition, from);
-        self.assign(partition, to);
+        let Some((from, held, to)) = found else { return false };
+        self.unassign(&held, from);
+        self.assign(held.partition, to);
         true
     }
 
     /// The best partition to move away from `member`, and the member that gets it, which has the
     /// fewest among the candidates. Prefers partitions that `member` did not have before, then
     /// those far from it and near to the new owner, then the last one.
-    fn surplus(&self, member: usize) -> Option<(TopicPartition, usize)> {
-        let load = self.assigned[member].len();
-        let (rack, before) = (self.members[member].rack, self.before[member]);
-        let mut topics: Vec<_> = self.assigned[member].iter().map(|it| it.topic_id).collect();
-        topics.dedup();
-        let takers: Vec<(TopicId, usize)> = topics
-            .into_iter()
-            .filter_map(|topic| Some((topic, self.least_of(topic)?)))
-            .filter(|(_, taker)| self.assigned[*taker].len() + 1 < load)
-            .collect();
-        let least = takers.iter().map(|(_, taker)| self.assigned[*taker].len()).min()?;
-        let best = takers.into_iter().filter(|(_, taker)| self.assigned[*taker].len() == least);
-        let moves = best.flat_map(|(topic, taker)| {
-            self.of_topic(member, topic).map(move |partition| (*partition, taker))
+    fn surplus(&self, member: usize) -> Option<(Held, usize)> {
+        let load = |member: usize| self.assigned[member].len();
+        let moves = self.assigned[member].iter().rev().filter_map(|held| {
+            let taker = self.least_of(held.partition.topic_id)?;
+            (load(taker) + 1 < load(member)).then_some((*held, taker))
         });
-        moves.max_by_key(|(partition, taker)| {
-            let is_near =
-                |rack: Option<&str>| rack.is_some_and(|rack| self.is_near(partition, rack));
-            let taker_rack = self.members[*taker].rack;
-            (!before.contains(partition), !is_near(rack), is_near(taker_rack), *partition)
+        moves.take(MOVES_COMPARED_MAX).max_by_key(|(held, taker)| {
+            let is_near = self.is_near(&held.partition, *taker);
+            (Reverse(load(*taker)), held.is_new, held.is_far, is_near, held.partition)
         })
     }
 
-    fn is_near(&self, partition: &TopicPartition, rack: &str) -> bool {
+    /// Whether a replica of the partition is in the member's rack.
+    fn is_near(&self, partition: &TopicPartition, member: usize) -> bool {
+        let Some(rack) = self.members[member].rack else { return false };
         let at = self.topics.binary_search_by_key(&partition.topic_id, |topic| topic.id);
         at.is_ok_and(|at| self.topics[at].is_in_rack(partition.partition, rack))
-    }
-
-    fn of_topic(&self, member: usize, topic_id: TopicId) -> impl Iterator<Item = &TopicPartition> {
-        let first = TopicPartition { topic_id, partition: 0 };
-        let last = TopicPartition { topic_id, partition: u32::MAX };
-        self.assigned[member].range(first..=last)
     }
 }

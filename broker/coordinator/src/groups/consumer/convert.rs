@@ -46,7 +46,7 @@ impl ConsumerMembership<'_> {
         };
         let members: Vec<_> = group.members.keys().cloned().collect();
         let has_topics = group.topics.is_some();
-        self.context.stale_targets.remove(name);
+        self.context.forget_targets(name);
         for id in &members {
             self.context.cancel_revocation(name, id);
             self.write_tombstones(name, id);

@@ -88,6 +88,11 @@ impl ConsumerMembership<'_> {
         self.record_removal(now, group, member, reason);
         self.release_waiting_heartbeats(group);
         self.write_tombstones(group, member);
+        if self.must_wait(group) {
+            self.context.note_removal(group);
+        } else {
+            self.context.end_interval(group);
+        }
     }
 
     pub(in crate::groups) fn remove_member(
@@ -132,15 +137,15 @@ impl ConsumerMembership<'_> {
     /// use the classic protocol, or gets new targets.
     pub(super) fn members_left(&mut self, now: Now, group: &str) {
         if !self.convert_to_classic(now, group, None) {
-            self.update_targets(group, Cause::Members);
+            self.reassign(now, group);
         }
     }
 
     /// Like [`Self::members_left`], when many members may leave at once: the targets are updated
     /// after all of them.
     fn members_left_later(&mut self, now: Now, group: &str) {
-        if !self.convert_to_classic(now, group, None) {
-            self.context.stale_targets.insert(group.to_owned(), Cause::Members);
+        if !self.convert_to_classic(now, group, None) && !self.must_wait(group) {
+            self.context.stale_targets.insert(group.to_owned(), Cause::Members(now));
         }
     }
 

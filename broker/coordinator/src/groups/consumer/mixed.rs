@@ -159,7 +159,7 @@ impl ConsumerMembership<'_> {
         let (group, classic) = self.require_classic(name, id, instance.as_deref(), *generation)?;
         check_protocol(sync, &classic.first().name)?;
         let (current, epochs) = (&group.currents[id], group.epochs.expect("it has members"));
-        if epochs.epoch > current.epoch && current.state != MemberState::Unrevoked {
+        if epochs.assignment > current.epoch && current.state != MemberState::Unrevoked {
             self.expect_join(now, name, id);
             return Err(rebalance_in_progress(name));
         }
@@ -221,7 +221,7 @@ impl ConsumerMembership<'_> {
             self.context.soft_state.get(name).is_some_and(|soft| soft.given_up.contains_key(id));
         let is_free = |partition| group.holder(partition).is_none_or(|holder| holder == id);
         awaits_sync
-            || epochs.epoch > current.epoch
+            || epochs.assignment > current.epoch
             || match current.state {
                 MemberState::Stable => false,
                 MemberState::Unrevoked => true,

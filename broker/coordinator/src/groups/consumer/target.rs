@@ -9,53 +9,101 @@ use tidemark_protocol::TopicId;
 
 use super::ConsumerMembership;
 use crate::{
+    decision::Now,
     groups::{
         GroupConfig,
         assignor::{Assignor, Candidate},
         context::Cause,
-        record::{Change, Epochs, SubscribedTopics, Target},
+        record::{Change, SubscribedTopics, Target},
         state::Group,
-        subscription::{self, Resolved},
+        subscription::{Resolved, resolve, subscribed_among},
     },
     topics::Topics,
 };
 
+/// An assignor takes about as long for a partition as for this many pairs of a member and a topic.
+const SUBSCRIPTIONS_PER_PARTITION: usize = 20;
+
 impl ConsumerMembership<'_> {
+    /// Has the targets computed again: at once if the group may, and otherwise when its interval ends.
+    pub(in crate::groups) fn reassign(&mut self, now: Now, name: &str) {
+        if self.must_wait(name) {
+            self.context.defer_assignment(name);
+        } else {
+            self.update_targets(name, Cause::Members(now));
+        }
+    }
+
+    /// Like [`Self::reassign`], for a member that is new or has changed. While the group waits, the member
+    /// keeps the part of its target to which it is still subscribed.
+    pub(super) fn reassign_for(&mut self, now: Now, name: &str, id: &str) {
+        if self.must_wait(name) {
+            let group = self.context.state.group(name).expect("it has this member");
+            let (member, before) = (&group.members[id], group.targets.get(id));
+            let kept =
+                before.map(|it| subscribed_among(&it.partitions, member, &self.context.topics));
+            let target = Target { partitions: kept.unwrap_or_default() };
+            if before != Some(&target) {
+                let has_shrunk = before.is_some();
+                self.context.write(Change::Target(name.to_owned(), id.to_owned(), Some(target)));
+                if has_shrunk {
+                    self.context.note_removal(name);
+                }
+            }
+        }
+        self.reassign(now, name);
+    }
+
+    pub(super) fn must_wait(&self, name: &str) -> bool {
+        self.context.is_in_interval(name) && self.context.is_mixed(name)
+    }
+
     /// Computes new targets in a new group epoch, unless the targets are still valid.
     pub(in crate::groups) fn update_targets(&mut self, name: &str, cause: Cause) {
         let Some(group) = self.context.state.group(name) else { return };
         if group.epochs.is_none() && cause == Cause::Topics {
             return;
         }
-        let resolved = subscription::resolve(&group.members, &self.context.topics);
+        let soft = self.context.soft_state.get_mut(name);
+        let mut matches = soft.map(|soft| std::mem::take(&mut soft.matches)).unwrap_or_default();
+        let resolved = resolve(&group.members, &self.context.topics, &mut matches);
         let topics = subscribed_topics(&resolved, &self.context.topics);
+        let partitions: usize = topics.partitions.values().map(|count| *count as usize).sum();
+        let subscriptions: usize = resolved.values().map(|ids| ids.len()).sum();
+        let size = partitions + resolved.len() + subscriptions / SUBSCRIPTIONS_PER_PARTITION;
         let topics = (!topics.partitions.is_empty()).then_some(topics);
         let same_topics = topics == group.topics;
-        if cause == Cause::Topics
-            && same_topics
-            && covers_all_partitions(group)
-            && is_subscribed(group, &resolved)
-        {
-            return;
-        }
-        let assignor = assignor_of(Some(group), &self.context.config);
-        let targets = compute_targets(group, &resolved, assignor, &self.context.topics);
-        let epoch = group.epochs.map_or(1, |epochs| epochs.epoch + 1);
-        let changed: Vec<(String, Target)> = targets
-            .into_iter()
-            .filter(|(id, target)| group.targets.get(id) != Some(target))
-            .collect();
+        let is_complete = if self.context.is_assignment_pending(name) {
+            self.must_wait(name)
+        } else {
+            covers_all_partitions(group)
+        };
+        let is_valid =
+            cause == Cause::Topics && same_topics && is_complete && is_subscribed(group, &resolved);
+        let changed = (!is_valid).then(|| {
+            let assignor = assignor_of(Some(group), &self.context.config);
+            let mut targets = compute_targets(group, &resolved, assignor, &self.context.topics);
+            targets.retain(|id, target| group.targets.get(id) != Some(target));
+            targets
+        });
 
-        let name = name.to_owned();
+        if !matches.is_empty() {
+            self.context.soft_state_mut(name).matches = matches;
+        }
+        let Some(changed) = changed else { return };
         if !same_topics {
-            self.context.write(Change::Topics(name.clone(), topics));
+            self.context.write(Change::Topics(name.to_owned(), topics));
         }
         for (member, target) in changed {
-            self.context.release_heartbeat(&name, &member);
-            self.context.write(Change::Target(name.clone(), member, Some(target)));
+            self.context.release_heartbeat(name, &member);
+            self.context.write(Change::Target(name.to_owned(), member, Some(target)));
         }
-        let epochs = Epochs { epoch, assignment: epoch, empty_since_ms: None };
-        self.context.write(Change::Epochs(name, Some(epochs)));
+        self.context.complete_assignment(name);
+        if let Cause::Members(now) = cause
+            && self.context.topics.batches_assignments()
+        {
+            self.context.start_interval(now, name, size, self.context.assignment_interval_ms);
+        }
     }
 }
 

@@ -107,10 +107,10 @@ impl StreamsMembership<'_> {
         self.write(name, StreamsChange::Target(id.to_owned(), None));
         self.write(name, StreamsChange::Member(id.to_owned(), None));
         if reason != RemovalReason::Replaced {
-            self.note_removal(name);
+            self.context.note_removal(name);
         }
         if self.group(name).members.is_empty() {
-            self.context.deadlines.cancel(&Timer::NextAssignment { group: name.to_owned() });
+            self.context.end_interval(name);
             self.context.deadlines.cancel(&Timer::FirstAssignment { group: name.to_owned() });
         }
         self.member_stopped(name);
@@ -157,8 +157,7 @@ impl Context {
             self.write(Change::Streams(name.to_owned(), StreamsChange::Plan(None)));
         }
         self.write(Change::Streams(name.to_owned(), StreamsChange::Topology(None)));
-        self.stale_targets.remove(name);
-        self.deadlines.cancel(&Timer::NextAssignment { group: name.to_owned() });
+        self.forget_targets(name);
         self.soft_state_mut(name).streams = SoftState::default();
     }
 }

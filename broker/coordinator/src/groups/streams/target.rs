@@ -1,7 +1,4 @@
 //! Target assignments: a new epoch and the tasks that each member will have in it.
-//!
-//! The assignor's work grows with the whole group, so changes of the members are batched. Until they are
-//! assigned, the group epoch is ahead of the assignment epoch, which tells a new coordinator about them.
 
 use std::collections::BTreeMap;
 
@@ -13,41 +10,29 @@ use super::{
 };
 use crate::{
     decision::Now,
-    groups::{
-        context::{Context, Timer},
-        record::{Change, Epochs},
-    },
+    groups::context::{Context, Timer},
     limits::STANDBY_REPLICAS_MAX,
 };
 
 /// The least time between two assignments, unless the group sets it. Kafka's default.
 const INTERVAL_MS: u64 = 1_000;
-/// Whatever the group sets, the interval has a millisecond for this many active and standby tasks. The
-/// assignor needs a fraction of that.
-const TASKS_PER_INTERVAL_MS: usize = 50;
 
 impl StreamsMembership<'_> {
     /// Has the targets computed again: at once if the group may, and otherwise when its wait ends.
     pub(in crate::groups) fn reassign(&mut self, now: Now, name: &str) {
-        if !self.must_wait(name) {
-            self.update_targets(name, true);
-            self.start_interval(now, name);
-        } else if !self.context.is_assignment_pending(name) {
-            let assignment = self.context.assignment_epoch(name);
-            self.write_epochs(name, assignment + 1, assignment);
+        if self.must_wait(name) {
+            return self.context.defer_assignment(name);
         }
+        self.update_targets(name, true);
+        let least_ms = self.soft_state(name).assignment_interval_ms.unwrap_or(INTERVAL_MS);
+        let tasks = self.group(name).target_count();
+        self.context.start_interval(now, name, tasks, least_ms);
     }
 
     /// The initial delay has ended. The first assignment does not wait for an interval.
     pub(in crate::groups) fn delay_expired(&mut self, now: Now, name: &str) {
-        self.context.deadlines.cancel(&Timer::NextAssignment { group: name.to_owned() });
+        self.context.end_interval(name);
         self.reassign(now, name);
-    }
-
-    pub(in crate::groups) fn interval_expired(&mut self, now: Now, name: &str) {
-        if self.context.is_assignment_pending(name) {
-            self.reassign(now, name);
-        }
     }
 
     /// Computes new targets if the group's topics have changed, or if the previous coordinator has left
@@ -57,29 +42,11 @@ impl StreamsMembership<'_> {
         self.update_targets(name, is_due);
     }
 
-    /// Notes that a member is gone with its target. The remaining targets get a new epoch at once: the
-    /// member may join again, and a late commit from its last epoch must not count then.
-    pub(super) fn note_removal(&mut self, name: &str) {
-        let assignment = self.context.assignment_epoch(name) + 1;
-        self.write_epochs(name, assignment + 1, assignment);
-    }
-
     /// The first member and the departure of the last one never wait, because they change the plan.
     fn must_wait(&self, name: &str) -> bool {
-        let (group, timer) = (self.group(name), Timer::NextAssignment { group: name.to_owned() });
-        let has_timer =
-            self.context.is_delayed(name) || self.context.deadlines.get(&timer).is_some();
+        let group = self.group(name);
+        let has_timer = self.context.is_delayed(name) || self.context.is_in_interval(name);
         has_timer && group.plan.is_some() && !group.members.is_empty()
-    }
-
-    fn start_interval(&mut self, now: Now, name: &str) {
-        let least_ms = (self.group(name).target_count() / TASKS_PER_INTERVAL_MS) as u64;
-        let own_ms = self.soft_state(name).assignment_interval_ms.unwrap_or(INTERVAL_MS);
-        let interval_ms = own_ms.max(least_ms);
-        if interval_ms > 0 && !self.group(name).members.is_empty() {
-            let timer = Timer::NextAssignment { group: name.to_owned() };
-            self.context.deadlines.set(timer, now.mono_ms + interval_ms);
-        }
     }
 
     /// Computes new targets in a new epoch, if they are due or no longer fit the topics.
@@ -109,13 +76,7 @@ impl StreamsMembership<'_> {
         for (id, target) in targets {
             self.write(name, StreamsChange::Target(id, Some(target)));
         }
-        let epoch = self.context.group_epoch(name).max(self.context.assignment_epoch(name) + 1);
-        self.write_epochs(name, epoch, epoch);
-    }
-
-    fn write_epochs(&mut self, name: &str, epoch: i32, assignment: i32) {
-        let epochs = Epochs { epoch, assignment, empty_since_ms: None };
-        self.context.write(Change::Epochs(name.to_owned(), Some(epochs)));
+        self.context.complete_assignment(name);
     }
 }
 
@@ -123,20 +84,6 @@ impl Context {
     /// Whether a Streams group waits for more members before it assigns tasks.
     pub(super) fn is_delayed(&self, group: &str) -> bool {
         self.deadlines.get(&Timer::FirstAssignment { group: group.to_owned() }).is_some()
-    }
-
-    /// Whether a Streams group has changed since its targets were computed.
-    pub(super) fn is_assignment_pending(&self, group: &str) -> bool {
-        self.group_epoch(group) > self.assignment_epoch(group)
-    }
-
-    pub(super) fn group_epoch(&self, group: &str) -> i32 {
-        self.state.group(group).and_then(|group| group.epochs).map_or(0, |epochs| epochs.epoch)
-    }
-
-    /// The epoch of the targets.
-    pub(super) fn assignment_epoch(&self, group: &str) -> i32 {
-        self.state.group(group).and_then(|group| group.epochs).map_or(0, |epochs| epochs.assignment)
     }
 }
 

@@ -422,11 +422,34 @@ proptest! {
     fn no_partition_is_consumed_twice_and_all_are_consumed_in_the_end(
         steps in prop::collection::vec(step(), 1..250),
         assignor in prop::sample::select(Assignor::ALL),
+        assignment_interval_ms in prop::sample::select(vec![0, 400]),
     ) {
         let mut network = Network::new(assignor);
+        network.world.batch_assignments(assignment_interval_ms);
         for step in &steps {
             network.run(step);
         }
         network.settle();
+    }
+}
+
+#[test]
+fn members_that_join_within_the_interval_share_one_assignment_even_after_a_failover() {
+    for fails_over in [false, true] {
+        let mut network = Network::new(Assignor::Sticky);
+        network.world.batch_assignments(400);
+        (0..5).for_each(|client| network.round(client));
+        let shares = |network: &Network| {
+            let group = network.world.coordinator.state().group(GROUP).unwrap();
+            let served = group.targets.values().filter(|it| !it.partitions.is_empty());
+            (group.epochs.unwrap().assignment, served.count())
+        };
+        assert_eq!(shares(&network), (1, 1));
+        if fails_over {
+            network.fail_over(false);
+        } else {
+            network.wait(400);
+        }
+        assert_eq!(shares(&network), (2, 5));
     }
 }

@@ -216,6 +216,7 @@ proptest! {
     fn the_log_always_gives_the_state_of_the_coordinator(
         steps in prop::collection::vec(step(), 1..200),
         initial_rebalance_delay_ms in prop::sample::select(vec![0, 200]),
+        assignment_interval_ms in prop::sample::select(vec![0, 400]),
     ) {
         let config = GroupConfig {
             session_timeout_ms: 1_000,
@@ -226,6 +227,7 @@ proptest! {
             ..GroupConfig::default()
         };
         let mut world = World::new(config, topics(4));
+        world.batch_assignments(assignment_interval_ms);
         let mut waiting = Vec::new();
         for step in steps {
             match step {

@@ -34,6 +34,8 @@ pub(crate) struct World {
     loaded_from: Offset,
     /// The length of the log from which on its compaction is checked again.
     check_at: usize,
+    /// See [`World::batch_assignments`].
+    assignment_interval_ms: u64,
 }
 
 /// Fewest records between two checks of the compacted log.
@@ -59,9 +61,17 @@ impl World {
             shadow: GroupLoader::new(),
             loaded_from: 0,
             check_at: COMPACTION_INTERVAL,
+            assignment_interval_ms: 0,
         };
         world.take(decision);
         world
+    }
+
+    /// Lets consumer groups wait this long between two assignments, as large ones do.
+    pub(crate) fn batch_assignments(&mut self, interval_ms: u64) {
+        self.assignment_interval_ms = interval_ms;
+        self.coordinator.set_assignment_interval(interval_ms);
+        self.set_topics(Topics::clone(&self.topics));
     }
 
     /// Sends a request that is answered at once.
@@ -91,7 +101,7 @@ impl World {
     }
 
     pub(crate) fn set_topics(&mut self, topics: Topics) {
-        self.topics = Arc::new(topics);
+        self.topics = Arc::new(topics.with_batched_assignments(self.assignment_interval_ms > 0));
         let decision = self.coordinator.on_topics(self.topics.clone());
         self.take(decision);
     }
@@ -121,6 +131,7 @@ impl World {
         let loaded = loader.finish(self.end_offset, config, topics, self.now);
         let (coordinator, decision) = loaded.unwrap();
         self.coordinator = coordinator;
+        self.coordinator.set_assignment_interval(self.assignment_interval_ms);
         self.replies.clear();
         self.shadow = loader_of(&self.log);
         self.take(decision);

@@ -13,7 +13,13 @@ use tidemark_protocol::{
 use tokio::sync::oneshot;
 
 use super::pair::{ID, Pair};
-use crate::partitions::shard::{Command, ProduceOutcome, Verification, Verified, WriteMarker};
+use crate::partitions::shard::{
+    AppendRequest, Command, ProduceOutcome, Verification, Verified, WriteMarker,
+};
+use crate::{
+    metrics::Protocol,
+    partitions::refusals::{Refusals, TopicHash},
+};
 
 const COORDINATOR_EPOCH: i32 = 3;
 
@@ -209,6 +215,33 @@ fn the_second_batch_of_an_epoch_does_not_take_the_place_of_the_first() {
     let asked = pair.unverified(part(0, 0));
     assert_eq!(pair.verified(asked).unwrap().base_offset, 0);
     assert_eq!(pair.send(part(0, 1)).try_recv().unwrap().unwrap().base_offset, 1);
+}
+
+#[test]
+fn a_forgotten_producer_retries_once_after_more_refusals_than_a_connection_remembers() {
+    let (mut pair, refusals) = (Pair::new(), Refusals::new(Protocol::Kafka));
+    pair.lead(1, 1, &[1, 2]);
+    let receive = |produce: &AppendRequest, distance| {
+        let mut id = produce.partition;
+        id.partition += distance;
+        refusals.receive((TopicHash::of(&"orders"), id), &produce.batches[0].header)
+    };
+    let (earlier, _) = pair.request(1, part(0, 3), Acks::All);
+    for distance in 1..300 {
+        let failure = Failure::new(ErrorCode::NotLeader, "");
+        receive(&earlier, distance).unwrap().failed(failure, pair.now_ms());
+    }
+    let outcomes = [(); 2].map(|()| {
+        pair.wait_ms(1);
+        let (mut produce, outcome) = pair.request(1, part(0, 9), Acks::All);
+        (produce.transactional_id, produce.received) = (Some("bank".into()), receive(&produce, 0));
+        produce.keeps_epoch = true;
+        pair[1].tell(Command::Produce(produce));
+        pair.pump();
+        let asked = pair.asked();
+        pair.verified((asked, outcome)).map(|it| it.base_offset).map_err(|it| it.code)
+    });
+    assert_eq!(outcomes, [Err(ErrorCode::NotReady), Ok(0)]);
 }
 
 /// The answer to a commit says that it is decided. The partition hears of it a moment later, and readers see all of it or nothing.

@@ -104,11 +104,11 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
     }
 }
 
-/// A report's JSON form as CSV: the rows of its list or, if it has none or several, a single row. Without names of columns if
-/// `headers` is false.
-pub(crate) fn of_report(json: &str, headers: bool) -> Vec<u8> {
+/// A report's JSON form as CSV: the list in the field `rows`, or else its only list, or else a single row. Without names of
+/// columns if `headers` is false.
+pub(crate) fn of_report(json: &str, rows: Option<&str>, headers: bool) -> Vec<u8> {
     let mut report: Fields<'_> = serde_json::from_str(json).expect("a report is an object");
-    report.0.retain(|(name, _)| name != "schema");
+    report.0.retain(|(name, _)| rows.map_or(name != "schema", |rows| name == rows));
     let mut lists = report.0.iter().filter(|(_, value)| value.get().starts_with('['));
     let list = match (lists.next(), lists.next()) {
         (Some((_, list)), None) => serde_json::from_str(list.get()).ok(),
@@ -152,12 +152,12 @@ mod tests {
     fn a_report_becomes_its_list() {
         let json = r#"{"schema":"x/1","total":-7,"rows":[
             {"name":"=a","lag":-7,"note":null},{"name":"b;c","ids":[1,2],"note":"say \"\u00e9\"\n"}]}"#;
-        let csv = |json: &str| String::from_utf8(of_report(json, true)).unwrap();
+        let csv = |json: &str| String::from_utf8(of_report(json, None, true)).unwrap();
         assert_eq!(
             csv(json),
             "name,lag,note,ids\n'=a,-7,,\n\"b;c\",,\"say \"\"é\"\"\n\",\"[1,2]\"\n"
         );
-        assert_eq!(of_report(r#"{"rows":[{"a":""}]}"#, false), b"\"\"\n");
+        assert_eq!(of_report(r#"{"rows":[{"a":""}]}"#, None, false), b"\"\"\n");
         assert_eq!(csv(r#"{"rows":[]}"#), "");
         assert_eq!(csv(r#"{"schema":"x/1","a":1,"b":[2]}"#), "a,b\n1,[2]\n");
         assert_eq!(csv(r#"{"a":[],"b":[{"c":1}]}"#), "a,b\n[],\"[{\"\"c\"\":1}]\"\n");

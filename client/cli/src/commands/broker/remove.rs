@@ -67,7 +67,7 @@ pub(super) async fn run(session: &Session, args: RemoveArgs) -> Result<Exit, Cli
     let change = BrokerChange::Unregister;
     admin.change_broker(id, change, true).await.map_err(|error| refused(error.into()))?;
     // The remaining brokers may agree on a default that deletes records. Not every user may read them.
-    for warning in admin.topic_defaults().await.unwrap_or_default().warnings {
+    for warning in admin.topic_defaults_warnings().await {
         output::note(format_args!("warning: {warning}"));
     }
     if !consent.dry_run {

@@ -81,7 +81,7 @@ pub(super) async fn run(session: &Session, args: &UpgradeArgs) -> Result<Exit, C
     let (from, mut to) = (levels.cluster, target(&levels, args.level)?);
     if from < DEFAULT_LEVEL_MIN && to >= DEFAULT_LEVEL_MIN {
         // Configured defaults wait for this level, and can delete records. Not every user may read them.
-        for warning in admin.topic_defaults().await.unwrap_or_default().warnings {
+        for warning in admin.topic_defaults_warnings().await {
             output::note(format_args!("warning: {warning}"));
         }
     }

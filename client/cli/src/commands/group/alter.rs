@@ -9,6 +9,7 @@ use clap::{ArgGroup, Args};
 use serde::Serialize;
 use tidemark_client::{Admin, ErrorCode, NewTopic, TopicChanges};
 use tidemark_protocol::{
+    limits::BATCH_BYTES_MAX,
     messages::QueueSettingsResponse,
     queue::{ACCEPTS_DEAD_LETTERS, setting},
 };
@@ -205,8 +206,10 @@ async fn warn_of_retention(admin: &Admin, group: &str, delay: Duration) {
 async fn prepare_dead_letters(admin: &Admin, topic: &str) -> Result<(), CliError> {
     match admin.describe_topic(topic).await {
         Ok(described) => {
+            // A user who may not see the settings learns from the broker if the topic does not accept them.
             let mut settings = described.settings.iter();
-            if !settings.any(|it| it.name == ACCEPTS_DEAD_LETTERS && it.value == "true") {
+            let accepts = settings.any(|it| it.name == ACCEPTS_DEAD_LETTERS && it.value == "true");
+            if !accepts && !described.settings.is_empty() {
                 let set = [(ACCEPTS_DEAD_LETTERS.to_owned(), "true".to_owned())].into();
                 admin.alter_topic(topic, TopicChanges { set, ..TopicChanges::default() }).await?;
             }
@@ -216,6 +219,8 @@ async fn prepare_dead_letters(admin: &Admin, topic: &str) -> Result<(), CliError
             // No default of the cluster may delete a letter.
             let new =
                 new.setting("retention_ms", "unlimited").setting("retention_bytes", "unlimited");
+            // The group may come to read any topic, so a letter must have room for any record.
+            let new = new.setting("max_batch_bytes", BATCH_BYTES_MAX.to_string());
             admin.create_topic(new.setting("cleanup_policy", "delete")).await?;
             output::note(format_args!("created topic {topic}"));
         }

@@ -6,9 +6,10 @@ use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
-    TimestampMs, TopicPartition,
+    ErrorCode, TimestampMs, TopicPartition,
     messages::{
         DescribeGroupResponse, MemberDescription, MemberRemoval, MemberState, RemovalReason,
+        STREAMS,
     },
     queue::SHARE,
 };
@@ -50,6 +51,9 @@ struct Described {
     lag: Lag,
     #[serde(skip_serializing_if = "Option::is_none")]
     queue: Option<Queue>,
+    /// Why a Streams group is not ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -67,6 +71,15 @@ struct Member {
     revoking: Vec<String>,
     /// Until the member is removed, unless it sends a heartbeat.
     session_left_ms: Option<u64>,
+    /// Only for a Streams group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tasks: Option<Tasks>,
+}
+
+#[derive(Serialize)]
+struct Tasks {
+    active: Vec<String>,
+    standby: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -108,6 +121,18 @@ impl Report for Described {
                     member.count.to_string(),
                     member.assigned.join(" "),
                 ]);
+            }
+            page.table(&rows);
+        }
+        if self.members.iter().any(|member| member.tasks.is_some()) {
+            page.title("Tasks");
+            let mut rows = Rows::new(&["MEMBER", "ACTIVE", "STANDBY"]);
+            let list =
+                |tasks: &[String]| super::or_dash((!tasks.is_empty()).then(|| tasks.join(",")));
+            for member in &self.members {
+                let Some(Tasks { active, standby }) = &member.tasks else { continue };
+                let name = member.instance.as_ref().unwrap_or(&member.id);
+                rows.push(vec![name.clone(), list(active), list(standby)]);
             }
             page.table(&rows);
         }
@@ -160,15 +185,35 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
         let with_defaults = session.output.format == Format::Wide;
         described.queue = Some(Queue::of(&admin, &args.group, with_defaults).await?);
     }
+    if described.protocol == STREAMS {
+        add_tasks(&admin, &mut described).await?;
+    }
     session.output.print(&described)?;
     if described.state == super::NOT_READY {
+        let why = described.problem.as_deref().unwrap_or("see the application's log");
         output::note(format_args!(
-            "the group gets no tasks until its topics exist and have matching partition counts; to \
-             find them, search the application's log for \"topics are missing\" and \
-             \"TopologyException\""
+            "the group gets no tasks until its topics exist and have matching partition counts: {why}"
         ));
     }
     Ok(Exit::Success)
+}
+
+/// A coordinator of release 0.4.0 cannot tell them.
+async fn add_tasks(admin: &Admin, described: &mut Described) -> Result<(), CliError> {
+    let found = match admin.describe_tasks(&described.name).await {
+        Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => return Ok(()),
+        found => found?,
+    };
+    described.problem = found.problem;
+    let mut tasks: BTreeMap<_, _> = found
+        .members
+        .into_iter()
+        .map(|it| (it.member, Tasks { active: it.active, standby: it.standby }))
+        .collect();
+    for member in &mut described.members {
+        member.tasks = tasks.remove(&member.id);
+    }
+    Ok(())
 }
 
 /// A share group has its settings before its first worker creates it.
@@ -182,7 +227,7 @@ async fn with_settings(admin: &Admin, group: &str, error: CliError) -> CliError 
 }
 
 fn described(group: DescribeGroupResponse, names: &Names, lag: Lag) -> Described {
-    let protocol = super::protocol(&group);
+    let protocol = super::protocol(group.is_classic, group.protocol.as_deref());
     Described {
         name: group.group,
         state: super::state(group.state, protocol),
@@ -193,6 +238,7 @@ fn described(group: DescribeGroupResponse, names: &Names, lag: Lag) -> Described
         removals: group.removals.into_iter().map(removal).collect(),
         lag,
         queue: None,
+        problem: None,
     }
 }
 
@@ -213,6 +259,7 @@ fn to_member(member: MemberDescription, names: &Names) -> Member {
         assigned: group_by_topic(&member.assigned, names),
         revoking: group_by_topic(&member.revoking, names),
         session_left_ms: member.session_left_ms,
+        tasks: None,
     }
 }
 

@@ -223,7 +223,7 @@ pub(super) fn span(ms: Option<u64>) -> String {
 async fn lacks_tasks(admin: &Admin, group: &str) -> Result<bool, CliError> {
     let group = admin.describe_group(group).await?;
     let is_at_rest = matches!(group.state, GroupState::Stable | GroupState::Empty);
-    Ok(super::protocol(&group) == STREAMS && !is_at_rest)
+    Ok(super::protocol(group.is_classic, group.protocol.as_deref()) == STREAMS && !is_at_rest)
 }
 
 pub(super) async fn run(session: &Session, args: &LagArgs) -> Result<Exit, CliError> {

@@ -1,10 +1,10 @@
 //! `tidemark group list`: one line for each group.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
-use futures_util::StreamExt as _;
 use serde::Serialize;
 use tidemark_client::{Admin, GroupList};
-use tidemark_protocol::messages::PartitionLag;
 
 use super::{lag::span, or_dash};
 use crate::{
@@ -16,9 +16,6 @@ use crate::{
     session::Session,
     watch::{self, WatchArgs},
 };
-
-/// Groups whose lag is asked for at the same time.
-const LAGS_AT_ONCE: usize = 16;
 
 /// List consumer groups and share groups, and their lag
 ///
@@ -99,28 +96,26 @@ pub(super) async fn run(session: &Session, args: &ListArgs) -> Result<Exit, CliE
 }
 
 async fn fetch(admin: &Admin, with_lag: bool) -> Result<(Groups, GroupList), CliError> {
-    let mut list = admin.list_groups().await?;
-    let groups = std::mem::take(&mut list.groups).into_iter().map(async |group| {
-        let lags = if with_lag { admin.group_lag(&group.group).await.ok() } else { None };
-        let known: Option<Vec<_>> =
-            lags.and_then(|lags| lags.into_iter().map(|it| it.lag.ok()).collect());
-        let age = |lags: &Vec<PartitionLag>| lags.iter().map(|it| it.age_ms).max().unwrap_or(0);
-        // A listing does not tell share groups and Streams groups from consumer groups.
-        let is_unsure = with_lag && !group.is_classic;
-        let described =
-            if is_unsure { admin.describe_group(&group.group).await.ok() } else { None };
-        let listed = if group.is_classic { "classic" } else { "consumer" };
-        let protocol = described.as_ref().map_or(listed, super::protocol);
+    let (mut list, summaries) = if with_lag {
+        admin.summarize_groups(None).await?
+    } else {
+        (admin.list_groups().await?, BTreeMap::new())
+    };
+    let groups = std::mem::take(&mut list.groups).into_iter().map(|group| {
+        let summary = summaries.get(&group.group);
+        let protocol =
+            super::protocol(group.is_classic, summary.and_then(|it| it.protocol.as_deref()));
+        let known = summary.filter(|it| !it.is_partial);
         ListedGroup {
-            lag_records: known.as_ref().map(|lags| lags.iter().map(|it| it.records).sum()),
-            lag_ms: known.as_ref().map(age),
+            lag_records: known.map(|it| it.records),
+            lag_ms: known.map(|it| it.age_ms),
             name: group.group,
             state: super::state(group.state, protocol),
             members: group.members,
             protocol,
         }
     });
-    let groups = futures_util::stream::iter(groups).buffered(LAGS_AT_ONCE).collect().await;
+    let groups = groups.collect();
     let complete = list.unavailable.is_empty() && list.unreachable.is_empty();
     Ok((Groups { groups, complete }, list))
 }

@@ -108,14 +108,7 @@ impl ListedTopic {
 pub(super) async fn run(session: &Session, args: ListArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
     let metadata = admin.metadata(None).await?;
-    let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
-    for (_broker, answer) in admin.describe_all_log_dirs().await.unwrap_or_default() {
-        // The sizes lack the replicas of brokers that do not answer; the list is useful anyway.
-        let Ok(answer) = answer else { continue };
-        for topic in answer.dirs.into_iter().flat_map(|dir| dir.topics) {
-            *sizes.entry(topic.name).or_default() += topic.size_bytes;
-        }
-    }
+    let sizes = admin.topic_sizes().await;
     let wanted = |topic: &TopicMetadata| {
         let is_shown = args.internal || !is_internal_topic(&topic.name);
         let is_named = args.patterns.iter().any(|pattern| pattern::matches(pattern, &topic.name));

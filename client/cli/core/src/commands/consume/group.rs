@@ -5,11 +5,7 @@
 //! twice. "Printed" means written to standard output: records still in a pipe when its reader exits
 //! count as read. To read a fixed number of records, use `-n` rather than `| head`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    pin::pin,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, pin::pin, sync::Arc};
 
 use tidemark_client::{
     Client, ConsumeError, ConsumedRecord, GroupConfig, GroupConsumer, GroupError, Rebalance,
@@ -50,9 +46,9 @@ pub(super) async fn run(
     config.topics = args.topics.iter().filter(is_named).cloned().collect();
     config.pattern = pattern::regex(&args.topics);
     // A member may wait for future topics, but a person has more likely mistyped the name.
-    let (admin, mut topics) = (client.admin(), BTreeSet::new());
+    let (admin, mut topics) = (client.admin().with_isolation(args.isolation()), BTreeMap::new());
     for topic in &pattern::expand(&admin, &args.topics).await? {
-        topics.insert(session::topic(&admin, topic).await?.id);
+        topics.insert(session::topic(&admin, topic).await?.id, topic.clone());
     }
     if args.num == Some(0) {
         return Ok(Exit::Success);

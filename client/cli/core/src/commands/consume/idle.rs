@@ -2,11 +2,11 @@
 //! a member has finished.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use tidemark_client::{Admin, GroupConsumer};
+use tidemark_client::{Admin, AdminError, GroupConsumer, OffsetSpec};
 use tidemark_protocol::{Offset, TopicId, TopicPartition, messages::GroupLag};
 
 use crate::{exit::CliError, format::output};
@@ -27,7 +27,7 @@ enum Reason {
 pub(super) struct Idle {
     admin: Admin,
     group: String,
-    topics: BTreeSet<TopicId>,
+    topics: BTreeMap<TopicId, String>,
     /// Since when the member waits.
     since: Option<Instant>,
     reported: Option<Reason>,
@@ -36,7 +36,8 @@ pub(super) struct Idle {
 }
 
 impl Idle {
-    pub(super) fn new(admin: Admin, group: &str, topics: BTreeSet<TopicId>) -> Self {
+    /// `admin` has the member's isolation.
+    pub(super) fn new(admin: Admin, group: &str, topics: BTreeMap<TopicId, String>) -> Self {
         let group = group.to_owned();
         Self { admin, group, topics, since: None, reported: None, ends: BTreeMap::new() }
     }
@@ -84,20 +85,30 @@ impl Idle {
 
     /// Whether the group has read all records that existed when this was first called.
     pub(super) async fn is_at_end(&mut self) -> Result<bool, CliError> {
-        match self.admin.group_lag(&self.group).await {
-            Ok(lags) => {
-                let ours = lags.iter().filter(|lag| self.topics.contains(&lag.partition.topic_id));
-                // No short circuit: every partition's end must be recorded.
-                Ok(ours.filter(|lag| !is_read(lag, &mut self.ends)).count() == 0)
-            }
+        match self.has_read_all().await {
             Err(error) if error.is_retriable() => Ok(false),
-            Err(error) => Err(error.into()),
+            outcome => Ok(outcome?),
         }
+    }
+
+    async fn has_read_all(&mut self) -> Result<bool, AdminError> {
+        let mut lags = self.admin.group_lag(&self.group).await?;
+        lags.retain(|lag| self.topics.contains_key(&lag.partition.topic_id));
+        let new: Vec<_> =
+            lags.iter().map(|lag| lag.partition).filter(|it| !self.ends.contains_key(it)).collect();
+        let question =
+            |it: &TopicPartition| (&self.topics[&it.topic_id], it.partition, OffsetSpec::Latest);
+        let ends = self.admin.list_offsets(&new.iter().map(question).collect::<Vec<_>>()).await?;
+        let known = new.into_iter().zip(ends).filter_map(|(it, end)| Some((it, end.ok()?.offset)));
+        self.ends.extend(known);
+        Ok(lags
+            .iter()
+            .all(|lag| self.ends.get(&lag.partition).is_some_and(|end| is_read(lag, *end))))
     }
 }
 
-fn is_read(lag: &GroupLag, ends: &mut BTreeMap<TopicPartition, Offset>) -> bool {
-    let Ok(known) = &lag.lag else { return false };
-    let end = *ends.entry(lag.partition).or_insert(known.high_watermark);
-    known.records == 0 || lag.committed.is_some_and(|committed| committed >= end)
+fn is_read(lag: &GroupLag, end: Offset) -> bool {
+    lag.lag.as_ref().is_ok_and(|known| {
+        known.records == 0 || lag.committed.unwrap_or(0).max(known.log_start_offset) >= end
+    })
 }

@@ -1,4 +1,4 @@
-//! An ordered map whose clones share unchanged entries, for images, which are published after every
+//! An ordered map whose clones share unchanged entries, for metadata, which is published after every
 //! commit. It is a sorted list of sorted chunks, all behind `Arc`s. A change copies one chunk and
 //! the list of pointers to the chunks, not one entry per topic.
 
@@ -10,7 +10,7 @@ const CHUNK_ENTRIES_MAX: usize = 128;
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 #[derive(Clone)]
-pub(crate) struct SharedMap<K, V> {
+pub struct SharedMap<K, V> {
     /// In order of their keys; no chunk is empty.
     chunks: Arc<Vec<Chunk<K, V>>>,
     len: usize,
@@ -23,11 +23,15 @@ struct Position {
 }
 
 impl<K: Ord, V> SharedMap<K, V> {
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -36,7 +40,7 @@ impl<K: Ord, V> SharedMap<K, V> {
         Some(&self.chunks[chunk][entry].1)
     }
 
-    pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
@@ -44,12 +48,12 @@ impl<K: Ord, V> SharedMap<K, V> {
     }
 
     /// Entries in order of their keys.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
     }
 
     /// Entries from `key` on, in order of their keys.
-    pub(crate) fn iter_from<Q: Ord + ?Sized>(
+    pub fn iter_from<Q: Ord + ?Sized>(
         &self,
         key: &Q,
     ) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V, Q>
@@ -61,12 +65,45 @@ impl<K: Ord, V> SharedMap<K, V> {
         entries.skip(entry).map(|(key, value)| (key, value))
     }
 
+    /// The entries from the first one for which `is_before` is false. It must be true for all keys up to some point.
+    pub fn iter_after<F: Fn(&K) -> bool>(
+        &self,
+        is_before: F,
+    ) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V, F> {
+        let (chunk, entry) = self.partition_point(is_before);
+        let entries = self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter());
+        entries.skip(entry).map(|(key, value)| (key, value))
+    }
+
+    /// The entry in front of [`Self::iter_after`].
+    pub fn last_before(&self, is_before: impl Fn(&K) -> bool) -> Option<(&K, &V)> {
+        let (chunk, entry) = self.partition_point(is_before);
+        let (key, value) = &self.chunks.get(chunk)?[entry.checked_sub(1)?];
+        Some((key, value))
+    }
+
+    fn partition_point(&self, is_before: impl Fn(&K) -> bool) -> (usize, usize) {
+        let chunk = self.chunks.partition_point(|chunk| is_before(&chunk[0].0)).saturating_sub(1);
+        let entries = self.chunks.get(chunk).map_or(&[][..], |chunk| chunk);
+        (chunk, entries.partition_point(|(key, _)| is_before(key)))
+    }
+
     /// The entries that may differ from those of `other`, in order of their keys: all but those in shared chunks. What
     /// differs is a few chunks if one map is a changed clone of the other.
-    pub(crate) fn unshared(&self, other: &Self) -> impl Iterator<Item = (&K, &V)> {
+    pub fn unshared(&self, other: &Self) -> impl Iterator<Item = (&K, &V)> {
         let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
         let own = self.chunks.iter().filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)));
         own.flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
+    }
+
+    /// The entries that `other` lacks, or has with another value. It costs as much as [`Self::unshared`].
+    pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)>
+    where
+        V: PartialEq,
+    {
+        let is_clone = Arc::ptr_eq(&self.chunks, &other.chunks);
+        let unshared = (!is_clone).then(|| self.unshared(other)).into_iter().flatten();
+        unshared.filter(|(key, value)| other.get(key) != Some(value))
     }
 
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Position
@@ -83,7 +120,7 @@ impl<K: Ord, V> SharedMap<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
@@ -94,7 +131,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     /// Adds or replaces an entry; returns the replaced value.
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Position { chunk: position, entry } = self.find(&key);
         let chunks = Arc::make_mut(&mut self.chunks);
         if chunks.is_empty() {
@@ -113,7 +150,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         None
     }
 
-    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
@@ -146,7 +183,7 @@ impl<K, V> Default for SharedMap<K, V> {
 /// Equal entries; how they are split into chunks does not matter.
 impl<K: Ord, V: PartialEq> PartialEq for SharedMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.iter().eq(other.iter())
+        self.len == other.len && self.difference(other).next().is_none()
     }
 }
 
@@ -198,9 +235,13 @@ mod tests {
                 }
                 prop_assert_eq!(map.get(&key), model.get(&key));
                 prop_assert!(map.iter_from(&key).take(2).eq(model.range(key..).take(2)));
+                prop_assert!(map.iter_after(|it| *it < key).take(2).eq(model.range(key..).take(2)));
+                prop_assert_eq!(map.last_before(|it| *it < key), model.range(..key).next_back());
             }
             check(&map, &model);
             check(&kept.0, &kept.1);
+            let changed = model.iter().filter(|(key, value)| kept.1.get(key) != Some(value));
+            prop_assert!(map.difference(&kept.0).eq(changed));
         }
     }
 
