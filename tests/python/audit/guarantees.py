@@ -93,7 +93,7 @@ def callers(site: Site) -> None:
         assert only("--action", "login") == (UNKNOWN, CLIENT, "http", "denied")
         with contextlib.suppress(KafkaException):
             AdminClient(nodes.librdkafka("nobody") | {"log_level": 0}).list_topics(timeout=2)
-        wait_until("the failed login", lambda: [it for it in search(nodes, "--user", UNKNOWN) if it["actor"]["protocol"] == "kafka"])
+        wait_until("the failed login", lambda: "kafka" in [it["actor"]["protocol"] for it in search(nodes, "--user", UNKNOWN)])
         assert shop.delete_topics([hostile])[hostile].exception()
         assert search(nodes, "--resource", "eve*")
         for shown in (nodes.cli("audit"), log_of(nodes)):
@@ -301,7 +301,7 @@ def cluster(site: Site) -> None:
         assert https(nodes, nodes.ports[1], "GET /v1/topics", basic("eve")) == 401
         stop(nodes, 1)
         nodes.start(1, 2, 3)
-        wait_until("the saved event", lambda: report(nodes, "--user", "eve")["events"])
+        wait_until("the saved event", lambda: report(nodes, "--user", UNKNOWN)["events"])
         [gap] = wait_until("the gap", lambda: report(nodes, "--action", "audit.gap")["events"])
         assert gap["node"] == 2
 

@@ -2,6 +2,7 @@
 
 It needs root and `confluent-kafka`, and `tests/python/bucket` in `PYTHONPATH`."""
 
+import contextlib
 import json
 import re
 import struct
@@ -14,7 +15,7 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from local_cluster import Cluster, Node, enter_namespaces
-from processes import PATIENCE_S, scenario_directory
+from processes import PATIENCE_S, scenario_directory, wait_until
 
 
 def done(cluster: Cluster, *arguments: str) -> str:
@@ -131,6 +132,12 @@ def write_and_abort(cluster: Cluster) -> Producer:
 
 def committed(cluster: Cluster) -> list[str]:
     """Waits until all records are decided."""
+
+    def end(isolation: str) -> int:
+        with contextlib.closing(Consumer({**cluster.client, "group.id": "ends", "isolation.level": isolation})) as consumer:
+            return int(consumer.get_watermark_offsets(TopicPartition("orders", 0), PATIENCE_S)[1])
+
+    wait_until("the last stable offset", lambda: end("read_committed") == end("read_uncommitted"))
     return done(cluster, "consume", "orders", "--read-committed", "--exit-at-end").split()
 
 

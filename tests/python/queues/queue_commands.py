@@ -212,6 +212,12 @@ def delete_with_locks(nodes: Nodes) -> None:
     receipts = [job["receipt"] for job in jobs.receive(lock_ms=600_000)]
     assert "hold 1 of its records" in jobs.run("group delete @ --yes", code=4)
     jobs.post("acknowledge", receipts=receipts).json()
+    assert "HTTP or gRPC worker" in jobs.run("group delete @ --yes", code=4)
+
+
+def settings_outlast_the_group(nodes: Nodes) -> None:
+    jobs = Jobs(nodes, "deleted", "--attempts 1")
+    jobs.work()
     jobs.run("group delete @ --yes")
     assert "share.delivery.count.limit=1" in jobs.run("group describe @", code=3)
 
@@ -302,7 +308,7 @@ Scenario = Callable[[Nodes], None]
 SUITES: dict[str, tuple[int, bool, list[Scenario]]] = {
     "redrives": (1, False, [redrive_compacted, redrive_recreated, redrive_once]),
     "workers": (1, False, [missing_script, second_signal, interrupt, last_attempt, no_renewals]),
-    "settings": (1, False, [dated_ahead, delete_with_locks, useless_delay, own_topic, renewal]),
+    "settings": (1, False, [dated_ahead, delete_with_locks, settings_outlast_the_group, useless_delay, own_topic, renewal]),
     "rights": (1, True, [hidden_topic]),
     "restart": (3, False, [rolling_restart]),
     "freeze": (3, False, [frozen_leader]),

@@ -175,6 +175,8 @@ fn the_command_line_shows_transactions_and_aborts_one() -> Result<()> {
             ensure!(listed.contains("hanging") && listed.contains("ongoing"), "{listed}");
             let described = cli.done(&["txn", "describe", "hanging"]);
             ensure!(described.text().contains("t/0"), "{}", described.text());
+            // The end of the partition is before the open transaction.
+            cli.done(&["consume", "t", "-e", "--read-committed", "--group", "before"]);
             cli.done(&["txn", "abort", "hanging", "--yes"]);
             let error = producer.commit().await.err().context("it was aborted")?;
             ensure!(error.code() == Some(ErrorCode::TransactionAborted), "{error}");

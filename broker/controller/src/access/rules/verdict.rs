@@ -10,7 +10,7 @@ use serde::Serialize;
 use tidemark_protocol::messages::{Operation, Permission, ResourceKind};
 
 use super::{Asker, CLUSTER, Grant, UNNAMED, concerning, index::of_principal};
-use crate::access::{ANONYMOUS, ANY, Access, host::Hosts};
+use crate::access::{ANONYMOUS, ANY, Access, canonical_principal, host::Hosts};
 
 /// Each address takes a decision, which looks at the rule of every block. With more, the answer is `ByHost`.
 const ADDRESSES_MAX: usize = 512;
@@ -37,9 +37,9 @@ impl Access {
         resource: ResourceKind,
         name: &str,
     ) -> Verdict {
-        let user = Some(if user == ANY { UNNAMED } else { user }).filter(|it| *it != ANONYMOUS);
+        let principal = canonical_principal(if user == ANY { UNNAMED } else { user });
+        let user = Some(&*principal).filter(|it| *it != ANONYMOUS);
         let from = |address| Asker { user, address };
-        let principal = from(Ipv4Addr::UNSPECIFIED.into()).principal();
         let about = || self.rules.about(resource, name);
         let grants = about().chain(self.rules.about(ResourceKind::Cluster, CLUSTER));
         let grants =

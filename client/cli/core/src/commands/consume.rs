@@ -146,7 +146,8 @@ pub struct ConsumeArgs {
     #[arg(short = 'Z', long)]
     null: bool,
 
-    /// Skip aborted transactions and wait for open ones to end (`isolation.level=read_committed`)
+    /// Skip aborted transactions and wait for open ones to end (`isolation.level=read_committed`);
+    /// --exit-at-end stops before an open one
     #[arg(long)]
     read_committed: bool,
 
