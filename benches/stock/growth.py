@@ -206,7 +206,7 @@ def measure(broker: Broker, dimension: Dimension, size: int) -> list[Cost]:
 
 
 @contextlib.contextmanager
-def running_broker(options: argparse.Namespace) -> Iterator[Broker]:
+def running_broker(options: argparse.Namespace, is_secured: bool) -> Iterator[Broker]:
     with tempfile.TemporaryDirectory(dir=options.dir) as directory:
         settings = {
             "listen": f"127.0.0.1:{options.port}",
@@ -215,10 +215,14 @@ def running_broker(options: argparse.Namespace) -> Iterator[Broker]:
             "network-threads": 1,
             # The members send no heartbeats.
             "group-session-timeout": "30m",
+            **({"security-dir": f"{directory}/secure"} if is_secured else {}),
         }
         log = Path(directory, "log")
         with child([options.programs / "tidemarkd", *(f"--{name}={value}" for name, value in settings.items())], log) as process:
             wait_until(lambda: "is ready" in log.read_text(), "the broker")
+            if is_secured:
+                as_administrator = ["env", f"TIDEMARK_SECURITY_DIR={directory}/secure", str(options.programs / "tidemark")]
+                run_tool([*as_administrator, "--brokers", str(settings["listen"]), "user", "grant", "ANONYMOUS", "--admin"])
             broker = Broker(options.programs, options.port, process.pid)
             broker.kafka.create_topics([PROBED_GROUP])
             names = [f"warm-up-{number}" for number in range(10 * COORDINATORS)]
@@ -253,7 +257,8 @@ def main() -> int:
     print(describe_host())
     is_flagged = False
     for name in options.dimensions:
-        with running_broker(options) as broker:
+        # ACLs need a secured broker, and the console would then need a login.
+        with running_broker(options, is_secured=name != "groups") as broker:
             dimension = DIMENSIONS[name](broker)
             dimension.add(range(dimension.usual))
             usual = measure(broker, dimension, dimension.usual)
