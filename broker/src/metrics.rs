@@ -310,6 +310,18 @@ mod tests {
     }
 
     #[test]
+    fn among_many_topics_only_those_with_traffic_have_series() {
+        let metrics = metrics();
+        let topics: Vec<_> =
+            (0..IDLE_TOPICS_MAX).map(|it| metrics.topic(&format!("t{it}"))).collect();
+        assert!(metrics.render(ScrapeDetail::default()).contains("\"t1\""));
+        metrics.topic("one more");
+        topics[0].produced(Protocol::Native, Flow { batches: 1, records: 1, bytes: 1 });
+        let text = metrics.render(ScrapeDetail::default());
+        assert!(text.contains("\"t0\"") && !text.contains("\"t1\""));
+    }
+
+    #[test]
     fn unknown_apis_cannot_fill_the_memory() {
         let metrics = metrics();
         for number in 1000..2000 {

@@ -242,6 +242,11 @@ def download_equals_a_list_that_skipped_records(page):
     records = [json.loads(line) for line in pathlib.Path(download.value.path()).read_text().splitlines()]
     assert [f"0/{record['offset']}" for record in records] == page.locator(".row .place").all_inner_texts()
     assert records[0]["value"] == "x" * 3000
+    page.get_by_role("button", name="Pause and list all").click()
+    for offset in range(851, 351, -50):
+        page.get_by_label(f"Select 0/{offset}", exact=True).wait_for()
+        page.get_by_role("button", name="Older records").click()
+    page.get_by_label("Select 0/351", exact=True).wait_for()
 
 
 def resend_tells_null_headers_from_empty_ones(page):

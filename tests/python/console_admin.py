@@ -127,6 +127,12 @@ def large_things_are_paged(page: Page) -> None:
     expect(page.locator(".source .text")).to_have_text('"string"')
 
 
+def an_inherited_default_is_marked(page: Page, nodes: Nodes) -> None:
+    nodes.cli("cluster", "defaults", "--set", "max_batch_bytes=2MiB")
+    page.goto("#/topics/orders/details")
+    page.get_by_text("inherited from the cluster").wait_for()
+
+
 def rights_agree_with_the_broker(page: Page, nodes: Nodes) -> None:
     page.goto("#/topics/orders/access")
     expect(row(page, "office", "principals")).to_contain_text("write (depends on host)")
@@ -259,6 +265,7 @@ def main() -> None:
             large_things_are_paged(page)
             rights_agree_with_the_broker(page, nodes)
             search_the_audit_log(page)
+            an_inherited_default_is_marked(page, nodes)
             a_crash_is_a_visible_gap(page, nodes)
             look_at_every_view(page)
             browser.close()

@@ -23,6 +23,8 @@ const EPOCH_MS: i64 = 1_700_000_000_000;
 
 pub(crate) struct Groups {
     config: GroupConfig,
+    /// `None`: assignments are not batched.
+    interval_ms: Option<u64>,
     topics: Arc<Topics>,
     coordinator: Option<GroupCoordinator>,
     log: Vec<(Offset, Record)>,
@@ -36,6 +38,7 @@ impl Groups {
     pub(crate) fn new() -> Self {
         Self {
             config: GroupConfig::default(),
+            interval_ms: None,
             topics: Arc::default(),
             coordinator: None,
             log: Vec::new(),
@@ -79,7 +82,9 @@ impl Groups {
             loader.replay(*offset, record).unwrap();
         }
         let (config, topics) = (self.config.clone(), self.topics.clone());
-        let (coordinator, decision) = loader.finish(self.end_offset, config, topics, now).unwrap();
+        let (mut coordinator, decision) =
+            loader.finish(self.end_offset, config, topics, now).unwrap();
+        coordinator.set_assignment_interval(self.interval_ms.unwrap_or(0));
         self.coordinator = Some(coordinator);
         self.describe_decision(decision)
     }
@@ -91,11 +96,12 @@ impl Runner for Groups {
             Now { mono_ms: words.now_ms, wall_ms: EPOCH_MS + i64::try_from(words.now_ms).unwrap() };
         match words.verb {
             "coordinator" => {
-                self.config = config(words);
+                (self.config, self.interval_ms) = (config(words), words.number("interval"));
                 return Vec::new();
             }
             "topics" => {
-                self.topics = Arc::new(topics(words));
+                self.topics =
+                    Arc::new(topics(words).with_batched_assignments(self.interval_ms.is_some()));
                 let Some(coordinator) = &mut self.coordinator else { return self.load(now) };
                 let decision = coordinator.on_topics(self.topics.clone());
                 return self.describe_decision(decision);
