@@ -424,19 +424,27 @@ impl Context {
         &self,
         partitions: impl IntoIterator<Item = TopicPartition>,
     ) -> Vec<(StrBytes, TopicId, Vec<i32>)> {
-        let mut topics: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
-        for one in partitions {
-            let index = i32::try_from(one.partition).unwrap_or(i32::MAX);
-            topics.entry(one.topic_id).or_default().push(index);
-        }
         let image = self.broker.image();
-        let named = topics.into_iter().filter_map(|(id, partitions)| {
+        let named = numbers_by_topic(partitions).into_iter().filter_map(|(id, partitions)| {
             self.broker.may_by_id(&image, Operation::Describe, id).then_some(())?;
             let name = StrBytes::from_string(image.topic_by_id(id)?.name.to_string());
             Some((name, id, partitions))
         });
         named.collect()
     }
+}
+
+fn numbers_by_topic(
+    partitions: impl IntoIterator<Item = TopicPartition>,
+) -> BTreeMap<TopicId, Vec<i32>> {
+    let mut topics: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
+    for one in partitions {
+        topics
+            .entry(one.topic_id)
+            .or_default()
+            .push(i32::try_from(one.partition).unwrap_or(i32::MAX));
+    }
+    topics
 }
 
 /// The id of a topic. [`TopicId::ZERO`] belongs to no topic, so a request for an unknown name is

@@ -23,7 +23,7 @@ use super::{
     classic::{REBALANCE_TIMEOUT_MS_MAX, check_instance, shown},
 };
 use crate::{
-    kafka::{Context, milliseconds, reply::refused, unsigned},
+    kafka::{Context, milliseconds, numbers_by_topic, reply::refused, unsigned},
     service::groups::heartbeat::beat,
 };
 
@@ -64,7 +64,9 @@ pub(in crate::kafka) async fn heartbeat(
         // that assignment back, so it comes with the current one, and so does a complete request.
         let is_repeated = !leaves && (is_complete || answer.epoch != epoch);
         let assignment = answer.assignment.or(reported.filter(|_| is_repeated)).map(|assigned| {
-            let topics = context.by_topic(assigned).into_iter().map(|(_, id, partitions)| {
+            // Nothing is left out, even of a topic that has just been deleted. librdkafka acknowledges only an
+            // assignment that differs from the last, so it would never confirm the coordinator's revocation.
+            let topics = numbers_by_topic(assigned).into_iter().map(|(id, partitions)| {
                 TopicPartitions::default()
                     .with_topic_id(Uuid::from_bytes(id.0))
                     .with_partitions(partitions)
