@@ -85,7 +85,8 @@ impl Avro {
             Kind::String | Kind::Bytes => CellType::Text,
             Kind::Null => CellType::Null,
             Kind::Boolean => CellType::Boolean,
-            Kind::Int | Kind::Long | Kind::Float | Kind::Double => CellType::Number,
+            Kind::Int | Kind::Long => CellType::Integer,
+            Kind::Float | Kind::Double => CellType::Number,
             Kind::Array(_) | Kind::Map(_) | Kind::Record { .. } => CellType::Structure,
             _ => CellType::Word,
         };

@@ -1,12 +1,13 @@
 //! Converts the cells of a table, which are all text, to the JSON values that a schema asks for.
 
-use crate::{SchemaError, json::Json};
+use crate::{SchemaError, error::invalid_data, json::Json};
 
 /// Kinds of JSON value that a field takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CellType {
     Null,
     Boolean,
+    Integer,
     Number,
     /// A string that can be empty.
     Text,
@@ -22,14 +23,31 @@ pub(crate) fn convert(
     types_of: impl Fn(&str) -> Vec<CellType>,
 ) -> Result<String, SchemaError> {
     let Json::Object(cells) = Json::parse_data(row)? else { return Ok(row.to_owned()) };
-    let typed = cells.into_iter().filter_map(|(column, cell)| {
+    let mut fields = Vec::new();
+    for (column, cell) in cells {
         let value = match cell {
-            Json::String(text) => typed(text, &types_of(&column))?,
-            other => other,
+            Json::String(text) => {
+                let types = types_of(&column);
+                check_grouping(&text, &types).map_err(|error| error.inside(&column))?;
+                typed(text, &types)
+            }
+            other => Some(other),
         };
-        Some((column, value))
-    });
-    Ok(Json::Object(typed.collect()).to_string())
+        fields.extend(value.map(|value| (column, value)));
+    }
+    Ok(Json::Object(fields).to_string())
+}
+
+/// A whole number may be written as `25.0`, but `25.000` is 25,000 in much of the world.
+fn check_grouping(text: &str, types: &[CellType]) -> Result<(), SchemaError> {
+    let is_whole = types.contains(&CellType::Integer)
+        && !types.iter().any(|it| matches!(it, CellType::Number | CellType::Text));
+    if is_whole && text.trim().ends_with(".000") {
+        return Err(invalid_data!(
+            "the point in {text:?} may separate thousands; write a whole number without it"
+        ));
+    }
+    Ok(())
 }
 
 /// `None` leaves the field out, so that it gets its default. A field that takes text keeps the cell as it is,
@@ -49,7 +67,7 @@ fn typed(text: String, types: &[CellType]) -> Option<Json> {
     }
     let converted = types.iter().find_map(|kind| match kind {
         CellType::Boolean => trimmed.to_ascii_lowercase().parse().ok().map(Json::Bool),
-        CellType::Number => number(trimmed),
+        CellType::Integer | CellType::Number => number(trimmed),
         CellType::Structure if trimmed.starts_with(['[', '{']) => Json::parse_data(trimmed).ok(),
         _ => None,
     });

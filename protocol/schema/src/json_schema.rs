@@ -76,7 +76,8 @@ impl JsonSchema {
             types.extend(names.filter_map(Value::as_str).map(|name| match name {
                 "null" => CellType::Null,
                 "boolean" => CellType::Boolean,
-                "integer" | "number" => CellType::Number,
+                "integer" => CellType::Integer,
+                "number" => CellType::Number,
                 "array" | "object" => CellType::Structure,
                 _ => CellType::Text,
             }));

@@ -5,7 +5,7 @@ use std::{str::FromStr, sync::Arc};
 use bytes::Bytes;
 use tidemark_client::{Admin, AdminError};
 use tidemark_protocol::messages::{SchemaKey, SchemaType};
-use tidemark_schema::{Schema, wire};
+use tidemark_schema::{Schema, SchemaError, wire};
 
 use super::{Part, Schemas};
 
@@ -98,22 +98,24 @@ impl Encoder {
 
     /// The error says what is wrong with the JSON.
     pub fn encode(&self, json: &[u8]) -> Result<Bytes, String> {
-        let (part, id) = (self.part.name(), self.id);
-        let json = std::str::from_utf8(json).map_err(|_| format!("the {part} is not JSON text"))?;
         let encode = if self.is_standard { Schema::encode_standard } else { Schema::encode };
-        let payload = encode(&self.schema, json, self.message.as_deref());
-        let payload =
-            payload.map_err(|error| format!("the {part} does not match schema {id}: {error}"))?;
-        Ok(wire::frame(id, &payload).into())
+        let payload = encode(&self.schema, self.text(json)?, self.message.as_deref());
+        Ok(wire::frame(self.id, &payload.map_err(|error| self.mismatch(&error))?).into())
+    }
+
+    fn text<'a>(&self, json: &'a [u8]) -> Result<&'a str, String> {
+        std::str::from_utf8(json).map_err(|_| format!("the {} is not JSON text", self.part.name()))
+    }
+
+    fn mismatch(&self, error: &SchemaError) -> String {
+        format!("the {} does not match schema {}: {error}", self.part.name(), self.id)
     }
 
     /// Like [`Self::encode`], for a row of a table: an object of strings, which get the types of their fields.
     #[doc(hidden)]
     pub fn encode_cells(&self, row: &[u8]) -> Result<Bytes, String> {
-        let text = std::str::from_utf8(row).ok();
-        let typed = text.and_then(|it| self.schema.type_cells(it, self.message.as_deref()).ok());
-        // Encoding reports a row that cannot be read.
-        self.encode(typed.as_ref().map_or(row, String::as_bytes))
+        let typed = self.schema.type_cells(self.text(row)?, self.message.as_deref());
+        self.encode(typed.map_err(|error| self.mismatch(&error))?.as_bytes())
     }
 
     /// Like [`Self::encode`], for text that may also be a string without its quotation marks.

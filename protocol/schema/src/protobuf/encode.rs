@@ -54,8 +54,9 @@ impl Table {
             },
             (None, Type::String | Type::Bytes) => &[CellType::Text],
             (None, Type::Bool) => &[CellType::Boolean],
-            (None, Type::Enum) => &[CellType::Word, CellType::Number],
-            (None, _) => &[CellType::Number],
+            (None, Type::Enum) => &[CellType::Word, CellType::Integer],
+            (None, Type::Double | Type::Float) => &[CellType::Number],
+            (None, _) => &[CellType::Integer],
         }
     }
 

@@ -23,10 +23,15 @@ fn schemas(avro: &str, protobuf: &str, json: &str) -> [Schema; 3] {
 #[track_caller]
 fn check(schemas: &[Schema], cell: &str, expected: &str) {
     for schema in schemas {
-        let typed = schema.type_cells(&quoted(&format!("{{'x':'{cell}'}}")), None).unwrap();
+        let typed = schema.type_cells(&quoted(&format!("{{'x':'{cell}'}}")), None);
         let wanted =
             (!expected.is_empty()).then(|| schema.encode(&quoted(expected), None).unwrap());
-        assert_eq!(schema.encode(&typed, None).ok(), wanted, "{cell:?} for {}", schema.format());
+        assert_eq!(
+            typed.and_then(|it| schema.encode(&it, None)).ok(),
+            wanted,
+            "{cell:?} for {}",
+            schema.format()
+        );
     }
 }
 
@@ -44,6 +49,8 @@ fn numbers_are_taken_as_spreadsheets_write_them_and_are_never_rounded() {
     let longs = schemas("'type':'long'", "int64", "{'type':'integer'}");
     check(&longs, "9007199254740993", "{'x':9007199254740993}");
     check(&longs, "1.5", "");
+    check(&longs, "25.000", "");
+    check(&longs, "25.0", "{'x':25.0}");
 }
 
 #[test]
