@@ -289,6 +289,6 @@ apis! {
     SummarizeGroups = 156, "summarize_groups": SummarizeGroupsRequest => SummarizeGroupsResponse;
     /// The tasks of a Streams group, and why it is not ready.
     DescribeTasks = 157, "describe_tasks": DescribeTasksRequest => DescribeTasksResponse;
-    /// Whether the caller has a right on the cluster.
-    ClusterRight = 158, "cluster_right": ClusterRightRequest => ClusterRightResponse;
+    /// Whether the caller has a right.
+    CheckRight = 158, "check_right": CheckRightRequest => CheckRightResponse;
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
 use tidemark_controller::access::{ANY, Access, Verdict};
+use tidemark_protocol::ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS};
 use tidemark_protocol::messages::{
     DescribeAccessResponse, Pattern, Permission, Quota, QuotaEntity, Rule, UserDescription,
 };
@@ -121,8 +122,9 @@ pub(crate) async fn acls(session: Session, Query(query): Query<ListQuery>) -> Ou
         let shared = describe(&session, Some(ANY)).await?.rules;
         rules.extend(shared.into_iter().filter(|rule| effective::is_inherited(rule, user)));
     }
-    if let Some(topic) = &query.topic {
-        rules.retain(|rule| effective::decides_topic(rule, topic));
+    if let Some(topic) = query.topic.clone() {
+        let topic = named_in_acls(&session, topic).await?;
+        rules.retain(|rule| effective::decides_topic(rule, &topic));
     }
     // Denials come first, because they override everything else.
     rules.sort_by_key(|rule| rule.permission == Permission::Allow);
@@ -168,7 +170,7 @@ struct Rights<'a> {
 
 /// What each principal that the topic's ACLs name may do to it.
 pub(crate) async fn topic(session: Session, Query(query): Query<TopicQuery>) -> Outcome {
-    let TopicQuery { topic, skip } = query;
+    let (topic, skip) = (named_in_acls(&session, query.topic).await?, query.skip);
     let DescribeAccessResponse { enforced, mut rules, .. } = describe(&session, None).await?;
     rules.retain(|rule| effective::decides_topic(rule, &topic));
     let names: BTreeSet<_> = rules.iter().map(|rule| rule.user.as_str()).collect();
@@ -179,4 +181,13 @@ pub(crate) async fn topic(session: Session, Query(query): Query<TopicQuery>) -> 
         *operations = effective::verdicts(&access, name, &topic);
     }
     respond(&Listed { is_enforced: enforced, page })
+}
+
+/// The audit topic has the same ACLs under both of its names, unless an older topic has the second one.
+async fn named_in_acls(session: &Session, topic: String) -> Result<String, Failure> {
+    if topic != AUDIT_TOPIC_ALIAS {
+        return Ok(topic);
+    }
+    let all = session.client().await?.admin().metadata(None).await?.topics;
+    Ok(if all.iter().any(|it| it.name == topic) { topic } else { AUDIT_TOPIC.to_owned() })
 }

@@ -46,7 +46,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome
     });
     let mut partitions: Vec<_> = partitions.collect();
     partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-    let mut settings = admin.queue_settings(&query.name).await.unwrap_or_default().given;
+    let mut settings = admin.visible_queue_settings(&query.name).await.unwrap_or_default().given;
     let dead_letter_topic = settings.remove(setting::DEAD_LETTER_TOPIC).filter(|it| !it.is_empty());
     respond(&Described { partitions, dead_letter_topic })
 }

@@ -16,7 +16,9 @@ use tidemark_mirror::{
     rights::Right,
 };
 use tidemark_protocol::{
-    TopicId, TopicPartition, is_internal_topic,
+    TopicId, TopicPartition,
+    ids::AUDIT_TOPIC_ALIAS,
+    is_internal_topic,
     messages::{MirrorConfig, TopicSettings},
     wildcard,
 };
@@ -48,6 +50,8 @@ const PLATFORM_TOPICS: &[&str] = &[
     "_confluent-telemetry-metrics",
     "_confluent-controlcenter*",
     "_confluent_balancer_*",
+    // A copy would take this name from the audit log.
+    AUDIT_TOPIC_ALIAS,
 ];
 
 pub(super) fn is_of_platform(name: &str) -> bool {
@@ -358,6 +362,7 @@ mod tests {
             config.topics = patterns.iter().map(|it| (*it).to_owned()).collect();
             assert_eq!(is_selected(&config, "__amazon_msk_canary"), is_copied, "{patterns:?}");
             assert!(is_selected(&config, "_confluent-ksql-default__command_topic"));
+            assert!(!is_selected(&config, AUDIT_TOPIC_ALIAS));
         }
     }
 }

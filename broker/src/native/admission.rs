@@ -100,7 +100,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         Api::CreateTopic | Api::FindCoordinator | Api::Restore => (Senders::Anyone, Needs::Acls),
         // An operator needs these to find out why a node does not start, and to repair the cluster.
         Api::DescribeBroker
-        | Api::ClusterRight
+        | Api::CheckRight
         | Api::DescribeLogDirs
         | Api::DescribeNode
         | Api::DescribeHistory

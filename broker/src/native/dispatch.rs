@@ -25,7 +25,7 @@ use crate::{
     mirror::{self, standby::queue_store},
     queues::{measure, store},
     service::{
-        access::{change_access, cluster_right, describe_access},
+        access::{change_access, check_right, describe_access},
         audit::{search::search, store as audit_store},
         cluster::{
             balancing::{balancer, plan_balance},
@@ -182,9 +182,7 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::DeclareActor => audit::declare_actor(handler, &frame, replier),
         Api::Relay => Box::pin(relay::begin(handler, &frame, replier)).await,
         Api::ChangeAccess => replier.respond(&frame, change_access),
-        Api::ClusterRight => {
-            replier.respond_now(&frame, |request| Ok(cluster_right(broker, request)))
-        }
+        Api::CheckRight => replier.respond_now(&frame, |request| Ok(check_right(broker, &request))),
         Api::DescribeAccess => {
             replier.respond_now(&frame, |request| describe_access(broker, &request))
         }

@@ -29,7 +29,7 @@ pub(super) fn inspect(handler: &mut NativeHandler, head: &[u8], frame_bytes: usi
             | Api::DescribeLogDirs
             | Api::DescribeReplicas
             | Api::DescribeAccess
-            | Api::ClusterRight
+            | Api::CheckRight
             | Api::PlanMoves
             | Api::ListGroups
             | Api::DescribeGroup

@@ -4,21 +4,20 @@ use tidemark_controller::{AccessChange, Answer, Command, access::canonical_princ
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        ChangeAccessRequest, ChangeAccessResponse, ClusterRightRequest, ClusterRightResponse,
-        DescribeAccessRequest, DescribeAccessResponse, Operation, UserDescription,
+        ChangeAccessRequest, ChangeAccessResponse, CheckRightRequest, CheckRightResponse,
+        DescribeAccessRequest, DescribeAccessResponse, Operation, ResourceKind, UserDescription,
     },
 };
 
-use super::{Guarded, audit, wrong_answer};
+use super::{Guarded, audit, guarded::named_in_acls, wrong_answer};
 use crate::access::{CLUSTER, Caller, Identity};
 
-/// Serves [`ClusterRightRequest`].
-pub(crate) fn cluster_right(
-    broker: &Guarded,
-    request: ClusterRightRequest,
-) -> ClusterRightResponse {
-    let mut response = ClusterRightResponse::default();
-    response.is_allowed = broker.may(&broker.image(), request.operation, CLUSTER);
+/// Serves [`CheckRightRequest`].
+pub(crate) fn check_right(broker: &Guarded, request: &CheckRightRequest) -> CheckRightResponse {
+    let is_cluster = request.resource == ResourceKind::Cluster;
+    let resource = if is_cluster { CLUSTER } else { (request.resource, &*request.name) };
+    let mut response = CheckRightResponse::default();
+    response.is_allowed = broker.may(&broker.image(), request.operation, resource);
     response
 }
 
@@ -86,8 +85,9 @@ pub(crate) fn describe_access(
     });
     let may = asked.iter().flat_map(|asked| {
         let questions = request.may.iter();
-        questions
-            .map(|(operation, kind, name)| asked.may_request(access, *operation, (*kind, name)))
+        questions.map(|(operation, kind, name)| {
+            asked.may_request(access, *operation, named_in_acls(&image, (*kind, name)))
+        })
     });
     let quotas = access.quotas.iter();
     let quotas = quotas

@@ -483,7 +483,7 @@ impl Guarded {
 }
 
 /// The audit topic has the same ACLs under both of its names.
-fn named_in_acls<'a>(
+pub(super) fn named_in_acls<'a>(
     image: &Image,
     (kind, name): (ResourceKind, &'a str),
 ) -> (ResourceKind, &'a str) {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tidemark_protocol::{
     BrokerId, Failure,
     messages::{
-        AccessRefusal, ChangeAccessRequest, ClusterRightRequest, DescribeAccessRequest,
-        DescribeAccessResponse, Mechanism, Operation, Quota, QuotaEntity, ResourceKind, Rule,
-        Verifier,
+        AccessRefusal, ChangeAccessRequest, CheckRightRequest, DescribeAccessRequest,
+        DescribeAccessResponse, Mechanism, Operation, QueueSettingsResponse, Quota, QuotaEntity,
+        ResourceKind, Rule, Verifier,
     },
 };
 
@@ -65,11 +65,29 @@ impl Admin {
         self.read(&Target::Controller, &request).await
     }
 
-    /// Whether to send a request that needs this right on the cluster, and that the caller can do without. It would
-    /// otherwise be audited as a denial. If no broker can tell, the request is worth trying.
-    pub(crate) async fn has_cluster_right(&self, operation: Operation) -> bool {
-        let (step, request) = (self.begin_step(RIGHT_TIMEOUT), ClusterRightRequest::new(operation));
+    /// Whether to send a request that needs this right, and that the caller can do without. It would otherwise be
+    /// audited as a denial. If no broker can tell, the request is worth trying.
+    pub(crate) async fn has_right(
+        &self,
+        operation: Operation,
+        resource: ResourceKind,
+        name: &str,
+    ) -> bool {
+        let (step, request) =
+            (self.begin_step(RIGHT_TIMEOUT), CheckRightRequest::new(operation, resource, name));
         Box::pin(step.read(&Target::Any, &request)).await.map_or(true, |it| it.is_allowed)
+    }
+
+    pub(crate) async fn has_cluster_right(&self, operation: Operation) -> bool {
+        self.has_right(operation, ResourceKind::Cluster, "").await
+    }
+
+    /// The settings of a share group, for a caller that can do without them.
+    #[doc(hidden)]
+    pub async fn visible_queue_settings(&self, group: &str) -> Option<QueueSettingsResponse> {
+        let is_visible =
+            self.has_right(Operation::DescribeConfigs, ResourceKind::Group, group).await;
+        if is_visible { self.queue_settings(group).await.ok() } else { None }
     }
 
     /// Returns whether the rules let a user do this to resources with these names, in the order of `questions`.

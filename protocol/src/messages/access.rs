@@ -271,22 +271,25 @@ pub struct Quota {
     pub connection_creation_rate: Option<u64>,
 }
 
-/// Asks whether the caller may do something on the cluster. A client asks before a request that it can do without,
-/// so that it causes no denial.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Asks whether the caller may do something. A client asks before a request that it can do without, so that it
+/// causes no denial.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct ClusterRightRequest {
+pub struct CheckRightRequest {
     pub operation: Operation,
+    pub resource: ResourceKind,
+    /// Ignored for the cluster.
+    pub name: String,
 }
 
-impl ClusterRightRequest {
-    pub fn new(operation: Operation) -> Self {
-        Self { operation }
+impl CheckRightRequest {
+    pub fn new(operation: Operation, resource: ResourceKind, name: &str) -> Self {
+        Self { operation, resource, name: name.to_owned() }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct ClusterRightResponse {
+pub struct CheckRightResponse {
     pub is_allowed: bool,
 }

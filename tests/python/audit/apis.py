@@ -48,7 +48,7 @@ OTHERS = {
         describe_transaction list_open_transactions describe_access authenticate act_for relay describe_history
         describe_bucket describe_mirrors verify_mirror queue_heartbeat queue_fetch queue_acknowledge describe_queue
         list_queue_records plan_elections describe_damage describe_health describe_node declare_actor search_audit plan_balance
-        summarize_groups describe_tasks cluster_right
+        summarize_groups describe_tasks check_right
 
         quorum_message quorum_hello controller_command heartbeat fetch_metadata introduce replicate replica_positions
         measure_lag join_transaction probe_address mirror_progress mirror_offsets registry_store open_queue write_queues

@@ -105,6 +105,8 @@ def callers(site: Site) -> None:
         nodes.create_user("siem", "--consume", TOPIC, "--group", "siem")
         nodes.create_user("lookalike", "--consume", ALIAS, "--group", "siem")
         for name in (TOPIC, ALIAS):
+            answers = [nodes.run("user", "can", user, "read", name).returncode for user in ("siem", "shop", "lookalike")]
+            assert answers == [0, 4, 4], answers
             assert first_record(nodes, "shop", name) is None and first_record(nodes, "lookalike", name) is None
             for user in ("alice", "siem"):
                 record = first_record(nodes, user, name)

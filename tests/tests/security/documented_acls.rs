@@ -81,6 +81,7 @@ const SCHEMAS: Tasks = &[
 
 /// `docs/operations/queues.md`. The administrator has failed the first of three jobs.
 const QUEUES: Tasks = &[
+    ("write topic jobs, describe group mailer", &["produce jobs --delay 1s < 4\n"]),
     ("alter-configs group mailer", &["group alter mailer --lock 1m"]),
     (
         "alter-configs group mailer, write topic dead, read topic jobs",
@@ -94,6 +95,7 @@ const QUEUES: Tasks = &[
         "read group mailer, read topic jobs",
         &[
             "group records mailer",
+            "group describe mailer",
             "group skip mailer jobs/0/2 --yes",
             "consume jobs --queue mailer -e",
         ],

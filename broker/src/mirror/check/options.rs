@@ -1,7 +1,7 @@
 //! What a mirror's options leave out, replace or take over.
 
 use tidemark_controller::{ChangeMirror, MirrorPhase};
-use tidemark_protocol::messages::MirrorConfig;
+use tidemark_protocol::{ids::AUDIT_TOPIC_ALIAS, messages::MirrorConfig};
 
 use super::{Check, note};
 use crate::mirror::topics;
@@ -33,8 +33,11 @@ impl Check<'_> {
         }
         for name in cluster.topics.keys().filter(|it| topics::is_left_to_platform(config, it)) {
             if image.topic(name).is_none() {
-                let finding =
-                    "the source's platform writes it, so it is copied only if --topics names it";
+                let finding = if &**name == AUDIT_TOPIC_ALIAS {
+                    "the audit log has this name here, so it is copied only if --topics names it"
+                } else {
+                    "the source's platform writes it, so it is copied only if --topics names it"
+                };
                 note(&mut self.notes, name, finding);
             }
         }

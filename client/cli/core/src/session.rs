@@ -6,6 +6,7 @@ use tidemark_client::{
     Admin, AdminError, Client, ClientConfig, ConnectError, ConsumeError, GroupError, LoginFile,
     ProduceError, RequestError, Security,
 };
+use tidemark_protocol::ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS};
 use tidemark_protocol::{
     ErrorCode, TimestampMs,
     messages::{MetadataResponse, TopicMetadata},
@@ -93,6 +94,9 @@ pub fn unknown_topic(name: &str, known: &MetadataResponse) -> CliError {
     if !name.chars().all(is_name) {
         return error
             .with_hint("this is not a valid topic name; `tidemark topic list` shows all topics");
+    }
+    if name == AUDIT_TOPIC_ALIAS {
+        return error.with_hint(format!("this name is for Kafka's clients; use `{AUDIT_TOPIC}`"));
     }
     let near = near_names(name, known.topics.iter().map(|topic| topic.name.as_str()));
     if near.is_empty() {

@@ -76,7 +76,8 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
 }
 
 fn identity(all: &mut Vec<Sample>) {
-    api(all, &ClusterRightRequest::new(Operation::Describe), ClusterRightResponse::default());
+    let right = CheckRightRequest::new(Operation::Describe, ResourceKind::Group, "billing");
+    api(all, &right, CheckRightResponse::default());
     let message = b"n,,n=shop,r=rOprNGfwEbeRWgbNEkqO".to_vec();
     let login = AuthenticateRequest { mechanism: Mechanism::ScramSha256, message };
     api(all, &login, AuthenticateResponse { message: b"r=,s=,i=4096".to_vec() });

@@ -61,13 +61,13 @@ impl Queue {
             });
         }
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-        let (settings, defaults) = match admin.queue_settings(group).await {
-            Ok(mut all) if with_defaults => {
+        let (settings, defaults) = match admin.visible_queue_settings(group).await {
+            Some(mut all) if with_defaults => {
                 all.defaults.retain(|name, _| !name.starts_with("streams."));
                 (Some(all.given), all.defaults)
             }
-            Ok(all) => (Some(all.given), BTreeMap::new()),
-            Err(_) => (None, BTreeMap::new()),
+            Some(all) => (Some(all.given), BTreeMap::new()),
+            None => (None, BTreeMap::new()),
         };
         Ok(Self { records, partitions, settings, defaults })
     }

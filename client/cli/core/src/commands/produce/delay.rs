@@ -42,7 +42,7 @@ async fn warn_of_groups(admin: &Admin, topic: &str) -> Option<()> {
         // It fails for a consumer group.
         let Ok(described) = admin.describe_queue(&group).await else { return };
         if described.partitions.iter().any(|it| it.partition.topic_id == id)
-            && let Ok(settings) = admin.queue_settings(&group).await
+            && let Some(settings) = admin.visible_queue_settings(&group).await
             && settings.given.get(setting::DELAY_HEADER).is_none_or(|value| value != "true")
         {
             output::note(format_args!(
