@@ -286,9 +286,8 @@ fn send_result<D, T>((decision, result): (D, Option<T>), sender: oneshot::Sender
 impl CarryOut for GroupCoordinator {
     fn config(node: &Node) -> Settings {
         if let Some(sandbox) = &node.tasks.sandbox {
-            let limits = sandbox.limits();
-            let assignment_interval_ms = limits.assignment_interval_ms;
-            return Settings { groups: limits.groups.clone(), assignment_interval_ms };
+            let assignment_interval_ms = sandbox.assignment_interval_ms();
+            return Settings { groups: sandbox.limits().groups.clone(), assignment_interval_ms };
         }
         let config = &node.config;
         let retention_ms = millis(config.group_offset_retention);

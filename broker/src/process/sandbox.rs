@@ -58,6 +58,9 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
     /// Replaces the limit on the memory of write caches.
     fn write_cache_bytes_max(&self) -> Option<usize>;
 
+    /// The least time between two assignments of a consumer group.
+    fn assignment_interval_ms(&self) -> u64;
+
     /// Stands in for a random id.
     fn next_id(&self) -> Uuid;
 
@@ -83,8 +86,6 @@ pub struct Limits {
     /// Most bytes of entries in one answer to a node that follows the metadata.
     pub metadata_bytes_max: usize,
     pub groups: GroupConfig,
-    /// The least time between two assignments of a consumer group.
-    pub assignment_interval_ms: u64,
     pub transactions: TransactionConfig,
 }
 

@@ -133,6 +133,11 @@ impl Sandbox for SimSandbox {
         self.limits.seed.is_multiple_of(4).then_some(4 << 10)
     }
 
+    /// Half of the processes batch the changes of groups that would be too small for that.
+    fn assignment_interval_ms(&self) -> u64 {
+        self.limits.seed % 2 * 250
+    }
+
     fn sync(&self) -> BoxFuture<'static, ()> {
         let (done, synced) = oneshot::channel();
         lock(&self.state).checks.push(done);

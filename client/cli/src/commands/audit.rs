@@ -66,7 +66,10 @@ struct Found {
 
 impl Report for Found {
     const SCHEMA: &'static str = "tidemark/audit/1";
-    const ROWS: Option<&'static str> = Some("events");
+
+    fn rows_field(&self) -> Option<&'static str> {
+        Some("events")
+    }
 
     fn page(&self, page: &mut Page) {
         let mut rows = Rows::new(&[

@@ -85,7 +85,9 @@ pub trait Report: Serialize {
     /// Name and version of the JSON form, `tidemark/<what>/<version>`.
     const SCHEMA: &'static str;
     /// The field with the rows for `-o csv`, if the report has several lists.
-    const ROWS: Option<&'static str> = None;
+    fn rows_field(&self) -> Option<&'static str> {
+        None
+    }
     /// The form for people.
     fn page(&self, page: &mut Page);
     /// The names for `-o name`.
@@ -156,7 +158,7 @@ impl Output {
             Format::Csv => {
                 let json = serde_json::to_string(&Envelope { schema: R::SCHEMA, report })
                     .map_err(|error| CliError::error(format!("cannot print: {error}")))?;
-                let rows = csv::of_report(&json, R::ROWS, self.headers);
+                let rows = csv::of_report(&json, report.rows_field(), self.headers);
                 if self.terminal.is_some() { escape::visible_text(&rows) } else { rows }
             }
             Format::Name => {

@@ -80,14 +80,5 @@ pub(super) fn limits(shape: &Shape, seed: u64) -> Limits {
         ..GroupConfig::default()
     };
     let snapshot_every_bytes = shape.snapshot_every * 100;
-    // Real groups of this size would not batch their changes.
-    let assignment_interval_ms = seed % 2 * 250;
-    Limits {
-        seed,
-        snapshot_every_bytes,
-        metadata_bytes_max: 4 << 10,
-        groups,
-        assignment_interval_ms,
-        transactions,
-    }
+    Limits { seed, snapshot_every_bytes, metadata_bytes_max: 4 << 10, groups, transactions }
 }
