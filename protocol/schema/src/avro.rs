@@ -81,6 +81,9 @@ impl Avro {
             _ => None,
         });
         let cell_type = |branch: &Type| match &branch.kind {
+            _ if matches!(branch.logical, Some(Logical::Decimal { scale: 0, .. })) => {
+                CellType::Integer
+            }
             _ if branch.logical.is_some() => CellType::Word,
             Kind::String | Kind::Bytes => CellType::Text,
             Kind::Null => CellType::Null,

@@ -84,7 +84,8 @@ impl JsonSchema {
             types.extend(node.array("enum").unwrap_or_default().iter().map(|value| match value {
                 Value::Null => CellType::Null,
                 Value::Bool(_) => CellType::Boolean,
-                Value::Number(_) => CellType::Number,
+                Value::Number(number) if number.is_f64() => CellType::Number,
+                Value::Number(_) => CellType::Integer,
                 Value::Array(_) | Value::Object(_) => CellType::Structure,
                 Value::String(_) => CellType::Text,
             }));

@@ -142,10 +142,24 @@ def a_group_changes_its_protocol_while_it_runs(name: str, classic: str) -> None:
         member.leave()
 
 
+def a_replaced_topic_is_revoked_before_it_is_assigned(name: str) -> None:
+    """librdkafka compares assignments by name, so it would otherwise keep its position in the old topic."""
+    create(name)
+    member = Member(name, PROTOCOLS["server"])
+    for _ in range(3):
+        wait(lambda: shared([member]), [member])
+        changes = member.changes
+        admin.delete_topics([name])[name].result(PATIENCE)
+        create(name)
+        wait(lambda: member.changes >= changes + 2, [member])
+    member.leave()
+
+
 with ThreadPoolExecutor() as pool:
     started = [pool.submit(a_killed_member_loses_nothing, name) for name in PROTOCOLS]
     started.append(pool.submit(a_static_member_comes_back_unnoticed, "static"))
     if "server" in PROTOCOLS:
+        started.append(pool.submit(a_replaced_topic_is_revoked_before_it_is_assigned, "replaced"))
         for classic in ("range", "cooperative"):
             started.append(pool.submit(a_group_changes_its_protocol_while_it_runs, f"from-{classic}", classic))
     for one in started:

@@ -211,11 +211,7 @@ impl<'a> ConsumerMembership<'a> {
             self.context.require_member(name, id, heartbeat.instance.as_deref())?;
         let current = &group.currents[id];
         check_epoch(id, heartbeat.epoch, (current.epoch, current.previous_epoch), || {
-            let is_deleted = |partition| !self.context.topics.contains(partition);
-            heartbeat
-                .owned
-                .as_ref()
-                .is_some_and(|owned| owned.difference(&current.assigned).all(is_deleted))
+            heartbeat.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned))
         })?;
         let changed = updated_member(Some(member), heartbeat)?;
         if changed == *member {
@@ -287,13 +283,7 @@ impl<'a> ConsumerMembership<'a> {
         let known = group.currents.get(id).cloned();
         let is_free = |partition: &_| group.holder(partition).is_none_or(|holder| holder == id);
         let before = known.clone().unwrap_or_else(Current::new).into();
-        // A member may have dropped a deleted topic by itself, and then has nothing new to report. No other
-        // member can get those partitions, so only a report that lists them is a reason to wait.
-        let exists = |partition: &&TopicPartition| self.context.topics.contains(partition);
-        let presumed =
-            known.as_ref().filter(|it| owned.is_none() && !it.held().all(|one| exists(&one)));
-        let presumed = presumed.map(|it| it.held().filter(exists).copied().collect());
-        let next = reconcile(before, target, owned.or(presumed.as_ref()), is_free).into_current();
+        let next = reconcile(before, target, owned, is_free).into_current();
         assert!(next.epoch <= target.epoch, "{id:?} is ahead of its group: {next:?}");
         (known, next)
     }

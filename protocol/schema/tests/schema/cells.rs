@@ -51,6 +51,10 @@ fn numbers_are_taken_as_spreadsheets_write_them_and_are_never_rounded() {
     check(&longs, "1.5", "");
     check(&longs, "25.000", "");
     check(&longs, "25.0", "{'x':25.0}");
+    let decimal = "'type':{'type':'bytes','logicalType':'decimal','precision':9}";
+    let others = schemas(decimal, "uint32", "{'enum':[25,25000]}");
+    check(&others, "25000", "{'x':25000}");
+    check(&others, "25.000", "");
 }
 
 #[test]

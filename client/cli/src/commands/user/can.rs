@@ -3,7 +3,10 @@
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
+use tidemark_protocol::{
+    ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS},
+    messages::{Operation, Pattern, Permission, ResourceKind, Rule},
+};
 
 use super::{Holder, grant::parse_operation};
 use crate::{
@@ -67,6 +70,8 @@ impl Report for Answer {
             return page.line(cure, Tone::Plain);
         }
         page.line("no: no ACL allows it", Tone::Bad);
+        let name =
+            if *resource == "topic" && name == AUDIT_TOPIC_ALIAS { AUDIT_TOPIC } else { name };
         let command = format!("tidemark user grant {user} --allow '{operation} {resource} {name}'");
         page.line(&format!("to allow it: {command}"), Tone::Plain);
     }
