@@ -64,7 +64,10 @@ def missing_source(rig: Rig) -> None:
     instance = application.start()
     is_waiting = record_status("it is missing", application, instance, MISSING_SOURCE_TOPICS, "late.customers")
     if is_waiting and isinstance(rig.system, OnTidemark):
-        assert "late.customers" in json.loads(rig.system.tidemark.cli("group", "describe", "late", "-o", "json"))["problem"]
+        # A note follows the JSON.
+        described, _ = json.JSONDecoder().raw_decode(rig.system.tidemark.cli("group", "describe", "late", "-o", "json"))
+        assert "late.customers" in described["problem"], described
+        assert [member["tasks"] for member in described["members"]] == [{"active": [], "standby": []}], described
     application.create("customers")
     application.produce_customers()
     if record_outcome("it has appeared", application, instance if is_waiting else application.start()):
