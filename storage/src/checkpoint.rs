@@ -86,3 +86,34 @@ impl RecoveryPoint {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::messagepack;
+
+    use super::*;
+
+    /// The nine fields that release 0.4.0 knows.
+    const RELEASED: [u8; 9] = [1, 0, 9, 0x90, 0xc0, 0, 0x90, 0xc0, 0xc0];
+    const PROGRESS: [u8; 7] = [0x92, 8, 0x94, 100, 3, 5, 0xc0];
+
+    fn decode(bytes: &[u8]) -> Checkpoint {
+        messagepack::decode(bytes, bytes.len()).unwrap()
+    }
+
+    #[test]
+    fn the_progress_of_compaction_is_an_optional_last_field_with_a_stable_form() {
+        assert_eq!(decode(&[&[0x99][..], &RELEASED].concat()).compaction, None);
+        let stored = [&[0x9a][..], &RELEASED, &PROGRESS].concat();
+        let tombstones = Tombstones {
+            delete_horizon: Some(100),
+            dropped_end: 3,
+            held_end: Some(5),
+            marker_horizon: None,
+        };
+        assert_eq!(decode(&stored).compaction, Some(Cleaned { end: 8, tombstones }));
+        let mut written = Vec::new();
+        messagepack::encode(&decode(&stored), &mut written).unwrap();
+        assert_eq!(written, stored);
+    }
+}
