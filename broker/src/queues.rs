@@ -72,8 +72,6 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Table {
     by_group: BTreeMap<Arc<str>, BTreeMap<TopicPartition, Arc<Queue>>>,
-    /// For groups with queues here: when a fetch last counted as a member.
-    workers_seen_ms: BTreeMap<Arc<str>, u64>,
     slots: Vec<Option<(Arc<Queue>, Watching)>>,
     free_slots: Vec<u32>,
 }
@@ -123,9 +121,9 @@ impl Queues {
             table.slots.push(None);
             u32::try_from(table.slots.len() - 1).expect("memory bounds the number of queues")
         });
-        let place = (Arc::clone(view), leader_epoch);
+        let shared = Arc::clone(&self.shared);
         let queue =
-            Arc::new(Queue::new(Arc::clone(&self.shared), group.into(), place, slot, lease));
+            Arc::new(Queue::new(shared, group.into(), Arc::clone(view), leader_epoch, slot, lease));
         table.slots[slot as usize] = Some((Arc::clone(&queue), view.watch(&self.waiter, slot)));
         table
             .by_group
@@ -135,19 +133,6 @@ impl Queues {
         drop(table);
         self.shared.spawn("queue-open", open::run(Arc::clone(&queue)));
         Ok(queue)
-    }
-
-    /// Notes a fetch for a worker that cannot be a member of the group.
-    pub(crate) fn note_worker(&self, group: &str) {
-        let mut table = lock(&self.table);
-        if let Some(group) = table.by_group.get_key_value(group).map(|it| Arc::clone(it.0)) {
-            table.workers_seen_ms.insert(group, self.shared.now().mono_ms);
-        }
-    }
-
-    fn worker_seen_ms_ago(&self, group: &str) -> Option<u64> {
-        let seen_ms = *lock(&self.table).workers_seen_ms.get(group)?;
-        Some(self.shared.now().mono_ms.saturating_sub(seen_ms))
     }
 
     /// Unlocks all records of a holder that has gone.
@@ -176,7 +161,6 @@ impl Queues {
         of_group.remove(&queue.view.id);
         if of_group.is_empty() {
             table.by_group.remove(&queue.group);
-            table.workers_seen_ms.remove(&queue.group);
         }
     }
 

@@ -60,9 +60,10 @@ pub struct QueueConfig {
     pub lock_duration: Option<Duration>,
     /// Limit on the bytes that one call receives; a single batch may exceed it. Default: 4 MiB.
     pub max_bytes: u32,
-    /// Keeps the group from being deleted for a while after each call, for workers that cannot join it.
+    /// Whether each call renews a member that stands for all such queues of the same topic. The group
+    /// cannot be deleted until its session has ended.
     #[doc(hidden)]
-    pub counts_as_member: bool,
+    pub is_shared_member: bool,
 }
 
 impl QueueConfig {
@@ -73,7 +74,7 @@ impl QueueConfig {
             starts_at_end: false,
             lock_duration: None,
             max_bytes: 4 << 20,
-            counts_as_member: false,
+            is_shared_member: false,
         }
     }
 
@@ -164,6 +165,7 @@ struct Shared {
     coordinator: Coordinator,
     receiver: receive::Receiver,
     leaders: leaders::Lookups,
+    renewal: member::Renewal,
 }
 
 impl Queue {
@@ -173,6 +175,7 @@ impl Queue {
             coordinator: Coordinator::new(cluster.clone(), CoordinatorKind::Group, group),
             receiver: receive::Receiver::new(Pool::new(cluster.config().clone())),
             leaders: leaders::Lookups::default(),
+            renewal: member::Renewal::default(),
             id: format!("{:016x}{:016x}", tasks::random_u64(), tasks::random_u64()),
             cluster,
             config,

@@ -148,7 +148,7 @@ fn csv_gets_the_schemas_types_and_a_file_of_several_lines_a_hint() -> Result<()>
 }
 
 #[test]
-fn a_queue_is_not_deleted_under_an_idle_worker() -> Result<()> {
+fn a_queue_is_not_deleted_under_an_idle_worker_even_after_a_crash() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = BrokerConfig::new(dir.path())?;
     let broker = config.start()?;
@@ -161,7 +161,12 @@ fn a_queue_is_not_deleted_under_an_idle_worker() -> Result<()> {
         http::post_json(config.listen, "/v1/queues/idle/receive", r#"{"topic":"jobs"}"#)?.status,
         200
     );
-    cli.run(&["group", "delete", "idle", "--yes"]).exits(4).says(&["HTTP or gRPC worker"]);
-    cli.done(&["group", "delete", "stopped", "--yes"]);
+    broker.kill()?;
+    let broker = config.start()?;
+    let cli = Cli::new(&broker);
+    cli.run(&["group", "delete", "idle", "--yes"]).exits(4).says(&["HTTP or gRPC workers"]);
+    cli.done(&["group", "seek", "idle", "jobs", "--to", "start", "--yes"]);
+    cli.done(&["group", "kick", "idle", "http:jobs", "--yes"]);
+    cli.done(&["group", "delete", "idle", "stopped", "--yes"]);
     Ok(())
 }

@@ -178,7 +178,7 @@ fn queue_of(session: &Session, key: QueueKey) -> Queue {
     }
     let open = |(group, topic, lock_ms): &QueueKey| {
         let mut config = QueueConfig::new(group, topic);
-        (config.max_bytes, config.counts_as_member) = (RECEIVE_BYTES, true);
+        (config.max_bytes, config.is_shared_member) = (RECEIVE_BYTES, true);
         config.lock_duration = (*lock_ms > 0).then(|| Duration::from_millis((*lock_ms).into()));
         session.client.queue(config)
     };

@@ -133,10 +133,11 @@ impl Pages {
             {
                 (start, after)
             }
-            _ => return self.store(start, (ranges, rest), contents),
+            _ => return self.store(start, ranges, rest, contents),
         };
         self.delete(merged, contents);
-        self.store(kept, self.collect(kept, unfinished), contents);
+        let (ranges, rest) = self.collect(kept, unfinished);
+        self.store(kept, ranges, rest, contents);
     }
 
     /// As many ranges of a page as fit, and the offset at which the rest begins.
@@ -172,7 +173,8 @@ impl Pages {
     fn store(
         &mut self,
         start: Offset,
-        (ranges, rest): (Vec<StoredRange>, Option<Offset>),
+        ranges: Vec<StoredRange>,
+        rest: Option<Offset>,
         contents: &mut Contents,
     ) {
         if ranges.is_empty() {

@@ -117,7 +117,7 @@ pub(crate) async fn records<T: Send + 'static>(
             return if all.is_empty() { Err(not_readable(queue, first)) } else { Ok(all) };
         };
         let wanted = left[..left.partition_point(|offset| *offset < end)].to_vec();
-        let work = move |limit_bytes| pick(&batches, &wanted, (keep, room), limit_bytes);
+        let work = move |limit_bytes| pick(&batches, &wanted, keep, room, limit_bytes);
         let (some, bytes) = decompress(queue, work).await?;
         all.extend(some);
         room = room.saturating_sub(bytes);
@@ -165,7 +165,8 @@ fn not_readable(queue: &Queue, offset: Offset) -> Failure {
 fn pick<T>(
     batches: &Batches,
     wanted: &[Offset],
-    (keep, room): (impl Fn(&Record) -> (T, usize), usize),
+    keep: impl Fn(&Record) -> (T, usize),
+    room: usize,
     limit_bytes: usize,
 ) -> Result<(Vec<Option<T>>, usize), BatchError> {
     let (mut picked, mut bytes) = (Vec::new(), 0);

@@ -33,17 +33,17 @@ pub(crate) fn here(queues: &Queues, request: MeasureQueuesRequest) -> MeasureQue
     let (group, mut response) = (&request.group, MeasureQueuesResponse::default());
     let isolation = settings_of(&queues.shared.node.image(), group).isolation;
     let measure = |(fence, stored): (u64, QueuePartition)| {
-        one(queues, (group, isolation), fence, stored.clone())
+        one(queues, group, isolation, fence, stored.clone())
             .unwrap_or_else(|failure| without_leader(stored, &failure.message))
     };
     response.partitions = request.partitions.into_iter().map(measure).collect();
-    response.worker_seen_ms_ago = queues.worker_seen_ms_ago(group);
     response
 }
 
 fn one(
     queues: &Queues,
-    (group, isolation): (&str, Isolation),
+    group: &str,
+    isolation: Isolation,
     fence: u64,
     mut stored: QueuePartition,
 ) -> Result<QueuePartition, Failure> {
@@ -96,11 +96,7 @@ fn without_leader(mut stored: QueuePartition, why: &str) -> QueuePartition {
 }
 
 /// Asks the leaders. Where one does not answer, the result is the stored state. It is sorted by partition.
-pub(crate) async fn anywhere(
-    queues: &Queues,
-    group: &str,
-    stored: Stored,
-) -> MeasureQueuesResponse {
+pub(crate) async fn anywhere(queues: &Queues, group: &str, stored: Stored) -> Vec<QueuePartition> {
     let (node, mut by_leader) = (&queues.shared.node, BTreeMap::<Option<BrokerId>, Stored>::new());
     let image = node.image();
     for one in stored {
@@ -111,25 +107,20 @@ pub(crate) async fn anywhere(
         let request = MeasureQueuesRequest::new(group.to_owned(), stored);
         let why = match leader {
             None => "there is none".to_owned(),
-            Some(leader) if leader == node.id => return here(queues, request),
+            Some(leader) if leader == node.id => return here(queues, request).partitions,
             Some(leader) => {
                 let asking = node.control.peers().call(leader, &request, TIMEOUT);
                 match timeout(TIMEOUT, asking).await {
-                    Ok(Ok(response)) => return response,
+                    Ok(Ok(response)) => return response.partitions,
                     Ok(Err(failure)) => failure.message,
                     Err(_elapsed) => format!("broker {leader} is silent"),
                 }
             }
         };
-        let (stored, mut response) =
-            (request.partitions.into_iter(), MeasureQueuesResponse::default());
-        response.partitions = stored.map(|(_, stored)| without_leader(stored, &why)).collect();
-        response
+        request.partitions.into_iter().map(|(_, stored)| without_leader(stored, &why)).collect()
     });
-    let (responses, mut all) = (join_all(asked).await, MeasureQueuesResponse::default());
-    all.worker_seen_ms_ago = responses.iter().filter_map(|it| it.worker_seen_ms_ago).min();
-    all.partitions = responses.into_iter().flat_map(|it| it.partitions).collect();
-    all.partitions.sort_by_key(|one| one.partition);
+    let mut all: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    all.sort_by_key(|one| one.partition);
     all
 }
 

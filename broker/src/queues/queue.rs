@@ -188,7 +188,8 @@ impl Queue {
     pub(super) fn new(
         shared: Arc<Shared>,
         group: Arc<str>,
-        (view, leader_epoch): (Arc<PartitionView>, LeaderEpoch),
+        view: Arc<PartitionView>,
+        leader_epoch: LeaderEpoch,
         slot: u32,
         lease: Lease,
     ) -> Self {

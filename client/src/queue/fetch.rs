@@ -92,7 +92,7 @@ impl Shared {
         if !fetched.0.needs_heartbeat {
             return Ok(fetched);
         }
-        let heartbeat = self.heartbeat(None);
+        let heartbeat = self.starting_heartbeat();
         let started = self.coordinator.ask_idempotent(&heartbeat, self.cluster.deadline()).await;
         if !fetched.0.partitions.is_empty() {
             return Ok(fetched);

@@ -1,12 +1,19 @@
 //! Membership of a share group, kept up by heartbeats.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use tidemark_protocol::{
     ErrorCode,
     messages::{QueueHeartbeatRequest, QueueHeartbeatResponse},
+    queue::SHARED_MEMBER_PREFIX,
 };
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Shared;
@@ -14,6 +21,12 @@ use crate::{coordinator::ATTEMPT_TIMEOUT, error::RequestError, tasks};
 
 const JOIN_EPOCH: i32 = 0;
 const LEAVE_EPOCH: i32 = -1;
+/// Longest wait of a call for the heartbeat of the shared member, which then goes on in the background.
+const RENEWAL_WAIT: Duration = Duration::from_secs(1);
+/// When that heartbeat is repeated if the coordinator has not named an interval.
+const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+/// The limit of coordinators.
+const MEMBER_ID_CHARS_MAX: usize = 249;
 
 /// A member of a share group. Made by [`Queue::join`](super::Queue::join). Dropping it leaves the group
 /// in the background.
@@ -31,7 +44,7 @@ impl QueueMember {
         let stopped = stop.clone();
         let task = tasks::spawn("queue-member", &group, async move {
             stopped.run_until_cancelled(stay(&queue, joined)).await;
-            let deadline = tokio::time::Instant::now() + ATTEMPT_TIMEOUT;
+            let deadline = Instant::now() + ATTEMPT_TIMEOUT;
             let request = queue.heartbeat(Some(LEAVE_EPOCH));
             if let Err(error) = queue.coordinator.ask_idempotent(&request, deadline).await {
                 tracing::debug!(%error, "cannot leave the group; the session will time out");
@@ -66,9 +79,59 @@ async fn stay(queue: &Shared, mut last: QueueHeartbeatResponse) {
     }
 }
 
+/// When the member of a queue with `is_shared_member` is to be renewed. `None` means at once.
+#[derive(Debug, Default)]
+pub(super) struct Renewal(Mutex<Option<Instant>>);
+
+impl Renewal {
+    fn due_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Shared {
+    /// Renews the shared member if that is due, and returns when it is due again. A failure does not
+    /// stop the delivery, because a coordinator that cannot be reached cannot delete the group either.
+    pub(super) async fn renew_shared_member(self: &Arc<Self>) -> Option<Instant> {
+        if !self.config.is_shared_member {
+            return None;
+        }
+        let began = Instant::now();
+        {
+            let mut due_at = self.renewal.due_at();
+            if due_at.is_some_and(|at| at > began) {
+                return *due_at;
+            }
+            *due_at = Some(began + RENEWAL_RETRY);
+        }
+        let queue = Arc::clone(self);
+        let heartbeat = tasks::spawn("queue-member", &self.config.group, async move {
+            let request = queue.starting_heartbeat();
+            match queue.coordinator.ask_idempotent(&request, began + RENEWAL_RETRY).await {
+                Ok(response) => {
+                    let interval = Duration::from_millis(response.heartbeat_interval_ms.into());
+                    *queue.renewal.due_at() = Some(began + interval);
+                }
+                Err(error) => tracing::debug!(%error, "a heartbeat has failed"),
+            }
+        });
+        let _ended = timeout(RENEWAL_WAIT, heartbeat).await;
+        *self.renewal.due_at()
+    }
+
+    /// Starts the group in its topics, and joins it as the shared member if this queue has one.
+    pub(super) fn starting_heartbeat(&self) -> QueueHeartbeatRequest {
+        let mut request = self.heartbeat(None);
+        if self.config.is_shared_member {
+            let id = format!("{SHARED_MEMBER_PREFIX}{}", self.config.topics.join(","));
+            request.member = Some(id.chars().take(MEMBER_ID_CHARS_MAX).collect());
+            request.epoch = JOIN_EPOCH;
+        }
+        request
+    }
+
     /// Without an epoch, it only starts the group in its topics.
-    pub(super) fn heartbeat(&self, epoch: Option<i32>) -> QueueHeartbeatRequest {
+    fn heartbeat(&self, epoch: Option<i32>) -> QueueHeartbeatRequest {
         let (group, topics) = (self.config.group.clone(), self.config.topics.clone());
         let mut request = QueueHeartbeatRequest::new(group, topics);
         request.starts_at_end = self.config.starts_at_end;

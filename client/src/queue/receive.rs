@@ -211,6 +211,7 @@ impl Shared {
             match self.routes().await {
                 Ok(routes) => {
                     let routes = Arc::new(routes);
+                    let renewal_at = self.renew_shared_member().await.unwrap_or(deadline);
                     let batches = self.ask_leaders(&routes, call).await?;
                     if !batches.is_empty() {
                         return Ok(batches);
@@ -220,7 +221,7 @@ impl Shared {
                     if has_news && self.routes().await.is_ok_and(|it| it.leaders_differ(&routes)) {
                         continue;
                     }
-                    let batches = self.wait(&routes, call, deadline).await?;
+                    let batches = self.wait(&routes, call, deadline.min(renewal_at)).await?;
                     if !batches.is_empty() {
                         return Ok(batches);
                     }
@@ -322,7 +323,6 @@ impl Shared {
         let topics = routes.topics.keys().copied().collect();
         let mut request = QueueFetchRequest::new(self.config.group.clone(), topics, max_records);
         request.member.clone_from(&self.id);
-        request.counts_as_member = self.config.counts_as_member;
         request
     }
 

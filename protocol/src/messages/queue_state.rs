@@ -163,7 +163,4 @@ impl MeasureQueuesRequest {
 pub struct MeasureQueuesResponse {
     /// In the order of the request.
     pub partitions: Vec<QueuePartition>,
-    /// How long ago a fetch of the group has counted as a member.
-    #[serde(default)]
-    pub worker_seen_ms_ago: Option<u64>,
 }

@@ -55,25 +55,12 @@ pub struct QueueFetchRequest {
     pub lock_ms: Option<u32>,
     /// Shown as the holder of the records. May be empty.
     pub member: String,
-    /// Whether it is for a worker that cannot be a member, such as one on HTTP. The group then cannot be
-    /// deleted for a while.
-    #[serde(default)]
-    pub counts_as_member: bool,
 }
 
 impl QueueFetchRequest {
     pub fn new(group: String, topics: Vec<TopicId>, max_records: u32) -> Self {
         let (max_bytes, member) = (u32::MAX, String::new());
-        Self {
-            group,
-            topics,
-            max_records,
-            max_bytes,
-            max_wait_ms: 0,
-            lock_ms: None,
-            member,
-            counts_as_member: false,
-        }
+        Self { group, topics, max_records, max_bytes, max_wait_ms: 0, lock_ms: None, member }
     }
 }
 

@@ -73,5 +73,5 @@ pub(in crate::kafka) async fn alter(
         };
         changes.insert(name.to_string(), value);
     }
-    settings::alter(&context.broker, group, changes, (validate_only, TIMEOUT_MS)).await
+    settings::alter(&context.broker, group, changes, validate_only, TIMEOUT_MS).await
 }

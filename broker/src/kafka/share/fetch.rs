@@ -205,7 +205,7 @@ fn accept(
     let apply = |id, all: Vec<Acknowledgement>| {
         let ended = all.iter().filter(|one| one.outcome != QueueOutcome::Renew);
         member.acknowledged(ended.map(|one| one.offsets.end - one.offsets.start).sum());
-        acknowledge::begin(broker, (&member.group, id), (member.holder, settings.lock_ms), &all)
+        acknowledge::begin(broker, &member.group, id, member.holder, settings.lock_ms, &all)
     };
     let named = asked.acknowledgements.into_iter().map(|(id, all)| match all {
         Ok(all) if all.is_empty() => (id, None),

@@ -46,20 +46,23 @@ impl Uncommitted {
 /// Applies all acknowledgements of a holder in one partition, or none. The caller may read the group.
 pub(crate) fn begin(
     broker: &Guarded,
-    (group, partition): (&str, TopicPartition),
-    lock: (Holder, u64),
+    group: &str,
+    partition: TopicPartition,
+    holder: Holder,
+    lock_ms: u64,
     acknowledgements: &[Acknowledgement],
 ) -> Result<Uncommitted, Failure> {
     let outcomes = acknowledgements.iter().map(|one| one.outcome);
-    let (outcome, uncommitted) = apply(broker, (group, partition), outcomes, |machine, now| {
-        machine.acknowledge(now, lock, acknowledgements)
+    let (outcome, uncommitted) = apply(broker, group, partition, outcomes, |machine, now| {
+        machine.acknowledge(now, (holder, lock_ms), acknowledgements)
     })?;
     outcome.map(|()| uncommitted)
 }
 
 fn apply<T>(
     broker: &Guarded,
-    (group, partition): (&str, TopicPartition),
+    group: &str,
+    partition: TopicPartition,
     mut outcomes: impl Iterator<Item = QueueOutcome>,
     step: impl FnOnce(&mut Machine, Now) -> T,
 ) -> Result<(T, Uncommitted), Failure> {
@@ -100,7 +103,7 @@ pub(crate) async fn acknowledge(
     let mut begun = Vec::with_capacity(by_partition.len());
     for (partition, indexes) in by_partition {
         let outcomes = indexes.iter().map(|index| records[*index].outcome);
-        let applied = apply(&broker, (&group, partition), outcomes, |machine, now| {
+        let applied = apply(&broker, &group, partition, outcomes, |machine, now| {
             for &index in &indexes {
                 let record = records[index];
                 // The highest offset was never delivered, like the one before it.

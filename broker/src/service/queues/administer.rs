@@ -36,8 +36,7 @@ pub(crate) async fn describe_queue(
     let mut response = DescribeQueueResponse::default();
     let origin = |id| image.tiering(id).origin.map(|(from, end)| (id, from, end));
     response.origins = stored.iter().filter_map(|(_, one)| origin(one.partition)).collect();
-    response.partitions =
-        measure::anywhere(&broker.queues, &request.group, stored).await.partitions;
+    response.partitions = measure::anywhere(&broker.queues, &request.group, stored).await;
     response.redriven = redriven;
     Ok(response)
 }
@@ -118,10 +117,7 @@ async fn store_redrive(
     commit.await.map(|()| CommitRedriveResponse::default())
 }
 
-/// For how long a worker on HTTP or gRPC counts as a member after a fetch. A request that waits fetches every 10 s.
-const WORKER_SESSION_MS: u64 = 60_000;
-
-/// Refuses to delete a share group's progress in topics while workers hold or ask for records. Such workers
+/// Refuses to delete a share group's progress in topics while workers hold records of them. Such workers
 /// need not be members, and their next request would start the group again and repeat all its jobs.
 pub(crate) async fn require_no_locks(
     broker: &Guarded,
@@ -135,21 +131,16 @@ pub(crate) async fn require_no_locks(
     }
     broker.require_by(&broker.image(), Operation::Delete, crate::service::group(group))?;
     let current = measure::anywhere(&broker.queues, group, stored).await;
-    let held: u64 = current.partitions.iter().map(|one| one.records.acquired).sum();
-    let message = match current.worker_seen_ms_ago {
-        _ if held > 0 => format!(
-            "workers of group {group:?} hold {held} of its records; stop them, and wait until the \
-             locks have expired or skip the records"
-        ),
-        Some(ago_ms) if ago_ms < WORKER_SESSION_MS => format!(
-            "an HTTP or gRPC worker of group {group:?} asked for records {} s ago, and its next \
-             request would repeat all jobs; stop it, and try again in {} s",
-            ago_ms / 1000,
-            (WORKER_SESSION_MS - ago_ms).div_ceil(1000)
-        ),
-        _ => return Ok(()),
-    };
-    Err(Failure::new(ErrorCode::GroupNotEmpty, message))
+    match current.iter().map(|one| one.records.acquired).sum::<u64>() {
+        0 => Ok(()),
+        count => {
+            let message = format!(
+                "workers of group {group:?} hold {count} of its records; stop them, and wait until \
+                 the locks have expired or skip the records"
+            );
+            Err(Failure::new(ErrorCode::GroupNotEmpty, message))
+        }
+    }
 }
 
 /// Awaits a change that may reset or delete a share group, and then has the leaders drop the queues that

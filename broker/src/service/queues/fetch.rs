@@ -248,10 +248,6 @@ pub(crate) async fn fetch(
         protocol: Protocol::Native,
     };
     let fetched = fetch.run(throttle).await;
-    // A fetch that only watches may have outlasted its worker, and one that locks precedes it.
-    if request.counts_as_member && request.max_records > 0 {
-        broker.queues.note_worker(group);
-    }
     let (mut response, mut payload) = (QueueFetchResponse::default(), Vec::new());
     (response.lease, response.lock_ms) = (holder, u32::try_from(lock_ms).unwrap_or(u32::MAX));
     response.needs_heartbeat = !fetched.unstarted.is_empty();

@@ -33,7 +33,7 @@ pub(crate) async fn list_records(
     request: ListQueueRecordsRequest,
 ) -> Result<ListQueueRecordsResponse, Failure> {
     let ListQueueRecordsRequest { group, partition, from, state, max_records, .. } = request;
-    let queue = opened(&broker, (Operation::Describe, &group), partition).await?;
+    let queue = opened(&broker, Operation::Describe, &group, partition).await?;
     let count = LISTED_MAX.min(max_records as usize);
     let listed = queue.step(|machine, now| machine.records(now, from, state).take(count).collect());
     let mut records: Vec<UnfinishedRecord> = listed.map_err(reopening)?;
@@ -76,7 +76,7 @@ async fn change(
         ends_delays,
         ..
     } = request;
-    let queue = opened(&broker, (Operation::Read, &group), partition).await?;
+    let queue = opened(&broker, Operation::Read, &group, partition).await?;
     offsets.sort_unstable();
     offsets.dedup();
     let mut response = ChangeQueueRecordsResponse::default();
@@ -130,7 +130,8 @@ async fn absent(queue: &Arc<Queue>, offsets: &[Offset]) -> Result<Vec<Offset>, F
 /// The group's queue in a partition that the caller may read, once it is open.
 async fn opened(
     broker: &Guarded,
-    (operation, group): (Operation, &str),
+    operation: Operation,
+    group: &str,
     partition: TopicPartition,
 ) -> Result<Arc<Queue>, Failure> {
     let image = broker.image();

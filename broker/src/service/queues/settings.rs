@@ -44,18 +44,23 @@ pub(crate) async fn alter(
     broker: &Guarded,
     group: &str,
     changes: BTreeMap<String, Option<String>>,
-    (validate_only, timeout_ms): (bool, u32),
+    validate_only: bool,
+    timeout_ms: u32,
 ) -> Result<(), Failure> {
     let attempt = audit::groups::configure(broker, group, &changes).unless(validate_only);
-    let how = (validate_only, timeout_ms);
-    attempt.run(|broker| async move { apply(&broker, group, changes, how).await }).await
+    attempt
+        .run(
+            |broker| async move { apply(&broker, group, changes, validate_only, timeout_ms).await },
+        )
+        .await
 }
 
 async fn apply(
     broker: &Guarded,
     group: &str,
     mut changes: BTreeMap<String, Option<String>>,
-    (validate_only, timeout_ms): (bool, u32),
+    validate_only: bool,
+    timeout_ms: u32,
 ) -> Result<(), Failure> {
     let image = broker.image();
     require_group(broker, &image, Operation::AlterConfigs, group)?;
@@ -148,7 +153,7 @@ pub(crate) async fn queue_settings(
     if changes.is_empty() {
         require_group(&broker, &broker.image(), Operation::DescribeConfigs, &group)?;
     } else {
-        alter(&broker, &group, changes, (false, timeout_ms)).await?;
+        alter(&broker, &group, changes, false, timeout_ms).await?;
     }
     let mut response = QueueSettingsResponse::default();
     response.given = broker.image().group_settings(&group).cloned().unwrap_or_default();

@@ -10,7 +10,7 @@ use tidemark_protocol::{
 
 use super::{
     ShareGroup, ShareGroups,
-    membership::assignment,
+    membership::{assignment, is_shared_member},
     record::{Member, ShareChange},
 };
 use crate::groups::{
@@ -170,14 +170,31 @@ impl ShareGroups<'_> {
         self.check_room(name, starts)
     }
 
+    fn member_ids(&self, name: &str) -> impl Iterator<Item = &String> {
+        self.group(name).ok().into_iter().flat_map(|group| group.members.keys())
+    }
+
+    /// Shared members do not count, because they have no position that a reset could contradict.
     pub(super) fn check_empty(&self, name: &str) -> Result<(), Failure> {
-        match self.group(name).map_or(0, |group| group.members.len()) {
+        match self.member_ids(name).filter(|id| !is_shared_member(id)).count() {
             0 => Ok(()),
             count => {
                 let message = format!("group {name:?} has {count} members; stop them first");
                 Err(Failure::new(ErrorCode::GroupNotEmpty, message))
             }
         }
+    }
+
+    /// Any member would start a deleted group again, and repeat its finished jobs.
+    fn check_unused(&self, name: &str) -> Result<(), Failure> {
+        self.check_empty(name)?;
+        let Some(id) = self.member_ids(name).next() else { return Ok(()) };
+        let message = format!(
+            "HTTP or gRPC workers have recently asked group {name:?} for records, and their next \
+             request would repeat all jobs; stop them, and wait for the session timeout or remove \
+             their member {id:?} with `tidemark group kick`"
+        );
+        Err(Failure::new(ErrorCode::GroupNotEmpty, message))
     }
 
     /// Deletes the progress of a group without members in these topics. Returns whether it had any in each.
@@ -187,13 +204,13 @@ impl ShareGroups<'_> {
         topics: &[TopicId],
     ) -> Result<Vec<bool>, Failure> {
         self.group(name)?;
-        self.check_empty(name)?;
+        self.check_unused(name)?;
         self.context.schedule_share_sweep();
         Ok(topics.iter().map(|topic| self.forget(name, |id| id.topic_id == *topic)).collect())
     }
 
     fn delete(&mut self, name: &str) -> Result<(), Failure> {
-        self.check_empty(name)?;
+        self.check_unused(name)?;
         self.forget(name, |_| true);
         self.write(name, ShareChange::Epoch(None));
         self.context.soft_state.remove(name);

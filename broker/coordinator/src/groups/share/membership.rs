@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::RemovalReason};
+use tidemark_protocol::{
+    ErrorCode, Failure, TopicPartition, messages::RemovalReason, queue::SHARED_MEMBER_PREFIX,
+};
 
 use super::{
     ShareGroup, ShareGroups,
@@ -165,6 +167,11 @@ impl ShareGroups<'_> {
     }
 }
 
+/// Whether the member stands for workers without a session. They read all partitions, but may be absent.
+pub(super) fn is_shared_member(id: &str) -> bool {
+    id.starts_with(SHARED_MEMBER_PREFIX)
+}
+
 /// The partitions of a member. Those of a large topic are dealt out in turn, each to at least two of its
 /// subscribers.
 pub(super) fn assignment(
@@ -176,11 +183,12 @@ pub(super) fn assignment(
     for topic in group.members[id].topics.iter().filter_map(|name| topics.by_name(name)) {
         let started = group.heads_in(topic.id).map(|(partition, _)| *partition);
         let partitions = topic.partitions as usize;
-        if partitions <= PARTITIONS_PER_MEMBER {
+        if partitions <= PARTITIONS_PER_MEMBER || is_shared_member(id) {
             assigned.extend(started);
             continue;
         }
         let subscribers = group.members.iter().filter(|(_, it)| it.topics.contains(&topic.name));
+        let subscribers = subscribers.filter(|(other, _)| !is_shared_member(other));
         let rank = subscribers.clone().take_while(|(other, _)| *other != id).count();
         let count = subscribers.count();
         let sharing = (PARTITIONS_PER_MEMBER * count).div_ceil(partitions).max(2);

@@ -102,6 +102,21 @@ fn a_member_gets_only_started_partitions_and_prevents_a_reset_until_its_session_
 }
 
 #[test]
+fn a_shared_member_prevents_a_deletion_after_a_failover_but_no_reset() {
+    let (mut world, mut beat) = (started(), ShareHeartbeat::default());
+    (beat.group, beat.member, beat.topics) =
+        (GROUP.into(), "http:jobs".into(), Some(["jobs".into()].into()));
+    decide(&mut world, |shares| shares.heartbeat(&beat)).unwrap();
+    world.fail_over(true);
+    let topics = [partition(1, 0).topic_id];
+    let delete = |world: &mut World| decide(world, |shares| shares.delete_progress(GROUP, &topics));
+    assert_eq!(delete(&mut world), Err(ErrorCode::GroupNotEmpty));
+    assert_eq!(decide(&mut world, |shares| shares.reset(GROUP, &[(partition(1, 0), 0)])), Ok(()));
+    world.wait(GroupConfig::default().session_timeout_ms);
+    assert_eq!(delete(&mut world), Ok(vec![true]));
+}
+
+#[test]
 fn progress_in_a_deleted_topic_is_deleted() {
     let mut world = started();
     let fence = open(&mut world, 1).unwrap().fence;

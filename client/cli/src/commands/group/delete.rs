@@ -13,7 +13,8 @@ use crate::{
 /// Permanently delete consumer groups and their committed offsets
 ///
 /// A group with active members cannot be deleted: stop its consumers first. The same holds for a
-/// share group whose workers hold records.
+/// share group whose workers hold records. HTTP and gRPC workers are a member until its session
+/// times out.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
