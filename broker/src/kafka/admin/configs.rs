@@ -86,7 +86,10 @@ pub(in crate::kafka) fn describe_configs(
         results.push(match entries(context, &resource) {
             Ok(mut entries) => {
                 if let Some(keys) = resource.configuration_keys.filter(|keys| !keys.is_empty()) {
-                    entries.retain(|entry| keys.iter().any(|key| **key == *entry.name));
+                    // Kafka's order is that of a hash map. The request's is the least surprising.
+                    let position = |entry: &Entry| keys.iter().position(|key| **key == *entry.name);
+                    entries.retain(|entry| position(entry).is_some());
+                    entries.sort_by_cached_key(position);
                 }
                 let shown = entries.into_iter();
                 let shown = shown.map(|one| show(context.version, (with_synonyms, with_docs), one));

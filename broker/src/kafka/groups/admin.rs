@@ -131,15 +131,8 @@ pub(in crate::kafka) async fn describe_groups(
             Err(Failure::new(ErrorCode::UnknownGroup, message))
         });
         let shown = DescribedGroup::default().with_group_id(group);
-        groups.push(match found {
-            Ok(found) => {
-                let mut shown = describe(&context, shown, found);
-                if request.include_authorized_operations {
-                    shown.authorized_operations =
-                        authorized_operations(&context.broker, group_named(&shown.group_id));
-                }
-                shown
-            }
+        let mut shown = match found {
+            Ok(found) => describe(&context, shown, found),
             // Kafka reports an unknown group as dead. Before version 6 that is not an error.
             Err(failure) if is_unknown(&failure) && context.version < DESCRIBE_WITH_MESSAGE => {
                 shown.with_group_state(StrBytes::from_static_str("Dead"))
@@ -153,7 +146,12 @@ pub(in crate::kafka) async fn describe_groups(
                     .with_error_message(has_message.then_some(message))
                     .with_group_state(StrBytes::from_static_str("Dead"))
             }
-        });
+        };
+        if request.include_authorized_operations && shown.error_code == 0 {
+            shown.authorized_operations =
+                authorized_operations(&context.broker, group_named(&shown.group_id));
+        }
+        groups.push(shown);
     }
     DescribeGroupsResponse::default().with_groups(groups)
 }

@@ -322,3 +322,21 @@ async fn log_append_time_replaces_the_timestamps_of_records() {
     assert_eq!(times, [stamped; 2]);
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_settings_are_described_in_the_order_of_the_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start(dir.path()).await;
+    let mut client = Kafka::connect(broker.address).await;
+    assert_eq!(client.create("orders", &[]).await.0, 0);
+    let names = ["cleanup.policy", "segment.ms", "retention.ms"];
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC)
+        .with_resource_name(text("orders"))
+        .with_configuration_keys(Some(names.map(text).into()));
+    let describe = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let described: DescribeConfigsResponse =
+        client.call(ApiKey::DescribeConfigs, 4, &describe).await;
+    let described: Vec<_> = described.results[0].configs.iter().map(|it| &*it.name).collect();
+    assert_eq!(described, names);
+}
