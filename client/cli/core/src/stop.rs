@@ -2,7 +2,7 @@
 //! Commands handle them all the same way, so a group member leaves its group immediately however it
 //! is stopped.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, process::Command, time::Duration};
 
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -95,12 +95,34 @@ impl Signals {
     }
 }
 
-/// Whether SIGHUP was ignored when the process started. Where the system does not say so, the
-/// answer is yes: then the signal keeps its usual effect.
+/// Whether SIGHUP was ignored when the process started.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     // The first bit stands for signal 1.
-    mask.is_none_or(|mask| mask & 1 != 0)
+    mask.map_or_else(|| survives_hangup(Command::new("/bin/sh")), |mask| mask & 1 != 0)
+}
+
+/// Finds that out without `/proc` and without unsafe code: a child inherits an ignored signal. If the
+/// shell cannot run, the answer is yes, so that the signal keeps its usual effect.
+fn survives_hangup(mut shell: Command) -> bool {
+    let ended = shell.args(["-c", "kill -s HUP $$"]).output();
+    ended.ok().is_none_or(|ended| ended.status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_shows_whether_sighup_is_ignored() {
+        let shell = |disposition: &str| {
+            let mut command = Command::new("env");
+            command.args([disposition, "/bin/sh"]);
+            command
+        };
+        assert!(survives_hangup(shell("--ignore-signal=HUP")));
+        assert!(!survives_hangup(shell("--default-signal=HUP")));
+    }
 }

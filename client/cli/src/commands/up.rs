@@ -184,6 +184,13 @@ impl Data {
     }
 }
 
+/// The files of a cluster.
+struct Paths<'a> {
+    program: &'a Path,
+    data: &'a Data,
+    security_dir: Option<PathBuf>,
+}
+
 pub(crate) async fn run(session: &Session, args: UpArgs) -> Result<Exit, CliError> {
     let program = find_program()?;
     let data = Data::prepare(args.dir.as_deref())?;
@@ -207,9 +214,8 @@ pub(crate) async fn run(session: &Session, args: UpArgs) -> Result<Exit, CliErro
             }
         }
     }
-    let timeout = session.timeout.unwrap_or(READY_TIMEOUT);
-    let outcome =
-        serve(session, &program, (&data, security_dir), &mut nodes, (&mut stop, timeout)).await;
+    let paths = Paths { program: &program, data: &data, security_dir };
+    let outcome = serve(session, paths, &mut nodes, &mut stop).await;
     stop_all(&mut nodes, &mut stop).await;
     outcome
 }
@@ -232,11 +238,12 @@ fn security_dir(data: &Path, is_wanted: bool) -> Result<Option<PathBuf>, CliErro
 /// left.
 async fn serve(
     session: &Session,
-    program: &Path,
-    (data, security_dir): (&Data, Option<PathBuf>),
+    paths: Paths<'_>,
     nodes: &mut [Node],
-    (stop, timeout): (&mut Stop, Duration),
+    stop: &mut Stop,
 ) -> Result<Exit, CliError> {
+    let Paths { program, data, security_dir } = paths;
+    let timeout = session.timeout.unwrap_or(READY_TIMEOUT);
     tokio::select! {
         ready = all_ready(nodes, timeout) => ready?,
         exit = stop.next() => return Ok(exit),
