@@ -34,7 +34,7 @@ pub use self::{
 };
 pub(crate) use self::{
     command::{CommandLine, Repair},
-    dev::Dev,
+    dev::{Dev, DevCluster, ShareDefaults},
 };
 use self::{
     settings::{SETTINGS, Setting, SettingValues},
@@ -197,6 +197,7 @@ impl Written {
                 values,
                 texts: self.texts,
                 is_temporary: false,
+                share_defaults: ShareDefaults::default(),
                 warnings: self.warnings,
             }),
             _ => Err(ConfigError { problems: self.problems }),
@@ -233,6 +234,8 @@ pub(crate) struct NodeConfig {
     texts: BTreeMap<&'static str, (String, Source)>,
     /// Whether this is a node of `tidemarkd --dev`, whose data is deleted when it ends.
     pub(crate) is_temporary: bool,
+    /// Empty, except with `tidemarkd --dev`.
+    pub(crate) share_defaults: ShareDefaults,
     /// Warnings for the operator that do not keep the broker from starting.
     pub(crate) warnings: Vec<String>,
 }

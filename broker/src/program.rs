@@ -25,10 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{
-        self, CommandLine, Dev, ENVIRONMENT_LOG, NodeConfig, UsageError,
-        value::{Kind as _, LogLevel},
-    },
+    config::{self, CommandLine, Dev, ENVIRONMENT_LOG, NodeConfig, UsageError, value::LogLevel},
     metrics::Metrics,
     process::{
         clock::Clock,
@@ -77,12 +74,9 @@ pub fn main_at_commit(commit: &str) -> ExitCode {
         Ok(CommandLine { config, repair: Some(repair), .. }) => {
             exit_code(offline::run(&config, repair))
         }
-        Ok(CommandLine {
-            config,
-            dev: Some(Dev::Supervisor { nodes, is_secured }),
-            address_file,
-            ..
-        }) => exit_code(dev::supervise(config, address_file.as_deref(), nodes, is_secured)),
+        Ok(CommandLine { config, dev: Some(Dev::Supervisor(cluster)), address_file, .. }) => {
+            exit_code(dev::supervise(config, address_file.as_deref(), cluster))
+        }
         Ok(CommandLine { config, stop_with_stdin, address_file, .. }) => {
             run(config, stop_with_stdin, address_file.as_deref())
         }
@@ -103,9 +97,7 @@ fn run(config: NodeConfig, stop_with_stdin: bool, address_file: Option<&Path>) -
     // Who starts a broker by hand reads the banner; what it logs of itself would push that away.
     let is_watched = io::stderr().is_terminal() && config.is_default("log_level");
     let level = if is_watched { LogLevel::Warn } else { config.log_level };
-    // Audit events are otherwise logged at every level, which would fill the output of tests.
-    let quiet = || format!("{0},audit={0}", LogLevel::render(&level));
-    let filter = filter.or_else(|| config.is_temporary.then(quiet));
+    let filter = filter.or_else(|| config.is_temporary.then(|| dev::log_filter(level)));
     if let Err(error) = logging::start(level, config.log_format, filter.as_deref()) {
         complain(&error.to_string());
         return ExitCode::from(EXIT_USAGE);
@@ -149,8 +141,7 @@ async fn start(
     let (health, shutdown) = (Health::starting(), Shutdown::new());
     watch_signals(&shutdown, &health)?;
     if config.is_temporary {
-        let data_dir = config.data_dir.clone();
-        watch_stdin(move || dev::abandon(&data_dir))?;
+        dev::watch_supervisor(config.data_dir.clone())?;
     } else if stop_with_stdin {
         let (health, shutdown) = (health.clone(), shutdown.clone());
         watch_stdin(move || {

@@ -203,8 +203,13 @@ impl Shared {
 }
 
 /// The settings of a share group.
-pub(crate) fn settings_of(image: &Image, group: &str) -> Settings {
-    image.group_settings(group).map_or_else(Settings::default, Settings::of)
+pub(crate) fn settings_of(node: &Node, image: &Image, group: &str) -> Settings {
+    let (own, defaults) = (image.group_settings(group), &node.config.share_defaults.0);
+    match own {
+        None => Settings::of(defaults),
+        Some(own) if defaults.is_empty() => Settings::of(own),
+        Some(own) => Settings::of(&defaults.clone().into_iter().chain(own.clone()).collect()),
+    }
 }
 
 fn out_of_memory() -> Failure {

@@ -5,8 +5,8 @@ use std::{ffi::OsString, fs, io, path::PathBuf};
 use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource};
 
 use super::{
-    ConfigError, Dev, ENVIRONMENT_ADDRESS_FILE, ENVIRONMENT_CONFIG, NodeConfig, Source, Written,
-    dev,
+    ConfigError, Dev, ENVIRONMENT_ADDRESS_FILE, ENVIRONMENT_CONFIG, NodeConfig, ShareDefaults,
+    Source, Written, dev,
     settings::{SETTINGS, Setting},
 };
 
@@ -72,10 +72,15 @@ impl CommandLine {
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, UsageError> {
         let matches = command.try_get_matches_from(arguments)?;
-        let dev = Dev::from_flags(&matches);
+        let mut dev = Dev::from_flags(&matches);
         // The environment may name the bucket or the controllers of a real cluster.
-        let is_isolated = matches!(dev, Some(Dev::Supervisor { .. }));
-        let environment: Vec<_> = environment.into_iter().filter(|_| !is_isolated).collect();
+        let is_isolated = matches!(dev, Some(Dev::Supervisor(_)));
+        let mut environment: Vec<_> = environment.into_iter().filter(|_| !is_isolated).collect();
+        let is_temporary = dev == Some(Dev::Node);
+        let mut share_defaults = ShareDefaults::default();
+        if is_temporary {
+            share_defaults = ShareDefaults::take_from(&mut environment);
+        }
         let path = |flag, variable| {
             let is_path = |(name, path): &&(String, String)| name == variable && !path.is_empty();
             let variable = environment.iter().find(is_path).map(|(_, path)| PathBuf::from(path));
@@ -92,9 +97,11 @@ impl CommandLine {
         }
         written.read_environment(environment);
         read_flags(&mut written, &matches);
-        let mut config = written.into_config()?;
-        config.is_temporary = dev == Some(Dev::Node);
-        let problems = dev.map(|dev| dev.problems(&config, address_file.is_some()));
+        if let Some(Dev::Supervisor(cluster)) = &mut dev {
+            share_defaults = cluster.read_kafka_settings(&matches, &mut written);
+        }
+        let config = NodeConfig { is_temporary, share_defaults, ..written.into_config()? };
+        let problems = dev.as_ref().map(|dev| dev.problems(&config, address_file.is_some()));
         if let Some(problems) = problems.filter(|problems| !problems.is_empty()) {
             return Err(ConfigError { problems }.into());
         }

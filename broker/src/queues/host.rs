@@ -73,7 +73,7 @@ fn turn(queues: &Queues, slot: u32, is_deadline: bool, produce: &Produce) {
 fn maintain(queues: &Queues) {
     let (all, image) = (queues.all(), queues.shared.node.image());
     for of_group in all.chunk_by(|left: &Arc<Queue>, right| left.group == right.group) {
-        let settings: Settings = settings_of(&image, &of_group[0].group);
+        let settings: Settings = settings_of(&queues.shared.node, &image, &of_group[0].group);
         for queue in of_group {
             queue.maintain(&settings);
             if !queue.is_usable() {

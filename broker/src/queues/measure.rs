@@ -31,7 +31,7 @@ pub(crate) type Stored = Vec<(u64, QueuePartition)>;
 /// Serves [`MeasureQueuesRequest`] at a leader.
 pub(crate) fn here(queues: &Queues, request: MeasureQueuesRequest) -> MeasureQueuesResponse {
     let (group, mut response) = (&request.group, MeasureQueuesResponse::default());
-    let isolation = settings_of(&queues.shared.node.image(), group).isolation;
+    let isolation = settings_of(&queues.shared.node, &queues.shared.node.image(), group).isolation;
     let measure = |(fence, stored): (u64, QueuePartition)| {
         one(queues, group, isolation, fence, stored.clone())
             .unwrap_or_else(|failure| without_leader(stored, &failure.message))

@@ -350,7 +350,7 @@ impl Queue {
 
     /// The settings for this partition.
     pub(super) fn settings(&self, image: &Image) -> Settings {
-        settings_of(image, &self.group)
+        settings_of(&self.shared.node, image, &self.group)
     }
 
     /// For how long a worker that has lost its lock may still be processing a record of this queue.
@@ -376,7 +376,7 @@ impl Queue {
         self.changed.notify_waiters();
         drop(inner);
         // The settings may have changed meanwhile.
-        self.maintain(&settings_of(&self.shared.node.image(), &self.group));
+        self.maintain(&settings_of(&self.shared.node, &self.shared.node.image(), &self.group));
     }
 
     /// Closes the queue if it has an older fence than the coordinator.

@@ -7,6 +7,7 @@
 mod cluster;
 mod command;
 pub mod lifetime;
+mod metadata;
 mod report;
 
 use std::{
@@ -18,6 +19,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use tokio::sync::mpsc;
 
+pub use self::report::IgnoredSetting;
 use self::{cluster::Cluster, command::Command, report::Response};
 
 /// The hidden flag of `tidemarkd` that runs one node of such a cluster.
@@ -34,11 +36,22 @@ pub struct Options {
     pub secure_from: Option<Duration>,
     /// Valid settings for all nodes. Only a single node may have addresses among them.
     pub settings: Vec<(String, String)>,
+    /// The client ports of the first nodes. The others, and those with 0, get a free one.
+    pub ports: Vec<u16>,
+    /// To be reported to the test.
+    pub ignored_settings: Vec<IgnoredSetting>,
 }
 
 impl Options {
     pub fn new(program: PathBuf, nodes: u16) -> Self {
-        Self { program, nodes, secure_from: None, settings: Vec::new() }
+        Self {
+            program,
+            nodes,
+            secure_from: None,
+            settings: Vec::new(),
+            ports: Vec::new(),
+            ignored_settings: Vec::new(),
+        }
     }
 }
 
@@ -51,6 +64,9 @@ pub async fn run(options: impl Future<Output = Result<Options>>) -> Result<()> {
         options = options => options?,
         () = &mut ended => return Ok(()),
     };
+    for IgnoredSetting { name, reason } in &options.ignored_settings {
+        log(&format!("tidemarkd: ignoring Kafka's setting `{name}`: {reason}"));
+    }
     let mut cluster = Cluster::prepare(options)?;
     let outcome = tokio::select! {
         outcome = serve(&mut cluster, commands) => outcome,
@@ -81,12 +97,13 @@ async fn serve(cluster: &mut Cluster, mut commands: mpsc::Receiver<String>) -> R
 /// Returns the id of the node that the command has affected.
 async fn execute(cluster: &mut Cluster, line: &str) -> Result<u16> {
     match line.parse()? {
-        Command::KillLeader(partition) => {
+        Command::FailLeader(fault, partition) => {
             let node = cluster.leader(partition.as_ref()).await?;
-            cluster.kill(node).await.map(|()| node)
+            cluster.fail(node, fault).await.map(|()| node)
         }
-        Command::Kill(node) => cluster.kill(node).await.map(|()| node),
+        Command::Fail(fault, node) => cluster.fail(node, fault).await.map(|()| node),
         Command::Start(node) => cluster.restart(node).await.map(|()| node),
+        Command::Resume(node) => cluster.resume(node).await.map(|()| node),
     }
 }
 

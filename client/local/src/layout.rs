@@ -24,13 +24,19 @@ pub struct Ports {
 impl Ports {
     /// Reserves `count` ports from `first` on, or any free ones if `first` is 0.
     pub fn reserve(first: u16, count: u16) -> io::Result<Self> {
+        Self::reserve_each(
+            (0..count).map(|at| if first == 0 { 0 } else { first.saturating_add(at) }),
+        )
+    }
+
+    /// Reserves these ports, and any free one for each 0.
+    pub(crate) fn reserve_each(ports: impl Iterator<Item = u16>) -> io::Result<Self> {
         let reserve = |port: u16| -> io::Result<_> {
             let socket = TcpSocket::new_v4()?;
             socket.set_reuseaddr(true)?;
             socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
             Ok((socket.local_addr()?.port(), socket))
         };
-        let ports = (0..count).map(|at| if first == 0 { 0 } else { first.saturating_add(at) });
         let reserved = ports.map(|port| {
             reserve(port).map_err(|error| {
                 io::Error::new(error.kind(), format!("cannot listen on port {port}: {error}"))

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader},
     process::{Child, ChildStdin, ChildStdout, Command},
@@ -24,6 +24,8 @@ const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(1);
 const ENVIRONMENT_PREFIX: &str = "TIDEMARK_";
 /// The log filter, which the nodes get as well.
 const ENVIRONMENT_LOG: &str = "TIDEMARK_LOG";
+/// What a node of `tidemarkd --dev` prints first, once it would outlive no supervisor even if paused.
+pub(crate) const WATCHING: u8 = 0;
 
 /// All settings as environment variables. Unlike an unknown flag, an unknown variable is only a
 /// warning to `tidemarkd`.
@@ -63,6 +65,7 @@ pub struct Node {
     stdout: Option<ChildStdout>,
     /// Closes when this process ends, which stops the node.
     _stdin: Option<ChildStdin>,
+    is_paused: bool,
 }
 
 impl Node {
@@ -91,17 +94,25 @@ impl Node {
         let pid = child.id().expect("the process has not been waited for");
         let log = child.stderr.take().map(|stderr| prefix_lines(config.id, stderr, log));
         let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
-        Ok(Self { config, pid, child: Some(child), log, stdout, _stdin: stdin })
+        Ok(Self { config, pid, child: Some(child), log, stdout, _stdin: stdin, is_paused: false })
     }
 
     /// Waits until the node prints that it is ready. The error says how it has ended instead.
     pub async fn ready(&mut self) -> Result<(), String> {
-        if let Some(stdout) = &mut self.stdout
-            && stdout.read_u8().await.is_err()
-        {
-            return Err(self.ended().await);
+        while self.stdout.is_some() {
+            self.next_output().await?;
         }
-        self.stdout = None;
+        Ok(())
+    }
+
+    /// Waits until the node prints [`WATCHING`], or that it is ready. The error says how it has ended instead.
+    pub(crate) async fn next_output(&mut self) -> Result<(), String> {
+        let Some(stdout) = &mut self.stdout else { return Ok(()) };
+        match stdout.read_u8().await {
+            Ok(WATCHING) => {}
+            Ok(_) => self.stdout = None,
+            Err(_) => return Err(self.ended().await),
+        }
         Ok(())
     }
 
@@ -109,13 +120,48 @@ impl Node {
         self.child.is_some()
     }
 
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_running() && self.is_paused
+    }
+
+    /// Whether it is running and not paused.
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_running() && !self.is_paused
+    }
+
     /// Asks the process to stop.
     pub fn terminate(&self) {
-        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        if let (Some(pid), Some(_)) = (pid, &self.child) {
-            // The process is not reaped before `ended`, so no other process can have its id.
-            kill_process(pid, Signal::TERM).ok();
+        self.signal(Signal::TERM).ok();
+    }
+
+    /// Sends SIGSTOP, and waits until every thread of the process has stopped.
+    pub(crate) async fn pause(&mut self) -> io::Result<()> {
+        let pid = self.signal(Signal::STOP)?;
+        self.is_paused = true;
+        // With `NOWAIT`, an exit remains for `ended` to collect.
+        let events = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let wait = move || {
+            let status = rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), events));
+            status.map(|status| status.is_some_and(|it| it.stopped()))
+        };
+        if tokio::task::spawn_blocking(wait).await?? {
+            return Ok(());
         }
+        Err(io::Error::other(format!("it {}", self.ended().await)))
+    }
+
+    pub(crate) fn resume(&mut self) -> io::Result<()> {
+        self.signal(Signal::CONT)?;
+        self.is_paused = false;
+        Ok(())
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<Pid> {
+        // The process is not reaped before `ended`, so no other process can have its id.
+        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
+        let pid = pid.filter(|_| self.is_running()).ok_or(rustix::io::Errno::SRCH)?;
+        kill_process(pid, signal)?;
+        Ok(pid)
     }
 
     pub async fn kill(&mut self) {

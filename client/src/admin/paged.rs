@@ -8,6 +8,13 @@ use super::Admin;
 use crate::{cluster::Target, error::AdminError, pages};
 
 impl Admin {
+    /// The metadata of all topics, as the node at `address` knows it. No other node is contacted.
+    #[doc(hidden)]
+    pub async fn metadata_at(&self, address: &str) -> Result<MetadataResponse, AdminError> {
+        let request = MetadataRequest { topics: None, topic_ids: Vec::new() };
+        self.read_metadata(&Target::Address(address.into()), request).await
+    }
+
     pub(super) async fn read_metadata(
         &self,
         target: &Target,

@@ -201,7 +201,7 @@ fn accept(
     let (member, mut partitions) =
         handler.share_sessions.update(broker, asked.update).map_err(of_session)?;
     partitions.retain(|_| fetches);
-    let settings = settings_of(&image, &member.group);
+    let settings = settings_of(broker, &image, &member.group);
     let apply = |id, all: Vec<Acknowledgement>| {
         let ended = all.iter().filter(|one| one.outcome != QueueOutcome::Renew);
         member.acknowledged(ended.map(|one| one.offsets.end - one.offsets.start).sum());

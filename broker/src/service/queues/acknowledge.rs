@@ -92,8 +92,11 @@ pub(crate) async fn acknowledge(
     let image = broker.image();
     require_group(&broker, &image, Operation::Read, &group)?;
     // With 0, each lock keeps its duration.
-    let lock_ms =
-        if asked_ms.is_some() { lock_ms(&settings_of(&image, &group), asked_ms)? } else { 0 };
+    let lock_ms = if asked_ms.is_some() {
+        lock_ms(&settings_of(&broker, &image, &group), asked_ms)?
+    } else {
+        0
+    };
     let mut by_partition = BTreeMap::<TopicPartition, Vec<usize>>::new();
     for (index, record) in records.iter().enumerate() {
         by_partition.entry(record.partition).or_default().push(index);

@@ -230,7 +230,7 @@ pub(crate) async fn fetch(
         let led = all.filter(|(partition, _)| partition.leader == Some(broker.id));
         partitions.extend(led.map(|(_, partition)| TopicPartition { topic_id, partition }));
     }
-    let (settings, random) = (settings_of(&image, group), broker.tasks.random_seed());
+    let (settings, random) = (settings_of(broker, &image, group), broker.tasks.random_seed());
     let first = usize::try_from(random >> 32).unwrap_or(0).checked_rem(partitions.len());
     partitions.rotate_left(first.unwrap_or(0));
     let (holder, lock_ms) = (lease(&request.member, random), lock_ms(&settings, request.lock_ms)?);

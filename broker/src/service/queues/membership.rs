@@ -45,7 +45,7 @@ pub(crate) async fn heartbeat(
     if beat.epoch == JOIN_EPOCH {
         broker.require_feature(&SHARE_GROUPS, FEATURE_TIMEOUT_MS).await?;
     }
-    let settings = settings_of(&image, &group);
+    let settings = settings_of(broker, &image, &group);
     beat.host = broker.caller().peer_ip.to_string();
     beat.session_timeout_ms = settings.session_timeout_ms;
     beat.heartbeat_interval_ms = settings.heartbeat_interval_ms;
@@ -121,7 +121,7 @@ async fn start_group(
     start: Start,
 ) -> Result<(), Failure> {
     let image = broker.image();
-    let settings = settings_of(&image, group);
+    let settings = settings_of(broker, &image, group);
     let (query, timestamp_ms) = match settings.start.unwrap_or(start) {
         Start::Earliest => (OffsetQuery::Earliest, 0),
         Start::Ago(ms) => {

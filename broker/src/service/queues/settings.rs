@@ -28,6 +28,9 @@ const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The value of a setting that a group does not set.
 pub(crate) fn default_of(node: &Node, setting: &Setting) -> String {
+    if let Some(default) = node.config.share_defaults.0.get(setting.name) {
+        return default.clone();
+    }
     let default = match setting.name {
         setting::SESSION_TIMEOUT | STREAMS_SESSION_TIMEOUT => node.config.group_session_timeout,
         setting::HEARTBEAT_INTERVAL | STREAMS_HEARTBEAT_INTERVAL => {

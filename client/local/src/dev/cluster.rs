@@ -1,26 +1,25 @@
-//! The nodes of a temporary cluster: starts, kills and restarts them, and finds their leaders.
+//! The nodes of a temporary cluster: starts, kills, pauses and resumes them.
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    env, fs, iter,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tempfile::TempDir;
-use tidemark_client::{Client, ClientConfig, Security};
-use tidemark_protocol::{
-    BrokerId, is_internal_topic, messages::MetadataResponse, release::VERSION,
-};
+use tidemark_client::Security;
+use tidemark_protocol::{BrokerId, release::VERSION};
 use tidemark_tls::directory::create_authority;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     NODE_FLAG, Options,
-    command::Partition,
+    command::{Fault, Partition},
     lifetime, log,
-    report::{self, NodeReport, Report},
+    metadata::{Observer, Views},
+    report::{self, IgnoredSetting, NodeReport, Report},
 };
 use crate::{
     layout::{NodeConfig, Ports},
@@ -39,7 +38,6 @@ const DEFAULTS: [(&str, &str); 5] = [
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a command waits for an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const METADATA_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Cluster {
     program: PathBuf,
@@ -49,7 +47,8 @@ pub(super) struct Cluster {
     /// The `advertised_address` of a single node.
     advertised: Option<String>,
     secrets: Option<Secrets>,
-    _ports: Ports,
+    ignored_settings: Vec<IgnoredSetting>,
+    _ports: [Ports; 2],
     dir: TempDir,
 }
 
@@ -85,7 +84,8 @@ fn temporary_dir(chosen: PathBuf) -> Result<PathBuf> {
 impl Cluster {
     /// Creates the directory and reserves the ports. It starts no process.
     pub(super) fn prepare(options: Options) -> Result<Self> {
-        let Options { program, nodes, secure_from, settings: given } = options;
+        let Options { program, nodes, secure_from, settings: given, ports, ignored_settings } =
+            options;
         let parent = temporary_dir(env::temp_dir())?;
         let dir = tempfile::Builder::new().prefix(lifetime::DIR_PREFIX).tempdir_in(&parent);
         let dir = dir.context("cannot create the data directory; set TMPDIR to a writable one")?;
@@ -99,8 +99,10 @@ impl Cluster {
         let (listen, http_listen) = (settings.remove("listen"), settings.remove("http_listen"));
         let advertised = settings.get("advertised_address").filter(|it| !it.is_empty()).cloned();
 
-        let ports = Ports::reserve(0, 2 * nodes)?;
-        let (data, http) = ports.numbers.split_at(nodes.into());
+        let client_ports = ports.into_iter().chain(iter::repeat(0)).take(nodes.into());
+        let client_ports = Ports::reserve_each(client_ports)?;
+        let http_ports = Ports::reserve(0, nodes)?;
+        let (data, http) = (&client_ports.numbers, &http_ports.numbers);
         let mut configs = NodeConfig::cluster(dir.path(), data, http, &Vec::from_iter(settings));
         let first = &mut configs[0];
         for (address, given, free) in
@@ -111,7 +113,16 @@ impl Cluster {
                     given.strip_suffix(":0").map_or(given.clone(), |it| format!("{it}:{free}"));
             }
         }
-        Ok(Self { program, configs, nodes: Vec::new(), advertised, secrets, _ports: ports, dir })
+        Ok(Self {
+            program,
+            configs,
+            nodes: Vec::new(),
+            advertised,
+            secrets,
+            ignored_settings,
+            _ports: [client_ports, http_ports],
+            dir,
+        })
     }
 
     /// Starts all nodes, and waits until they are ready.
@@ -127,36 +138,70 @@ impl Cluster {
         Ok(Node::start(&self.program, &format!("--{NODE_FLAG}"), config, log)?)
     }
 
-    pub(super) async fn kill(&mut self, id: u16) -> Result<()> {
-        let at = self.position(id)?;
-        ensure!(self.nodes[at].is_running(), "node {id} is not running");
-        self.nodes[at].kill().await;
+    pub(super) async fn fail(&mut self, id: u16, fault: Fault) -> Result<()> {
+        let (at, had_quorum) = (self.position(id)?, self.has_quorum());
+        let node = &mut self.nodes[at];
+        ensure!(node.is_running(), "node {id} is not running");
+        match fault {
+            Fault::Kill => node.kill().await,
+            Fault::Pause => {
+                ensure!(!node.is_paused(), "node {id} is already paused");
+                let paused = timeout(START_TIMEOUT, node.pause()).await;
+                let paused = paused.with_context(|| format!("node {id} has not stopped yet"))?;
+                paused.with_context(|| format!("cannot pause node {id}"))?;
+            }
+        }
+        if had_quorum && !self.has_quorum() && self.nodes.iter().any(Node::is_active) {
+            log(&format!(
+                "tidemarkd: without node {id}, the controller quorum has no majority and elects no leaders"
+            ));
+        }
         Ok(())
     }
 
-    /// Starts a node again. If all nodes then run, waits until any of them may fail again.
+    /// Starts a killed node again, and waits for the cluster to recover.
     pub(super) async fn restart(&mut self, id: u16) -> Result<()> {
         let at = self.position(id)?;
+        ensure!(!self.nodes[at].is_paused(), "node {id} is paused; resume it, or kill it first");
         ensure!(!self.nodes[at].is_running(), "node {id} is already running");
         self.nodes[at] = self.spawn(self.configs[at].clone())?;
-        // Without a quorum the node cannot become ready, and the next command may restore that.
+        // The next command may pause it.
+        await_start(id, self.nodes[at].next_output()).await?;
+        self.await_recovery(id).await
+    }
+
+    /// Lets a paused node continue, and waits for the cluster to recover.
+    pub(super) async fn resume(&mut self, id: u16) -> Result<()> {
+        let at = self.position(id)?;
+        let node = &mut self.nodes[at];
+        ensure!(node.is_running(), "node {id} is not running; start it instead");
+        ensure!(node.is_paused(), "node {id} is not paused");
+        node.resume().with_context(|| format!("cannot resume node {id}"))?;
+        self.await_recovery(id).await
+    }
+
+    /// Waits until the active nodes serve clients. If all are active, waits until any of them may fail again.
+    async fn await_recovery(&mut self, id: u16) -> Result<()> {
+        // Without a quorum no node can become ready, and the next command may restore that.
         if !self.has_quorum() {
             return Ok(());
         }
-        let running = self.nodes.iter_mut().filter(|node| node.is_running());
-        futures_util::future::try_join_all(running.map(await_ready)).await?;
-        if self.nodes.len() == 1 || !self.nodes.iter().all(Node::is_running) {
+        let active = self.nodes.iter_mut().filter(|node| node.is_active());
+        futures_util::future::try_join_all(active.map(await_ready)).await?;
+        if self.nodes.len() == 1 {
             return Ok(());
         }
-        let in_sync = |metadata: &MetadataResponse| {
-            let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-            Ok(partitions.all(|it| it.isr.len() == it.replicas.len()).then_some(()))
+        let is_whole = self.nodes.iter().all(Node::is_active);
+        let recovered = |views: &Views| {
+            Ok((views.are_all_serving() && (!is_whole || views.are_all_in_sync())).then_some(()))
         };
-        let waited = self.await_metadata(START_TIMEOUT, in_sync).await?;
-        waited.with_context(|| format!("node {id} is running, but not in every ISR yet"))
+        let waited = self.observer().await?.wait_for(START_TIMEOUT, recovered).await?;
+        waited.with_context(|| {
+            format!("node {id} is running, but a node is still fenced or missing from an ISR")
+        })
     }
 
-    /// The running leader of a partition. Without one, the node that leads the most partitions.
+    /// The active leader of a partition. Without one, the node that leads the most partitions.
     pub(super) async fn leader(&self, partition: Option<&Partition>) -> Result<u16> {
         // The advertised address of a single node may not be reachable from here.
         if let [only] = &self.nodes[..] {
@@ -164,47 +209,40 @@ impl Cluster {
         }
         ensure!(
             self.has_quorum(),
-            "the controller quorum has lost its majority; start a node that is down"
+            "the controller quorum has lost its majority; start or resume a node that is down"
         );
-        let running = |id: BrokerId| {
+        let active = |id: BrokerId| {
             let node = self.nodes.iter().find(|node| BrokerId::from(node.config.id) == id);
-            node.filter(|node| node.is_running()).map(|node| node.config.id)
+            node.filter(|node| node.is_active()).map(|node| node.config.id)
         };
-        let find = |metadata: &MetadataResponse| {
-            let leader = match partition {
-                Some(partition) => leader_of(metadata, partition)?,
-                None => busiest_leader(metadata),
-            };
-            Ok(leader.and_then(running))
-        };
-        let found = self.await_metadata(LEADER_TIMEOUT, find).await?;
-        found.context("no running node is the leader; start the nodes that are down")
+        let find = |views: &Views| Ok(views.leader(partition)?.and_then(active));
+        let found = self.observer().await?.wait_for(LEADER_TIMEOUT, find).await?;
+        let id =
+            found.context("the leader is down, and no other node took over; start or resume it")?;
+        // The caller expects a failover.
+        ensure!(
+            self.controllers().len() > 1 || id != self.nodes[0].config.id,
+            "node {id} is the leader, but also the only controller of {} nodes, so no node could \
+             take over; use at least 3 nodes to test a failover, or name the node to test an outage",
+            self.nodes.len()
+        );
+        Ok(id)
     }
 
-    /// Asks the active controller for the metadata until `find` returns a value, or the time is up.
-    async fn await_metadata<T>(
-        &self,
-        within: Duration,
-        find: impl Fn(&MetadataResponse) -> Result<Option<T>>,
-    ) -> Result<Option<T>> {
-        let running = self.nodes.iter().filter(|node| node.is_running());
-        let bootstrap = running.map(|node| node.config.address.clone()).collect();
+    async fn observer(&self) -> Result<Observer> {
+        let active = self.nodes.iter().filter(|node| node.is_active());
+        let addresses = active.map(|node| node.config.address.clone()).collect();
         let security = self.secrets.as_ref().map(|it| it.administrator.clone()).unwrap_or_default();
-        let config = ClientConfig { bootstrap, ..ClientConfig::default() };
-        let admin = Client::connect_with(config, security).await?.admin();
-        let deadline = Instant::now() + within;
-        while Instant::now() < deadline {
-            if let Some(found) = find(&admin.newest_metadata(None).await?)? {
-                return Ok(Some(found));
-            }
-            sleep(METADATA_INTERVAL).await;
-        }
-        Ok(None)
+        Observer::connect(addresses, security).await
+    }
+
+    fn controllers(&self) -> &[Node] {
+        &self.nodes[..NodeConfig::controller_count(self.nodes.len())]
     }
 
     fn has_quorum(&self) -> bool {
-        let controllers = &self.nodes[..NodeConfig::controller_count(self.nodes.len())];
-        controllers.iter().filter(|node| node.is_running()).count() > controllers.len() / 2
+        let controllers = self.controllers();
+        controllers.iter().filter(|node| node.is_active()).count() > controllers.len() / 2
     }
 
     fn position(&self, id: u16) -> Result<usize> {
@@ -231,11 +269,12 @@ impl Cluster {
                 address,
                 pid: node.pid,
                 running: node.is_running(),
+                paused: node.is_paused(),
             }
         };
         let nodes: Vec<_> = self.nodes.iter().map(describe).collect();
         let addresses: Vec<_> = nodes.iter().map(|node| node.address.as_str()).collect();
-        let registry = nodes.iter().find(|node| node.running).unwrap_or(&nodes[0]);
+        let registry = nodes.iter().find(|node| node.running && !node.paused).unwrap_or(&nodes[0]);
         Report {
             schema: report::SCHEMA,
             version: VERSION,
@@ -245,6 +284,7 @@ impl Cluster {
             security_dir: self.secrets.as_ref().map(|it| it.dir.clone()),
             ca_file: self.secrets.as_ref().map(|it| it.ca_file.clone()),
             nodes,
+            ignored_settings: self.ignored_settings.clone(),
             node,
         }
     }
@@ -257,34 +297,15 @@ impl Cluster {
 }
 
 async fn await_ready(node: &mut Node) -> Result<()> {
-    let id = node.config.id;
-    match timeout(START_TIMEOUT, node.ready()).await {
+    await_start(node.config.id, node.ready()).await
+}
+
+async fn await_start(id: u16, step: impl Future<Output = Result<(), String>>) -> Result<()> {
+    match timeout(START_TIMEOUT, step).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(how)) => bail!("node {id} {how} before it was ready; its log is on standard error"),
         Err(_) => bail!("node {id} is not ready after {START_TIMEOUT:?}; try `--log-level info`"),
     }
-}
-
-fn leader_of(metadata: &MetadataResponse, wanted: &Partition) -> Result<Option<BrokerId>> {
-    let Partition { topic: name, index } = wanted;
-    let topic = metadata.topics.iter().find(|topic| topic.name == *name);
-    let topic = topic.with_context(|| format!("there is no topic `{name}`; create it first"))?;
-    let last = topic.partitions.len() - 1;
-    let partition = topic.partitions.get(*index);
-    Ok(partition
-        .with_context(|| format!("`{name}` has partitions 0 to {last}, not {index}"))?
-        .leader)
-}
-
-/// The broker that leads the most partitions of users' topics, or else the active controller.
-fn busiest_leader(metadata: &MetadataResponse) -> Option<BrokerId> {
-    let topics = metadata.topics.iter().filter(|topic| !is_internal_topic(&topic.name));
-    let mut led = BTreeMap::<_, usize>::new();
-    for partition in topics.flat_map(|topic| &topic.partitions) {
-        *led.entry(partition.leader).or_default() += 1;
-    }
-    let busiest = led.into_iter().max_by_key(|(leader, count)| (leader.is_some(), *count));
-    busiest.map_or(metadata.controller_id, |(leader, _)| leader)
 }
 
 /// Where this machine reaches a node that listens on `address`, which may stand for all interfaces.

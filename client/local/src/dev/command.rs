@@ -4,13 +4,21 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, Error, Result, bail};
 
-const USAGE: &str = "the commands are `kill-leader [TOPIC [PARTITION]]`, `kill ID` and `start ID`";
+const USAGE: &str = "the commands are `kill-leader [TOPIC [PARTITION]]`, `kill ID`, `start ID`, \
+    `pause-leader [TOPIC [PARTITION]]`, `pause ID` and `resume ID`";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
-    KillLeader(Option<Partition>),
-    Kill(u16),
+    FailLeader(Fault, Option<Partition>),
+    Fail(Fault, u16),
     Start(u16),
+    Resume(u16),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Kill,
+    Pause,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,18 +32,23 @@ impl FromStr for Command {
 
     fn from_str(line: &str) -> Result<Self> {
         let node = |id: &str| id.parse().ok().with_context(|| format!("`{id}` is not a node id"));
-        let leader = |topic: &str, index| {
-            Self::KillLeader(Some(Partition { topic: topic.to_owned(), index }))
+        let leader = |verb: &str, partition| {
+            let fault = if verb == "kill-leader" { Fault::Kill } else { Fault::Pause };
+            Self::FailLeader(fault, partition)
         };
+        let partition = |topic: &str, index| Some(Partition { topic: topic.to_owned(), index });
         Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["kill-leader"] => Self::KillLeader(None),
-            ["kill-leader", topic] => leader(topic, 0),
-            ["kill-leader", topic, index] => {
+            [verb @ ("kill-leader" | "pause-leader")] => leader(verb, None),
+            [verb @ ("kill-leader" | "pause-leader"), topic] => leader(verb, partition(topic, 0)),
+            [verb @ ("kill-leader" | "pause-leader"), topic, index] => {
                 let number = index.parse().ok();
-                leader(topic, number.with_context(|| format!("`{index}` is not a partition"))?)
+                let number = number.with_context(|| format!("`{index}` is not a partition"))?;
+                leader(verb, partition(topic, number))
             }
-            ["kill", id] => Self::Kill(node(id)?),
+            ["kill", id] => Self::Fail(Fault::Kill, node(id)?),
+            ["pause", id] => Self::Fail(Fault::Pause, node(id)?),
             ["start", id] => Self::Start(node(id)?),
+            ["resume", id] => Self::Resume(node(id)?),
             _ => bail!("`{}` is not a command; {USAGE}", line.trim()),
         })
     }
@@ -49,10 +62,14 @@ mod tests {
     fn a_line_is_a_command_or_an_error_that_names_the_mistake() {
         let parse = |line: &str| line.parse::<Command>().map_err(|error| error.to_string());
         let orders = |index| Some(Partition { topic: "orders".to_owned(), index });
-        assert_eq!(parse("kill-leader\r\n"), Ok(Command::KillLeader(None)));
-        assert_eq!(parse("kill-leader orders"), Ok(Command::KillLeader(orders(0))));
-        assert_eq!(parse(" kill-leader  orders 2"), Ok(Command::KillLeader(orders(2))));
-        assert_eq!(parse("kill 3"), Ok(Command::Kill(3)));
+        for (verb, fault) in [("kill", Fault::Kill), ("pause", Fault::Pause)] {
+            let leader = |partition| Ok(Command::FailLeader(fault, partition));
+            assert_eq!(parse(&format!("{verb}-leader\r\n")), leader(None));
+            assert_eq!(parse(&format!("{verb}-leader orders")), leader(orders(0)));
+            assert_eq!(parse(&format!(" {verb}-leader  orders 2")), leader(orders(2)));
+            assert_eq!(parse(&format!("{verb} 3")), Ok(Command::Fail(fault, 3)));
+        }
+        assert_eq!(parse("resume 3"), Ok(Command::Resume(3)));
         assert_eq!(parse("start 3"), Ok(Command::Start(3)));
         assert_eq!(parse("kill -9"), Err("`-9` is not a node id".to_owned()));
         assert_eq!(parse("kill-leader t -1"), Err("`-1` is not a partition".to_owned()));

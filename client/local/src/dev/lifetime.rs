@@ -2,11 +2,12 @@
 //!
 //! The supervisor deletes the cluster when that program exits, however it does. If the supervisor is
 //! killed, the standard input of each node closes, and the nodes delete the directory instead.
+//! The kernel then resumes those that are paused: see [`follow_supervisor`].
 
 use std::{
     fs,
     future::pending,
-    io::{self, BufRead as _, Read as _},
+    io::{self, BufRead as _, Read as _, Write as _},
     path::Path,
     thread,
     time::Duration,
@@ -19,6 +20,8 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::sleep,
 };
+
+use crate::node::WATCHING;
 
 /// How the name of a cluster's directory begins.
 pub(super) const DIR_PREFIX: &str = "tidemark-dev-";
@@ -87,6 +90,24 @@ fn next_line() -> Option<String> {
         input.skip_until(b'\n').ok()?;
     }
     Some(String::from_utf8_lossy(&line).into_owned())
+}
+
+/// Makes a paused node continue when its supervisor dies, so that it can see its standard input
+/// close. Call it on the node's main thread, in a runtime.
+///
+/// The node is alone in its process group, which that death usually orphans. POSIX then has the
+/// kernel send SIGHUP and SIGCONT. The group is not orphaned if the new parent is in the same
+/// session, as the first process of a container may be. Linux can send SIGCONT in either case.
+pub fn follow_supervisor() -> Result<()> {
+    // The handler stays installed. By default, the signal would end the node before it has cleaned up.
+    drop(signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?);
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT))
+        .context("cannot ask for a signal at the supervisor's exit")?;
+    let mut output = io::stdout();
+    // If the supervisor is gone already, standard input has closed too.
+    output.write_all(&[WATCHING]).and_then(|()| output.flush()).ok();
+    Ok(())
 }
 
 /// The directory of the cluster, if `data_dir` is that of one of its nodes.
