@@ -20,18 +20,23 @@ const TIMEOUT_MS_MAX = 2 ** 31 - 1;
 /** @param {Api.StartOptions} options */
 async function start(options = {}) {
   if (typeof options !== "object" || options === null) throw new TidemarkError("pass the options as an object: start({ nodes: 3 })");
-  const { nodes = 1, secure = false, settings = {}, timeout: wanted = 60_000, ...unknown } = options;
+  const { nodes = 1, secure = false, settings = {}, kafkaSettings = {}, ports = [], timeout: wanted = 60_000, ...unknown } = options;
   if (!(wanted > 0)) throw new TidemarkError("`timeout` must be a positive number of milliseconds");
   const timeout = Math.min(Math.ceil(wanted), TIMEOUT_MS_MAX);
   for (const name of Object.keys(unknown)) {
-    throw new TidemarkError(`unknown option \`${name}\`: the options are nodes, secure, settings and timeout`);
+    throw new TidemarkError(`unknown option \`${name}\`: the options are nodes, secure, settings, kafkaSettings, ports and timeout`);
   }
+  if (!Array.isArray(ports)) throw new TidemarkError("pass `ports` as an array, with one for each node: [9092]");
   const [broker, cli] = [findProgram("tidemarkd"), findProgram("tidemark")];
   const args = ["--dev", `--nodes=${nodes}`];
   if (secure) args.push("--secure");
   for (const [name, value] of Object.entries(settings)) {
     if (value !== undefined) args.push(`--${name.replace(/_|(?=[A-Z])/g, "-").toLowerCase()}=${value}`);
   }
+  for (const [name, value] of Object.entries(kafkaSettings)) {
+    if (value !== undefined) args.push(`--kafka-setting=${name}=${value}`);
+  }
+  if (ports.length > 0) args.push(`--ports=${ports.join(",")}`);
   const supervisor = new Supervisor(broker, args, timeout);
   try {
     await supervisor.ready;
@@ -86,6 +91,10 @@ class Cluster {
     return nodesOf(this.#supervisor.state);
   }
 
+  get ignoredSettings() {
+    return Object.fromEntries((this.#supervisor.state.ignored_settings ?? []).map(({ name, reason }) => [name, reason]));
+  }
+
   get logs() {
     return this.#supervisor.logs();
   }
@@ -105,11 +114,27 @@ class Cluster {
     return this.#request("start", node);
   }
 
+  /** @param {string} [topic] */
+  pauseLeader(topic, partition = 0) {
+    return topic === undefined ? this.#request("pause-leader") : this.#request("pause-leader", topic, partition);
+  }
+
+  /** @param {Api.Node | number} node */
+  pause(node) {
+    return this.#request("pause", node);
+  }
+
+  /** @param {Api.Node | number} node */
+  resume(node) {
+    return this.#request("resume", node);
+  }
+
   /**
    * @param {readonly (string | number)[]} args
    * @returns {Promise<string>}
    */
   async cli(args, { input = "" } = {}) {
+    this.#supervisor.checkNotStopped();
     if (!Array.isArray(args)) throw new TidemarkError('pass the arguments as an array: cli(["topic", "list"])');
     const shown = `\`tidemark ${args.join(" ")}\``;
     // The developer's own variables may name another cluster or user.

@@ -23,7 +23,8 @@ const RUNNER_CHECK_INTERVAL_MS = 100;
  * @property {string} data_dir
  * @property {string | null} security_dir
  * @property {string | null} ca_file
- * @property {{id: number, address: string, url: string, console_url: string, pid: number, running: boolean}[]} nodes
+ * @property {{id: number, address: string, url: string, console_url: string, pid: number, running: boolean, paused: boolean}[]} nodes
+ * @property {{name: string, reason: string}[]} [ignored_settings]
  * @property {number} [node]
  */
 
@@ -79,9 +80,13 @@ class Supervisor {
 
   /** @param {string} line */
   async request(line) {
-    if (this.#isStopped) throw new TidemarkError("the cluster is stopped");
+    this.checkNotStopped();
     this.#input.write(`${line}\n`);
     return this.#awaitResponse(`\`${line}\``);
+  }
+
+  checkNotStopped() {
+    if (this.#isStopped) throw new TidemarkError("the cluster is stopped, and its data is deleted; start a new one");
   }
 
   logs() {
@@ -98,7 +103,7 @@ class Supervisor {
     const timer = setTimeout(() => this.#process.kill("SIGKILL"), STOP_TIMEOUT_MS);
     const how = await this.#ended;
     clearTimeout(timer);
-    for (const node of this.state.nodes ?? []) node.running = false;
+    for (const node of this.state.nodes ?? []) node.running = node.paused = false;
     if (this.#log === undefined) return;
     this.#finalLogs = this.logs();
     fs.closeSync(this.#log);

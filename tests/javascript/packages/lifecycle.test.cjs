@@ -26,6 +26,31 @@ test("stop removes everything once, and keeps the logs", async () => {
   await cluster.stop();
   assert.match(cluster.logs, /INFO/);
   await assert.rejects(cluster.kill(1), /is stopped/);
+  await assert.rejects(cluster.cli(["topic", "list"]), /is stopped/);
+});
+
+test("a paused node is silent until it is resumed", async (t) => {
+  const cluster = await start({ nodes: 3 });
+  t.after(() => cluster.stop());
+  await cluster.cli(["topic", "create", "orders"]);
+  const paused = await cluster.pauseLeader("orders");
+  assert.ok(paused.paused && paused.running);
+  await assert.rejects(fetch(`${paused.url}/subjects`, { signal: AbortSignal.timeout(500) }), { name: "TimeoutError" });
+  await cluster.cli(["produce", "orders"], { input: "book\n" });
+  assert.ok(!(await cluster.resume(paused)).paused);
+  assert.ok((await fetch(`${paused.url}/subjects`)).ok);
+  assert.notEqual((await cluster.pause(1)).url, cluster.schemaRegistryUrl);
+  await cluster.stop();
+  assert.ok(isGone(cluster) && !cluster.nodes.some((node) => node.paused));
+});
+
+test("Kafka's settings are applied or named", async (t) => {
+  const cluster = await start({ kafkaSettings: { "num.partitions": 4, "log.dir": "x", port: undefined } });
+  t.after(() => cluster.stop());
+  assert.match(await cluster.cli(["topic", "create", "orders", "--output", "json"]), /"partitions": 4/);
+  assert.deepEqual(Object.keys(cluster.ignoredSettings), ["log.dir"]);
+  const port = Number(new URL(cluster.schemaRegistryUrl).port);
+  await assert.rejects(start({ ports: [port] }), new RegExp(`cannot listen on port ${port}`));
 });
 
 test("concurrent calls get their own responses, and a restarted node has its data", async (t) => {

@@ -7,6 +7,8 @@ import { type Node, start } from "tidemark";
 let dataDir: string;
 {
   await using cluster = await start({ settings: { defaultPartitions: 3 } });
+  const paused: Node = await cluster.pause(1);
+  assert.ok(paused.paused);
   const killed: Node = await cluster.killLeader();
   assert.equal(killed.id, 1);
   dataDir = cluster.dataDir;

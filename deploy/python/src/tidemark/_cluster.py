@@ -6,7 +6,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any
 
@@ -23,6 +23,8 @@ def start(
     *,
     secure: bool = False,
     settings: Mapping[str, str | int | bool | os.PathLike[str]] | None = None,
+    kafka_settings: Mapping[str, str | float | bool] | None = None,
+    ports: Sequence[int] | None = None,
     timeout: float | None = 60,
 ) -> Cluster:
     """Starts a cluster on free loopback ports, and returns when it is ready.
@@ -31,6 +33,8 @@ def start(
         nodes: The number of nodes, from 1 to 9.
         secure: Whether to require TLS, authentication and ACLs.
         settings: Broker settings, such as `{"default_partitions": 3}`.
+        kafka_settings: Broker settings by Kafka's names, such as `{"num.partitions": 3}`. See `Cluster.ignored_settings`.
+        ports: A fixed client port for each node, or 0 for any free one.
         timeout: The seconds to wait for the start, and for each later method call. None means no limit.
     """
     timeout = TIMEOUT_MAX_S if timeout is None else min(timeout, TIMEOUT_MAX_S)
@@ -39,13 +43,16 @@ def start(
     if secure:
         command.append("--secure")
     for name, value in (settings or {}).items():
-        command.append(f"--{name.replace('_', '-')}={str(value).lower() if isinstance(value, bool) else value}")
+        command.append(f"--{name.replace('_', '-')}={_text_of(value)}")
+    command += [f"--kafka-setting={name}={_text_of(value)}" for name, value in (kafka_settings or {}).items()]
+    if ports:
+        command.append(f"--ports={','.join(map(str, ports))}")
     return Cluster(Supervisor(command, timeout), cli, timeout)
 
 
 @dataclass(frozen=True)
 class Node:
-    """A node, as it was after the latest kill or restart."""
+    """A node, as it was after the latest command."""
 
     id: int
     address: str
@@ -56,6 +63,8 @@ class Node:
     """The web console, metrics and health checks."""
     pid: int
     running: bool
+    """Whether the process exists, as it does while it is paused."""
+    paused: bool = False
 
 
 class Cluster:
@@ -82,7 +91,7 @@ class Cluster:
 
     @property
     def schema_registry_url(self) -> str:
-        """The URL of the first running node. Read it again after a kill."""
+        """The URL of the first node that is neither killed nor paused. Read it again after a fault."""
         return str(self._supervisor.state["schema_registry_url"])
 
     @property
@@ -106,6 +115,11 @@ class Cluster:
         return _nodes_of(self._supervisor.state)
 
     @property
+    def ignored_settings(self) -> dict[str, str]:
+        """Those of `kafka_settings` that do not have their effect, with the reasons."""
+        return {setting["name"]: setting["reason"] for setting in self._supervisor.state.get("ignored_settings", [])}
+
+    @property
     def logs(self) -> str:
         """What the nodes have logged so far. It remains available after `stop()`."""
         return self._supervisor.logs()
@@ -124,8 +138,23 @@ class Cluster:
         """Starts a killed node with its port and data. Waits until it is ready and, if all nodes run, in every ISR."""
         return self._request("start", node)
 
+    def pause_leader(self, topic: str | None = None, partition: int = 0) -> Node:
+        """Pauses the leader of a partition, or without a topic the node that leads the most partitions."""
+        if topic is None:
+            return self._request("pause-leader")
+        return self._request("pause-leader", topic, partition)
+
+    def pause(self, node: Node | int) -> Node:
+        """Sends SIGSTOP to a node. Like a hung host, it keeps its connections open and never responds."""
+        return self._request("pause", node)
+
+    def resume(self, node: Node | int) -> Node:
+        """Lets a paused node continue, and waits as `restart()` does."""
+        return self._request("resume", node)
+
     def cli(self, *arguments: str | int | os.PathLike[str], input: str | bytes = "") -> str:
         """Runs `tidemark` as this cluster's administrator, and returns its output: `cli("topic", "create", "orders")`."""
+        self._supervisor.check_not_stopped()
         if any(isinstance(argument, (list, tuple)) for argument in arguments):
             raise TidemarkError('pass each argument by itself: cli("topic", "list")')
         words = [str(argument) for argument in arguments]
@@ -158,5 +187,11 @@ class Cluster:
         return next(node for node in _nodes_of(response) if node.id == response["node"])
 
 
+def _text_of(value: object) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
 def _nodes_of(state: Mapping[str, Any]) -> list[Node]:
-    return [Node(*(node[field.name] for field in fields(Node))) for node in state["nodes"]]
+    # TIDEMARK_BINARIES may name an older or a newer release, with other fields.
+    names = {field.name for field in fields(Node)}
+    return [Node(**{name: value for name, value in node.items() if name in names}) for node in state["nodes"]]

@@ -52,15 +52,18 @@ class Supervisor:
 
     def request(self, line: str) -> dict[str, Any]:
         if os.getpid() != self._owner:
-            raise TidemarkError("only the process that started a cluster can kill and restart its nodes")
+            raise TidemarkError("only the process that started a cluster can control its nodes")
         with self._request_lock:
-            if self._input.closed:
-                raise TidemarkError("the cluster is stopped")
+            self.check_not_stopped()
             # If the process has exited, the end of its output reports that.
             with contextlib.suppress(BrokenPipeError):
                 self._input.write(f"{line}\n".encode())
             self._unanswered += 1
             return self._await_response(f"`{line}`")
+
+    def check_not_stopped(self) -> None:
+        if self._input.closed:
+            raise TidemarkError("the cluster is stopped, and its data is deleted; start a new one")
 
     def logs(self) -> str:
         try:
@@ -88,7 +91,7 @@ class Supervisor:
                 self._input.close()
                 self._output.close()
             for node in self.state.get("nodes", []):
-                node["running"] = False
+                node["running"] = node["paused"] = False
             self._final_logs = self.logs()
             self._log.close()
             atexit.unregister(self.stop)

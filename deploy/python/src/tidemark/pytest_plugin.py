@@ -25,7 +25,8 @@ def tidemark_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "tidemark(nodes, secure, settings, timeout): options of the Tidemark fixtures.")
+    marker = "tidemark(nodes, secure, settings, kafka_settings, ports, timeout)"
+    config.addinivalue_line("markers", f"{marker}: options of the Tidemark fixtures.")
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -44,6 +45,6 @@ def _start_as_marked(test: pytest.Item, **options: Any) -> Cluster:
     for marker in reversed(list(test.iter_markers("tidemark"))):
         if marker.args:
             raise TypeError("the marker `tidemark` takes only keywords, as in `tidemark(nodes=3)`")
-        settings = {**options.get("settings", {}), **(marker.kwargs.get("settings") or {})}
-        options = {**options, **marker.kwargs, "settings": settings}
+        merged = {name: {**options.get(name, {}), **(marker.kwargs.get(name) or {})} for name in ("settings", "kafka_settings")}
+        options = {**options, **marker.kwargs, **merged}
     return start(**options)

@@ -12,6 +12,7 @@ from urllib.request import urlopen
 
 import pytest
 from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, ConfigResource
 from confluent_kafka.schema_registry import SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
@@ -56,6 +57,44 @@ def test_confluent_kafka_survives_the_leader(tidemark_cluster: Cluster, topic: s
     assert producer.flush(60) == 0 and errors == [None] * len(VALUES)
     assert killed.id == old_leader != leader()
     assert set(consume(tidemark_cluster.bootstrap_servers, len(VALUES))) == set(VALUES)
+
+
+def test_confluent_kafka_survives_a_paused_leader(tidemark_cluster: Cluster) -> None:
+    servers = tidemark_cluster.bootstrap_servers
+    # Only a timeout tells a client that its leader hangs.
+    timeouts = {"request.timeout.ms": 2000, "socket.timeout.ms": 2000}
+    producer = Producer({"bootstrap.servers": servers, "enable.idempotence": True, **timeouts})
+    producer.produce("orders", b"before")
+    assert producer.flush(60) == 0
+    paused = tidemark_cluster.pause_leader("orders")
+    producer.produce("orders", b"after")
+    assert producer.flush(60) == 0
+    tidemark_cluster.resume(paused)
+    assert tidemark_cluster.cli("consume", "orders", "--offset", 0, "-e") == "before\nafter\n"
+
+
+def test_the_logs_say_why_a_record_was_rejected(tidemark: Cluster) -> None:
+    tidemark.cli("topic", "create", "orders", "--set", "cleanup_policy=compact")
+    producer = Producer({"bootstrap.servers": tidemark.bootstrap_servers})
+    errors = []
+    producer.produce("orders", b"no key", on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(60) == 0 and errors[0]
+    # The supervisor copies a node's log before it reports the kill.
+    tidemark.kill(1)
+    assert re.search("rejected a request.*key", tidemark.logs)
+
+
+@pytest.mark.tidemark(kafka_settings={"group.share.record.lock.duration.ms": 1000})
+def test_share_groups_inherit_the_lock_duration(tidemark: Cluster) -> None:
+    admin = AdminClient({"bootstrap.servers": tidemark.bootstrap_servers})
+    [settings] = admin.describe_configs([ConfigResource("group", "workers")]).values()
+    assert settings.result(60)["share.record.lock.duration.ms"].value == "1000"
+
+
+def test_a_missing_group_has_authorized_operations(tidemark: Cluster) -> None:
+    admin = AdminClient({"bootstrap.servers": tidemark.bootstrap_servers})
+    [group] = admin.describe_consumer_groups(["missing"], include_authorized_operations=True).values()
+    assert group.result(60).authorized_operations
 
 
 def test_kafka_python_survives_the_leader(tidemark_cluster: Cluster) -> None:

@@ -2,12 +2,14 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 from tidemark import Cluster, TidemarkError, start
@@ -40,6 +42,32 @@ def test_stop_removes_everything_once() -> None:
     assert len(os.listdir("/proc/self/fd")) <= len(descriptors)
     with pytest.raises(TidemarkError, match="is stopped"):
         cluster.kill(1)
+    with pytest.raises(TidemarkError, match="is stopped"):
+        cluster.cli("topic", "list")
+
+
+def test_a_paused_node_is_silent_until_it_is_resumed(tidemark_cluster: Cluster) -> None:
+    paused = tidemark_cluster.pause(1)
+    assert paused.paused and paused.running and tidemark_cluster.nodes[0] == paused
+    with pytest.raises((TimeoutError, socket.timeout)):
+        urlopen(f"{paused.url}/subjects", timeout=0.5)
+    assert urlopen(f"{tidemark_cluster.schema_registry_url}/subjects", timeout=60).read() == b"[]"
+    assert not tidemark_cluster.resume(paused).paused
+    assert urlopen(f"{paused.url}/subjects", timeout=60).read() == b"[]"
+    assert tidemark_cluster.pause_leader().paused
+    tidemark_cluster.stop()
+    assert is_gone(tidemark_cluster) and not any(node.paused for node in tidemark_cluster.nodes)
+
+
+def test_kafka_settings_are_applied_or_named() -> None:
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        port = reserved.getsockname()[1]
+        with start(ports=[port], kafka_settings={"num.partitions": 4, "delete.topic.enable": True, "log.dir": "x"}) as cluster:
+            assert cluster.bootstrap_servers == f"127.0.0.1:{port}"
+            assert '"partitions": 4' in cluster.cli("topic", "create", "orders", "--output", "json")
+            assert list(cluster.ignored_settings) == ["log.dir"] and "`log.dir`" in cluster.logs
 
 
 def test_a_restarted_node_has_its_address_and_data(tidemark: Cluster) -> None:
@@ -63,7 +91,9 @@ def test_mistakes_leave_the_cluster_usable(tidemark: Cluster) -> None:
         tidemark.cli("topic", "create", "orders", "--replication-factor", 3)
     with pytest.raises(TidemarkError, match="each argument by itself"):
         tidemark.cli(["topic", "list"])  # type: ignore[arg-type]
-    assert not tidemark.kill_leader().running
+    with pytest.raises(TidemarkError, match="at least 3 nodes"):
+        tidemark.kill_leader()
+    assert not tidemark.kill(2).running
 
 
 @pytest.mark.parametrize("timeout", [None, float("inf")])
@@ -85,7 +115,11 @@ def test_the_cli_ignores_the_callers_variables(tidemark_cluster: Cluster, monkey
 
 @pytest.mark.parametrize(
     ("options", "message"),
-    [({"settings": {"default_partition": 3}}, "default.partitions"), ({"nodes": 0}, "--nodes")],
+    [
+        ({"settings": {"default_partition": 3}}, "default.partitions"),
+        ({"nodes": 0}, "--nodes"),
+        ({"kafka_settings": {"listeners": "SASL_SSL://localhost:0"}}, "`secure`"),
+    ],
 )
 def test_a_failed_start_says_why(options: dict[str, Any], message: str) -> None:
     with pytest.raises(TidemarkError, match=f"(?s)exited with code 2.*{message}"):
