@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # The release command. It builds the packages of this checkout into target/packages, with their checksums in SHA256SUMS:
-# for each architecture an archive, a Debian package, a wheel and an npm package; and the Helm chart and the client's crates.
+# for each architecture an archive, a Debian package, a wheel and an npm package; and the Maven artifact with the programs of
+# all architectures, the Helm chart and the client's crates.
 #
-#   sudo apt-get install debhelper npm python3-venv qemu-user libc6-arm64-cross
+#   sudo apt-get install debhelper default-jdk-headless maven npm python3-venv qemu-user libc6-arm64-cross
 #   DEBFULLNAME='Your Name' DEBEMAIL=you@example.com deploy/packages.sh [--programs DIR] [ARCH...]
 #
 # ARCH is x86_64 or aarch64. The default is both, or only this machine's if qemu-user is not installed to check the other.
@@ -114,13 +115,14 @@ package_programs() {
 
   archive "$name.tar.gz" "$work" "$name"
   debian_package "$arch" "$contents"
-  # These two packages take their files from one directory.
+  # These two packages and the Maven artifact take their files from one directory.
   cp "$contents/share/doc/tidemark/THIRD-PARTY" "$contents/bin"
   deploy/python/build.sh "$contents/bin" "$version" "$arch" "$packages"
   deploy/npm/build.sh "$contents/bin" "$version" "$arch" "$packages"
+  maven_programs+=("$arch=$contents/bin")
 }
 
-prebuilt="" architectures=() warnings=()
+prebuilt="" architectures=() maven_programs=() warnings=()
 while (($#)); do
   case $1 in
     x86_64 | aarch64) [[ " ${architectures[*]} " == *" $1 "* ]] || architectures+=("$1") ;;
@@ -159,7 +161,7 @@ fi
 for arch in "${architectures[@]}"; do
   can_run "$arch" || refuse "cannot check programs for $arch; install qemu-user and libc6-${DEBIAN_ARCH[$arch]}-cross"
 done
-for tool in dh npm python3 readelf; do
+for tool in dh javac mvn npm python3 readelf; do
   command -v "$tool" > /dev/null || refuse "$tool is not installed; see --help"
 done
 
@@ -189,6 +191,8 @@ mkdir -p "$work"
 for arch in "${architectures[@]}"; do
   package_programs "$arch" "${prebuilt:-$target/$arch-unknown-linux-gnu/release}"
 done
+deploy/maven/build.sh "$work/maven" "${maven_programs[@]}"
+archive "tidemark-$version-maven.tar.gz" "$work/maven" tidemark
 archive "tidemark-$version-chart.tgz" deploy/helm tidemark
 
 cargo package --locked --allow-dirty --target-dir "$work/crates" -p tidemark-protocol -p tidemark-tls -p tidemark-client

@@ -4,7 +4,7 @@
 
 Needs root and Helm. A scenario that starts a broker has its own mount, network and PID namespaces, in which the system's
 directories are overlays, so nothing is installed on this machine. `cargo-install` compiles the last commit.
-tests/python/packages/ tests the wheel and the npm package.
+tests/python/packages/ tests the wheel, the npm package and the Maven artifact.
 """
 
 import argparse
@@ -86,13 +86,20 @@ def files(packages: Path) -> None:
     checked = run("env", "--chdir", packages, "sha256sum", "--check", "--strict", "SHA256SUMS")
     assert {line.removesuffix(": OK") for line in checked.splitlines()} == names, checked
     architectures = [arch for arch in DEBIAN_ARCH if f"tidemark-{VERSION}-{arch}-linux.tar.gz" in names]
-    assert len(names) == 4 * len(architectures) + 4 and architectures, names
+    assert len(names) == 4 * len(architectures) + 5 and architectures, names
     for arch in architectures:
         package = packages / f"tidemark_{VERSION}-1_{DEBIAN_ARCH[arch]}.deb"
         assert run("dpkg-deb", "--field", package, "Architecture") == f"{DEBIAN_ARCH[arch]}\n"
         assert "libc6 (>= 2.17)" in run("dpkg-deb", "--field", package, "Depends")
         assert f"tidemark-{VERSION}-py3-none-manylinux_2_17_{arch}.whl" in names
     sizes = {name: (packages / name).stat().st_size for name in names}
+    # This archive has a jar for each architecture, and the limit applies to each.
+    maven = f"tidemark-{VERSION}-maven.tar.gz"
+    del sizes[maven]
+    with tarfile.open(packages / maven) as repository:
+        sizes |= {member.name: member.size for member in repository}
+    for artifact in ("tidemark-test", *(f"tidemark-programs-linux-{arch}" for arch in architectures)):
+        assert {f"tidemark/{artifact}/{VERSION}/{artifact}-{VERSION}.{kind}" for kind in ("jar", "pom")} <= sizes.keys(), sizes
     assert max(sizes.values()) < PACKAGE_BYTES_MAX, sizes
 
 
