@@ -173,9 +173,10 @@ fn the_chart_and_the_instructions_have_the_version_of_the_product() {
     let versions = format!("\nversion: {VERSION}\nappVersion: {VERSION}\n");
     assert!(read("deploy/helm/tidemark/Chart.yaml").contains(&versions));
     let pages = ["docs/operations/installing.md", "docs/operations/containers.md"];
-    for path in pages.into_iter().chain(["deploy/Dockerfile"]) {
+    let java = ["docs/guides/java.md", "docs/guides/examples/java/pom.xml"];
+    for path in pages.into_iter().chain(["deploy/Dockerfile"]).chain(java) {
         let text = read(path);
-        for prefix in ["tidemark:", "tidemark-", "tidemark_"] {
+        for prefix in ["tidemark:", "tidemark-", "tidemark_", "-test:", "<tidemark.version>"] {
             for rest in text.split(prefix).skip(1) {
                 let is_version = rest.starts_with(|c: char| c.is_ascii_digit());
                 assert!(!is_version || rest.starts_with(VERSION), "{path} names another version");

@@ -191,7 +191,7 @@ def queues(project: Project, nodes: Nodes) -> None:
 
 def own_tests(project: Project) -> None:
     """The guide's test starts its own cluster."""
-    [command] = project.commands("Test")
+    [command] = project.commands("Tests" if project.guide == "java" else "Test")
     output = project.check(command)
     passed = {"java": "Tests run: 1, Failures: 0", "python": "1 passed", "go": r"ok\s+shop\s", "nodejs": "pass 1"}
     assert re.search(passed[project.guide], output), output

@@ -50,7 +50,9 @@ class Project:
         {"java": self.build_java, "python": self.build_python, "go": self.build_go, "nodejs": self.build_nodejs}[self.guide]()
 
     def build_java(self) -> None:
-        """`pom.xml` makes the warnings of `-Xlint` errors."""
+        """`pom.xml` makes the warnings of `-Xlint` errors. The Maven artifact has no programs here, and takes those on PATH."""
+        self.tool(ROOT / "deploy/maven/build.sh", TOOLS / "maven")
+        self.variables["MAVEN_OPTS"] = f"-Dmaven.repo.local={TOOLS / 'maven'}"
         self.tool("mvn", "--quiet", "--batch-mode", "package", "-DskipTests")
 
     def build_python(self) -> None:

@@ -12,13 +12,16 @@
   <groupId>shop</groupId>
   <artifactId>shop</artifactId>
   <version>1</version>
+  <properties>
+    <tidemark.version>0.5.0</tidemark.version>
+  </properties>
 
   <dependencies>
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter-kafka</artifactId>
     </dependency>
-    <!-- For the schema registry. It also brings Jackson, which the test helper uses. -->
+    <!-- For the schema registry. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter-restclient</artifactId>
@@ -31,6 +34,12 @@
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter-test</artifactId>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>tidemark</groupId>
+      <artifactId>tidemark-test</artifactId>
+      <version>${tidemark.version}</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
