@@ -104,10 +104,20 @@ async fn the_consoles_pages_work_in_a_browser() -> Result<()> {
 
 #[test]
 fn schemas_access_and_the_audit_log_are_shown_under_the_users_acls() -> Result<()> {
+    run_with_own_nodes("console_admin.py")
+}
+
+#[test]
+fn topics_are_administered_in_a_browser_and_by_no_other_site() -> Result<()> {
+    run_with_own_nodes("console_topics.py")
+}
+
+/// Runs a script that starts the nodes that it needs.
+fn run_with_own_nodes(script: &str) -> Result<()> {
     require_chromium()?;
     let scripts = repository::root().join("tests/python");
     let packages = fs::read_to_string(scripts.join("gateway/requirements.txt"))?;
-    let mut script = python("console_admin.py", &packages.lines().collect::<Vec<_>>())?;
+    let mut script = python(script, &packages.lines().collect::<Vec<_>>())?;
     let installed = script.get_envs().find_map(|(_, path)| path).context("the packages' path")?;
     let path =
         env::join_paths([installed.into(), scripts.join("bucket"), scripts.join("gateway")])?;

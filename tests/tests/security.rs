@@ -2,6 +2,7 @@
 
 mod access_changes;
 mod console_acls;
+mod console_topics;
 mod dead_letters;
 mod diagnostics;
 mod documented_acls;

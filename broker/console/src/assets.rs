@@ -8,13 +8,18 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-/// Name, content type and text of each file.
-type Asset = (&'static str, &'static str, &'static str);
+struct Asset {
+    name: &'static str,
+    content_type: &'static str,
+    text: &'static str,
+}
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 macro_rules! scripts {
-    ($($name:literal),+ $(,)?) => { &[$(($name, SCRIPT, include_str!(concat!("../web/", $name)))),+] };
+    ($($name:literal),+ $(,)?) => {
+        &[$(Asset { name: $name, content_type: SCRIPT, text: include_str!(concat!("../web/", $name)) }),+]
+    };
 }
 
 const SCRIPTS: &[Asset] = scripts![
@@ -32,11 +37,20 @@ const SCRIPTS: &[Asset] = scripts![
     "schemas.js",
     "access.js",
     "audit.js",
+    "administer.js",
 ];
 const OTHERS: &[Asset] = &[
-    ("console.css", "text/css; charset=utf-8", include_str!("../web/console.css")),
-    ("preact.mjs", SCRIPT, include_str!("../web/vendor/preact.mjs")),
-    ("htm.mjs", SCRIPT, include_str!("../web/vendor/htm.mjs")),
+    Asset {
+        name: "console.css",
+        content_type: "text/css; charset=utf-8",
+        text: include_str!("../web/console.css"),
+    },
+    Asset {
+        name: "preact.mjs",
+        content_type: SCRIPT,
+        text: include_str!("../web/vendor/preact.mjs"),
+    },
+    Asset { name: "htm.mjs", content_type: SCRIPT, text: include_str!("../web/vendor/htm.mjs") },
 ];
 const PAGE: &str = include_str!("../web/index.html");
 /// Browsers find `preact` by its address only.
@@ -61,9 +75,9 @@ pub(crate) fn page() -> Response {
 }
 
 pub(crate) async fn serve(Path(name): Path<String>) -> Response {
-    let file = SCRIPTS.iter().chain(OTHERS).find(|(known, ..)| *known == name);
+    let file = SCRIPTS.iter().chain(OTHERS).find(|asset| asset.name == name);
     let (kind, text) = match file {
-        Some((_, kind, text)) => (*kind, *text),
+        Some(asset) => (asset.content_type, asset.text),
         None if name == "hooks.mjs" => (SCRIPT, HOOKS.as_str()),
         None => return (StatusCode::NOT_FOUND, "the console has no such file\n").into_response(),
     };
@@ -87,7 +101,7 @@ mod tests {
     #[test]
     fn the_page_names_all_that_its_first_view_imports() {
         let mut known = 0;
-        for (name, _, text) in SCRIPTS {
+        for Asset { name, text, .. } in SCRIPTS {
             let is_named = |name: &str| PAGE.contains(&format!("\"console/{name}\""));
             if !is_named(name) {
                 continue;

@@ -61,7 +61,7 @@ pub(crate) async fn show(session: Session) -> Outcome {
         // Any broker may have responded.
         broker_id: session.console.shared.broker_id,
         address: session.console.address()?,
-        access: session.console.access().name(),
+        access: session.console.level().name(),
         user: session.user_name().map(str::to_owned),
         is_healthy: may_describe.then_some(health.problems.is_empty()),
         verdict,

@@ -18,6 +18,8 @@ const HEADERS: [(HeaderName, &str); 2] =
 pub(crate) struct Failure {
     status: StatusCode,
     message: String,
+    /// The change that the request asked for may have been made nevertheless.
+    is_indeterminate: bool,
 }
 
 /// The JSON response of a handler, or its error.
@@ -25,11 +27,23 @@ pub(crate) type Outcome = Result<Response, Failure>;
 
 impl Failure {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self { status, message: message.into(), is_indeterminate: false }
     }
 
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub(crate) fn conflict(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, message)
+    }
+
+    /// The error of a request that changes something, as opposed to one that reads or validates.
+    pub(crate) fn of_change(error: AdminError) -> Self {
+        if !error.is_indeterminate() {
+            return error.into();
+        }
+        Self { is_indeterminate: true, ..Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()) }
     }
 
     pub(crate) fn starting() -> Self {
@@ -38,7 +52,7 @@ impl Failure {
 
     /// Puts `context` before the message.
     pub(crate) fn context(self, context: &str) -> Self {
-        Self::new(self.status, format!("{context}: {}", self.message))
+        Self { message: format!("{context}: {}", self.message), ..self }
     }
 
     fn from_code(code: Option<ErrorCode>, message: String) -> Self {
@@ -50,8 +64,14 @@ impl Failure {
                 | ErrorCode::UnknownSchemaVersion
                 | ErrorCode::UnknownSchema,
             ) => StatusCode::NOT_FOUND,
-            Some(ErrorCode::InvalidRequest | ErrorCode::InvalidSubject) => StatusCode::BAD_REQUEST,
-            Some(ErrorCode::GroupNotEmpty) => StatusCode::CONFLICT,
+            Some(
+                ErrorCode::InvalidRequest
+                | ErrorCode::InvalidSubject
+                | ErrorCode::InvalidTopicName
+                | ErrorCode::InvalidPartitions
+                | ErrorCode::InvalidConfig,
+            ) => StatusCode::BAD_REQUEST,
+            Some(ErrorCode::GroupNotEmpty | ErrorCode::TopicExists) => StatusCode::CONFLICT,
             Some(
                 ErrorCode::NotAuthenticated
                 | ErrorCode::NotAuthorized
@@ -66,8 +86,8 @@ impl Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let body = json!({ "error": self.message }).to_string();
-        (self.status, HEADERS, body).into_response()
+        let body = json!({ "error": self.message, "is_indeterminate": self.is_indeterminate });
+        (self.status, HEADERS, body.to_string()).into_response()
     }
 }
 
@@ -131,5 +151,29 @@ impl From<ProduceError> for Failure {
 impl From<tidemark_client::Failure> for Failure {
     fn from(failure: tidemark_client::Failure) -> Self {
         Self::from_code(Some(failure.code), failure.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tidemark_client::RequestError;
+
+    use super::*;
+
+    #[test]
+    fn a_change_is_indeterminate_once_it_was_sent_and_not_refused() {
+        let is_indeterminate = |it: RequestError| Failure::of_change(it.into()).is_indeterminate;
+        let refused = |code| RequestError::Refused(tidemark_client::Failure::new(code, "why"));
+        let timed_out = |sent| RequestError::TimedOut {
+            address: "broker:9092".into(),
+            api: "create_topic",
+            after: Duration::ZERO,
+            sent,
+        };
+        assert!(is_indeterminate(timed_out(true)) && is_indeterminate(refused(ErrorCode::Timeout)));
+        assert!(!is_indeterminate(timed_out(false)));
+        assert!(!is_indeterminate(refused(ErrorCode::TopicExists)));
     }
 }

@@ -12,6 +12,8 @@ use crate::{Console, User, failure::Failure};
 
 /// The page sends this header with each request that changes something. Other sites' pages cannot.
 const OWN_HEADER: &str = "x-tidemark-console";
+/// Browsers set this header themselves. It still tells if a proxy in front allows all origins by CORS.
+const FETCH_SITE: &str = "sec-fetch-site";
 
 pub(crate) async fn check(
     State(console): State<Console>,
@@ -29,6 +31,10 @@ pub(crate) async fn check(
     if is_change && !headers.contains_key(OWN_HEADER) {
         let message =
             format!("a change needs the header {OWN_HEADER}, which the console's page sends");
+        return Failure::new(StatusCode::FORBIDDEN, message).into_response();
+    }
+    if is_change && headers.get(FETCH_SITE).is_some_and(|site| site != "same-origin") {
+        let message = "a change must come from the console's own page, not from another site";
         return Failure::new(StatusCode::FORBIDDEN, message).into_response();
     }
     next.run(request).await

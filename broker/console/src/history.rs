@@ -64,8 +64,14 @@ impl Point {
 /// The serving broker's samples and when each was taken, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    samples: VecDeque<(Instant, TrafficSample)>,
+    samples: VecDeque<Recorded>,
     last: Option<(Instant, Totals)>,
+}
+
+#[derive(Debug)]
+struct Recorded {
+    at: Instant,
+    sample: TrafficSample,
 }
 
 impl History {
@@ -84,12 +90,12 @@ impl History {
         if self.samples.len() == POINTS_MAX {
             self.samples.pop_front();
         }
-        self.samples.push_back((now, sample));
+        self.samples.push_back(Recorded { at: now, sample });
     }
 
     pub(crate) fn samples(&self) -> Vec<TrafficSample> {
         let now = Instant::now();
-        let aged = |&(at, mut sample): &(Instant, TrafficSample)| {
+        let aged = |&Recorded { at, mut sample }: &Recorded| {
             sample.age_ms = millis(now.duration_since(at));
             sample
         };

@@ -25,8 +25,14 @@ pub(crate) struct Lags {
     times: VecDeque<Instant>,
 }
 
+/// The unread records of one group.
+pub(crate) struct GroupLag {
+    pub(crate) group: String,
+    pub(crate) records: u64,
+}
+
 impl Lags {
-    pub(crate) fn record(&mut self, measured: impl Iterator<Item = (String, u64)>) {
+    pub(crate) fn record(&mut self, measured: impl Iterator<Item = GroupLag>) {
         if self.times.len() == POINTS_MAX {
             self.times.pop_front();
         }
@@ -37,7 +43,7 @@ impl Lags {
             }
             points.push_back(None);
         }
-        for (group, records) in measured {
+        for GroupLag { group, records } in measured {
             if let Some(points) = self.groups.get_mut(&group) {
                 points.pop_back();
                 points.push_back(Some(records));
@@ -51,10 +57,10 @@ impl Lags {
     pub(crate) fn samples(&self, group: &str) -> Vec<LagSample> {
         let Some(points) = self.groups.get(group) else { return Vec::new() };
         let (now, times) = (Instant::now(), self.times.range(self.times.len() - points.len()..));
-        let sample = |(at, records): (&Instant, &Option<u64>)| {
-            Some(LagSample::new(millis(now.duration_since(*at)), (*records)?))
-        };
-        times.zip(points).filter_map(sample).collect()
+        let ages = times.map(|at| millis(now.duration_since(*at)));
+        ages.zip(points)
+            .filter_map(|(age, records)| Some(LagSample::new(age, (*records)?)))
+            .collect()
     }
 }
 
@@ -128,17 +134,17 @@ mod tests {
     fn a_group_that_is_gone_for_an_hour_makes_room_for_another() {
         let name = |n: usize| format!("group-{n}");
         let mut lags = Lags::default();
-        lags.record((0..=GROUPS_MAX).map(|n| (name(n), 7)));
+        lags.record((0..=GROUPS_MAX).map(|n| GroupLag { group: name(n), records: 7 }));
         assert_eq!(lags.groups.len(), GROUPS_MAX);
         for n in 1..POINTS_MAX as u64 {
-            lags.record([(name(1), n)].into_iter());
+            lags.record([GroupLag { group: name(1), records: n }].into_iter());
         }
         assert_eq!(lags.groups.len(), GROUPS_MAX);
-        lags.record([(name(GROUPS_MAX), 5)].into_iter());
+        lags.record([GroupLag { group: name(GROUPS_MAX), records: 5 }].into_iter());
         assert_eq!(lags.groups.len(), 1, "the last point of the others has gone");
         let points = &lags.groups[&name(1)];
         assert_eq!((points.len(), points[0], points[POINTS_MAX - 1]), (POINTS_MAX, Some(1), None));
-        lags.record([(name(GROUPS_MAX), 5)].into_iter());
+        lags.record([GroupLag { group: name(GROUPS_MAX), records: 5 }].into_iter());
         assert_eq!(lags.groups[&name(GROUPS_MAX)], [Some(5)]);
     }
 }

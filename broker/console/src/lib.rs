@@ -9,6 +9,7 @@
 //! protocol or `tidemark -o json`.
 
 mod access;
+mod administer;
 mod assets;
 mod audit;
 mod cluster;
@@ -17,6 +18,8 @@ mod groups;
 mod guard;
 mod history;
 mod lags;
+#[doc(hidden)]
+pub mod level;
 mod paging;
 mod queues;
 mod records;
@@ -46,8 +49,13 @@ use tidemark_formats::schemas::Schemas;
 use tidemark_protocol::messages::DescribeHistoryResponse;
 use tokio::sync::Semaphore;
 
-use self::{failure::Failure, history::History, lags::Lags};
-pub use self::{history::Totals, session::User};
+use self::{
+    failure::Failure,
+    history::History,
+    lags::{GroupLag, Lags},
+    level::Level,
+};
+pub use self::{history::Totals, level::Access, session::User};
 
 /// Longest wait for the cluster's response to one request of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,30 +66,6 @@ const READERS_MAX: usize = 4;
 /// The cache of parsed schemas.
 const SCHEMAS_BYTES_MAX: usize = 4 << 20;
 
-/// What the console lets its users do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Access {
-    /// There is no console.
-    Off,
-    /// It shows topics, groups, brokers and schemas, but no records.
-    Overview,
-    /// It shows records, too.
-    Read,
-    /// It also writes records and sets offsets of groups.
-    Write,
-}
-
-impl Access {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Overview => "overview",
-            Self::Read => "read",
-            Self::Write => "write",
-        }
-    }
-}
-
 /// The console of one broker. Clones are the same console.
 #[derive(Clone, Debug)]
 pub struct Console {
@@ -91,7 +75,7 @@ pub struct Console {
 }
 
 struct Shared {
-    access: Access,
+    level: Level,
     /// The broker that serves the page.
     broker_id: u32,
     /// Where the broker listens, once it does.
@@ -105,7 +89,7 @@ struct Shared {
 
 impl fmt::Debug for Shared {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Console").field("access", &self.access).finish_non_exhaustive()
+        out.debug_struct("Console").field("level", &self.level).finish_non_exhaustive()
     }
 }
 
@@ -134,8 +118,19 @@ impl Console {
         broker: impl Fn() -> Option<String> + Send + Sync + 'static,
         security_dir: Option<PathBuf>,
     ) -> Self {
+        Self::with_level(access.into(), broker_id, broker, security_dir)
+    }
+
+    /// As [`Self::secured`], for any level.
+    #[doc(hidden)]
+    pub fn with_level(
+        level: Level,
+        broker_id: u32,
+        broker: impl Fn() -> Option<String> + Send + Sync + 'static,
+        security_dir: Option<PathBuf>,
+    ) -> Self {
         let shared = Shared {
-            access,
+            level,
             broker_id,
             broker: Box::new(broker),
             sessions: Sessions::new(SESSIONS_MAX, client_config, security_dir),
@@ -155,8 +150,8 @@ impl Console {
 
     /// The console's pages and their JSON, below `/console/`. Empty with [`Access::Off`].
     pub fn router(&self) -> Router {
-        let access = self.shared.access;
-        if access == Access::Off {
+        let level = self.level();
+        if level == Level::Off {
             return Router::new();
         }
         let mut router = Router::new()
@@ -180,18 +175,27 @@ impl Console {
             .route("/console/api/access/quotas", get(access::quotas))
             .route("/console/api/access/topic", get(access::topic))
             .route("/console/api/audit", get(audit::search));
-        if access >= Access::Read {
+        if level >= Level::Read {
             router = router
                 .route("/console/api/records", get(records::list))
                 .route("/console/api/records/new", get(records::follow))
                 .route("/console/api/record", get(records::show));
         }
-        if access >= Access::Write {
+        if level >= Level::Write {
             router = router
                 .route("/console/api/records/write", post(write::records))
                 .route("/console/api/group/redrive", post(queues::redrive))
                 .route("/console/api/group/seek", post(write::seek))
                 .route("/console/api/group/undo", post(write::undo));
+        }
+        if level >= Level::Admin {
+            router = router
+                .route("/console/api/topic/known-settings", get(administer::known_settings))
+                .route("/console/api/topic/create", post(administer::create))
+                .route("/console/api/topic/alter", post(administer::alter))
+                .route("/console/api/topic/add-partitions", post(administer::add_partitions))
+                .route("/console/api/topic/loss", get(administer::deletion::loss))
+                .route("/console/api/topic/delete", post(administer::deletion::delete));
         }
         router
             .layer(middleware::from_fn_with_state(self.clone(), guard::check))
@@ -200,7 +204,7 @@ impl Console {
 
     /// The page itself, for `/`. `None` with [`Access::Off`].
     pub fn page(&self) -> Option<Response> {
-        (self.shared.access > Access::Off).then(assets::page)
+        (self.level() > Level::Off).then(assets::page)
     }
 
     /// Takes the broker's counters for the charts. Call it every [`Self::record_interval`], also while no page is open.
@@ -212,6 +216,7 @@ impl Console {
 
     /// Takes the unread records of the groups that this broker coordinates, each time that [`Self::record`] is called.
     pub fn record_lags(&self, measured: impl Iterator<Item = (String, u64)>) {
+        let measured = measured.map(|(group, records)| GroupLag { group, records });
         self.shared.lags.lock().unwrap_or_else(PoisonError::into_inner).record(measured);
     }
 
@@ -233,8 +238,8 @@ impl Console {
         samples::INTERVAL
     }
 
-    fn access(&self) -> Access {
-        self.shared.access
+    fn level(&self) -> Level {
+        self.shared.level
     }
 
     /// The address to connect to.

@@ -64,7 +64,8 @@ struct Redriven {
 }
 
 pub(crate) async fn redrive(session: Session, body: Bytes) -> Outcome {
-    let (request, mut what): (Request, _) = (parse(&body)?, Redrive::default());
+    let request: Request = parse(&body)?;
+    let mut what = Redrive::default();
     what.dry_run = request.dry_run;
     let admin = session.admin().await?;
     let done =

@@ -10,7 +10,7 @@ use tidemark_api::describe::author;
 use tidemark_client::{Admin, Client};
 use tidemark_protocol::messages::{ActForRequest, AuditActor, Operation, ResourceKind};
 
-use crate::{Access, Console, failure::Failure};
+use crate::{Console, failure::Failure, level::Level};
 
 /// The cluster's name in ACLs.
 pub(crate) const CLUSTER: &str = "kafka-cluster";
@@ -91,7 +91,7 @@ impl Session {
 
     /// Hides `what` from anonymous users of a console that only gives an overview.
     pub(crate) fn require_login_or_read(&self, what: &str) -> Result<(), Failure> {
-        if self.user.is_some() || self.console.access() >= Access::Read {
+        if self.user.is_some() || self.console.level() >= Level::Read {
             return Ok(());
         }
         let message = format!(

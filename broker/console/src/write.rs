@@ -40,7 +40,14 @@ struct NewRecord {
     /// `None`: a tombstone.
     value: Option<String>,
     #[serde(default)]
-    headers: Vec<(String, Option<String>)>,
+    headers: Vec<NewHeader>,
+}
+
+/// The page sends it as an array of two.
+#[derive(Deserialize)]
+struct NewHeader {
+    key: String,
+    value: Option<String>,
 }
 
 /// The location of a record that is sent again, byte for byte.
@@ -65,10 +72,7 @@ pub(crate) async fn records(session: Session, body: Bytes) -> Outcome {
     let client = session.client().await?;
     let mut records = Vec::new();
     for new in write.records {
-        let header = |(key, value): (String, Option<String>)| RecordHeader {
-            key,
-            value: value.map(Into::into),
-        };
+        let header = |NewHeader { key, value }| RecordHeader { key, value: value.map(Into::into) };
         records.push(ProducerRecord {
             partition: write.partition,
             key: new.key.map(Into::into),

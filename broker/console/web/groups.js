@@ -2,7 +2,7 @@
 
 import { useMemo, useRef, useState } from './hooks.mjs';
 import { ago, count, counted, span, time } from './format.js';
-import { Command, Curve, Dialog, Notes, Problem, api, html, query, useApi } from './parts.js';
+import { Command, Curve, Dialog, Notes, Problem, api, html, mayWrite, query, useApi } from './parts.js';
 import { Queue } from './queues.js';
 
 const SHOWN_MAX = 200;
@@ -144,7 +144,7 @@ function LastHour({ name }) {
 export function Group({ name, cluster }) {
   const { data: group, error, reload } = useApi(`group?${query({ name })}`, 2000);
   const [isSeeking, setSeeking] = useState(false);
-  const canWrite = cluster?.access === 'write';
+  const canWrite = mayWrite(cluster);
   const title = html`<h1><a href="#/groups">Groups</a> / ${name}</h1>`;
   if (!group) return html`${title}<${Problem} text=${error} />`;
   const { records, age_ms: age } = group.lag;

@@ -2,9 +2,10 @@
 
 import { useEffect, useRef, useState } from './hooks.mjs';
 import { TopicAccess } from './access.js';
+import { TopicActions, useLoadedId } from './administer.js';
 import { ago, count, counted, csvRow, escaped, setting, span, time } from './format.js';
 import { State } from './groups.js';
-import { Command, Dialog, Problem, api, html, query, useApi } from './parts.js';
+import { Command, Dialog, Problem, api, html, mayWrite, query, useApi, withCode } from './parts.js';
 import { Whole, WriteDialog, plain } from './record.js';
 import { SubjectList } from './schemas.js';
 
@@ -200,7 +201,7 @@ function Messages({ topic, fields, cluster }) {
   const [dialog, setDialog] = useState(null);
   const [error, setError] = useState(null);
   const list = useRecords(topic, filter, isLive);
-  const canWrite = cluster?.access === 'write';
+  const canWrite = mayWrite(cluster);
   useEffect(() => {
     const timer = setTimeout(() => setFilter((old) => (old.search === typed ? old : { ...old, search: typed })), 300);
     return () => clearTimeout(timer);
@@ -267,19 +268,17 @@ function Readers({ name }) {
     ${data && !data.is_complete && html`<p>This list may be incomplete.</p>`}`;
 }
 
-/** Text with `code` in it. */
-const marked = (text) => text.split('`').map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
-
 const Settings = ({ of }) => html`<dl>${of.map((it) => html`<dt key=${it.name}><code>${it.name}</code></dt>
   <dd title=${it.value}><strong>${setting(it.name, it.value)}</strong>${it.value !== it.default && html` <small>${it.source === 'cluster' && 'inherited from the cluster; built-in '}default ${setting(it.name, it.default)}</small>`}
-    <br /><small>${marked(it.doc)}</small></dd>`)}</dl>`;
+    <br /><small>${withCode(it.doc)}</small></dd>`)}</dl>`;
 
-function Details({ name, cluster }) {
-  const { data, error } = useApi(`topic?${query({ name })}`, 5000);
+function Details({ name, loadedId, cluster }) {
+  const { data, error, reload } = useApi(`topic?${query({ name })}`, 5000);
   if (!data) return html`<${Problem} text=${error} />`;
   const changed = data.settings.filter((setting) => setting.value !== setting.default);
   const isHidden = data.settings.length === 0;
   return html`
+    ${cluster?.access === 'admin' && html`<${TopicActions} topic=${data} loadedId=${loadedId} cluster=${cluster} onChange=${reload} />`}
     <h2>Partitions</h2>
     <div class="scroll"><table>
       <thead><tr><th>Partition</th><th>Leader</th><th class="wide">Replicas</th><th title="In-sync replicas">ISR</th><th class="number wide">Start offset</th><th class="number">End offset</th></tr></thead>
@@ -303,13 +302,14 @@ function Details({ name, cluster }) {
 export function Topic({ name, place, fields, cluster }) {
   const address = `#/topics/${encodeURIComponent(name)}`;
   const { data: figures } = useApi(`topics/figures?${query({ topics: name })}`, 5000);
+  const loadedId = useLoadedId(name, cluster);
   const [first, offset] = place;
   const known = figures?.[name];
   const tab = (to, text) => html`<a href="${address}${to}" aria-current=${(['details', 'schemas', 'access'].includes(first) ? first : '') === to.slice(1) ? 'page' : null}>${text}</a>`;
   const hidesRecords = cluster?.access === 'overview';
   let view = html`<${Messages} topic=${name} fields=${fields} cluster=${cluster} />`;
   if (first === 'details') {
-    view = html`<${Details} name=${name} cluster=${cluster} />`;
+    view = html`<${Details} name=${name} loadedId=${loadedId} cluster=${cluster} />`;
   } else if (first === 'schemas') {
     view = html`<${SubjectList} topic=${name} cluster=${cluster} />`;
   } else if (first === 'access') {
@@ -320,7 +320,7 @@ export function Topic({ name, place, fields, cluster }) {
     view = html`<p>Browsing records is disabled. Start the broker with <code>--console read</code> to enable it.</p>`;
   } else if (offset !== undefined) {
     const at = { partition: Number(first), offset: Number(offset) };
-    view = html`<${Whole} topic=${name} place=${at} canWrite=${cluster.access === 'write'} isAlone />
+    view = html`<${Whole} topic=${name} place=${at} canWrite=${mayWrite(cluster)} isAlone />
       <${Command} cluster=${cluster} words=${['consume', name, '-p', first, '--offset', offset, '-n', '1', '-o', 'json']} />`;
   }
   return html`

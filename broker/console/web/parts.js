@@ -7,7 +7,13 @@ import { shell } from './format.js';
 
 export const html = htm.bind(h);
 
-/** Asks the broker. `change`: a body to post. */
+/** Whether the setting `console` allows producing records and changing groups. */
+export const mayWrite = (cluster) => ['write', 'admin'].includes(cluster?.access);
+
+/** Text with `code` in it. */
+export const withCode = (text) => text.split('`').map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+
+/** Asks the broker. `change`: a body to post. An error has `isRefusal` only if the change certainly was not made. */
 export async function api(path, change) {
   const options = change && {
     method: 'POST',
@@ -22,10 +28,11 @@ export async function api(path, change) {
   }
   // Refusals of a login are plain text.
   const isPlain = response.headers.get('content-type')?.startsWith('text/plain');
-  if (!response.ok && isPlain) throw new Error(await response.text());
-  const answer = await response.json().catch(() => null);
+  const answer = !response.ok && isPlain ? { error: await response.text() } : await response.json().catch(() => null);
   if (response.ok && answer !== null) return answer;
-  throw new Error(answer?.error ?? `the broker returned HTTP status ${response.status}`);
+  // A proxy's own 5xx says nothing about what the broker did.
+  const isRefusal = answer?.is_indeterminate === false || [401, 403, 404].includes(response.status);
+  throw Object.assign(new Error(answer?.error ?? `the broker returned HTTP status ${response.status}`), { isRefusal });
 }
 
 /** `a=1&b=x`, without what is empty. */

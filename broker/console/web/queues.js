@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from './hooks.mjs';
 import { count, counted } from './format.js';
-import { Command, Dialog, Problem, api, html, query, useApi } from './parts.js';
+import { Command, Dialog, Problem, api, html, mayWrite, query, useApi } from './parts.js';
 
 const STATES = [
   ['available', 'Available', 'Ready for a worker'],
@@ -62,7 +62,7 @@ export function Queue({ name, cluster }) {
       </tr>`)}</tbody>
     </table></div>
     ${letters && html`<p>Dead letters go to <a href=${topicLink(letters)}>${letters}</a>.
-      ${cluster?.access === 'write' && html` <button type="button" onClick=${() => setRedriving(true)}>Redrive…</button>`}</p>`}
+      ${mayWrite(cluster) && html` <button type="button" onClick=${() => setRedriving(true)}>Redrive…</button>`}</p>`}
     <${Command} cluster=${cluster} words=${['group', 'records', name]} />
     ${isRedriving && html`<${RedriveDialog} group=${name} onClose=${() => { setRedriving(false); reload(); }} />`}`;
 }

@@ -1,6 +1,7 @@
 // All topics. Ten thousand are quick: the page shows the first hundred that match, and asks for their figures only.
 
 import { useMemo, useRef, useState } from './hooks.mjs';
+import { CreateDialog } from './administer.js';
 import { ago, bytes, count, counted, setting } from './format.js';
 import { Command, Problem, html, query, useApi } from './parts.js';
 
@@ -31,7 +32,8 @@ export function Topics({ cluster }) {
   const [text, setText] = useState('');
   const [order, setOrder] = useState('name');
   const [hasInternal, setInternal] = useState(false);
-  const { data: topics, error } = useApi('topics', 15000);
+  const [isCreating, setCreating] = useState(false);
+  const { data: topics, error, reload } = useApi('topics', 15000);
   const matching = useMemo(() => {
     const wanted = text.toLowerCase();
     const matches = (topic) => (hasInternal || !topic.is_internal) && topic.name.toLowerCase().includes(wanted);
@@ -45,7 +47,10 @@ export function Topics({ cluster }) {
     <button type="button" onClick=${() => setOrder(key)}>${title}</button>
   </th>`;
   return html`
-    <h1>Topics</h1>
+    <div class="title">
+      <h1>Topics</h1>
+      ${cluster?.access === 'admin' && html`<button type="button" onClick=${() => setCreating(true)}>Create topic…</button>`}
+    </div>
     <${Problem} text=${error} />
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
       <input type="search" placeholder="Search ( / )" aria-label="Search topics" value=${text} onInput=${(event) => setText(event.target.value)} />
@@ -73,5 +78,6 @@ export function Topics({ cluster }) {
       })}</tbody>
     </table></div>
     ${matching.length > SHOWN_MAX && html`<p>Showing the first ${SHOWN_MAX} topics. Search by name to find others.</p>`}
-    <${Command} cluster=${cluster} words=${text ? ['topic', 'list', `*${text}*`] : ['topic', 'list']} />`;
+    <${Command} cluster=${cluster} words=${text ? ['topic', 'list', `*${text}*`] : ['topic', 'list']} />
+    ${isCreating && html`<${CreateDialog} cluster=${cluster} onClose=${() => { setCreating(false); reload(); }} />`}`;
 }

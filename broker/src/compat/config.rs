@@ -8,14 +8,56 @@ use crate::config::{
     CommandLine, ConfigError, NamedAddresses, NodeConfig, UsageError, Written,
     settings::SettingValues,
     value::{
-        Address, Bytes, ConsoleAccess, Controllers, Count, DirPath, Hosts, Kind, LogFormat,
+        Address, Bytes, ConsoleLevel, Controllers, Count, DirPath, Hosts, Kind, LogFormat,
         LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText, Origins,
-        Roles, Switch, Threads, Time,
+        Roles, Switch, Threads, Time, choices,
     },
 };
 
-/// Declares a released subset of [`SettingValues`].
+/// What the console may do. The setting's value `admin` appears as `Write`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConsoleAccess {
+    /// As the address of the HTTP port suggests.
+    Auto,
+    Off,
+    Overview,
+    Read,
+    Write,
+}
+
+choices!(
+    ConsoleAccess,
+    "ACCESS",
+    Auto = "auto",
+    Off = "off",
+    Overview = "overview",
+    Read = "read",
+    Write = "write"
+);
+
+impl From<ConsoleLevel> for ConsoleAccess {
+    fn from(level: ConsoleLevel) -> Self {
+        match level {
+            ConsoleLevel::Auto => Self::Auto,
+            ConsoleLevel::Off => Self::Off,
+            ConsoleLevel::Overview => Self::Overview,
+            ConsoleLevel::Read => Self::Read,
+            ConsoleLevel::Write | ConsoleLevel::Admin => Self::Write,
+        }
+    }
+}
+
+/// Declares a released subset of [`SettingValues`]. With `mut`, it can also be copied back.
 macro_rules! released_values {
+    ($(#[$attribute:meta])+ mut $values:ident; $($name:ident: $kind:ident,)+) => {
+        released_values! { $(#[$attribute])+ $values; $($name: $kind,)+ }
+
+        impl $values {
+            fn copy_to(&self, all: &mut SettingValues) {
+                $(all.$name.clone_from(&self.$name);)+
+            }
+        }
+    };
     ($(#[$attribute:meta])+ $values:ident; $($name:ident: $kind:ident,)+) => {
         $(#[$attribute])+
         #[derive(Clone, Debug, PartialEq)]
@@ -23,11 +65,7 @@ macro_rules! released_values {
 
         impl $values {
             fn copy_from(all: &SettingValues) -> Self {
-                Self { $($name: all.$name.clone(),)+ }
-            }
-
-            fn copy_to(&self, all: &mut SettingValues) {
-                $(all.$name.clone_from(&self.$name);)+
+                Self { $($name: all.$name.clone().into(),)+ }
             }
         }
     };
@@ -54,7 +92,7 @@ released_values! {
 released_values! {
     /// The values of further settings. [`Config::settings`] lists all settings, as text.
     #[non_exhaustive]
-    AddedValues;
+    mut AddedValues;
     memory_bytes: Memory, group_session_timeout_min: Time, tls_names: Hosts,
     sasl_plain_without_tls: Switch, console_hosts: Hosts, anonymous_local_metrics: Switch,
     journal_bytes: Bytes, listeners: NamedAddresses, advertised_listeners: NamedAddresses,
@@ -98,7 +136,6 @@ impl Config {
     /// The configuration to run with, including the caller's changes to the public fields.
     pub(crate) fn to_node_config(&self) -> NodeConfig {
         let mut config = self.resolved.clone();
-        self.values.copy_to(&mut config.values);
         self.added.copy_to(&mut config.values);
         config.warnings.clone_from(&self.warnings);
         config
@@ -170,6 +207,13 @@ mod tests {
             let error = Invocation::parse(["tidemarkd".into(), flag.into()], []).unwrap_err();
             assert!(error.to_string().contains("embedded broker"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_console_level_that_the_released_type_lacks_reaches_the_broker() {
+        let config = Config::with(&[("console", "admin")]).unwrap();
+        assert_eq!(config.console, ConsoleAccess::Write);
+        assert_eq!(config.to_node_config().console, ConsoleLevel::Admin);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::bucket::{AutoSwitch, OptionalFilePath};
 use super::listeners::NamedAddresses;
 use super::topic_defaults::TopicValues;
 use super::value::{
-    Address, Bytes, Connections, ConsoleAccess, Controllers, Count, DerivedBytes, DirPath, Hosts,
+    Address, Bytes, Connections, ConsoleLevel, Controllers, Count, DerivedBytes, DirPath, Hosts,
     Kind, Level, LogFormat, LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath,
     OptionalText, Origins, Roles, Switch, Threads, Time,
 };
@@ -116,10 +116,10 @@ settings! {
     /// has no authentication: keep it off public networks.
     http_listen: Address = "127.0.0.1:9644";
     /// Access level of the web console at `http_listen`: `off`, `overview` (topics, groups and
-    /// brokers, but no records), `read` (also records) or `write` (also produce records and
-    /// reset group offsets). `auto` means `read` if `http_listen` is a loopback address and
-    /// `security_dir` is unset, otherwise `overview`.
-    console: ConsoleAccess = "auto";
+    /// brokers, but no records), `read` (also records), `write` (also produce records and
+    /// reset group offsets) or `admin` (also create, change and delete topics). `auto` means `read`
+    /// if `http_listen` is a loopback address and `security_dir` is unset, otherwise `overview`.
+    console: ConsoleLevel = "auto";
     /// Directory for all data, locked by one process at a time. It is created if missing, but
     /// its parent is not, so that an unmounted disk causes an error.
     data_dir: DirPath = "./tidemark-data";

@@ -4,6 +4,8 @@
 //! environment variable and a flag. Kinds know nothing of particular settings or of the source of a
 //! text.
 
+mod console;
+
 use std::{
     collections::BTreeMap,
     fmt::Debug,
@@ -15,7 +17,9 @@ use std::{
 use tidemark_controller::FeatureLevel;
 use tidemark_protocol::quantity::{parse_bytes, parse_duration_ms};
 
+pub(crate) use self::console::ConsoleLevel;
 use super::memory_limit;
+pub use crate::compat::config::ConsoleAccess;
 
 /// A kind of value. `Value` is what the program uses; the text is what people write.
 pub trait Kind {
@@ -457,17 +461,6 @@ pub enum LogLevel {
     Trace,
 }
 
-/// What the console may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConsoleAccess {
-    /// As the address of the HTTP port suggests.
-    Auto,
-    Off,
-    Overview,
-    Read,
-    Write,
-}
-
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogFormat {
@@ -496,6 +489,7 @@ macro_rules! choices {
         }
     };
 }
+pub(crate) use choices;
 
 choices!(
     LogLevel,
@@ -507,15 +501,6 @@ choices!(
     Trace = "trace"
 );
 choices!(Roles, "ROLES", Broker = "broker", Controller = "controller", Both = "both");
-choices!(
-    ConsoleAccess,
-    "ACCESS",
-    Auto = "auto",
-    Off = "off",
-    Overview = "overview",
-    Read = "read",
-    Write = "write"
-);
 choices!(LogFormat, "FORMAT", Text = "text", Json = "json");
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use std::{
     sync::Arc,
 };
 
-use tidemark_console::{Access, Console, Totals};
+use tidemark_console::{Console, Totals, level::Level};
 use tokio::time::MissedTickBehavior;
 
 pub use crate::compat::console;
 use crate::{
-    config::{NodeConfig, value::ConsoleAccess},
+    config::{NodeConfig, value::ConsoleLevel},
     metrics::Metrics,
     process::{health::Health, tasks::Shutdown},
 };
@@ -20,7 +20,14 @@ use crate::{
 pub(crate) fn embedded(config: &NodeConfig, health: &Health) -> Console {
     let health = health.clone();
     let address = move || health.state().data_address.map(|address| local(address).to_string());
-    Console::secured(access(config), config.node_id, address, config.security_dir.clone())
+    if lets_others_administer(config) {
+        tracing::warn!(
+            "`console` is `admin` without authentication, so anyone who can reach {} can delete \
+             topics; set `security_dir`, or give `http_listen` a loopback address",
+            config.http_listen
+        );
+    }
+    Console::with_level(level(config), config.node_id, address, config.security_dir.clone())
         .with_hosts(hosts(config))
 }
 
@@ -40,20 +47,25 @@ pub(super) fn api_hosts(config: &NodeConfig) -> Vec<String> {
     hosts(config).chain(listeners).chain(config.api_hosts.iter().cloned()).collect()
 }
 
-fn access(config: &NodeConfig) -> Access {
+fn level(config: &NodeConfig) -> Level {
     match config.console {
-        ConsoleAccess::Off => Access::Off,
-        ConsoleAccess::Read => Access::Read,
-        ConsoleAccess::Write => Access::Write,
-        ConsoleAccess::Auto
-            if is_loopback(&config.http_listen) && config.security_dir.is_none() =>
-        {
-            Access::Read
+        ConsoleLevel::Off => Level::Off,
+        ConsoleLevel::Read => Level::Read,
+        ConsoleLevel::Write => Level::Write,
+        ConsoleLevel::Admin => Level::Admin,
+        ConsoleLevel::Auto if is_loopback(&config.http_listen) && config.security_dir.is_none() => {
+            Level::Read
         }
         // What others can reach shows no records unless it was asked to. Nor does a secured node, which may not
         // enforce ACLs yet.
-        ConsoleAccess::Overview | ConsoleAccess::Auto => Access::Overview,
+        ConsoleLevel::Overview | ConsoleLevel::Auto => Level::Overview,
     }
+}
+
+fn lets_others_administer(config: &NodeConfig) -> bool {
+    config.console == ConsoleLevel::Admin
+        && config.security_dir.is_none()
+        && !is_loopback(&config.http_listen)
 }
 
 fn is_loopback(listen: &str) -> bool {
@@ -100,12 +112,21 @@ mod tests {
 
     #[test]
     fn others_see_records_only_if_the_setting_says_so() {
-        let access = |settings: &[(&str, &str)]| access(&NodeConfig::with(settings).unwrap());
-        assert_eq!(access(&[]), Access::Read);
-        assert_eq!(access(&[("http_listen", "[::1]:9644")]), Access::Read);
-        assert_eq!(access(&[("http_listen", "0.0.0.0:9644")]), Access::Overview);
-        assert_eq!(access(&[("http_listen", "0.0.0.0:9644"), ("console", "read")]), Access::Read);
-        assert_eq!(access(&[("console", "off")]), Access::Off);
-        assert_eq!(access(&[("security_dir", "/secure")]), Access::Overview);
+        let access = |settings: &[(&str, &str)]| level(&NodeConfig::with(settings).unwrap());
+        assert_eq!(access(&[]), Level::Read);
+        assert_eq!(access(&[("http_listen", "[::1]:9644")]), Level::Read);
+        assert_eq!(access(&[("http_listen", "0.0.0.0:9644")]), Level::Overview);
+        assert_eq!(access(&[("http_listen", "0.0.0.0:9644"), ("console", "read")]), Level::Read);
+        assert_eq!(access(&[("console", "off")]), Level::Off);
+        assert_eq!(access(&[("security_dir", "/secure")]), Level::Overview);
+    }
+
+    #[test]
+    fn administration_without_a_login_is_reported_beyond_loopback() {
+        let is_open = |settings: &[_]| lets_others_administer(&NodeConfig::with(settings).unwrap());
+        let (admin, public) = (("console", "admin"), ("http_listen", "0.0.0.0:9644"));
+        assert!(is_open(&[admin, public]));
+        assert!(!is_open(&[admin]) && !is_open(&[public]));
+        assert!(!is_open(&[admin, public, ("security_dir", "/secure")]));
     }
 }

@@ -65,11 +65,11 @@ impl Browser {
         Self { ca: Some(security_dir.join("cluster.pem")), ..self.clone() }
     }
 
-    fn host(&self, host: &str) -> Self {
+    pub(super) fn host(&self, host: &str) -> Self {
         Self { host: host.to_owned(), ..self.clone() }
     }
 
-    fn header(&self, line: &str) -> Self {
+    pub(super) fn header(&self, line: &str) -> Self {
         Self { headers: format!("{}{line}\r\n", self.headers), ..self.clone() }
     }
 
@@ -82,7 +82,7 @@ impl Browser {
         Ok(self.send("GET", path, "")?.status)
     }
 
-    fn api(&self, path: &str) -> Result<Value> {
+    pub(super) fn api(&self, path: &str) -> Result<Value> {
         let Response { status, body } = self.send("GET", &format!("/console/api/{path}"), "")?;
         ensure!(status == 200, "{path}: {status} {body}");
         Ok(serde_json::from_str(&body)?)
@@ -101,7 +101,7 @@ impl Browser {
         }
     }
 
-    fn post(&self, path: &str, body: &Value) -> Result<Response> {
+    pub(super) fn post(&self, path: &str, body: &Value) -> Result<Response> {
         let page = self.header("X-Tidemark-Console: 1");
         page.send("POST", &format!("/console/api/{path}"), &body.to_string())
     }
@@ -135,15 +135,15 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> Result<Response> {
 }
 
 /// A single secured node, which enforces ACLs from its first start.
-struct Secured {
+pub(super) struct Secured {
     broker: Broker,
-    admin: Cli,
+    pub(super) admin: Cli,
     security_dir: PathBuf,
     _dir: TempDir,
 }
 
 impl Secured {
-    fn start(flags: &[(&str, &str)]) -> Result<Self> {
+    pub(super) fn start(flags: &[(&str, &str)]) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let security_dir = dir.path().join("secure");
         let shown = security_dir.display().to_string();
@@ -157,12 +157,12 @@ impl Secured {
         Browser::new(self.broker.http_address())
     }
 
-    fn https(&self) -> Browser {
+    pub(super) fn https(&self) -> Browser {
         self.http().https(&self.security_dir)
     }
 }
 
-fn create_user(admin: &Cli, name: &str, rights: &[&str]) {
+pub(super) fn create_user(admin: &Cli, name: &str, rights: &[&str]) {
     admin.pipe(&["user", "create", name, "--password"], PASSWORD.as_bytes()).exits(0);
     if !rights.is_empty() {
         admin.done(&[&["user", "grant", name], rights].concat());

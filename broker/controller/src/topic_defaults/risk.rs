@@ -1,6 +1,6 @@
 //! How a change of a topic's settings can delete records that the topic would have kept.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use crate::{
     image::{Image, Topic},
@@ -52,6 +52,23 @@ impl DataRisk {
             risks.push(Self::MemoryDurability);
         }
         risks
+    }
+
+    /// What happens to records, as a clause. `span` and `size` format the limits.
+    #[doc(hidden)]
+    pub fn effect(self, span: fn(Duration) -> String, size: fn(u64) -> String) -> String {
+        let age = |ms| span(Duration::from_millis(ms));
+        match self {
+            Self::RetentionMs(ms) => format!("records older than {} are deleted", age(ms)),
+            Self::RetentionBytes(bytes) => {
+                format!("the oldest records are deleted above {} per partition", size(bytes))
+            }
+            Self::Compaction => "only the last record of each key is kept".to_owned(),
+            Self::CompactionLagMs(ms) => format!("records older than {} are compacted", age(ms)),
+            Self::TombstoneRetentionMs(ms) => format!("tombstones are deleted after {}", age(ms)),
+            Self::MemoryDurability => "a power loss can lose acknowledged records".to_owned(),
+            Self::UncleanElection => "a replica that lacks records can become leader".to_owned(),
+        }
     }
 }
 

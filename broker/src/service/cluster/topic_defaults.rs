@@ -1,6 +1,6 @@
 //! Reads and changes the cluster-wide defaults of topic settings.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use tidemark_controller::{
     ChangeTopicDefaults, DataRisk, Image, Submission, TOPIC_DEFAULTS, Topic, TopicDefaults,
@@ -214,17 +214,5 @@ fn add_topics(
 }
 
 fn describe_risk(risk: DataRisk) -> String {
-    let age = |ms| Time::render(&Duration::from_millis(ms));
-    match risk {
-        DataRisk::RetentionMs(ms) => format!("records older than {} are deleted", age(ms)),
-        DataRisk::RetentionBytes(bytes) => {
-            format!("the oldest records are deleted above {} per partition", render_bytes(bytes))
-        }
-        DataRisk::Compaction => "only the last record of each key is kept".to_owned(),
-        DataRisk::CompactionLagMs(ms) => format!("records older than {} are compacted", age(ms)),
-        DataRisk::TombstoneRetentionMs(ms) => format!("tombstones are deleted after {}", age(ms)),
-        DataRisk::MemoryDurability => "a power loss can lose acknowledged records".to_owned(),
-        DataRisk::UncleanElection => "a replica that lacks records can become leader".to_owned(),
-        other => format!("{other:?}"),
-    }
+    risk.effect(|age| Time::render(&age), render_bytes)
 }

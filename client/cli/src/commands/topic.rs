@@ -19,6 +19,7 @@ use std::{collections::BTreeSet, time::Duration};
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use tidemark_client::Admin;
+use tidemark_formats::topic_changes;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Offset, PartitionIndex,
     messages::{DescribeTopicResponse, PartitionReplicas, TopicMetadata, TopicSettings},
@@ -36,8 +37,6 @@ use crate::{
 
 /// Time limit for a broker to describe its logs. A silent broker is reported elsewhere.
 pub(super) const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
-
-const LEADER_RACKS: &str = "leader_racks";
 
 #[derive(Debug, Args)]
 pub(crate) struct TopicArgs {
@@ -209,25 +208,12 @@ impl Described {
 
 /// The settings on the command line. Each may appear once.
 fn settings(pairs: Vec<(String, String)>) -> Result<TopicSettings, CliError> {
-    let mut settings = TopicSettings::new();
-    for (name, value) in pairs {
-        if settings.insert(name.clone(), value).is_some() {
-            return Err(CliError::usage(format!("setting `{name}` is given twice")));
-        }
-    }
-    Ok(settings)
+    topic_changes::settings(pairs).map_err(CliError::usage)
 }
 
-/// Warns of names in `leader_racks` that no broker has. They are accepted, because brokers may follow.
 async fn warn_of_unknown_racks(admin: &Admin, settings: &TopicSettings) {
-    let Some(racks) = settings.get(LEADER_RACKS).filter(|it| it.trim() != "none") else { return };
-    // The change has been made, so a failure here must not fail the command.
-    let Ok(metadata) = admin.metadata(Some(Vec::new())).await else { return };
-    let known: BTreeSet<_> = metadata.brokers.iter().filter_map(|it| it.rack.as_deref()).collect();
-    for rack in racks.split(',').map(str::trim).filter(|it| !it.is_empty() && !known.contains(it)) {
-        output::note(format_args!(
-            "warning: no broker has the rack {rack:?}; theirs are {known:?}"
-        ));
+    for warning in topic_changes::unknown_racks(admin, settings).await {
+        output::note(format_args!("warning: {warning}"));
     }
 }
 

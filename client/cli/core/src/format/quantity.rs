@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 pub use tidemark_client::quantity::{bytes, count, counted};
+pub use tidemark_formats::durations::{duration, period};
 use tidemark_protocol::{TimestampMs, quantity};
 
 /// Parses a size in bytes: `512`, `64k` or `64KiB` (times 1024), `64KB` (times 1000), up to `T`.
@@ -31,29 +32,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     tidemark_formats::position::duration_ms(text).map(Duration::from_millis).ok_or_else(|| {
         format!("`{text}` is not a duration; write it like 500ms, 30s, 5m, 1h30m, 2d or 1w")
     })
-}
-
-/// A duration in its two largest units: `3d 4h`, `2m 5s`, `1.50s`, `12ms`.
-pub fn duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    match seconds {
-        86_400.. => format!("{}d {}h", seconds / 86_400, seconds % 86_400 / 3_600),
-        3_600.. => format!("{}h {}m", seconds / 3_600, seconds % 3_600 / 60),
-        60.. => format!("{}m {}s", seconds / 60, seconds % 60),
-        1.. => format!("{:.2}s", duration.as_secs_f64()),
-        0 if duration.is_zero() => "0s".to_owned(),
-        0 if duration >= Duration::from_millis(1) => format!("{}ms", duration.as_millis()),
-        0 => format!("{}us", duration.as_micros()),
-    }
-}
-
-/// A duration as settings have it: `7d` rather than `7d 0h`.
-pub fn period(period: Duration) -> String {
-    let text = duration(period);
-    match text.split_once(" 0") {
-        Some((whole, _)) => whole.to_owned(),
-        None => text,
-    }
 }
 
 /// RFC 3339 in UTC with milliseconds; empty for a missing timestamp.

@@ -2,13 +2,11 @@
 
 use clap::Args;
 use serde::Serialize;
+use tidemark_formats::topic_changes::{KEYS_MOVE, check_growth};
 
 use crate::{
     exit::{CliError, Exit},
-    format::{
-        output::{self, Page, Report, Tone},
-        quantity,
-    },
+    format::output::{self, Page, Report, Tone},
     session::Session,
 };
 
@@ -79,19 +77,10 @@ pub(super) async fn run(session: &Session, args: AddPartitionsArgs) -> Result<Ex
         (Some(total), _) => total,
         (None, more) => before.saturating_add(more.unwrap_or(0)),
     };
-    if total <= before {
-        return Err(CliError::new(
-            Exit::Conflict,
-            format!(
-                "{} already has {}, and partitions cannot be removed",
-                args.name,
-                quantity::counted(before.into(), "partition")
-            ),
-        ));
-    }
+    check_growth(&args.name, before, total).map_err(|why| CliError::new(Exit::Conflict, why))?;
     let partitions = admin.add_partitions(&args.name, total, args.dry_run).await?;
     if topic.record_count() > 0 {
-        output::note("note: keyed records may now go to a different partition than before");
+        output::note(format_args!("note: {KEYS_MOVE}"));
     }
     session.output.print(&Grown {
         topic: args.name,

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_client::Admin;
-use tidemark_protocol::{TopicId, messages::TopicMetadata};
+use tidemark_formats::topic_changes::late_backup;
+use tidemark_protocol::TopicId;
 
-use super::{Described, LOGS_TIMEOUT};
+use super::Described;
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
@@ -116,23 +116,6 @@ impl DeletedTopic {
     }
 }
 
-/// The deletion ends the copying, so a restore would never get what the backup lacks now.
-async fn warn_of_late_backup(admin: &Admin, topic: &TopicMetadata) {
-    let backup = admin.clone().with_timeout(LOGS_TIMEOUT).describe_topic_backup(topic).await;
-    let state = if backup.unprotected > 0 {
-        "is not known to have caught up".to_owned()
-    } else if backup.lag > backup.target_lag {
-        format!("is {} behind", quantity::period(backup.lag))
-    } else {
-        return;
-    };
-    output::note(format_args!(
-        "warning: the backup of {} {state}, so a restore could lack more than `bucket_lag` of its \
-         records; `tidemark bucket status --sync` waits until the bucket has them",
-        topic.name
-    ));
-}
-
 pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
     let names = if args.if_exists {
@@ -145,7 +128,9 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     for name in &names {
         match super::described(&admin, name).await {
             Ok(topic) => {
-                warn_of_late_backup(&admin, &topic.description.topic).await;
+                if let Some(warning) = late_backup(&admin, &topic.description.topic).await {
+                    output::note(format_args!("warning: {warning}"));
+                }
                 report.topics.push(DeletedTopic::new(&topic));
             }
             Err(error) if args.if_exists && error.exit == Exit::NotFound => {}

@@ -2,10 +2,11 @@
 //! that the origin does not list has its built-in default there, and must have it here too.
 
 use tidemark_client::{Admin, TopicChanges};
+use tidemark_formats::topic_changes::LEADER_RACKS;
 use tidemark_protocol::messages::TopicSettings;
 
 use super::fill::{Plan, is_postponed};
-use crate::{commands::topic::LEADER_RACKS, exit::CliError};
+use crate::exit::CliError;
 
 /// The built-in value depends on the replication factor, which is the target's choice.
 const MIN_INSYNC_REPLICAS: &str = "min_insync_replicas";

@@ -1,0 +1,209 @@
+//! Creates topics, changes their settings and adds partitions. The brokers validate, authorize and
+//! audit each request, as they do for the command line.
+//!
+//! A request without `confirmed` returns a [`Plan`] and changes nothing. The page shows the plan,
+//! and sends it back to have it carried out.
+
+pub(crate) mod deletion;
+
+use std::time::Duration;
+
+use axum::{body::Bytes, http::StatusCode};
+use serde::{Deserialize, Serialize};
+use tidemark_client::{Admin, AdminError, NewTopic, TopicChanges, quantity};
+use tidemark_controller::{
+    DataRisk,
+    settings::{self, BUCKET, SCHEMAS, SETTINGS, TopicConfig},
+};
+use tidemark_formats::{
+    durations::period,
+    topic_changes::{self, Change, KEYS_MOVE, NO_VALUE},
+};
+use tidemark_protocol::{
+    TopicId,
+    messages::{TopicMetadata, TopicSettings},
+};
+
+use crate::{
+    failure::{Failure, Outcome, respond},
+    session::Session,
+    write::parse,
+};
+
+/// Time limit of a change. It is longer than that of a read, because logs are created or deleted.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+
+const HIDDEN_SETTINGS: &str = "whether this deletes records is unknown, because you lack the ACL \
+                               `describe-configs` on the topic";
+
+/// What a request would change.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct Plan {
+    changes: Vec<Change>,
+    warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Returns the plan. First makes the `change` if the user has confirmed this very plan, so that no
+    /// warning goes unseen, and no value is overwritten unseen.
+    async fn carry_out<T>(
+        self,
+        confirmed: Option<Self>,
+        change: impl Future<Output = Result<T, AdminError>>,
+    ) -> Outcome {
+        if let Some(confirmed) = confirmed {
+            if confirmed != self {
+                let message =
+                    "the topic or the cluster has changed since the preview; preview again";
+                return Err(Failure::conflict(message));
+            }
+            change.await.map_err(Failure::of_change)?;
+        }
+        respond(&self)
+    }
+}
+
+/// A topic as the page has loaded it.
+#[derive(Deserialize)]
+pub(crate) struct Loaded {
+    name: String,
+    id: String,
+}
+
+impl Loaded {
+    fn id(&self) -> Result<TopicId, Failure> {
+        TopicId::parse(&self.id)
+            .ok_or_else(|| Failure::bad_request("the topic's id is not valid; reload the page"))
+    }
+
+    /// The topic now, unless another one has taken its name.
+    async fn current(&self, admin: &Admin) -> Result<TopicMetadata, Failure> {
+        let id = self.id()?;
+        let topics = admin.newest_metadata(Some(vec![self.name.clone()])).await?.topics;
+        let topic = topics.into_iter().next();
+        let topic = topic.ok_or(AdminError::UnknownTopic { topic: self.name.as_str().into() })?;
+        if topic.id == id { Ok(topic) } else { Err(self.gone()) }
+    }
+
+    fn gone(&self) -> Failure {
+        Failure::conflict(format!(
+            "the topic {} that this page loaded has already been deleted. A newer topic with that \
+             name is left as it is; reload the page to see it",
+            self.name
+        ))
+    }
+}
+
+#[derive(Serialize)]
+struct KnownSetting {
+    name: &'static str,
+    doc: &'static str,
+}
+
+/// The settings that have an effect, for the page to suggest.
+pub(crate) async fn known_settings() -> Outcome {
+    let all = SETTINGS.iter().chain(BUCKET).chain(SCHEMAS);
+    respond(&all.map(|it| KnownSetting { name: it.name, doc: it.doc }).collect::<Vec<_>>())
+}
+
+/// Parses settings as the command line has them: `name=value`.
+fn parse_settings(written: &[String]) -> Result<TopicSettings, Failure> {
+    let pairs: Result<_, _> = written.iter().map(|it| topic_changes::parse_setting(it)).collect();
+    pairs.and_then(topic_changes::settings).map_err(Failure::bad_request)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Create {
+    name: String,
+    partitions: Option<u32>,
+    replication_factor: Option<u16>,
+    set: Vec<String>,
+    confirmed: Option<Plan>,
+}
+
+pub(crate) async fn create(session: Session, body: Bytes) -> Outcome {
+    let Create { name, partitions, replication_factor, set, confirmed } = parse(&body)?;
+    let settings = parse_settings(&set)?;
+    let topic = NewTopic { partitions, replication_factor, settings, ..NewTopic::new(name) };
+    let admin = session.admin().await?;
+    let validated = admin.create_topic(topic.clone().validate_only()).await?;
+    let shape = [
+        ("partitions".to_owned(), validated.partitions.to_string()),
+        ("replication_factor".to_owned(), validated.replication_factor.to_string()),
+    ];
+    let values = shape.into_iter().chain(validated.settings);
+    let changes =
+        values.map(|(setting, after)| Change { setting, before: NO_VALUE.to_owned(), after });
+    let warnings = topic_changes::unknown_racks(&admin, &topic.settings).await;
+    let plan = Plan { changes: changes.collect(), warnings };
+    plan.carry_out(confirmed, admin.with_timeout(CHANGE_TIMEOUT).create_topic(topic)).await
+}
+
+/// Names only the settings that the user has edited. All others keep their values.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Alter {
+    topic: Loaded,
+    set: Vec<String>,
+    unset: Vec<String>,
+    confirmed: Option<Plan>,
+}
+
+pub(crate) async fn alter(session: Session, body: Bytes) -> Outcome {
+    let Alter { topic, set, unset, confirmed } = parse(&body)?;
+    let asked =
+        topic_changes::checked(parse_settings(&set)?, unset).map_err(Failure::bad_request)?;
+    if asked.set.is_empty() && asked.unset.is_empty() {
+        return Err(Failure::bad_request("change, add or reset at least one setting"));
+    }
+    let admin = session.admin().await?;
+    let topic = topic.current(&admin).await?;
+    let before = admin.describe_topic(&topic.name).await?.settings;
+    let dry_run = TopicChanges { validate_only: true, ..asked.clone() };
+    let after = admin.alter_topic(&topic.name, dry_run).await?.settings;
+    let mut warnings = if before.is_empty() {
+        vec![HIDDEN_SETTINGS.to_owned()]
+    } else {
+        let risks = DataRisk::between(&config(&topic.settings)?, &config(&after)?);
+        risks.into_iter().map(|risk| risk.effect(period, quantity::bytes)).collect()
+    };
+    warnings.extend(topic_changes::unknown_racks(&admin, &asked.set).await);
+    let plan = Plan { changes: topic_changes::compare(&asked, &before, &after), warnings };
+    let admin = admin.with_timeout(CHANGE_TIMEOUT);
+    plan.carry_out(confirmed, admin.alter_topic(&topic.name, asked)).await
+}
+
+/// Parses the settings in a broker's response.
+fn config(shown: &TopicSettings) -> Result<TopicConfig, Failure> {
+    TopicConfig::new(&settings::understood(shown), shown).map_err(|failure| {
+        let message = format!("cannot read the topic's settings: {failure}");
+        Failure::new(StatusCode::BAD_GATEWAY, message)
+    })
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AddPartitions {
+    topic: Loaded,
+    total: u32,
+    confirmed: Option<Plan>,
+}
+
+pub(crate) async fn add_partitions(session: Session, body: Bytes) -> Outcome {
+    let AddPartitions { topic, total, confirmed } = parse(&body)?;
+    let admin = session.admin().await?;
+    let topic = topic.current(&admin).await?;
+    let present = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    topic_changes::check_growth(&topic.name, present, total).map_err(Failure::conflict)?;
+    admin.add_partitions(&topic.name, total, true).await?;
+    let change = Change {
+        setting: "partitions".to_owned(),
+        before: present.to_string(),
+        after: total.to_string(),
+    };
+    // An empty topic gets the warning too, because records can arrive before the user confirms.
+    let plan = Plan { changes: vec![change], warnings: vec![KEYS_MOVE.to_owned()] };
+    let admin = admin.with_timeout(CHANGE_TIMEOUT);
+    plan.carry_out(confirmed, admin.add_partitions(&topic.name, total, false)).await
+}

@@ -1,0 +1,155 @@
+//! The checks and warnings of changes to topics, for the command line and the console. The brokers
+//! validate names and values.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use tidemark_client::{Admin, TopicChanges, quantity::counted};
+use tidemark_protocol::messages::{SettingValue, TopicMetadata, TopicSettings};
+
+use crate::durations::period;
+
+/// Stands for a value that the broker does not report: it lists some settings only once they are set.
+pub const NO_VALUE: &str = "-";
+/// The warning for more partitions in a topic that has records.
+pub const KEYS_MOVE: &str = "keyed records may go to a different partition than before, so the \
+                             order of a key's records is not preserved across the change";
+
+pub const LEADER_RACKS: &str = "leader_racks";
+/// Time limit for the leaders to describe a topic's backup.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A setting's value before and after a request.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    pub setting: String,
+    pub before: String,
+    pub after: String,
+}
+
+/// Parses `name=value`. Names may have dots, as Kafka writes them.
+pub fn parse_setting(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.replace('.', "_"), value.to_owned())),
+        _ => {
+            Err(format!("`{text}` is not a setting; expected name=value, such as retention_ms=7d"))
+        }
+    }
+}
+
+/// Collects settings. Each may appear once.
+pub fn settings(pairs: Vec<(String, String)>) -> Result<TopicSettings, String> {
+    let mut settings = TopicSettings::new();
+    for (name, value) in pairs {
+        if settings.insert(name.clone(), value).is_some() {
+            return Err(format!("setting `{name}` is given twice"));
+        }
+    }
+    Ok(settings)
+}
+
+/// The changes, unless they contradict each other.
+pub fn checked(set: TopicSettings, unset: Vec<String>) -> Result<TopicChanges, String> {
+    if let Some(both) = unset.iter().find(|name| set.contains_key(*name)) {
+        return Err(format!("setting `{both}` is both set and unset"));
+    }
+    Ok(TopicChanges { set, unset, validate_only: false })
+}
+
+/// Refuses a partition count that is not higher than the present one.
+pub fn check_growth(topic: &str, present: u32, total: u32) -> Result<(), String> {
+    if total > present {
+        return Ok(());
+    }
+    let present = counted(present.into(), "partition");
+    Err(format!("{topic} already has {present}, and partitions cannot be removed"))
+}
+
+/// Warns of names in `leader_racks` that no broker has. They are accepted, because brokers may follow.
+pub async fn unknown_racks(admin: &Admin, settings: &TopicSettings) -> Vec<String> {
+    let Some(racks) = settings.get(LEADER_RACKS).filter(|it| it.trim() != "none") else {
+        return Vec::new();
+    };
+    // The change may have been made already, so a failure here must not fail it.
+    let Ok(metadata) = admin.metadata(Some(Vec::new())).await else { return Vec::new() };
+    let known: BTreeSet<_> = metadata.brokers.iter().filter_map(|it| it.rack.as_deref()).collect();
+    let unknown =
+        racks.split(',').map(str::trim).filter(|it| !it.is_empty() && !known.contains(it));
+    unknown.map(|rack| format!("no broker has the rack {rack:?}; theirs are {known:?}")).collect()
+}
+
+/// Warns before a deletion, which ends the copying: a restore would never get what the backup lacks now.
+pub async fn late_backup(admin: &Admin, topic: &TopicMetadata) -> Option<String> {
+    let backup = admin.clone().with_timeout(BACKUP_TIMEOUT).describe_topic_backup(topic).await;
+    let state = if backup.unprotected > 0 {
+        "is not known to have caught up".to_owned()
+    } else if backup.lag > backup.target_lag {
+        format!("is {} behind", period(backup.lag))
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the backup of {} {state}, so a restore could lack more than `bucket_lag` of its records; \
+         `tidemark bucket status --sync` waits until the bucket has them",
+        topic.name
+    ))
+}
+
+/// The values of the settings that a request names, and of those that it has changed under
+/// Kafka's name for them.
+pub fn compare(
+    asked: &TopicChanges,
+    before: &[SettingValue],
+    after: &TopicSettings,
+) -> Vec<Change> {
+    let is_same = |one: &str, other: &str| one.replace('.', "_") == other.replace('.', "_");
+    let change = |setting: &String| {
+        let old = before.iter().find(|it| is_same(&it.name, setting));
+        let new = after.iter().find(|(name, _)| is_same(name, setting)).map(|(_, value)| value);
+        let new = new.or(old.map(|it| &it.default)).or(asked.set.get(setting));
+        Change {
+            setting: setting.clone(),
+            before: old.map_or(NO_VALUE, |it| &it.value).to_owned(),
+            after: new.map_or(NO_VALUE, String::as_str).to_owned(),
+        }
+    };
+    let named = || asked.set.keys().chain(&asked.unset);
+    let others = before.iter().filter(|it| !named().any(|name| is_same(name, &it.name)));
+    let others = others.map(|it| change(&it.name)).filter(|it| it.before != it.after);
+    named().map(change).chain(others).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_found_however_their_names_are_written() {
+        let map = |pairs: &[(&str, &str)]| -> TopicSettings {
+            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        };
+        let before = [("local.retention.ms", "5", "-2"), ("max_batch_bytes", "1", "1")];
+        let before = before.map(|(name, value, default)| SettingValue {
+            name: name.to_owned(),
+            value: value.to_owned(),
+            default: default.to_owned(),
+            source: String::new(),
+            doc: String::new(),
+        });
+        let asked = TopicChanges {
+            set: map(&[("max_message_bytes", "2"), ("remote_storage_enable", "true")]),
+            unset: vec!["local_retention_ms".to_owned()],
+            validate_only: false,
+        };
+        let after = map(&[("max_batch_bytes", "2"), ("remote.storage.enable", "true")]);
+        let changes = compare(&asked, &before, &after).into_iter();
+        let rows: Vec<_> = changes.map(|it| [it.setting, it.before, it.after].join(" ")).collect();
+        let expected = [
+            "max_message_bytes - 2",
+            "remote_storage_enable - true",
+            "local_retention_ms 5 -2",
+            "max_batch_bytes 1 2",
+        ];
+        assert_eq!(rows, expected);
+    }
+}
