@@ -27,7 +27,20 @@ pub(crate) use self::{
 };
 
 /// The cluster, as rules name it.
-pub(crate) const CLUSTER: (ResourceKind, &str) = (ResourceKind::Cluster, "kafka-cluster");
+pub(crate) const CLUSTER: Resource<'static> = Resource::new(ResourceKind::Cluster, "kafka-cluster");
+
+/// A resource, as ACLs name it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Resource<'a> {
+    pub(crate) kind: ResourceKind,
+    pub(crate) name: &'a str,
+}
+
+impl<'a> Resource<'a> {
+    pub(crate) const fn new(kind: ResourceKind, name: &'a str) -> Self {
+        Self { kind, name }
+    }
+}
 
 /// What one client may have of addresses: one of IPv4, or the last 64 bits of IPv6. For counts by address.
 pub(crate) fn network(client: IpAddr) -> IpAddr {
@@ -118,13 +131,13 @@ impl Caller {
         &self,
         access: &Access,
         operation: Operation,
-        (resource, name): (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> bool {
         let asker = match self.asker(access) {
             Ok(asker) => asker,
             Err(is_allowed) => return is_allowed,
         };
-        access.allows(asker, operation, resource, name)
+        access.allows(asker, operation, resource.kind, resource.name)
     }
 
     /// Like [`Self::may`], by [`Access::allows_request`].
@@ -132,10 +145,10 @@ impl Caller {
         &self,
         access: &Access,
         operation: Operation,
-        (resource, name): (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> bool {
         match self.asker(access) {
-            Ok(asker) => access.allows_request(asker, operation, resource, name),
+            Ok(asker) => access.allows_request(asker, operation, resource.kind, resource.name),
             Err(is_allowed) => is_allowed,
         }
     }
@@ -168,7 +181,7 @@ impl Caller {
 
     /// The refusal for a topic that the caller may not know of.
     pub(crate) fn refusal_of_hidden(&self) -> Failure {
-        let mut failure = self.refusal(Operation::Describe, (ResourceKind::Topic, ""));
+        let mut failure = self.refusal(Operation::Describe, Resource::new(ResourceKind::Topic, ""));
         if failure.code == ErrorCode::TopicNotAuthorized {
             "not authorized: no ACL allows the user to describe this topic"
                 .clone_into(&mut failure.message);
@@ -177,29 +190,21 @@ impl Caller {
     }
 
     /// Why the caller may not do it, and how an administrator can allow it.
-    pub(crate) fn refusal(
-        &self,
-        operation: Operation,
-        (resource, name): (ResourceKind, &str),
-    ) -> Failure {
+    pub(crate) fn refusal(&self, operation: Operation, resource: Resource<'_>) -> Failure {
         let Some(user) = self.identity.name() else {
             let message = "authentication required: this cluster does not accept anonymous clients";
             return Failure::new(ErrorCode::NotAuthenticated, message);
         };
-        let asked = in_words(operation, (resource, name));
+        let asked = in_words(operation, resource);
         let message = format!(
             "no ACL allows user {user} to {asked:?}; an administrator can add one with `tidemark \
              user grant`"
         );
-        Failure::new(not_authorized(resource), message)
+        Failure::new(not_authorized(resource.kind), message)
     }
 
     /// The same for the log, whose reader can make a user for a client that has none.
-    pub(crate) fn refusal_for_log(
-        &self,
-        operation: Operation,
-        resource: (ResourceKind, &str),
-    ) -> String {
+    pub(crate) fn refusal_for_log(&self, operation: Operation, resource: Resource<'_>) -> String {
         if self.identity != Identity::Anonymous {
             return self.refusal(operation, resource).message;
         }
@@ -212,10 +217,10 @@ impl Caller {
 }
 
 /// As `tidemark user grant` takes it.
-fn in_words(operation: Operation, (resource, name): (ResourceKind, &str)) -> String {
-    let (operation, kind) = (operation.name(), resource.name());
-    match resource {
+fn in_words(operation: Operation, resource: Resource<'_>) -> String {
+    let (operation, kind) = (operation.name(), resource.kind.name());
+    match resource.kind {
         ResourceKind::Cluster => format!("{operation} {kind}"),
-        _ => format!("{operation} {kind} {name}"),
+        _ => format!("{operation} {kind} {}", resource.name),
     }
 }

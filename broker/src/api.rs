@@ -120,9 +120,11 @@ impl Api {
     /// Serves a connection until it ends. `None`: `close` has ended it.
     pub(crate) async fn serve(
         self: &Arc<Self>,
-        (socket, version): (Socket, Version),
+        socket: Socket,
+        version: Version,
         caller: Caller,
-        (close, slot): (Shutdown, ConnectionSlot),
+        close: Shutdown,
+        slot: ConnectionSlot,
     ) -> Option<Closed> {
         let (broker, is_encrypted) = (&self.broker, matches!(socket, Socket::Right(_)));
         let ledger = Ledger::new(broker.memory.api.clone());
@@ -191,7 +193,7 @@ impl Api {
             return Err(ApiError::out_of_memory().failure().clone());
         }
         if kind == Kind::Registry {
-            return Ok(confluent::serve(&login.broker, &self.lists, (parts, body), &upload).await);
+            return Ok(confluent::serve(&login.broker, &self.lists, parts, body, &upload).await);
         }
         if !is_probe && self.broker.tls.is_none() && self.broker.image().access().enforced {
             let message = "this cluster enforces ACLs, so the API has to act for its callers, which needs \

@@ -61,7 +61,9 @@ impl AuditLog {
     pub(crate) fn new(
         node: NodeId,
         retention_bytes: Option<u64>,
-        (clock, metrics, tasks): (&Clock, &Metrics, &Tasks),
+        clock: &Clock,
+        metrics: &Metrics,
+        tasks: &Tasks,
     ) -> Self {
         Self {
             node,
@@ -86,15 +88,16 @@ impl AuditLog {
     /// `message` is that of the log line. It must have users' text in quotes.
     pub(crate) fn record_saying(&self, event: AuditEvent, message: Option<&str>) {
         self.metrics.audit().recorded(event.outcome);
-        let now = (self.clock.monotonic_ms(), self.clock.wall_ms());
-        self.change(message, |queue| queue.add(event, now));
+        let (now_ms, wall_ms) = (self.clock.monotonic_ms(), self.clock.wall_ms());
+        self.change(message, |queue| queue.add(event, now_ms, wall_ms));
     }
 
     /// Records an authentication that has failed. `user`: the name that the client gave.
     pub(crate) fn login_failed(
         &self,
         user: Option<&str>,
-        (address, protocol): (IpAddr, &str),
+        address: IpAddr,
+        protocol: &str,
         mechanism: &str,
         reason: &str,
     ) {
@@ -114,7 +117,7 @@ impl AuditLog {
             Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)
         );
         if is_of_certificate || error.kind() == io::ErrorKind::PermissionDenied {
-            self.login_failed(None, (address, "tls"), "certificate", &error.to_string());
+            self.login_failed(None, address, "tls", "certificate", &error.to_string());
         }
     }
 

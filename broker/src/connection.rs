@@ -196,7 +196,8 @@ impl<D: ProtocolHandler> Connection<D> {
         received: BytesMut,
         handler: D,
         pushes: mpsc::Receiver<Reply>,
-        (limits, pool): (Limits, BufferPool),
+        limits: Limits,
+        pool: BufferPool,
     ) -> Self {
         Self {
             stream: stream.into(),
@@ -546,7 +547,7 @@ impl<D: ProtocolHandler> Connection<D> {
         if self.memory.uploads.waiting() > 0 && !self.handler.is_node() {
             let is_stalled = !self.ticks.received && self.stream.unread_bytes() == 0;
             let wait_max = self.limits.send_timeout * MEMORY_WAIT_SEND_TIMEOUTS;
-            self.intake.check_memory_wait(wait_max, (&self.buffer, is_stalled))?;
+            self.intake.check_memory_wait(wait_max, &self.buffer, is_stalled)?;
         }
         let owes_bytes = self.owes_bytes();
         let ticks = &mut self.ticks;

@@ -61,7 +61,7 @@ pub(crate) async fn elect(
     let elections: Vec<Choice> = choices.iter().flatten().copied().collect();
     let submission = Submission::ElectCompared(ElectCompared::new(elections.clone()));
     let is_decided = |image: &Image| !elections.iter().any(|choice| choice.applies_to(image));
-    node.control.submit_until(&submission, (node.images.clone(), is_decided), wait).await?;
+    node.control.submit_until(&submission, node.images.clone(), is_decided, wait).await?;
     apply_deletions(node, deletions).await;
     let decided = node.image();
     let outcome = |choice: Choice| match decided.partition(choice.partition) {

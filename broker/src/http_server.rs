@@ -48,15 +48,15 @@ impl Peer {
         let step =
             Login::with(sasl, broker.token_issuers()).next(&message, broker.image().access(), "");
         let Step::End(end) = step else { unreachable!("these mechanisms have one message") };
-        let client = (self.caller.peer_ip, protocol);
-        let decided = Arc::clone(&broker.logins).decide(end, sasl, client).await;
+        let client = self.caller.peer_ip;
+        let decided = Arc::clone(&broker.logins).decide(end, sasl, client, protocol).await;
         let accepted = decided.map_err(|why| Failure::new(ErrorCode::NotAuthenticated, why))?;
         Ok((Caller { identity: accepted.identity, ..self.caller }, accepted.until_ms))
     }
 
     /// Records that a request was rejected before any credentials were checked.
     pub(crate) fn audit_missing_login(&self, broker: &Broker, protocol: &'static str, why: &str) {
-        broker.audit_log.login_failed(None, (self.caller.peer_ip, protocol), "none", why);
+        broker.audit_log.login_failed(None, self.caller.peer_ip, protocol, "none", why);
     }
 }
 

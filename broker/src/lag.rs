@@ -181,7 +181,7 @@ async fn try_measure(
         first_unread_ms,
         age_ms,
         deleted_in_ms: config.and_then(|config| {
-            deleted_in_ms((config.retention_ms, config.retention_bytes), age_ms, bytes)
+            deleted_in_ms(config.retention_ms, config.retention_bytes, age_ms, bytes)
         }),
         lost_records: log_start_offset.saturating_sub(view.skip_markers(one.offset)),
     })
@@ -272,7 +272,8 @@ fn share_of_bytes(view: &PartitionView, records: u64) -> u64 {
 /// When retention may delete a record that is `age_ms` old and has `bytes` behind it, if the log
 /// keeps growing at the rate since then.
 fn deleted_in_ms(
-    (retention_ms, retention_bytes): (Option<u64>, Option<u64>),
+    retention_ms: Option<u64>,
+    retention_bytes: Option<u64>,
     age_ms: u64,
     bytes: u64,
 ) -> Option<u64> {
@@ -295,15 +296,15 @@ mod tests {
 
     #[test]
     fn what_is_not_read_is_deleted_by_whichever_bound_comes_first() {
-        let after = |kept| deleted_in_ms(kept, 10_000, 2_000);
-        assert_eq!(after((Some(60_000), None)), Some(50_000));
+        let after = |kept_ms, kept_bytes| deleted_in_ms(kept_ms, kept_bytes, 10_000, 2_000);
+        assert_eq!(after(Some(60_000), None), Some(50_000));
         // 200 bytes a second: another 4000 in 20 seconds.
-        assert_eq!(after((None, Some(6_000))), Some(20_000));
-        assert_eq!(after((Some(60_000), Some(6_000))), Some(20_000));
-        assert_eq!(after((Some(15_000), Some(6_000))), Some(5_000));
-        assert_eq!(after((None, Some(1_000))), Some(0), "with the next segment");
-        assert_eq!(after((None, None)), None);
-        assert_eq!(deleted_in_ms((None, Some(1 << 30)), 86_400_000, 100), None, "in 29,000 years");
-        assert_eq!(deleted_in_ms((None, Some(100_000)), 0, 1_000), Some(99_000), "just written");
+        assert_eq!(after(None, Some(6_000)), Some(20_000));
+        assert_eq!(after(Some(60_000), Some(6_000)), Some(20_000));
+        assert_eq!(after(Some(15_000), Some(6_000)), Some(5_000));
+        assert_eq!(after(None, Some(1_000)), Some(0), "with the next segment");
+        assert_eq!(after(None, None), None);
+        assert_eq!(deleted_in_ms(None, Some(1 << 30), 86_400_000, 100), None, "in 29,000 years");
+        assert_eq!(deleted_in_ms(None, Some(100_000), 0, 1_000), Some(99_000), "just written");
     }
 }

@@ -103,7 +103,7 @@ impl Mirrors {
         let is_done = |image: &Image| image.has_mirror_change(&change) == Ok(true);
         let (submission, images) =
             (Submission::ChangeMirror(change.clone()), self.node.images.clone());
-        self.node.control.submit_until(&submission, (images, is_done), CONTROLLER_TIMEOUT).await
+        self.node.control.submit_until(&submission, images, is_done, CONTROLLER_TIMEOUT).await
     }
 
     /// Like [`Self::submit`], but it does not ask the controller for what this node's metadata has.

@@ -259,8 +259,9 @@ impl Node {
         timeout_ms: u32,
     ) -> Result<(), Failure> {
         let submission = Submission::RaiseFeatureLevel(feature.clone());
-        let raised = (self.images.clone(), |image: &Image| image.has_feature(feature));
-        self.control.submit_until(&submission, raised, timeout(timeout_ms)).await
+        let images = self.images.clone();
+        let raised = |image: &Image| image.has_feature(feature);
+        self.control.submit_until(&submission, images, raised, timeout(timeout_ms)).await
     }
 
     /// Submits a change of the tiering state, and waits until `is_done` holds for this node's metadata.
@@ -271,7 +272,7 @@ impl Node {
         wait: Duration,
     ) -> Result<(), Failure> {
         let submission = Submission::ChangeTiering(change);
-        self.control.submit_until(&submission, (self.images.clone(), is_done), wait).await
+        self.control.submit_until(&submission, self.images.clone(), is_done, wait).await
     }
 
     /// Whether this broker should hold partitions of the topic whose logs are not open yet.

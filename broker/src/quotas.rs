@@ -64,7 +64,8 @@ impl Quotas {
     pub(crate) fn of_client(
         &self,
         image: &Image,
-        (caller, client_id): (&Caller, &str),
+        caller: &Caller,
+        client_id: &str,
         traffic: Traffic,
         now: impl FnOnce() -> Instant,
     ) -> Option<Account> {

@@ -36,19 +36,19 @@ use tidemark_protocol::{
 
 pub(crate) use self::guarded::{Guarded, HIDDEN};
 pub(crate) use crate::node::{TIMEOUT_MS_MAX, timeout};
-use crate::{disk::watch::DiskState, node::Node};
+use crate::{access::Resource, disk::watch::DiskState, node::Node};
 
 /// Resources, as rules name them.
-pub(crate) fn topic(name: &str) -> (ResourceKind, &str) {
-    (ResourceKind::Topic, name)
+pub(crate) fn topic(name: &str) -> Resource<'_> {
+    Resource::new(ResourceKind::Topic, name)
 }
 
-pub(crate) fn group(name: &str) -> (ResourceKind, &str) {
-    (ResourceKind::Group, name)
+pub(crate) fn group(name: &str) -> Resource<'_> {
+    Resource::new(ResourceKind::Group, name)
 }
 
-pub(crate) fn transactional_id(id: &str) -> (ResourceKind, &str) {
-    (ResourceKind::TransactionalId, id)
+pub(crate) fn transactional_id(id: &str) -> Resource<'_> {
+    Resource::new(ResourceKind::TransactionalId, id)
 }
 
 /// Refuses changes by users to the cluster's internal topics.

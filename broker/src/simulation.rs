@@ -116,12 +116,6 @@ impl SimBroker {
         lock(&self.sandbox.state).push_bytes_max = bytes;
     }
 
-    /// Sets from how many bytes per second a log bypasses the journal. With 0, the broker decides.
-    #[doc(hidden)]
-    pub fn set_busy_rate(&mut self, bytes_per_second: u64) {
-        self.flusher.set_busy_rate(bytes_per_second);
-    }
-
     /// Lets tasks, shards and controller work until all of them wait, or until the disk stops.
     pub fn run(&mut self) -> Vec<Output> {
         for _ in 0..ROUNDS_MAX {
@@ -172,18 +166,6 @@ impl SimBroker {
         }
     }
 
-    /// Blocks the controller until [`Self::flush_metadata`], as a write to a stalled disk does.
-    #[doc(hidden)]
-    pub fn block_controller(&mut self) {
-        self.is_controller_blocked = true;
-    }
-
-    /// The findings from which this node computes the cluster's health.
-    #[doc(hidden)]
-    pub fn health(&self) -> Vec<HealthFinding> {
-        health::findings(&self.broker)
-    }
-
     pub fn flush_metadata(&mut self) {
         self.is_controller_blocked = false;
         self.controller.as_mut().expect("only a controller asks for it").flush();
@@ -228,32 +210,6 @@ impl SimBroker {
         });
     }
 
-    /// Submits a change of the topic defaults. The outcome shows in the metadata.
-    #[doc(hidden)]
-    pub fn change_topic_defaults(&mut self, change: ChangeTopicDefaults, timeout_ms: u32) {
-        let (node, shutdown) =
-            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
-        self.broker.tasks.spawn("operator", async move {
-            let submission = Submission::ChangeTopicDefaults(change.clone());
-            let is_done = (node.images.clone(), |image: &Image| image.has_defaults_change(&change));
-            let wait = Duration::from_millis(timeout_ms.into());
-            shutdown.or_stop(node.control.submit_until(&submission, is_done, wait)).await;
-        });
-    }
-
-    /// Submits a change of the balancer's settings. The outcome shows in the metadata.
-    #[doc(hidden)]
-    pub fn configure_balancer(&mut self, request: BalancerRequest) {
-        let (node, shutdown) =
-            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
-        self.broker.tasks.spawn("operator", async move {
-            let wait = Duration::from_millis(request.timeout_ms.into());
-            shutdown
-                .or_stop(balancer::submit(&node, ChangeBalancing::Configure(request), wait))
-                .await;
-        });
-    }
-
     fn run_controller(&mut self) {
         let Some(controller) = &mut self.controller else { return };
         if self.is_controller_blocked || !controller.decide_waiting() {
@@ -289,6 +245,49 @@ impl SimBroker {
         // Dropped after the lock: a task that ends closes its connections.
         let spawned = std::mem::take(&mut lock(&self.sandbox.state).spawned);
         drop(spawned);
+    }
+}
+
+#[doc(hidden)]
+impl SimBroker {
+    /// Sets from how many bytes per second a log bypasses the journal. With 0, the broker decides.
+    pub fn set_busy_rate(&mut self, bytes_per_second: u64) {
+        self.flusher.set_busy_rate(bytes_per_second);
+    }
+
+    /// Blocks the controller until [`Self::flush_metadata`], as a write to a stalled disk does.
+    pub fn block_controller(&mut self) {
+        self.is_controller_blocked = true;
+    }
+
+    /// The findings from which this node computes the cluster's health.
+    pub fn health(&self) -> Vec<HealthFinding> {
+        health::findings(&self.broker)
+    }
+
+    /// Submits a change of the topic defaults. The outcome shows in the metadata.
+    pub fn change_topic_defaults(&mut self, change: ChangeTopicDefaults, timeout_ms: u32) {
+        let (node, shutdown) =
+            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+        self.broker.tasks.spawn("operator", async move {
+            let submission = Submission::ChangeTopicDefaults(change.clone());
+            let images = node.images.clone();
+            let is_done = |image: &Image| image.has_defaults_change(&change);
+            let wait = Duration::from_millis(timeout_ms.into());
+            shutdown.or_stop(node.control.submit_until(&submission, images, is_done, wait)).await;
+        });
+    }
+
+    /// Submits a change of the balancer's settings. The outcome shows in the metadata.
+    pub fn configure_balancer(&mut self, request: BalancerRequest) {
+        let (node, shutdown) =
+            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+        self.broker.tasks.spawn("operator", async move {
+            let wait = Duration::from_millis(request.timeout_ms.into());
+            shutdown
+                .or_stop(balancer::submit(&node, ChangeBalancing::Configure(request), wait))
+                .await;
+        });
     }
 }
 

@@ -15,7 +15,7 @@ use tidemark_controller::{
 use tidemark_coordinator::topics::{ChangedReaders, Reader, Readers};
 use tidemark_protocol::messages::{Operation, ResourceKind, Rule};
 
-use super::{Caller, Identity};
+use super::{Caller, Identity, Resource};
 
 /// Stands for a member that may read everything. No user has an empty name, not even one of a certificate or a token.
 const ADMINISTRATOR: &str = "";
@@ -52,7 +52,7 @@ impl Caller {
 
 impl Readers for ByRules {
     fn may_read(&self, reader: Reader<'_>, topic: &str) -> bool {
-        Caller::of(reader).may(&self.0, Operation::Read, (ResourceKind::Topic, topic))
+        Caller::of(reader).may(&self.0, Operation::Read, Resource::new(ResourceKind::Topic, topic))
     }
 
     fn version(&self) -> usize {

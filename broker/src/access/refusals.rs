@@ -13,7 +13,7 @@ use tidemark_protocol::{
     messages::{AccessRefusal, Operation, ResourceKind},
 };
 
-use super::Caller;
+use super::{Caller, Resource};
 
 /// Most refusals that are kept, each with its user and its resource. The one that was seen least lately goes first.
 const KEPT_MAX: usize = 1_000;
@@ -60,13 +60,14 @@ impl Refusals {
         &self,
         caller: &Caller,
         operation: Operation,
-        (resource, name): (ResourceKind, &str),
-        (now, now_ms): (Instant, TimestampMs),
+        resource: Resource<'_>,
+        now: Instant,
+        now_ms: TimestampMs,
     ) -> bool {
         let user = caller.identity.name().unwrap_or(ANONYMOUS).to_owned();
-        let name = name.chars().take(NAME_CHARS_MAX).collect();
+        let name = resource.name.chars().take(NAME_CHARS_MAX).collect();
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let refusal = Denial { user, operation, resource, name };
+        let refusal = Denial { user, operation, resource: resource.kind, name };
         if kept.seen.len() >= KEPT_MAX && !kept.seen.contains_key(&refusal) {
             let oldest = kept.seen.iter().min_by_key(|(_, seen)| seen.last_ms);
             let oldest = oldest.map(|(refusal, _)| refusal.clone());
@@ -87,7 +88,8 @@ impl Refusals {
     }
 
     /// Adds a request that makes no sense, by its API and the code of its answer. Returns whether the log should have it.
-    pub(crate) fn add_mistake(&self, kind: (i16, i16), now: Instant) -> bool {
+    pub(crate) fn add_mistake(&self, api_key: i16, code: i16, now: Instant) -> bool {
+        let kind = (api_key, code);
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let logged_at = kept.mistakes.get(&kind);
         let is_due = logged_at.is_none_or(|at| now.duration_since(*at) >= LOG_INTERVAL);
@@ -143,8 +145,8 @@ mod tests {
         let (refusals, start) = (Refusals::default(), Instant::now());
         let add = |after: Duration| {
             let now_ms = TimestampMs::try_from(after.as_millis()).unwrap();
-            let orders = (ResourceKind::Topic, "orders");
-            refusals.add(&caller("shop"), Operation::Read, orders, (start + after, now_ms))
+            let orders = Resource::new(ResourceKind::Topic, "orders");
+            refusals.add(&caller("shop"), Operation::Read, orders, start + after, now_ms)
         };
         assert!(add(Duration::ZERO));
         assert!(!add(Duration::from_secs(59)));
@@ -156,11 +158,11 @@ mod tests {
     #[test]
     fn the_log_has_a_mistake_of_each_kind_once_a_minute() {
         let (refusals, start) = (Refusals::default(), Instant::now());
-        let produce = (0, 21);
-        assert!(refusals.add_mistake(produce, start));
-        assert!(!refusals.add_mistake(produce, start + Duration::from_secs(59)));
-        assert!(refusals.add_mistake((0, 10), start + Duration::from_secs(59)), "another kind");
-        assert!(refusals.add_mistake(produce, start + LOG_INTERVAL));
+        let (produce, code) = (0, 21);
+        assert!(refusals.add_mistake(produce, code, start));
+        assert!(!refusals.add_mistake(produce, code, start + Duration::from_secs(59)));
+        assert!(refusals.add_mistake(produce, 10, start + Duration::from_secs(59)), "another kind");
+        assert!(refusals.add_mistake(produce, code, start + LOG_INTERVAL));
     }
 
     #[test]
@@ -169,8 +171,8 @@ mod tests {
         let mut lines = 0;
         for number in 0..2 * KEPT_MAX {
             let (name, now_ms) = (number.to_string(), TimestampMs::try_from(number).unwrap());
-            let resource = (ResourceKind::Group, &*name);
-            let is_logged = refusals.add(&caller("shop"), Operation::Read, resource, (now, now_ms));
+            let resource = Resource::new(ResourceKind::Group, &name);
+            let is_logged = refusals.add(&caller("shop"), Operation::Read, resource, now, now_ms);
             lines += u32::from(is_logged);
         }
         assert_eq!(lines, LINES_MAX);

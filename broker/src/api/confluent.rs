@@ -50,7 +50,8 @@ struct Exchange<'a> {
 pub(super) async fn serve(
     broker: &Guarded,
     lists: &Semaphore,
-    (parts, body): (Parts, Body),
+    parts: Parts,
+    body: Body,
     upload: &Upload,
 ) -> Response<Body> {
     let serving = async {

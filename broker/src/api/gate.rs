@@ -22,7 +22,7 @@ use tidemark_protocol::{
 
 use super::Api;
 use crate::{
-    access::{AnonymousAccess, Caller, ConnectionSlot, Identity, tally::Tally},
+    access::{AnonymousAccess, Caller, ConnectionSlot, Identity, Resource, tally::Tally},
     http_server::{self, Peer, budget::Upload, connection::Version},
     login::of_authorization,
     process::tasks::Shutdown,
@@ -160,7 +160,7 @@ impl tidemark_api::Caller for GatewayCaller {
     }
 
     fn require(&self, operation: Operation, kind: ResourceKind, name: &str) -> Result<(), Failure> {
-        self.login.broker.require(operation, (kind, name))
+        self.login.broker.require(operation, Resource::new(kind, name))
     }
 
     fn ended(&self) -> BoxFuture<'static, Failure> {

@@ -81,7 +81,8 @@ impl Queue {
     pub(super) fn add(
         &mut self,
         mut event: AuditEvent,
-        (now_ms, wall_ms): (u64, TimestampMs),
+        now_ms: u64,
+        wall_ms: TimestampMs,
     ) -> Vec<AuditEvent> {
         let mut logged = self.summarize(now_ms, false);
         if now_ms >= self.budget_ms + BUDGET_INTERVAL_MS {
@@ -309,10 +310,10 @@ mod tests {
     fn repeats_are_counted_until_the_interval_ends() {
         let mut queue = Queue::new(1, 0, Some(1 << 20));
         for now_ms in 0..5_u8 {
-            queue.add(event(1, "orders", AuditOutcome::Denied), (now_ms.into(), now_ms.into()));
+            queue.add(event(1, "orders", AuditOutcome::Denied), now_ms.into(), now_ms.into());
         }
         assert_eq!(queue.pending(), 1);
-        queue.add(event(1, "orders", AuditOutcome::Denied), (INTERVAL_MS, 9));
+        queue.add(event(1, "orders", AuditOutcome::Denied), INTERVAL_MS, 9);
         let found = drain(&mut queue).into_iter().map(|it| (it.count, it.time_ms, it.last_ms));
         assert_eq!(found.collect::<Vec<_>>(), [(1, 0, 0), (4, 1, 4), (1, 9, 9)]);
     }
@@ -321,10 +322,10 @@ mod tests {
     fn a_flood_from_one_address_is_counted_and_hides_no_other() {
         let mut queue = Queue::new(1, 0, Some(1 << 20));
         for number in 0..5_000 {
-            queue.add(event(1, &number.to_string(), AuditOutcome::Denied), (0, 0));
+            queue.add(event(1, &number.to_string(), AuditOutcome::Denied), 0, 0);
         }
-        assert_eq!(queue.add(event(2, "orders", AuditOutcome::Denied), (0, 0)).len(), 1);
-        assert_eq!(queue.add(event(1, "orders", AuditOutcome::Unknown), (0, 0)).len(), 1);
+        assert_eq!(queue.add(event(2, "orders", AuditOutcome::Denied), 0, 0).len(), 1);
+        assert_eq!(queue.add(event(1, "orders", AuditOutcome::Unknown), 0, 0).len(), 1);
         queue.summarize(0, true);
         let events = drain(&mut queue);
         assert_eq!(events.len(), KINDS_OF_ADDRESS_MAX + 3);
@@ -336,7 +337,7 @@ mod tests {
     fn a_full_queue_reports_what_it_has_dropped() {
         let (mut queue, name) = (Queue::new(1, 0, Some(1 << 20)), "x".repeat(100_000));
         for _ in 0..10_000 {
-            assert_eq!(queue.add(event(1, &name, AuditOutcome::Success), (0, 0)).len(), 1);
+            assert_eq!(queue.add(event(1, &name, AuditOutcome::Success), 0, 0).len(), 1);
         }
         assert!(queue.bytes <= QUEUE_BYTES_MAX);
         let (target, events) = (queue.target(), drain(&mut queue));
@@ -350,7 +351,7 @@ mod tests {
     fn a_large_change_is_split_and_loses_nothing() {
         let mut reset = event(1, "billing", AuditOutcome::Success);
         reset.changes = vec![AuditChange::new("orders/0".to_owned(), None, None); 150];
-        let parts = Queue::new(1, 0, Some(1 << 20)).add(reset, (0, 0));
+        let parts = Queue::new(1, 0, Some(1 << 20)).add(reset, 0, 0);
         assert_eq!(parts.iter().map(|it| it.changes.len()).collect::<Vec<_>>(), [64, 64, 22]);
     }
 }

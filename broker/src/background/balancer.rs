@@ -30,7 +30,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs until `shutdown`.
 pub(crate) async fn run(
     node: Arc<Node>,
-    (status, audit_log): (Arc<BalancerStatus>, Arc<AuditLog>),
+    status: Arc<BalancerStatus>,
+    audit_log: Arc<AuditLog>,
     shutdown: Shutdown,
 ) {
     let mut controller = node.control.leader_changes();
@@ -57,7 +58,7 @@ pub(crate) async fn submit(
 ) -> Result<(), Failure> {
     let submission = Submission::ChangeBalancing(change.clone());
     let is_done = |image: &Image| image.has_balancing_change(&change) == Ok(true);
-    node.control.submit_until(&submission, (node.images.clone(), is_done), wait).await
+    node.control.submit_until(&submission, node.images.clone(), is_done, wait).await
 }
 
 /// One term as the active controller.

@@ -28,9 +28,7 @@ async fn keep_published(node: &Node) {
         let run = BrokerRun { broker_id: node.id, broker_epoch };
         let submission = Submission::SetListeners(SetListeners::new(run, listeners.clone()));
         let control = &node.control;
-        match control
-            .submit_until(&submission, (images.clone(), is_published), ATTEMPT_TIMEOUT)
-            .await
+        match control.submit_until(&submission, images.clone(), is_published, ATTEMPT_TIMEOUT).await
         {
             Ok(()) => failures = 0,
             Err(failure) => {

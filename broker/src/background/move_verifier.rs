@@ -103,8 +103,10 @@ async fn round(node: &Node, image: &Image, moves: &mut Moves) -> bool {
     for verified in verified.chunks(MOVES_PER_ENTRY) {
         let submission = Submission::CompleteMoves(CompleteMoves::new(verified.to_vec()));
         let is_decided = |image: &Image| !verified.iter().any(|it| it.applies_to(image));
-        let until = (node.images.clone(), is_decided);
-        if let Err(failure) = node.control.submit_until(&submission, until, COMMIT_TIMEOUT).await {
+        let images = node.images.clone();
+        if let Err(failure) =
+            node.control.submit_until(&submission, images, is_decided, COMMIT_TIMEOUT).await
+        {
             tracing::debug!(%failure, "cannot complete moves yet");
         }
     }

@@ -190,7 +190,7 @@ async fn fall_back(
     let discarded = first.start..view.reader.log_end_offset();
     // An eligible leader replica never truncates.
     let verified = if may_truncate && !state.elr.contains(&node.id) {
-        others.verify_leader((leader, epoch), view, discarded).await
+        others.verify_leader(leader, epoch, view, discarded).await
     } else {
         Ok(false)
     };

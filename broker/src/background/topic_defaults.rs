@@ -88,8 +88,8 @@ async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> 
         return Ok(Outcome::Unchanged);
     }
     let submission = Submission::ChangeTopicDefaults(change.clone());
-    let is_done = (node.images.clone(), |image: &Image| image.has_defaults_change(&change));
-    node.control.submit_until(&submission, is_done, ATTEMPT_TIMEOUT).await?;
+    let is_done = |image: &Image| image.has_defaults_change(&change);
+    node.control.submit_until(&submission, node.images.clone(), is_done, ATTEMPT_TIMEOUT).await?;
     log_outcome(node, audit_log, &before, &node.image());
     Ok(Outcome::Submitted)
 }

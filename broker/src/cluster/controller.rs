@@ -25,7 +25,7 @@ use tidemark_protocol::{
 };
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use self::runner::{Runner, RunnerConfig};
+pub(crate) use self::runner::{Outlets, Runner, RunnerConfig};
 use crate::{cluster::metadata_exchange::MetadataUpdate, process::tasks::Shutdown};
 
 /// Most waiting messages. Beyond it commands are refused as overloaded, and quorum messages are

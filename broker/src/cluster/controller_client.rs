@@ -103,7 +103,8 @@ impl ControllerClient {
     pub(crate) async fn submit_until(
         &self,
         submission: &Submission,
-        (mut images, is_done): (watch::Receiver<Arc<Image>>, impl Fn(&Image) -> bool),
+        mut images: watch::Receiver<Arc<Image>>,
+        is_done: impl Fn(&Image) -> bool,
         wait: Duration,
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + wait;

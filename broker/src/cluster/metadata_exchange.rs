@@ -29,7 +29,8 @@ impl MetadataUpdate {
     /// the node's last entry.
     pub(crate) fn since(
         quorum: &RaftQuorum<Disk>,
-        (from_index, previous_term): (u64, u64),
+        from_index: u64,
+        previous_term: u64,
         bytes_max: usize,
     ) -> Self {
         let status = quorum.status();

@@ -22,7 +22,7 @@ use tokio::{sync::watch, time::sleep};
 use crate::{
     cluster::{
         addresses::Addresses,
-        controller::{ControllerHandle, publish},
+        controller::{ControllerHandle, Outlets, publish},
         metadata_exchange::FetchedMetadata,
         peers::pause,
         snapshot_chunks::SnapshotChunks,
@@ -68,9 +68,9 @@ impl MetadataFeed {
     pub(crate) fn new(
         me: VoterId,
         cluster_id: String,
-        (tasks, addresses): (Tasks, Addresses),
+        tasks: Tasks,
         local: Option<ControllerHandle>,
-        (images, leader): (watch::Sender<Arc<Image>>, watch::Sender<Option<NodeId>>),
+        Outlets { images, leader, peers }: Outlets,
     ) -> Self {
         let fetched = FetchedMetadata::new(cluster_id.clone());
         let (leaderless, is_removed) = (0, false);
@@ -78,7 +78,7 @@ impl MetadataFeed {
             me,
             cluster_id,
             tasks,
-            addresses,
+            addresses: peers.addresses().clone(),
             local,
             voters: Vec::new(),
             leaderless,
@@ -201,8 +201,8 @@ impl MetadataFeed {
             }
             let request = chunks.request(&self.fetched.request(self.me.node, METADATA_WAIT));
             match peer.ask(&request, METADATA_WAIT + ANSWER_TIMEOUT).await {
-                Ok(answer) => {
-                    if let Some((response, payload)) = chunks.add(answer)? {
+                Ok((page, chunk)) => {
+                    if let Some((response, payload)) = chunks.add(page, chunk)? {
                         self.take_in(&response, payload)?;
                     }
                 }

@@ -153,7 +153,7 @@ impl Peer {
         request: &R,
         wait: Duration,
     ) -> Result<(R::Response, Bytes), Failure> {
-        self.exchange(R::API.number(), (request, Bytes::new()), wait).await
+        self.exchange(R::API.number(), request, Bytes::new(), wait).await
     }
 
     /// Like [`Peer::ask`], for a request with a payload.
@@ -163,7 +163,7 @@ impl Peer {
         payload: Bytes,
         wait: Duration,
     ) -> Result<R::Response, Failure> {
-        Ok(self.exchange(R::API.number(), (request, payload), wait).await?.0)
+        Ok(self.exchange(R::API.number(), request, payload, wait).await?.0)
     }
 
     /// Like [`Peer::ask`], for a response without a payload.
@@ -172,13 +172,14 @@ impl Peer {
         request: &R,
         wait: Duration,
     ) -> Result<R::Response, Failure> {
-        Ok(self.exchange(R::API.number(), (request, Bytes::new()), wait).await?.0)
+        Ok(self.exchange(R::API.number(), request, Bytes::new(), wait).await?.0)
     }
 
     async fn exchange<T: DeserializeOwned>(
         &self,
         api: u16,
-        (request, payload): (&impl Serialize, Bytes),
+        request: &impl Serialize,
+        payload: Bytes,
         wait: Duration,
     ) -> Result<(T, Bytes), Failure> {
         let (correlation, answer) = self.send(api, request, payload).await?;

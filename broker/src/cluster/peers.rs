@@ -88,7 +88,8 @@ impl Peers {
     ) -> Option<Arc<Process>> {
         let (node, addresses) = (introduction.node, self.addresses());
         let named = introduction.process.zip(introduction.directory);
-        let (process, has_rival) = named.and_then(|it| addresses.introduced(node, it)).unzip();
+        let noted = named.and_then(|(id, directory)| addresses.introduced(node, id, directory));
+        let (process, has_rival) = noted.unzip();
         if !process.as_ref().is_some_and(|it| it.is_copy()) {
             addresses.connected_from(node, ip);
         }

@@ -109,7 +109,8 @@ impl Presence {
 /// Waits while one of the `leaders` has just failed and the controller has not replaced it, for at
 /// most one second.
 pub(crate) async fn leaders_decided(
-    (peers, me): (&Peers, BrokerId),
+    peers: &Peers,
+    me: BrokerId,
     mut images: watch::Receiver<Arc<Image>>,
     leaders: impl Fn(&Image) -> BTreeSet<BrokerId>,
 ) {
@@ -175,7 +176,7 @@ mod tests {
         // Broker 2 leads until there is a third broker.
         let leaders =
             |image: &Image| BTreeSet::from([if image.broker(3).is_none() { 2 } else { 1 }]);
-        let decided = || leaders_decided((&peers, 1), images.clone(), leaders);
+        let decided = || leaders_decided(&peers, 1, images.clone(), leaders);
 
         let began = Instant::now();
         let mut waiting = Box::pin(decided());

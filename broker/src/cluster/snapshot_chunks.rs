@@ -13,7 +13,8 @@ const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
 /// If the payload is a snapshot and the node takes chunks, cuts it to the chunk at `position`.
 pub(crate) fn chunk(
-    (mut response, payload): (FetchMetadataResponse, Bytes),
+    mut response: FetchMetadataResponse,
+    payload: Bytes,
     position: Option<u64>,
 ) -> (PagedFetchMetadataResponse, Bytes) {
     let Some(position) = position.filter(|_| response.snapshot.is_some()) else {
@@ -42,7 +43,8 @@ impl SnapshotChunks {
     /// chunks are missing.
     pub(super) fn add(
         &mut self,
-        (response, payload): (PagedFetchMetadataResponse, Bytes),
+        response: PagedFetchMetadataResponse,
+        payload: Bytes,
     ) -> Result<Option<(FetchMetadataResponse, Bytes)>, String> {
         let Self { of: before, mut bytes } = std::mem::take(self);
         let (mut response, snapshot_bytes) = response.split();
@@ -92,9 +94,16 @@ mod tests {
         (response, payload)
     }
 
+    /// The controller's response to a node that asks for `position` in that snapshot.
+    fn sent(index: u8, position: Option<u64>) -> (PagedFetchMetadataResponse, Bytes) {
+        let (response, payload) = snapshot(index);
+        chunk(response, payload, position)
+    }
+
     fn fetch(chunks: &mut SnapshotChunks, index: u8) -> Option<(FetchMetadataResponse, Bytes)> {
         let position = chunks.request(&REQUEST).snapshot_position;
-        chunks.add(chunk(snapshot(index), position)).unwrap()
+        let (response, payload) = sent(index, position);
+        chunks.add(response, payload).unwrap()
     }
 
     #[test]
@@ -109,14 +118,16 @@ mod tests {
 
     #[test]
     fn older_nodes_send_and_receive_whole_snapshots() {
-        let whole = SnapshotChunks::default().add(chunk(snapshot(7), None));
+        let (response, payload) = sent(7, None);
+        let whole = SnapshotChunks::default().add(response, payload);
         assert!(whole == Ok(Some(snapshot(7))));
     }
 
     #[test]
     fn a_corrupt_or_empty_chunk_is_an_error() {
-        let (response, payload) = chunk(snapshot(7), Some(0));
-        assert!(SnapshotChunks::default().add((response, payload.slice(1..))).is_err());
-        assert!(SnapshotChunks::default().add(chunk(snapshot(7), Some(u64::MAX))).is_err());
+        let (response, payload) = sent(7, Some(0));
+        assert!(SnapshotChunks::default().add(response, payload.slice(1..)).is_err());
+        let (response, payload) = sent(7, Some(u64::MAX));
+        assert!(SnapshotChunks::default().add(response, payload).is_err());
     }
 }

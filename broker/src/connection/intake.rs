@@ -230,7 +230,8 @@ impl Intake {
     pub(super) fn check_memory_wait(
         &self,
         wait_max: Duration,
-        (buffer, stalled): (&ReadBuffer, bool),
+        buffer: &ReadBuffer,
+        stalled: bool,
     ) -> Result<(), Closed> {
         match &self.step {
             Step::AwaitsMemory(waiting) if waiting.since.elapsed() >= wait_max => {

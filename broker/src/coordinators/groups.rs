@@ -260,10 +260,14 @@ impl Coordinator for GroupCoordinator {
             GroupCall::Mirror(offsets) => self.mirror_offsets(now, token, &offsets),
             GroupCall::Share(call) => self.decide_on_shares(now, token, call.decide),
             GroupCall::StreamsHeartbeat { beat, result, .. } => {
-                send_result(self.streams_heartbeat(now, token, &beat), result)
+                let (decision, outcome) = self.streams_heartbeat(now, token, &beat);
+                send_result(outcome, result);
+                decision
             }
             GroupCall::DescribeStreams { group, result } => {
-                send_result(self.describe_streams_group(now, token, &group), result)
+                let (decision, described) = self.describe_streams_group(now, token, &group);
+                send_result(described, result);
+                decision
             }
         }
     }
@@ -277,10 +281,9 @@ impl Coordinator for GroupCoordinator {
     }
 }
 
-fn send_result<D, T>((decision, result): (D, Option<T>), sender: oneshot::Sender<T>) -> D {
+fn send_result<T>(result: Option<T>, sender: oneshot::Sender<T>) {
     // An error of the channel: the caller has given up.
     drop(result.map(|result| sender.send(result)));
-    decision
 }
 
 impl CarryOut for GroupCoordinator {

@@ -113,7 +113,7 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Started {
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
         let pause = throttle.wait(broker, read_bytes).await;
         header.throttle_time_ms = milliseconds(pause);
-        let reply = encode(&context, header, scope, (&wanted, &fetched), diverging).map(|slices| {
+        let reply = encode(&context, header, scope, &wanted, &fetched, diverging).map(|slices| {
             // Records are in the page cache, unless they were converted.
             let covered_bytes =
                 if magic.is_some() { lease.as_ref().map_or(0, Lease::bytes) } else { read_bytes };
@@ -174,7 +174,8 @@ fn encode(
     context: &Context,
     header: FetchHeader,
     scope: Scope,
-    (wanted, fetched): (&messages::FetchRequest, &Fetched),
+    wanted: &messages::FetchRequest,
+    fetched: &Fetched,
     mut diverging: Diverging,
 ) -> Result<Vec<Bytes>, String> {
     let broker = &context.broker;
@@ -182,7 +183,7 @@ fn encode(
     let is_committed = wanted.isolation == Isolation::ReadCommitted;
     let mut respond = |place: usize, id: TopicPartition| match &fetched.response.partitions[place] {
         Ok(found) => served(index(id), found, &fetched.payload[place], is_committed),
-        Err(failure) => failed((context, &image), id, failure, &mut leaders),
+        Err(failure) => failed(context, &image, id, failure, &mut leaders),
     };
     let redirects = fetched.redirects.iter();
     let mut preferred = redirects.map(|(place, id)| (*place, number(Some(*id)))).collect();
@@ -262,7 +263,8 @@ pub(super) fn with_files(encoded: Vec<Bytes>, payload: &[FileSlice]) -> Vec<File
 
 /// A partition that was not read.
 fn failed(
-    (context, image): (&Context, &Image),
+    context: &Context,
+    image: &Image,
     partition: TopicPartition,
     failure: &Failure,
     leaders: &mut Leaders<'_>,

@@ -33,18 +33,19 @@ pub(super) fn is_mistake(code: ErrorCode) -> bool {
 
 /// Logs a mistake, at most once a minute for each API and code of Kafka's.
 pub(super) fn log(context: &Context, api: ApiKey, code: i16, reason: &dyn Display) {
-    log_by_key(context, (api as i16, &api), code, reason);
+    log_by_key(context, api as i16, &api, code, reason);
 }
 
 /// Like [`log`], for an API that is given by its key and its name.
 pub(super) fn log_by_key(
     context: &Context,
-    (key, api): (i16, &dyn Debug),
+    key: i16,
+    api: &dyn Debug,
     code: i16,
     reason: &dyn Display,
 ) {
     let broker = &context.broker;
-    if broker.refusals.add_mistake((key, code), broker.clock.now()) {
+    if broker.refusals.add_mistake(key, code, broker.clock.now()) {
         let client = broker.caller().peer_ip;
         let client_id = shown(context.client_id.as_deref().unwrap_or_default());
         tracing::info!(%client, client_id, ?api, %reason, "rejected a request from a Kafka client");

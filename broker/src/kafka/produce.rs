@@ -58,7 +58,7 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Start
         return Started::Reply { held_bytes, pending: Pending::Ready(replier.whole(answer)) };
     };
     let charge =
-        ProduceCharge::new((&handler.broker, &image), context.quota_id(), held_bytes, reservation);
+        ProduceCharge::new(&handler.broker, &image, context.quota_id(), held_bytes, reservation);
     let mut malformed = Vec::new();
     if request.version < message_sets::PRODUCE_WITH_BATCHES {
         malformed =

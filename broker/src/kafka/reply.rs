@@ -30,21 +30,17 @@ pub(super) struct Replier {
 impl Replier {
     pub(super) fn new(broker: &Guarded, request: &Request) -> Self {
         broker.metrics.kafka().received(request.api, request.version);
-        Self::counted(broker, request.api, (request.version, request.correlation))
+        Self::counted(broker, request.api, request.version, request.correlation)
     }
 
     /// Its response must be encoded by the caller.
     pub(super) fn for_streams(broker: &Guarded, request: &streams::Request) -> Self {
         broker.metrics.kafka().received_of_streams(request);
         let api = apis::find(of_consumers(request.api) as i16).expect("it is served");
-        Self::counted(broker, api, (request.version, request.correlation))
+        Self::counted(broker, api, request.version, request.correlation)
     }
 
-    fn counted(
-        broker: &Guarded,
-        api: &'static apis::Api,
-        (version, correlation): (i16, i32),
-    ) -> Self {
+    fn counted(broker: &Guarded, api: &'static apis::Api, version: i16, correlation: i32) -> Self {
         let counterpart = counterpart(api.key);
         if let Some(api) = counterpart {
             broker.metrics.requests().of(api).received();
@@ -94,7 +90,7 @@ fn refuses_login(response: &dyn Any) -> bool {
 /// The message is logged, because most responses have no field for it.
 pub(super) fn refused(context: &Context, api: ApiKey, failure: &Failure) -> i16 {
     let code = in_version(api, context.version, failure.code).code();
-    note_refusal(context, (api as i16, &api), counterpart(api), (code, failure));
+    note_refusal(context, api as i16, &api, counterpart(api), code, failure);
     code
 }
 
@@ -104,7 +100,7 @@ pub(super) fn refused_in_streams(context: &Context, api: streams::Api, failure: 
         ErrorCode::InvalidConfig => ResponseError::StreamsInvalidTopology.code(),
         other => code_for(of_consumers(api), other).code(),
     };
-    note_refusal(context, (api as i16, &api), counterpart(of_consumers(api)), (code, failure));
+    note_refusal(context, api as i16, &api, counterpart(of_consumers(api)), code, failure);
     code
 }
 
@@ -118,16 +114,18 @@ fn of_consumers(api: streams::Api) -> ApiKey {
 
 fn note_refusal(
     context: &Context,
-    api: (i16, &dyn Debug),
+    key: i16,
+    api: &dyn Debug,
     counterpart: Option<Api>,
-    (code, failure): (i16, &Failure),
+    code: i16,
+    failure: &Failure,
 ) {
-    tracing::debug!(api = ?api.1, %failure, "a client of Kafka is refused");
+    tracing::debug!(?api, %failure, "a client of Kafka is refused");
     if let Some(api) = counterpart {
         context.broker.metrics.requests().of(api).failed(failure.code);
     }
     if mistakes::is_mistake(failure.code) {
-        mistakes::log_by_key(context, api, code, failure);
+        mistakes::log_by_key(context, key, api, code, failure);
     }
 }
 

@@ -55,8 +55,8 @@ pub(super) async fn add_offsets(
     request: AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
     let producer = identity(request.producer_id, request.producer_epoch);
-    let producer = (&**request.transactional_id, producer);
-    let joined = join_with_offsets(&context.broker, &request.group_id, producer, TIMEOUT_MS).await;
+    let (group, id) = (&request.group_id, &request.transactional_id);
+    let joined = join_with_offsets(&context.broker, group, id, producer, TIMEOUT_MS).await;
     let code = code(&context, ApiKey::AddOffsetsToTxn, joined.map(drop));
     AddOffsetsToTxnResponse::default().with_error_code(code)
 }
@@ -97,7 +97,7 @@ pub(super) async fn commit_offsets(
         commits.extend(topic.partitions.iter().map(|one| {
             let partition = partition(id, one.partition_index);
             let metadata = one.committed_metadata.as_deref();
-            to_commit(partition, (one.committed_offset, one.committed_leader_epoch), metadata)
+            to_commit(partition, one.committed_offset, one.committed_leader_epoch, metadata)
         }));
     }
     make_storable(&context.broker, &request.group_id, &mut commits).await;

@@ -59,7 +59,8 @@ impl LagWatch {
         now_ms: u64,
         group: &str,
         partition: TopicPartition,
-        (committed, lag): (Offset, &PartitionLag),
+        committed: Offset,
+        lag: &PartitionLag,
     ) -> Option<u64> {
         let groups = self.lock();
         let before = groups.get(group)?.get(&partition)?;
@@ -67,7 +68,7 @@ impl LagWatch {
         if span_ms < RATE_SPAN_MS_MIN {
             return before.drained_in_ms;
         }
-        drained_in_ms(before, (Some(committed), lag), span_ms)
+        drained_in_ms(before, Some(committed), lag, span_ms)
     }
 
     /// The unread records of each group.
@@ -184,7 +185,8 @@ impl Summary {
 /// `high_watermark` decrease only when an administrator changes them.
 fn drained_in_ms(
     before: &Sample,
-    (committed, lag): (Option<Offset>, &PartitionLag),
+    committed: Option<Offset>,
+    lag: &PartitionLag,
     span_ms: u64,
 ) -> Option<u64> {
     if lag.records == 0 {
@@ -226,7 +228,7 @@ async fn round(watch: &LagWatch, coordinators: &Coordinators) {
                 let nothing = (lag.records == 0).then_some(0);
                 let drained_in_ms = nothing.or_else(|| {
                     let known = known?;
-                    drained_in_ms(known, (committed, &lag), now_ms.saturating_sub(known.at_ms))
+                    drained_in_ms(known, committed, &lag, now_ms.saturating_sub(known.at_ms))
                 });
                 Sample { at_ms: now_ms, committed, lag, drained_in_ms }
             }
@@ -321,7 +323,7 @@ mod tests {
         let committed = Some(100);
         let before = Sample { at_ms: 0, committed, lag: lag(1_000, 100), drained_in_ms: None };
         let after =
-            |committed, end| drained_in_ms(&before, (Some(committed), &lag(end, committed)), 1_000);
+            |committed, end| drained_in_ms(&before, Some(committed), &lag(end, committed), 1_000);
         // 300 read, 100 written: 200 a second less, and 700 left.
         assert_eq!(after(400, 1_100), Some(3_500));
         assert_eq!(after(1_000, 1_000), Some(0));

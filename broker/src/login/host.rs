@@ -80,7 +80,8 @@ impl Logins {
         self: Arc<Self>,
         end: End,
         sasl: Sasl,
-        (client, protocol): (IpAddr, &str),
+        client: IpAddr,
+        protocol: &str,
     ) -> Result<Accepted, String> {
         let decision = match end {
             End::Check(check) => self.compare(check).await,
@@ -95,7 +96,7 @@ impl Logins {
             Ok(accepted) => Ok(accepted),
             Err(refused) => {
                 let (user, reason) = (refused.user.as_deref(), refused.for_log());
-                self.audit_log.login_failed(user, (client, protocol), sasl.name(), reason);
+                self.audit_log.login_failed(user, client, protocol, sasl.name(), reason);
                 let wait = self.refuse(&refused, sasl, client);
                 // A stopping broker need not wait.
                 self.tasks.shutdown().or_stop(sleep(wait)).await;

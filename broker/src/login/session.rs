@@ -87,8 +87,10 @@ impl Session {
     pub(crate) fn take(
         &mut self,
         message: &[u8],
-        client: (IpAddr, &'static str),
-        (logins, access): (&Arc<Logins>, &Access),
+        client: IpAddr,
+        protocol: &'static str,
+        logins: &Arc<Logins>,
+        access: &Access,
     ) -> Option<Answer> {
         let Some((sasl, mut login)) = self.attempt.take() else {
             self.is_refused = !access.users.is_empty();
@@ -109,11 +111,12 @@ impl Session {
         let (logins, earlier) = (Arc::clone(logins), self.done.clone());
         Some(Box::pin(async move {
             let Accepted { identity, last, until_ms } =
-                Arc::clone(&logins).decide(end, sasl, client).await?;
+                Arc::clone(&logins).decide(end, sasl, client, protocol).await?;
             let is_other = |known: &Known| known.identity.name() != identity.name();
             if earlier.is_some_and(|(by, known)| by != sasl || is_other(&known)) {
                 let reason = "re-authentication cannot change the user or the mechanism";
-                logins.audit_log.login_failed(identity.name(), client, sasl.name(), reason);
+                let user = identity.name();
+                logins.audit_log.login_failed(user, client, protocol, sasl.name(), reason);
                 return Err(format!("{reason}; open a new connection"));
             }
             // The receiver is gone only with the connection.

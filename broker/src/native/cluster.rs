@@ -67,7 +67,8 @@ pub(super) fn fetch_metadata(
                 Err(Failure::new(ErrorCode::Cancelled, "the fetch was cancelled"))
             }
         };
-        let chunk = fetched.map(|whole| snapshot_chunks::chunk(whole, snapshot_position));
+        let chunk = fetched
+            .map(|(response, whole)| snapshot_chunks::chunk(response, whole, snapshot_position));
         let outcome = chunk.map(|(response, bytes)| (response, vec![bytes.into()]));
         replier.reply_with_payload::<PagedFetchMetadataRequest>(outcome)
     };

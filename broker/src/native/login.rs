@@ -26,10 +26,10 @@ pub(super) fn authenticate(
     };
     let refused = |message: String| Failure::new(ErrorCode::NotAuthenticated, message);
     let image = handler.broker.image();
-    let client = (handler.broker.caller().peer_ip, "native");
+    let (client, protocol) = (handler.broker.caller().peer_ip, "native");
     if image.access().users.is_empty() {
         let (log, mechanism) = (&handler.broker.audit_log, request.mechanism.name());
-        log.login_failed(None, client, mechanism, "the cluster has no users");
+        log.login_failed(None, client, protocol, mechanism, "the cluster has no users");
         let message =
             "this cluster has no users: connect without credentials, or create the user first";
         return replier.refuse(&refused(message.to_owned()));
@@ -41,8 +41,8 @@ pub(super) fn authenticate(
     if !handler.session.is_in_progress() {
         handler.session.begin(Sasl::Scram(request.mechanism), None);
     }
-    let logins = (&handler.broker.logins, &**image.access());
-    let step = handler.session.take(&request.message, client, logins);
+    let (logins, access) = (&handler.broker.logins, image.access());
+    let step = handler.session.take(&request.message, client, protocol, logins, access);
     let step = step.expect("a login is in progress");
     let reply = async move {
         let outcome = step.await.map(|sasl| AuthenticateResponse { message: sasl.message });

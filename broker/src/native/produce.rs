@@ -38,7 +38,7 @@ pub(super) async fn begin(handler: &mut NativeHandler, frame: Frame, replier: Re
         Err(failure) => return replier.refuse(&failure),
     };
     let (broker, image) = (handler.broker.clone(), handler.broker.image());
-    let charge = ProduceCharge::new((&broker, &image), "", held_bytes, reservation);
+    let charge = ProduceCharge::new(&broker, &image, "", held_bytes, reservation);
     let mut producing = produce::begin(&broker, image, produce, &handler.refusals).await;
     let pending = async move {
         let outcomes = producing.outcomes().await;

@@ -14,7 +14,7 @@ use tidemark_protocol::{
 };
 use tidemark_queue::Settings;
 
-use crate::access::{Caller, Identity};
+use crate::access::{Caller, Identity, Resource};
 
 /// Who set the dead-letter topic: `TOPIC ADDRESS PRINCIPAL`. An older broker changes the topic without
 /// updating this, which the topic's name reveals.
@@ -105,7 +105,7 @@ fn objection(access: &Access, given: &TopicSettings, source: &str) -> Option<Str
 }
 
 fn may_read(access: &Access, caller: &Caller, topic: &str) -> bool {
-    caller.may(access, Operation::Read, (ResourceKind::Topic, topic))
+    caller.may(access, Operation::Read, Resource::new(ResourceKind::Topic, topic))
 }
 
 const ADMINISTRATOR: &str = "administrator";

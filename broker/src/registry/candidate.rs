@@ -43,7 +43,8 @@ impl Registry {
     /// `deleted`: references may name soft-deleted versions. `require_read` decides on their subjects.
     pub(crate) async fn candidate(
         &self,
-        (subject, mut definition): (&str, SchemaDefinition),
+        subject: &str,
+        mut definition: SchemaDefinition,
         deleted: bool,
         require_read: &(dyn Fn(&str) -> Result<(), Failure> + Sync),
         deadline: Instant,

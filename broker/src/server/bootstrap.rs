@@ -104,7 +104,8 @@ impl JoiningNode {
 pub(crate) async fn join(
     joiner: &JoiningNode,
     listeners: &[TcpListener],
-    (config, tls): (&NodeConfig, Option<&Arc<Tls>>),
+    config: &NodeConfig,
+    tls: Option<&Arc<Tls>>,
     health: &Health,
     shutdown: &Shutdown,
 ) -> Option<Membership> {
@@ -122,7 +123,7 @@ pub(crate) async fn join(
     let joining = async {
         tokio::select! {
             membership = poll_controllers(joiner, &tasks, tls, health) => membership,
-            never = accept_all(joiner, listeners, (config, tls), &tasks) => never,
+            never = accept_all(joiner, listeners, config, tls, &tasks) => never,
         }
     };
     let membership = shutdown.or_stop(joining).await;
@@ -143,7 +144,7 @@ async fn poll_controllers(
     loop {
         let others = joiner.controllers.iter().filter(|(node, _)| **node != joiner.me.node);
         let requests = others.map(|(node, address)| async move {
-            (*node, ask(joiner, tasks, tls, (*node, address)).await)
+            (*node, ask(joiner, tasks, tls, *node, address).await)
         });
         let responses = join_all(requests).await;
         match decide_membership(joiner, &responses) {
@@ -166,7 +167,8 @@ async fn ask(
     joiner: &JoiningNode,
     tasks: &Tasks,
     tls: Option<&Arc<Tls>>,
-    (node, address): (NodeId, &str),
+    node: NodeId,
+    address: &str,
 ) -> Result<QuorumHelloResponse, String> {
     let unreachable = |why: String| format!("node {node} at {address}: {why}");
     // Never fall back to plaintext here: an impostor could make this node join another cluster.
@@ -222,11 +224,12 @@ fn decide_membership(
 async fn accept_all<T>(
     joiner: &JoiningNode,
     listeners: &[TcpListener],
-    (config, tls): (&NodeConfig, Option<&Arc<Tls>>),
+    config: &NodeConfig,
+    tls: Option<&Arc<Tls>>,
     tasks: &Tasks,
 ) -> T {
     let joiner = Arc::new(joiner.clone());
-    let limits = (Limits::of(config), BufferPool::new(Memory::of(config)));
+    let (limits, pool) = (Limits::of(config), BufferPool::new(Memory::of(config)));
     loop {
         let (accepted, ..) = select_all(listeners.iter().map(|it| Box::pin(it.accept()))).await;
         match accepted {
@@ -235,7 +238,8 @@ async fn accept_all<T>(
                     stream,
                     Arc::clone(&joiner),
                     tls.cloned(),
-                    limits.clone(),
+                    limits,
+                    pool.clone(),
                     tasks.shutdown().clone(),
                 );
                 tasks.spawn("hello", serve);
@@ -252,11 +256,12 @@ async fn serve(
     stream: TcpStream,
     joiner: Arc<JoiningNode>,
     tls: Option<Arc<Tls>>,
-    limits: (Limits, BufferPool),
+    limits: Limits,
+    pool: BufferPool,
     shutdown: Shutdown,
 ) {
     let Ok(reached) = stream.local_addr() else { return };
-    let greeting = begin(stream, (tls.as_deref(), false), reached, |_| None);
+    let greeting = begin(stream, tls.as_deref(), false, reached, |_| None);
     let Greeted { stream, protocol, received, identity } = match shutdown.or_stop(greeting).await {
         Some(Ok(Ok(Opened::Framed(greeted)))) => greeted,
         Some(Ok(Err(error))) => {
@@ -271,7 +276,7 @@ async fn serve(
     let is_asked_by_node = tls.is_none() || matches!(identity, Identity::Node(_));
     let decoder = FrameDecoder::new(FRAME_BYTES_MAX);
     let handler = HelloHandler { joiner, decoder, is_asked_by_node };
-    let connection = Connection::new(stream, received, handler, pushes_out, limits);
+    let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
     let closed = connection.run(shutdown.started().map(|()| Closed::Stopping)).await;
     tracing::debug!(reason = %closed, "connection closed before this node belonged to a cluster");
 }

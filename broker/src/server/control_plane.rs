@@ -12,7 +12,7 @@ use super::assembly::Environment;
 use crate::{
     cluster::{
         addresses::Addresses,
-        controller::{ControllerHandle, Runner, RunnerConfig},
+        controller::{ControllerHandle, Outlets, Runner, RunnerConfig},
         controller_client::ControllerClient,
         copies::Copies,
         metadata_feed::MetadataFeed,
@@ -50,11 +50,12 @@ impl ControlPlane {
             let copies = Copies::new(config, *incarnation, health.clone());
             addresses = addresses.refusing_copies(copies, me.directory);
         }
-        let (peers, losses) = Peers::new(tasks.clone(), addresses.clone());
+        let (peers, losses) = Peers::new(tasks.clone(), addresses);
         let (following, shutdown) = (peers.clone().follow_fenced(), tasks.shutdown().clone());
         tasks.spawn("fenced", async move {
             shutdown.or_stop(following).await;
         });
+        let outlets = Outlets { images: images_in, leader: leader_in, peers: peers.clone() };
         let (controller, local) = if config.roles.is_controller() {
             let runner = RunnerConfig {
                 me,
@@ -67,13 +68,13 @@ impl ControlPlane {
                 initial_level: config.initial_feature_level,
                 sandbox: tasks.sandbox.clone(),
             };
-            let outlets = (images_in.clone(), leader_in.clone(), peers.clone());
             let (runner, handle) = Runner::open(
-                data_dir.disk().clone(),
-                &data_dir.metadata_dir(),
+                data_dir,
                 runner,
-                (clock.clone(), metrics.clone(), disk_watch.clone()),
-                outlets,
+                clock.clone(),
+                metrics.clone(),
+                disk_watch.clone(),
+                outlets.clone(),
             )?;
             tasks.spawn("pulse", runner.pulse(tasks.shutdown().clone()));
             tasks.spawn(
@@ -87,9 +88,9 @@ impl ControlPlane {
         let feed = MetadataFeed::new(
             me,
             identity.cluster_id.clone(),
-            (tasks.clone(), addresses),
+            tasks.clone(),
             local.clone(),
-            (images_in, leader_in),
+            outlets,
         );
         tasks.spawn("metadata", feed.run(tasks.shutdown().clone()));
         let control = ControllerClient::new(me.node, local, peers, leader);

@@ -64,7 +64,8 @@ pub(crate) enum Protocol {
 /// must authenticate promptly. Connection pools connect long before they have a request.
 pub(super) async fn begin(
     socket: TcpStream,
-    (tls, serves_http): (Option<&Tls>, bool),
+    tls: Option<&Tls>,
+    serves_http: bool,
     reached: SocketAddr,
     silence: impl Fn(&Identity) -> Option<Duration>,
 ) -> Result<Result<Opened, HandshakeError>, Elapsed> {
@@ -82,7 +83,7 @@ pub(super) async fn begin(
     }
     match (first.first().copied(), tls) {
         (Some(TLS_FIRST_BYTE), Some(tls)) => {
-            begin_secure(socket, (tls, serves_http), reached, silence).await
+            begin_secure(socket, tls, serves_http, reached, silence).await
         }
         (Some(TLS_FIRST_BYTE), None) => Ok(Err(HandshakeError::TlsIsOff)),
         (first, _) => {
@@ -104,7 +105,8 @@ async fn begin_plain(mut socket: TcpStream, first: Option<u8>) -> Result<Greeted
 
 async fn begin_secure(
     socket: TcpStream,
-    (tls, serves_http): (&Tls, bool),
+    tls: &Tls,
+    serves_http: bool,
     reached: SocketAddr,
     silence: impl Fn(&Identity) -> Option<Duration>,
 ) -> Result<Result<Opened, HandshakeError>, Elapsed> {

@@ -68,7 +68,7 @@ pub(super) async fn join(
         if let Some(tls) = tls {
             tls.enforce().await;
         }
-        let joining = bootstrap::join(&joiner, listeners, (config, tls), health, shutdown);
+        let joining = bootstrap::join(&joiner, listeners, config, tls, health, shutdown);
         let Some(membership) = joining.await else { return Ok(None) };
         Some(membership)
     } else {

@@ -80,7 +80,7 @@ pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, api: Option<
     let shutdown = broker.tasks.shutdown().clone();
     let nodes = Arc::<NodeAddresses>::default();
     while let Some((stream, peer)) = accept(&listener, &shutdown).await {
-        admit((&broker, api.clone()), &nodes, stream, peer);
+        admit(&broker, api.clone(), &nodes, stream, peer);
     }
 }
 
@@ -124,7 +124,8 @@ impl NodeAddresses {
 }
 
 fn admit(
-    (broker, api): (&Arc<Broker>, Option<Arc<Api>>),
+    broker: &Arc<Broker>,
+    api: Option<Arc<Api>>,
     nodes: &Arc<NodeAddresses>,
     stream: TcpStream,
     peer: SocketAddr,
@@ -150,7 +151,8 @@ fn admit(
         }
         let admission = await_connection_quota(&broker, &nodes, peer);
         if let Some(Some(admitted)) = broker.tasks.shutdown().or_stop(admission).await {
-            serve((broker, api), (stream, peer), (open, admitted), (leave, slot)).await;
+            let connection = AcceptedConnection { peer, admitted, leave, slot };
+            serve(broker, api, stream, open, connection).await;
         }
     });
 }
@@ -183,14 +185,25 @@ fn refuse_over_limit(broker: &Broker, peer: SocketAddr) {
     tracing::debug!(%peer, "connection refused: `max_connections` reached");
 }
 
-/// Detects the protocol and serves the connection. `leave` is started on shutdown, eviction or revoked credentials.
+/// A connection that the limits and quotas have let in, without its socket.
+pub(crate) struct AcceptedConnection {
+    pub(crate) peer: SocketAddr,
+    pub(crate) admitted: Admitted,
+    /// Started on shutdown, eviction or revoked credentials.
+    pub(crate) leave: Shutdown,
+    pub(crate) slot: ConnectionSlot,
+}
+
+/// Detects the protocol and serves the connection.
 async fn serve(
-    (broker, api): (Arc<Broker>, Option<Arc<Api>>),
-    (stream, peer): (TcpStream, SocketAddr),
-    (open, admitted): (OpenConnection, Admitted),
-    (leave, slot): (Shutdown, ConnectionSlot),
+    broker: Arc<Broker>,
+    api: Option<Arc<Api>>,
+    stream: TcpStream,
+    open: OpenConnection,
+    connection: AcceptedConnection,
 ) {
     let _open = open;
+    let AcceptedConnection { peer, admitted, .. } = connection;
     let connections = broker.metrics.connections();
     let local_address = match prepare(&stream, &broker.config) {
         Ok(address) => address,
@@ -205,8 +218,8 @@ async fn serve(
             *identity == Identity::Anonymous && broker.anonymous_access() == AnonymousAccess::None;
         (!must_log_in).then_some(broker.config.idle_timeout)
     };
-    let greeting = begin(stream, (broker.tls.as_deref(), api.is_some()), local_address, silence);
-    let greeted = match leave.or_stop(greeting).await {
+    let greeting = begin(stream, broker.tls.as_deref(), api.is_some(), local_address, silence);
+    let greeted = match connection.leave.or_stop(greeting).await {
         None => return connections.ended(ending(&stopped(&broker))),
         Some(Ok(Ok(Opened::Framed(greeted)))) => greeted,
         Some(Ok(Ok(Opened::Http(socket, version, identity)))) => {
@@ -214,7 +227,7 @@ async fn serve(
                 return refuse_over_quota(&broker, peer);
             };
             let caller = Caller { local_address, peer_ip: peer.ip(), identity };
-            let serving = api.serve((socket, version), caller, (leave, slot));
+            let serving = api.serve(socket, version, caller, connection.leave, connection.slot);
             return ended(
                 &broker,
                 peer,
@@ -227,18 +240,18 @@ async fn serve(
             return connections.rejected(Rejection::Preface);
         }
     };
-    serve_requests(&broker, greeted, (local_address, peer, admitted), (leave, slot)).await;
+    serve_requests(&broker, greeted, local_address, connection).await;
 }
 
 /// Serves a native or Kafka connection until it ends.
 pub(crate) async fn serve_requests(
     broker: &Arc<Broker>,
     Greeted { stream, protocol, received, identity }: Greeted,
-    (local_address, peer, admitted): (SocketAddr, SocketAddr, Admitted),
-    (leave, slot): (Shutdown, ConnectionSlot),
+    local_address: SocketAddr,
+    AcceptedConnection { peer, admitted, leave, slot }: AcceptedConnection,
 ) {
     let caller = Caller { local_address, peer_ip: peer.ip(), identity };
-    let limits = (Limits::of(&broker.config), broker.read_buffers.clone());
+    let (limits, pool) = (Limits::of(&broker.config), broker.read_buffers.clone());
     let stop = async {
         leave.started().await;
         stopped(broker)
@@ -250,7 +263,7 @@ pub(crate) async fn serve_requests(
             handler.admitted = admitted;
             let activity = Arc::clone(handler.broker.activity());
             let serving = pin!(
-                Connection::new(stream, received, handler, pushes_out, limits)
+                Connection::new(stream, received, handler, pushes_out, limits, pool)
                     .with_slot(slot)
                     .run(stop)
             );
@@ -267,7 +280,7 @@ pub(crate) async fn serve_requests(
             handler.broker.activity().needs_leaders();
             let activity = Arc::clone(handler.broker.activity());
             let serving = pin!(
-                Connection::new(stream, received, handler, pushes_out, limits)
+                Connection::new(stream, received, handler, pushes_out, limits, pool)
                     .with_slot(slot)
                     .run(stop)
             );

@@ -185,8 +185,8 @@ impl Server {
         if broker.control.local().is_some() {
             tasks.spawn("elections", elections::task::run(node(), shutdown()));
             tasks.spawn("move-verifier", move_verifier::run(node(), shutdown()));
-            let outlets = (Arc::clone(&broker.balancer), Arc::clone(&broker.audit_log));
-            tasks.spawn("balancer", balancer::run(node(), outlets, shutdown()));
+            let (status, audit_log) = (Arc::clone(&broker.balancer), Arc::clone(&broker.audit_log));
+            tasks.spawn("balancer", balancer::run(node(), status, audit_log, shutdown()));
         }
         for lane in [compactor::Lane::Users, compactor::Lane::Internal] {
             tasks.spawn("compactor", compactor::run(node(), lane, shutdown()));

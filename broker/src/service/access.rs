@@ -10,12 +10,13 @@ use tidemark_protocol::{
 };
 
 use super::{Guarded, audit, guarded::named_in_acls, wrong_answer};
-use crate::access::{CLUSTER, Caller, Identity};
+use crate::access::{CLUSTER, Caller, Identity, Resource};
 
 /// Serves [`CheckRightRequest`].
 pub(crate) fn check_right(broker: &Guarded, request: &CheckRightRequest) -> CheckRightResponse {
     let is_cluster = request.resource == ResourceKind::Cluster;
-    let resource = if is_cluster { CLUSTER } else { (request.resource, &*request.name) };
+    let resource =
+        if is_cluster { CLUSTER } else { Resource::new(request.resource, &request.name) };
     let mut response = CheckRightResponse::default();
     response.is_allowed = broker.may(&broker.image(), request.operation, resource);
     response
@@ -86,7 +87,7 @@ pub(crate) fn describe_access(
     let may = asked.iter().flat_map(|asked| {
         let questions = request.may.iter();
         questions.map(|(operation, kind, name)| {
-            asked.may_request(access, *operation, named_in_acls(&image, (*kind, name)))
+            asked.may_request(access, *operation, named_in_acls(&image, Resource::new(*kind, name)))
         })
     });
     let quotas = access.quotas.iter();

@@ -33,8 +33,7 @@ pub(crate) async fn find_coordinator(
         let leader = image.partition(partition).and_then(|partition| partition.leader);
         leader.into_iter().collect()
     };
-    let peers = (broker.control.peers(), broker.id);
-    leaders_decided(peers, broker.images.clone(), leader).await;
+    leaders_decided(broker.control.peers(), broker.id, broker.images.clone(), leader).await;
     known_coordinator(&broker, &request).await
 }
 

@@ -25,7 +25,8 @@ const QUESTION_TIMEOUT_MS: u32 = 10_000;
 /// The partition of the internal topic that the group belongs to, if the caller may do this to the group.
 pub(super) fn partition_of_group(
     broker: &Guarded,
-    (operation, group): (Operation, &str),
+    operation: Operation,
+    group: &str,
 ) -> Result<PartitionIndex, Failure> {
     let image = broker.image();
     broker.require_by(&image, operation, named(group))?;
@@ -35,21 +36,23 @@ pub(super) fn partition_of_group(
 /// Asks the group's coordinator, if it is here, and waits until its answer is committed.
 async fn ask(
     broker: &Guarded,
-    wanted: (Operation, &str),
+    operation: Operation,
+    group: &str,
     timeout_ms: u32,
     request: GroupRequest,
 ) -> Result<GroupResponse, Failure> {
-    within(timeout_ms, async { begin(broker, wanted, request).await.await }).await
+    within(timeout_ms, async { begin(broker, operation, group, request).await.await }).await
 }
 
 /// Puts a request into the mailbox of the group's coordinator, behind earlier ones. The returned
 /// future waits until the answer is committed.
 async fn begin(
     broker: &Guarded,
-    wanted: (Operation, &str),
+    operation: Operation,
+    group: &str,
     request: GroupRequest,
 ) -> impl Future<Output = Result<GroupResponse, Failure>> + Send + use<> {
-    let asked = match partition_of_group(broker, wanted) {
+    let asked = match partition_of_group(broker, operation, group) {
         Ok(partition) => Ok(broker.coordinators.groups.begin(partition, request).await),
         Err(failure) => Err(failure),
     };

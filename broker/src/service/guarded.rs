@@ -23,9 +23,10 @@ use tidemark_protocol::{
 use super::{
     activity::Activity,
     audit::{access, cluster::CLUSTER_NAME, groups::CommitSeries},
+    topic as named,
 };
 use crate::{
-    access::{CLUSTER, Caller, Identity, not_authorized},
+    access::{CLUSTER, Caller, Identity, Resource, not_authorized},
     audit::{self, Action},
     broker::Broker,
     node::Node,
@@ -190,7 +191,7 @@ impl Guarded {
     }
 
     /// Records that no ACL allows the operation.
-    pub(crate) fn audit_denial(&self, operation: Operation, (kind, name): (ResourceKind, &str)) {
+    pub(crate) fn audit_denial(&self, operation: Operation, Resource { kind, name }: Resource<'_>) {
         let (needed, name) = match kind {
             ResourceKind::Cluster => ("the cluster".to_owned(), CLUSTER_NAME),
             _ => (format!("{} {name}", kind.name()), name),
@@ -221,7 +222,7 @@ impl Guarded {
     pub(crate) fn require(
         &self,
         operation: Operation,
-        resource: (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> Result<(), Failure> {
         self.require_by(&self.image(), operation, resource)
     }
@@ -231,7 +232,7 @@ impl Guarded {
         &self,
         image: &Image,
         operation: Operation,
-        resource: (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> Result<(), Failure> {
         let (access, resource) = (image.access(), named_in_acls(image, resource));
         if !access.is_used() || self.caller().may(access, operation, resource) {
@@ -242,8 +243,8 @@ impl Guarded {
     }
 
     /// The error for an operation that the caller may not do.
-    pub(crate) fn denial(&self, operation: Operation, resource: (ResourceKind, &str)) -> Failure {
-        self.with_code_of(resource.0, self.caller().refusal(operation, resource))
+    pub(crate) fn denial(&self, operation: Operation, resource: Resource<'_>) -> Failure {
+        self.with_code_of(resource.kind, self.caller().refusal(operation, resource))
     }
 
     fn with_code_of(&self, resource: ResourceKind, mut denial: Failure) -> Failure {
@@ -253,13 +254,13 @@ impl Guarded {
         denial
     }
 
-    fn note_refusal(&self, enforced: bool, operation: Operation, resource: (ResourceKind, &str)) {
-        let now = (self.clock.now(), self.clock.wall_ms());
+    fn note_refusal(&self, enforced: bool, operation: Operation, resource: Resource<'_>) {
+        let (now, now_ms) = (self.clock.now(), self.clock.wall_ms());
         self.metrics.requests().access_refused(enforced);
         if enforced {
             self.audit_denial(operation, resource);
         }
-        if self.refusals.add(self.caller(), operation, resource, now) {
+        if self.refusals.add(self.caller(), operation, resource, now, now_ms) {
             let why = self.caller().refusal_for_log(operation, resource);
             let client = self.caller().peer_ip;
             if enforced {
@@ -271,12 +272,7 @@ impl Guarded {
     }
 
     /// Whether the caller may do it. For lists, which leave out what it may not see.
-    pub(crate) fn may(
-        &self,
-        image: &Image,
-        operation: Operation,
-        resource: (ResourceKind, &str),
-    ) -> bool {
+    pub(crate) fn may(&self, image: &Image, operation: Operation, resource: Resource<'_>) -> bool {
         let access = image.access();
         !access.enforced || self.caller().may(access, operation, named_in_acls(image, resource))
     }
@@ -285,7 +281,7 @@ impl Guarded {
     pub(crate) fn require_request(
         &self,
         operation: Operation,
-        resource: (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> Result<(), Failure> {
         let image = self.image();
         if self.caller().may_request(image.access(), operation, resource) {
@@ -297,9 +293,9 @@ impl Guarded {
     /// Like [`Guarded::may`], for a topic that the request names. Its response pretends that a hidden
     /// one does not exist, but the audit log has the denial.
     pub(crate) fn may_describe_named(&self, image: &Image, name: &str) -> bool {
-        let may = self.may(image, Operation::Describe, (ResourceKind::Topic, name));
+        let may = self.may(image, Operation::Describe, named(name));
         if !may {
-            self.audit_denial(Operation::Describe, (ResourceKind::Topic, name));
+            self.audit_denial(Operation::Describe, named(name));
         }
         may
     }
@@ -309,7 +305,7 @@ impl Guarded {
         &self,
         image: &Image,
         operation: Operation,
-        resource: (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> bool {
         self.may(image, operation, CLUSTER) || self.may(image, operation, resource)
     }
@@ -333,7 +329,7 @@ impl Guarded {
         operation: Operation,
         name: &str,
     ) -> Result<&'i Arc<Topic>, Failure> {
-        self.require_by(image, operation, (ResourceKind::Topic, name))?;
+        self.require_by(image, operation, named(name))?;
         self.find_topic(image, name)
     }
 
@@ -347,15 +343,13 @@ impl Guarded {
     }
 
     fn unknown_topic(&self, image: &Image, name: &str) -> Failure {
-        image.unknown_topic(name, |other| {
-            self.may(image, Operation::Describe, (ResourceKind::Topic, other))
-        })
+        image.unknown_topic(name, |other| self.may(image, Operation::Describe, named(other)))
     }
 
     /// Leaves out the settings of a topic that the caller may not see. One stays, by which clients tell whether a partition
     /// has enough replicas to be written to.
     pub(crate) fn hide_settings(&self, image: &Image, name: &str, settings: &mut TopicSettings) {
-        if !self.may(image, Operation::DescribeConfigs, (ResourceKind::Topic, name)) {
+        if !self.may(image, Operation::DescribeConfigs, named(name)) {
             settings.retain(|setting, _| setting == MIN_INSYNC_REPLICAS);
         }
     }
@@ -400,7 +394,7 @@ impl Guarded {
     /// Like [`Guarded::require_id`], for lists: leaving something out of one is no denial.
     pub(crate) fn may_by_id(&self, image: &Image, operation: Operation, id: TopicId) -> bool {
         match image.topic_by_id(id) {
-            Some(topic) => self.may(image, operation, (ResourceKind::Topic, &topic.name)),
+            Some(topic) => self.may(image, operation, named(&topic.name)),
             None => id != HIDDEN || !image.access().is_used(),
         }
     }
@@ -413,15 +407,15 @@ impl Guarded {
         id: TopicId,
     ) -> Result<(), Failure> {
         let access = image.access();
-        if !access.is_used() || self.remembers(access, (id, operation)) {
+        if !access.is_used() || self.remembers(access, id, operation) {
             return Ok(());
         }
         if id == HIDDEN {
             return Err(self.with_code_of(ResourceKind::Topic, self.caller().refusal_of_hidden()));
         }
         let Some(topic) = image.topic_by_id(id) else { return Ok(()) };
-        self.require_by(image, operation, (ResourceKind::Topic, &topic.name))?;
-        self.remember(access, (id, operation));
+        self.require_by(image, operation, named(&topic.name))?;
+        self.remember(access, id, operation);
         Ok(())
     }
 
@@ -464,20 +458,20 @@ impl Guarded {
         Refused(refused)
     }
 
-    fn remembers(&self, access: &Arc<Access>, what: (TopicId, Operation)) -> bool {
+    fn remembers(&self, access: &Arc<Access>, id: TopicId, operation: Operation) -> bool {
         let mut allowed = self.0.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         if !allowed.is_by(access) || allowed.topics.len() >= REMEMBERED_MAX {
             allowed.by = Some(Arc::clone(access));
             allowed.topics.clear();
         }
-        allowed.topics.contains(&what)
+        allowed.topics.contains(&(id, operation))
     }
 
-    fn remember(&self, access: &Arc<Access>, what: (TopicId, Operation)) {
+    fn remember(&self, access: &Arc<Access>, id: TopicId, operation: Operation) {
         let mut allowed = self.0.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         // Another request may have come with newer rules meanwhile.
         if allowed.is_by(access) {
-            allowed.topics.insert(what);
+            allowed.topics.insert((id, operation));
         }
     }
 }
@@ -485,9 +479,9 @@ impl Guarded {
 /// The audit topic has the same ACLs under both of its names.
 pub(super) fn named_in_acls<'a>(
     image: &Image,
-    (kind, name): (ResourceKind, &'a str),
-) -> (ResourceKind, &'a str) {
-    (kind, if kind == ResourceKind::Topic { image.real_name(name) } else { name })
+    Resource { kind, name }: Resource<'a>,
+) -> Resource<'a> {
+    Resource::new(kind, if kind == ResourceKind::Topic { image.real_name(name) } else { name })
 }
 
 impl Allowed {

@@ -62,8 +62,7 @@ pub(crate) async fn decided(node: &Node, request: &MetadataRequest) {
         let partitions = asked_for(image, request).into_iter().flat_map(|topic| &topic.partitions);
         partitions.filter_map(|partition| partition.leader).collect()
     };
-    let peers = (node.control.peers(), node.id);
-    leaders_decided(peers, node.images.clone(), leaders).await;
+    leaders_decided(node.control.peers(), node.id, node.images.clone(), leaders).await;
 }
 
 /// The requested topics, sorted by name and without repetitions.

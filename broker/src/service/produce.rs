@@ -118,6 +118,13 @@ impl PartitionData {
     }
 }
 
+/// What a request says about its producer.
+#[derive(Clone, Copy)]
+struct Producer<'a> {
+    transactional_id: Option<&'a Arc<str>>,
+    protocol: Protocol,
+}
+
 /// A partition, its batches, and the schemas that they still have to be validated against.
 type Admitted = (Arc<PartitionView>, Batches, Option<SchemaRules>);
 
@@ -153,25 +160,25 @@ pub(crate) async fn begin(
     }
     let wait_ms = produce.timeout_ms.min(TIMEOUT_MS_MAX);
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
-    let transactional_id = produce.transactional_id;
+    let (transactional_id, protocol) = (produce.transactional_id, produce.protocol);
+    let producer = Producer { transactional_id: transactional_id.as_ref(), protocol };
     let mut begun = PerPartition::with_capacity(produce.partition_data.len());
     let mut work = ShardBatch::default();
     let request_bytes = produce.partition_data.iter().map(|data| data.batches.len()).sum();
     let mut expansion = Expansion::inline(&broker.memory, request_bytes);
     for (data, led) in produce.partition_data.iter().zip(led) {
         let id = data.partition;
-        let producer = (transactional_id.as_ref(), produce.protocol);
-        let mut admitted = admit((broker, &image), data, led, producer, &mut expansion);
+        let mut admitted = admit(broker, &image, data, led, producer, &mut expansion);
         let is_large = expansion.take_exceeded();
         if is_large {
-            admitted = Box::pin(admit_large((broker, &image), data, producer)).await;
+            admitted = Box::pin(admit_large(broker, &image, data, producer)).await;
         } else if expansion.take_yield() {
             yield_now().await;
         }
         if let Ok((_, batches, Some(rules))) = &admitted
             && let Some(topic) = image.topic_by_id(id.topic_id)
             && let Err(refusal) =
-                Box::pin(validate_schemas(broker, (topic, *rules), batches, is_large)).await
+                Box::pin(validate_schemas(broker, topic, *rules, batches, is_large)).await
         {
             admitted = Err(refusal);
         }
@@ -200,7 +207,7 @@ pub(crate) async fn begin(
             acks: produce.acks,
             durability: produce.durability,
             deadline_ms,
-            protocol: produce.protocol,
+            protocol,
             queued_at,
             reply,
         };
@@ -221,8 +228,7 @@ async fn await_leadership(broker: &Broker, partition_data: &[PartitionData]) {
         let held = known.filter(|partition| partition.isr.contains(&broker.id));
         held.filter_map(|partition| partition.leader).collect()
     };
-    let peers = (broker.control.peers(), broker.id);
-    leaders_decided(peers, broker.images.clone(), leaders).await;
+    leaders_decided(broker.control.peers(), broker.id, broker.images.clone(), leaders).await;
     let index = broker.image().metadata_index();
     let mut assigned = broker.assigned.clone();
     let applied = assigned.wait_for(|assigned| *assigned >= index);
@@ -262,15 +268,16 @@ fn unknown() -> Failure {
 
 /// Like [`admit`], for batches that decompress to more than a network thread may hold.
 async fn admit_large(
-    (broker, image): (&Guarded, &Arc<Image>),
+    broker: &Guarded,
+    image: &Arc<Image>,
     data: &PartitionData,
-    (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
+    Producer { transactional_id, protocol }: Producer<'_>,
 ) -> Result<Admitted, BatchRejection> {
     let owned = (broker.clone(), Arc::clone(image), data.clone(), transactional_id.cloned());
     let work = move || {
         let (broker, image, data, transactional_id) = owned;
-        let producer = (transactional_id.as_ref(), protocol);
-        admit((&broker, &image), &data, None, producer, &mut Expansion::unlimited())
+        let producer = Producer { transactional_id: transactional_id.as_ref(), protocol };
+        admit(&broker, &image, &data, None, producer, &mut Expansion::unlimited())
     };
     broker.memory.decompress(&broker.tasks, work).await?
 }
@@ -278,10 +285,11 @@ async fn admit_large(
 /// Runs all checks that do not need the partition's shard. `led` is the partition, if this broker
 /// was already found to lead it.
 fn admit(
-    (broker, image): (&Guarded, &Image),
+    broker: &Guarded,
+    image: &Image,
     data: &PartitionData,
     led: Option<Arc<PartitionView>>,
-    (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
+    Producer { transactional_id, protocol }: Producer<'_>,
     expansion: &mut Expansion,
 ) -> Result<Admitted, BatchRejection> {
     let id = data.partition;

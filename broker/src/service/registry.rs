@@ -160,7 +160,7 @@ impl Call<'_> {
         let require_read = |subject: &str| self.require_read(subject);
         self.broker
             .registry
-            .candidate((subject, definition), deleted, &require_read, self.deadline)
+            .candidate(subject, definition, deleted, &require_read, self.deadline)
             .await
     }
 

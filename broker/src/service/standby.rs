@@ -32,7 +32,7 @@ pub(crate) async fn read_state(
     broker.require_current()?;
     let (image, deadline) = (broker.image(), Instant::now() + TIMEOUT);
     match request {
-        StateRequest::Catalog { known, after } => catalog(broker, (known, after), deadline).await,
+        StateRequest::Catalog { known, after } => catalog(broker, known, after, deadline).await,
         StateRequest::Schemas(ids) => schemas(broker, ids, deadline).await,
         StateRequest::Queues { known } => queues(broker, known).await,
         StateRequest::Queue { group: name, partition, from } => {
@@ -63,7 +63,8 @@ fn promotions(broker: &Guarded, image: &Image) -> StateResponse {
 /// The next page that is not empty for the caller, who continues after its last entry.
 async fn catalog(
     broker: &Guarded,
-    (mut known, mut after): (Option<u64>, Option<CatalogEntry>),
+    mut known: Option<u64>,
+    mut after: Option<CatalogEntry>,
     deadline: Instant,
 ) -> Result<StateResponse, Failure> {
     rights::require_read(broker, "")?;

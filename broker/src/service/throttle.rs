@@ -87,7 +87,8 @@ pub(crate) struct ProduceCharge(Option<(Account, u64)>);
 impl ProduceCharge {
     /// Charges the whole request, in place of its reservation.
     pub(crate) fn new(
-        (broker, image): (&Guarded, &Image),
+        broker: &Guarded,
+        image: &Image,
         client_id: &str,
         request_bytes: usize,
         reservation: Option<Reservation>,
@@ -174,5 +175,5 @@ impl FetchThrottle {
 }
 
 fn account(broker: &Guarded, image: &Image, client_id: &str, traffic: Traffic) -> Option<Account> {
-    broker.quotas.of_client(image, (broker.caller(), client_id), traffic, || broker.clock.now())
+    broker.quotas.of_client(image, broker.caller(), client_id, traffic, || broker.clock.now())
 }

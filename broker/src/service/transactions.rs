@@ -33,7 +33,7 @@ pub(crate) async fn init_producer_id(
     let TransactionalProducer { transactional_id: id, transaction_timeout_ms, expected } = producer;
     let init = InitProducerId { id: id.clone(), timeout_ms: transaction_timeout_ms, expected };
     let request = TransactionRequest::InitProducerId(init);
-    match ask(broker, (Operation::Write, &id), timeout_ms, request).await? {
+    match ask(broker, Operation::Write, &id, timeout_ms, request).await? {
         TransactionResponse::InitProducerId(producer) => Ok(producer),
         other => Err(wrong_answer(&other)),
     }
@@ -55,7 +55,7 @@ pub(crate) async fn end(
 ) -> Result<EndTransactionResponse, Failure> {
     let EndTransactionRequest { transactional_id: id, producer, commit, timeout_ms } = request;
     let end = EndTxn { id: id.clone(), producer, commit, keeps_epoch };
-    let asked = ask(broker, (Operation::Write, &id), timeout_ms, TransactionRequest::EndTxn(end));
+    let asked = ask(broker, Operation::Write, &id, timeout_ms, TransactionRequest::EndTxn(end));
     let outcome = asked.await.map_err(|failure| {
         let is_of_a_source = failure.code == ErrorCode::InvalidProducerId
             && broker.image().has_promoted()
@@ -92,7 +92,8 @@ fn partition_of_id(broker: &Broker, id: &str) -> Result<PartitionIndex, Failure>
 /// committed.
 async fn ask(
     broker: &Guarded,
-    (operation, id): (Operation, &str),
+    operation: Operation,
+    id: &str,
     timeout_ms: u32,
     request: TransactionRequest,
 ) -> Result<TransactionResponse, Failure> {

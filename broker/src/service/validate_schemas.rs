@@ -27,7 +27,8 @@ type Named = (Part, SchemaKey, u32);
 /// `is_large`: the batches decompress to more than a network thread may hold.
 pub(super) async fn validate_schemas(
     broker: &Broker,
-    (topic, rules): (&Topic, SchemaRules),
+    topic: &Topic,
+    rules: SchemaRules,
     batches: &Batches,
     is_large: bool,
 ) -> Result<(), BatchRejection> {

@@ -23,7 +23,7 @@ use crate::{
     quotas::Admitted,
     server::{
         greeting::{Greeted, detect},
-        listener::serve_requests,
+        listener::{AcceptedConnection, serve_requests},
     },
 };
 
@@ -92,8 +92,8 @@ impl SimBroker {
             if let Some(Ok((protocol, received))) = leave.or_stop(detect(&mut stream)).await {
                 let stream = Stream::Simulated(stream.into_inner());
                 let greeted = Greeted { stream, protocol, received, identity };
-                serve_requests(&broker, greeted, (ADDRESS, peer, Admitted::Anyone), (leave, slot))
-                    .await;
+                let accepted = AcceptedConnection { peer, admitted: Admitted::Anyone, leave, slot };
+                serve_requests(&broker, greeted, ADDRESS, accepted).await;
             }
         });
     }

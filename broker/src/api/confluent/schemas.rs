@@ -88,7 +88,7 @@ impl Exchange<'_> {
         let (normalize, deleted) = (self.target.flag("normalize")?, self.target.flag("deleted")?);
         let mut found = None;
         if let Some(meant) = self.as_meant(&definition) {
-            found = self.find((&subject, meant), normalize, deleted).await?;
+            found = self.find(&subject, meant, normalize, deleted).await?;
         }
         let response = match found {
             Some(found) => found,
@@ -113,7 +113,8 @@ impl Exchange<'_> {
 
     async fn find(
         &self,
-        (subject, definition): (&str, SchemaDefinition),
+        subject: &str,
+        definition: SchemaDefinition,
         normalize: bool,
         deleted: bool,
     ) -> Result<Option<RegistryResponse>, Error> {
@@ -133,7 +134,7 @@ impl Exchange<'_> {
         let (normalize, meant) = (self.target.flag("normalize")?, self.as_meant(&definition));
         // Only a look-up finds what an earlier release has stored for this client.
         if let Some(meant) = meant.clone()
-            && let Some(found) = self.find((&subject, meant), normalize, false).await?
+            && let Some(found) = self.find(&subject, meant, normalize, false).await?
         {
             return Ok(found);
         }

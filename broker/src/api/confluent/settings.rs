@@ -48,7 +48,7 @@ impl Exchange<'_> {
             own != RegistrySettings::default()
         };
         let settings =
-            self.read_or_unset(method, scope, has_own, (SettingsChange::Unset, NO_LEVEL)).await?;
+            self.read_or_unset(method, scope, has_own, SettingsChange::Unset, NO_LEVEL).await?;
         Ok(json(&ConfigBody::of(settings)))
     }
 
@@ -67,8 +67,8 @@ impl Exchange<'_> {
             self.call(RegistryCall::Configure { scope, change }).await?;
             mode
         } else {
-            let unset = (SettingsChange::UnsetMode, NO_MODE);
-            self.read_or_unset(method, scope, |own| own.mode.is_some(), unset)
+            let unset = SettingsChange::UnsetMode;
+            self.read_or_unset(method, scope, |own| own.mode.is_some(), unset, NO_MODE)
                 .await?
                 .mode
                 .unwrap_or_default()
@@ -96,7 +96,8 @@ impl Exchange<'_> {
         method: &str,
         scope: String,
         has_own: impl Fn(RegistrySettings) -> bool,
-        (unset, missing): (SettingsChange, u32),
+        unset: SettingsChange,
+        missing: u32,
     ) -> Result<RegistrySettings, Error> {
         let before = self.call(RegistryCall::Settings { scope: scope.clone() }).await?;
         let may_inherit =

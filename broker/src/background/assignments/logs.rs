@@ -91,7 +91,9 @@ impl Logs<'_> {
         let mut adopting = Vec::new();
         while let Some(Some(job)) = self.shutdown.or_stop(opened.next()).await {
             match job {
-                Some((opening, Ok(opened))) => adopting.push(self.adopt(opening, opened).await),
+                Some((opening, Ok((log, producers)))) => {
+                    adopting.push(self.adopt(opening, log, producers).await);
+                }
                 Some((opening, Err(error))) => {
                     let LocalPartition { id, topic, .. } = &opening.placed;
                     let (topic, partition) = (&topic.name, id.partition);
@@ -146,7 +148,8 @@ impl Logs<'_> {
     async fn adopt(
         self,
         opening: Opening,
-        (log, producers): (Log, Producers),
+        log: Log,
+        producers: Producers,
     ) -> (Arc<PartitionView>, oneshot::Receiver<()>) {
         if log.damaged_from().is_some() || log.reader().damage_cause().is_some() {
             self.metrics.disk().checksum_failed();

@@ -69,7 +69,8 @@ impl<'a> OtherReplicas<'a> {
     /// apart from records that it has deleted or that were never committed.
     pub(super) async fn verify_leader(
         &mut self,
-        (leader, epoch): (BrokerId, LeaderEpoch),
+        leader: BrokerId,
+        epoch: LeaderEpoch,
         view: &PartitionView,
         offsets: Range<Offset>,
     ) -> Result<bool, Failure> {
@@ -78,7 +79,7 @@ impl<'a> OtherReplicas<'a> {
             let request = ReadReplicaRequest::new(view.id, next..offsets.end, true);
             let response = match self.read(leader, request).await {
                 Err(failure) if failure.code == ErrorCode::UnsupportedApi => {
-                    return self.verify_by_fetching((leader, epoch), view, offsets).await;
+                    return self.verify_by_fetching(leader, epoch, view, offsets).await;
                 }
                 response => response?.0,
             };
@@ -109,7 +110,8 @@ impl<'a> OtherReplicas<'a> {
     /// to consumers, which get only committed records.
     async fn verify_by_fetching(
         &mut self,
-        (leader, epoch): (BrokerId, LeaderEpoch),
+        leader: BrokerId,
+        epoch: LeaderEpoch,
         view: &PartitionView,
         offsets: Range<Offset>,
     ) -> Result<bool, Failure> {

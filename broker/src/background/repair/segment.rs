@@ -209,8 +209,8 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
                 continue;
             }
             let mut reasons = Vec::new();
-            for source in self.sources.clone() {
-                match self.read(source, wanted.start..wanted.start + 1).await {
+            for (broker, is_electable) in self.sources.clone() {
+                match self.read(broker, is_electable, wanted.start..wanted.start + 1).await {
                     Ok(Ok(_)) => continue 'ranges,
                     Ok(Err(reason)) => reasons.push(reason),
                     // The ranges before it may hide where the log diverges.
@@ -236,8 +236,8 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         wanted: Range<Offset>,
     ) -> Result<(RepairJob, Result<(), Stop>), Failure> {
         let (mut reasons, mut is_compacted_further, mut compacting) = (Vec::new(), false, None);
-        for source @ (broker, _) in self.sources.clone() {
-            let (response, bytes) = match self.read(source, wanted.clone()).await {
+        for (broker, is_electable) in self.sources.clone() {
+            let (response, bytes) = match self.read(broker, is_electable, wanted.clone()).await {
                 Ok(Ok(read)) => read,
                 Ok(Err(reason)) => {
                     reasons.push(reason);
@@ -259,7 +259,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
                 Err(RepairError::CompactedFurther) => is_compacted_further = true,
                 Err(RepairError::CompactedLess)
                     if self
-                        .request_compaction((broker, &response), job.cleaned_end_needed())
+                        .request_compaction(broker, &response, job.cleaned_end_needed())
                         .await =>
                 {
                     compacting = Some(Obstacle::AwaitsCompaction(broker));
@@ -304,7 +304,8 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
     /// Asks a replica to compact its log below `end`. Returns whether it can.
     async fn request_compaction(
         &mut self,
-        (broker, state): (BrokerId, &ReadReplicaResponse),
+        broker: BrokerId,
+        state: &ReadReplicaResponse,
         end: Offset,
     ) -> bool {
         let image = self.node.image();
@@ -321,7 +322,8 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
     /// Reads from one replica. The inner error says why it has nothing.
     async fn read(
         &mut self,
-        (broker, is_electable): (BrokerId, bool),
+        broker: BrokerId,
+        is_electable: bool,
         wanted: Range<Offset>,
     ) -> Result<Result<(ReadReplicaResponse, Bytes), String>, Stop> {
         let offset = wanted.start;
@@ -369,11 +371,11 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         }
         match (stop, self.leader) {
             _ if job.is_in_gap() => true,
-            (Stop::Diverged, Some(leader)) => {
+            (Stop::Diverged, Some((leader, epoch))) => {
                 let offset = job.remaining().start;
                 let is_protected = |reply| RepairCommand::IsProtected(offset, reply);
                 RepairCommand::ask(self.view, is_protected).await == Ok(false)
-                    && self.others.verify_leader(leader, self.view, job.remaining()).await
+                    && self.others.verify_leader(leader, epoch, self.view, job.remaining()).await
                         == Ok(true)
             }
             _ => false,

@@ -45,9 +45,12 @@ pub(super) async fn restore_settings(restore: &Restore<'_>, group: &str) -> Resu
     let changes = settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
     let change = ChangeGroupSettings::new(group.to_owned(), changes.collect());
     let submission = Submission::ChangeGroupSettings(change.clone());
-    let is_done = (broker.images.clone(), |image: &Image| change.is_in(image));
-    let outcome =
-        broker.control.submit_until(&submission, is_done, timeout(request.timeout_ms)).await;
+    let images = broker.images.clone();
+    let is_done = |image: &Image| change.is_in(image);
+    let outcome = broker
+        .control
+        .submit_until(&submission, images, is_done, timeout(request.timeout_ms))
+        .await;
     report.tolerate(format_args!("the settings of group {}", quote(group)), outcome).map(drop)
 }
 

@@ -95,7 +95,8 @@ impl Addresses {
     pub(in crate::cluster) fn introduced(
         &self,
         node: NodeId,
-        (process, directory): (u64, DirectoryId),
+        process: u64,
+        directory: DirectoryId,
     ) -> Option<(Arc<Process>, bool)> {
         Some(self.copies().filter(|_| self.is_known(node))?.connected(node, process, directory))
     }

@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     fmt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         mpsc::{Receiver, RecvTimeoutError, sync_channel},
@@ -22,6 +22,7 @@ use tidemark_protocol::{
     messages::{HeartbeatResponse, QuorumMessageRequest, VoterId},
     quantity::millis,
 };
+use tidemark_storage::DataDir;
 use tokio::{
     sync::{oneshot, watch},
     time::sleep,
@@ -153,20 +154,27 @@ impl fmt::Debug for Runner {
     }
 }
 
-/// Where the thread publishes images and leaders, and the connections to the other controllers.
-type Outlets = (watch::Sender<Arc<Image>>, watch::Sender<Option<NodeId>>, Peers);
+/// Where a node publishes its metadata and the active controller, and its connections to other nodes.
+#[derive(Clone)]
+pub(crate) struct Outlets {
+    pub(crate) images: watch::Sender<Arc<Image>>,
+    pub(crate) leader: watch::Sender<Option<NodeId>>,
+    pub(crate) peers: Peers,
+}
 
 impl Runner {
     /// Recovers the state from disk. Nothing is decided before [`Runner::run`].
     pub(crate) fn open(
-        disk: Disk,
-        dir: &Path,
+        data_dir: &DataDir<Disk>,
         config: RunnerConfig,
-        (clock, metrics, disk_watch): (Clock, Metrics, DiskWatch),
-        (images, leader, peers): Outlets,
+        clock: Clock,
+        metrics: Metrics,
+        disk_watch: DiskWatch,
+        Outlets { images, leader, peers }: Outlets,
     ) -> Result<(Self, ControllerHandle), QuorumError> {
+        let (disk, dir) = (data_dir.disk().clone(), data_dir.metadata_dir());
         let (quorum, image) =
-            voter::open(&disk, dir, config.me, &config.quorum(), config.has_peers)?;
+            voter::open(&disk, &dir, config.me, &config.quorum(), config.has_peers)?;
         let voter = watch::Sender::new(quorum.status().me);
         images.send_replace(Arc::new(image.clone()));
         let level = supported_level(config.sandbox.as_deref());
@@ -186,7 +194,7 @@ impl Runner {
             config,
             machine,
             disk,
-            dir: dir.to_owned(),
+            dir,
             voter,
             replace_at: clock.now(),
             inbox,
@@ -339,12 +347,9 @@ impl Runner {
             }
             Message::Followed { from_index, previous_term, reply } => {
                 // The caller may have given up; the same holds below.
-                let (quorum, known) = (self.machine.quorum(), (from_index, previous_term));
-                drop(reply.send(MetadataUpdate::since(
-                    quorum,
-                    known,
-                    self.config.followed_bytes_max(),
-                )));
+                let (quorum, bytes_max) = (self.machine.quorum(), self.config.followed_bytes_max());
+                let update = MetadataUpdate::since(quorum, from_index, previous_term, bytes_max);
+                drop(reply.send(update));
             }
             Message::Status { reply } => drop(reply.send(self.machine.quorum().status())),
             Message::FeatureSupport { reply } => {
@@ -390,7 +395,7 @@ impl Runner {
                 if is_sign_of_life {
                     self.pulse.note(to, message.clone());
                 }
-                post(&self.peers, &self.config, (*self.voter.borrow(), to), message);
+                post(&self.peers, &self.config, *self.voter.borrow(), to, message);
             }
             ControllerEffect::Answer { token, outcome } => {
                 if let Some((came, reply)) = self.commands.remove(&token) {
@@ -512,7 +517,7 @@ impl Runner {
                     let extensions = images.borrow().partition_count() / PARTITIONS_PER_EXTENSION;
                     let until = config.election_timeout * SPOKEN_FOR_ELECTIONS * (1 + extensions);
                     for (to, message) in pulse.due(clock.now(), interval, until) {
-                        post(&peers, &config, (*voter.borrow(), to), message);
+                        post(&peers, &config, *voter.borrow(), to, message);
                     }
                 }
             };
@@ -521,7 +526,7 @@ impl Runner {
     }
 }
 
-fn post(peers: &Peers, config: &RunnerConfig, (from, to): (VoterId, VoterId), message: Bytes) {
+fn post(peers: &Peers, config: &RunnerConfig, from: VoterId, to: VoterId, message: Bytes) {
     let request = QuorumMessageRequest { cluster_id: config.cluster_id.clone(), from, to };
     peers.post(to.node, &request, message);
 }

@@ -260,7 +260,7 @@ mod tests {
                 idle_timeout: wait_max,
             };
             let pool = BufferPool::new(Memory::of(&NodeConfig::default()));
-            Connection::new(session, BytesMut::new(), Echo, pushes, (limits, pool))
+            Connection::new(session, BytesMut::new(), Echo, pushes, limits, pool)
                 .run(pending())
                 .await
         };

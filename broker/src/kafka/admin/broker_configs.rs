@@ -13,7 +13,9 @@ use tidemark_protocol::{
 use tracing::level_filters::LevelFilter;
 
 use super::{
-    configs::{BY_DEFAULT, CHANGED_ON_BROKER, Entry, OF_BROKER, OF_CLUSTER, OF_LOGGER},
+    configs::{
+        AlterOptions, BY_DEFAULT, CHANGED_ON_BROKER, Entry, OF_BROKER, OF_CLUSTER, OF_LOGGER,
+    },
     default_configs,
     topic_configs::{DELETE, SET},
 };
@@ -214,7 +216,7 @@ pub(in crate::kafka) async fn alter(
     broker: &Guarded,
     is_default: bool,
     configs: &[AlterableConfig],
-    (replaces, validate_only): (bool, bool),
+    AlterOptions { replaces, validate_only }: AlterOptions,
 ) -> Result<(), Failure> {
     // 0 removes the throttle. It is described as a setting of each broker.
     let (mut bound, mut defaults) = ((replaces && !is_default).then_some(0), Vec::new());
@@ -244,7 +246,8 @@ pub(in crate::kafka) async fn alter(
             }
         }
     }
-    default_configs::alter(broker, &defaults, (replaces && is_default, validate_only)).await?;
+    let options = AlterOptions { replaces: replaces && is_default, validate_only };
+    default_configs::alter(broker, &defaults, options).await?;
     let now = broker.image().replication_throttle().unwrap_or(0);
     let Some(bound) = bound.filter(|bound| *bound != now && !validate_only) else { return Ok(()) };
     let request = ReassignPartitionsRequest {

@@ -71,6 +71,14 @@ pub(in crate::kafka) struct Entry {
     pub(in crate::kafka) synonyms: Vec<(String, String, i8)>,
 }
 
+/// How a request changes the settings of a resource.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kafka) struct AlterOptions {
+    /// Settings that the request does not name return to their defaults.
+    pub(in crate::kafka) replaces: bool,
+    pub(in crate::kafka) validate_only: bool,
+}
+
 pub(in crate::kafka) fn describe_configs(
     context: &Context,
     request: DescribeConfigsRequest,
@@ -89,7 +97,7 @@ pub(in crate::kafka) fn describe_configs(
                     entries.retain(|entry| keys.iter().any(|key| **key == *entry.name));
                 }
                 let shown = entries.into_iter();
-                let shown = shown.map(|one| show(context.version, (with_synonyms, with_docs), one));
+                let shown = shown.map(|one| show(context.version, with_synonyms, with_docs, one));
                 result.with_configs(shown.collect())
             }
             Err(failure) => result
@@ -107,7 +115,7 @@ pub(in crate::kafka) fn describe_configs(
 
 fn entries(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Entry>, Failure> {
     let name = resource.resource_name.as_str();
-    may_configure(context, Operation::DescribeConfigs, (resource.resource_type, name))?;
+    may_configure(context, Operation::DescribeConfigs, resource.resource_type, name)?;
     match resource.resource_type {
         TOPIC => {
             check_topic_name(name)?;
@@ -145,7 +153,8 @@ fn entries(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec<
 fn may_configure(
     context: &Context,
     operation: Operation,
-    (resource_type, name): (i8, &str),
+    resource_type: i8,
+    name: &str,
 ) -> Result<(), Failure> {
     let resource = match resource_type {
         TOPIC => service::topic(name),
@@ -175,7 +184,8 @@ fn unknown_type(resource_type: i8) -> Failure {
 
 fn show(
     version: i16,
-    (with_synonyms, with_docs): (bool, bool),
+    with_synonyms: bool,
+    with_docs: bool,
     entry: Entry,
 ) -> DescribeConfigsResourceResult {
     let text = StrBytes::from_string;
@@ -217,7 +227,7 @@ pub(in crate::kafka) async fn alter_incrementally(
         let checked = check_once(repeated.contains(&(kind, name.clone())), names);
         let altered = async {
             checked?;
-            alter(&context, (kind, &name), &resource.configs, request.validate_only).await
+            alter(&context, kind, &name, &resource.configs, request.validate_only).await
         };
         let answer = incremental_alter_configs_response::AlterConfigsResourceResponse::default()
             .with_resource_type(kind)
@@ -237,11 +247,12 @@ pub(in crate::kafka) async fn alter_incrementally(
 
 async fn alter(
     context: &Context,
-    (resource_type, name): (i8, &str),
+    resource_type: i8,
+    name: &str,
     configs: &[AlterableConfig],
     validate_only: bool,
 ) -> Result<(), Failure> {
-    may_alter(context, (resource_type, name))?;
+    may_alter(context, resource_type, name)?;
     if resource_type == TOPIC {
         let image = context.broker.image();
         let topic = context.broker.find_topic(&image, name)?;
@@ -250,9 +261,10 @@ async fn alter(
     }
     // Tools delete what they may have set before: there is nothing to do.
     let set = configs.iter().filter(|one| one.config_operation != DELETE);
+    let options = AlterOptions { replaces: false, validate_only };
     match resource_type {
-        BROKER => alter_broker(context, name, configs, (false, validate_only)).await,
-        GROUP => share::configs::alter(context, name, configs, (false, validate_only)).await,
+        BROKER => alter_broker(context, name, configs, options).await,
+        GROUP => share::configs::alter(context, name, configs, options).await,
         BROKER_LOGGER | CLIENT_METRICS => match set.clone().next() {
             None => Ok(()),
             Some(first) => Err(broker_configs::fixed(&first.name)),
@@ -262,7 +274,7 @@ async fn alter(
 }
 
 /// A denial is audited under the action that the request would have had.
-fn may_alter(context: &Context, (resource_type, name): (i8, &str)) -> Result<(), Failure> {
+fn may_alter(context: &Context, resource_type: i8, name: &str) -> Result<(), Failure> {
     let broker = match resource_type {
         TOPIC => context.broker.attempting(Action::TopicConfigure, name),
         GROUP => context.broker.attempting(Action::GroupConfigure, name),
@@ -274,7 +286,8 @@ fn may_alter(context: &Context, (resource_type, name): (i8, &str)) -> Result<(),
     may_configure(
         &Context { broker, ..context.clone() },
         Operation::AlterConfigs,
-        (resource_type, name),
+        resource_type,
+        name,
     )
 }
 
@@ -283,7 +296,7 @@ async fn alter_broker(
     context: &Context,
     name: &str,
     configs: &[AlterableConfig],
-    options: (bool, bool),
+    options: AlterOptions,
 ) -> Result<(), Failure> {
     if !name.is_empty() {
         check_broker(context, name)?;
@@ -305,7 +318,7 @@ pub(in crate::kafka) async fn alter_configs(
         let checked = check_once(repeated.contains(&(kind, name.clone())), names);
         let altered = async {
             checked?;
-            replace(&context, (kind, &name), &resource.configs, request.validate_only).await
+            replace(&context, kind, &name, &resource.configs, request.validate_only).await
         }
         .await;
         let answer = alter_configs_response::AlterConfigsResourceResponse::default()
@@ -326,11 +339,12 @@ pub(in crate::kafka) async fn alter_configs(
 
 async fn replace(
     context: &Context,
-    (resource_type, name): (i8, &str),
+    resource_type: i8,
+    name: &str,
     configs: &[alter_configs_request::AlterableConfig],
     validate_only: bool,
 ) -> Result<(), Failure> {
-    may_alter(context, (resource_type, name))?;
+    may_alter(context, resource_type, name)?;
     if resource_type == TOPIC {
         let named = configs.iter().map(|one| (one.name.as_str(), one.value.as_deref()));
         let set = topic_configs::settings(named, ErrorCode::InvalidRequest)?;
@@ -344,10 +358,11 @@ async fn replace(
         set.with_name(one.name.clone()).with_value(one.value.clone())
     });
     let set: Vec<_> = set.collect();
+    let options = AlterOptions { replaces: true, validate_only };
     match resource_type {
-        GROUP => share::configs::alter(context, name, &set, (true, validate_only)).await,
-        BROKER => alter_broker(context, name, &set, (true, validate_only)).await,
-        _ => alter(context, (resource_type, name), &set, validate_only).await,
+        GROUP => share::configs::alter(context, name, &set, options).await,
+        BROKER => alter_broker(context, name, &set, options).await,
+        _ => alter(context, resource_type, name, &set, validate_only).await,
     }
 }
 

@@ -10,7 +10,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    configs::{BY_DEFAULT, Entry, OF_BROKER, OF_CLUSTER},
+    configs::{AlterOptions, BY_DEFAULT, Entry, OF_BROKER, OF_CLUSTER},
     topic_configs::{new_value, to_kafka},
 };
 use crate::{
@@ -61,7 +61,7 @@ pub(super) fn entries(broker: &Broker) -> Vec<Entry> {
 pub(super) async fn alter(
     broker: &Guarded,
     configs: &[(&'static Setting, &AlterableConfig)],
-    (replaces, validate_only): (bool, bool),
+    AlterOptions { replaces, validate_only }: AlterOptions,
 ) -> Result<(), Failure> {
     if configs.is_empty() && !replaces {
         return Ok(());

@@ -49,7 +49,7 @@ pub(in crate::kafka) async fn commit_offsets(
         commits.extend(topic.partitions.iter().map(|one| {
             let partition = crate::kafka::partition(id, one.partition_index);
             let metadata = one.committed_metadata.as_deref();
-            to_commit(partition, (one.committed_offset, one.committed_leader_epoch), metadata)
+            to_commit(partition, one.committed_offset, one.committed_leader_epoch, metadata)
         }));
     }
     make_storable(&context.broker, &request.group_id, &mut commits).await;
@@ -124,7 +124,8 @@ pub(in crate::kafka) fn unless_new(context: &Context, partition: TopicPartition,
 
 pub(in crate::kafka) fn to_commit(
     partition: TopicPartition,
-    (offset, leader_epoch): (i64, i32),
+    offset: i64,
+    leader_epoch: i32,
     metadata: Option<&str>,
 ) -> OffsetToCommit {
     OffsetToCommit {

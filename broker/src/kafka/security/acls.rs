@@ -187,8 +187,8 @@ fn rule(version: i16, asked: &AclCreation) -> Result<Rule, Failure> {
         operation: known(asked.operation, "operation")?,
         permission: known::<Permission>(asked.permission_type, "permission")?,
     };
-    if rule.resource == ResourceKind::Cluster && (rule.resource, &*rule.name) != CLUSTER {
-        return Err(invalid(format!("the cluster resource must be named {:?}", CLUSTER.1)));
+    if rule.resource == ResourceKind::Cluster && rule.name != CLUSTER.name {
+        return Err(invalid(format!("the cluster resource must be named {:?}", CLUSTER.name)));
     }
     Ok(rule)
 }

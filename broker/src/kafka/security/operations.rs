@@ -2,7 +2,7 @@
 
 use tidemark_protocol::messages::{Operation, ResourceKind};
 
-use crate::service::Guarded;
+use crate::{access::Resource, service::Guarded};
 
 /// All operations that apply to each resource type. Bit n stands for the `AclOperation` with code n.
 const ALL_OF_TOPIC: i32 = 3576;
@@ -10,11 +10,8 @@ const ALL_OF_GROUP: i32 = 3400;
 const ALL_OF_CLUSTER: i32 = 8096;
 
 /// The operations that the client may perform on `resource`, as a bit set.
-pub(in crate::kafka) fn authorized_operations(
-    broker: &Guarded,
-    resource: (ResourceKind, &str),
-) -> i32 {
-    let all = match resource.0 {
+pub(in crate::kafka) fn authorized_operations(broker: &Guarded, resource: Resource<'_>) -> i32 {
+    let all = match resource.kind {
         ResourceKind::Topic => ALL_OF_TOPIC,
         ResourceKind::Group | ResourceKind::TransactionalId => ALL_OF_GROUP,
         ResourceKind::Cluster => ALL_OF_CLUSTER,

@@ -133,7 +133,8 @@ fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Started {
                 (context.broker.caller().peer_ip, "the mechanism is not offered");
             context.broker.audit_log.login_failed(
                 None,
-                (client, "kafka"),
+                client,
+                "kafka",
                 &request.mechanism,
                 reason,
             );
@@ -153,8 +154,8 @@ fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Started {
 /// Like a listener without authentication, which refuses clients that bring credentials.
 fn without_logins(context: &Context, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
     let (client_id, mechanism) = (context.client_id.as_deref(), request.mechanism.as_str());
-    let client = (context.broker.caller().peer_ip, "kafka");
-    context.broker.audit_log.login_failed(None, client, mechanism, "SASL is not enabled");
+    let client = context.broker.caller().peer_ip;
+    context.broker.audit_log.login_failed(None, client, "kafka", mechanism, "SASL is not enabled");
     tracing::info!(
         client_id,
         mechanism,
@@ -225,7 +226,7 @@ impl Logins {
 
     fn take(&mut self, broker: &Broker, caller: &Caller, message: &[u8]) -> Option<Answer> {
         let image = broker.image();
-        self.session.take(message, (caller.peer_ip, "kafka"), (&broker.logins, image.access()))
+        self.session.take(message, caller.peer_ip, "kafka", &broker.logins, image.access())
     }
 }
 

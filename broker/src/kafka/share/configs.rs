@@ -14,7 +14,7 @@ use crate::{
         Context, TIMEOUT_MS,
         admin::{
             broker_configs,
-            configs::{BY_DEFAULT, Entry, OF_GROUP},
+            configs::{AlterOptions, BY_DEFAULT, Entry, OF_GROUP},
             topic_configs::{DELETE, SET},
         },
     },
@@ -51,7 +51,7 @@ pub(in crate::kafka) async fn alter(
     context: &Context,
     group: &str,
     configs: &[AlterableConfig],
-    (replaces, validate_only): (bool, bool),
+    AlterOptions { replaces, validate_only }: AlterOptions,
 ) -> Result<(), Failure> {
     let unnamed =
         group_settings::all().filter(|_| replaces).map(|setting| (setting.name.to_owned(), None));

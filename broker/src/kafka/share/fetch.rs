@@ -51,9 +51,15 @@ struct Asked {
     update: Update,
     /// For every partition that the request names.
     acknowledgements: BTreeMap<TopicPartition, Result<Vec<Acknowledgement>, Failure>>,
-    max_records: u32,
-    max_bytes: u32,
-    max_wait_ms: u32,
+    limits: FetchLimits,
+}
+
+/// The limits of a fetch. They are 0 in a request that only acknowledges.
+#[derive(Clone, Copy, Default)]
+struct FetchLimits {
+    records: u32,
+    bytes: u32,
+    wait_ms: u32,
 }
 
 /// A request whose acknowledgements have been applied.
@@ -74,13 +80,13 @@ pub(in crate::kafka) fn begin(handler: &mut KafkaHandler, request: Request) -> S
         Ok(asked) => asked,
         Err(error) => return handler.closing(error.to_string()),
     };
-    let limits = (asked.max_records, asked.max_bytes, asked.max_wait_ms);
+    let limits = asked.limits;
     let accepted = accept(handler, &context, api, asked);
     let pending = async move {
         let mut throttle = FetchThrottle::new(&context.broker, context.quota_id());
         let (mut response, payload) = match accepted {
             Ok(accepted) => {
-                respond(&context, api, accepted, (limits, limits_records), &mut throttle).await
+                respond(&context, api, accepted, limits, limits_records, &mut throttle).await
             }
             Err(error) => {
                 let mut response = ShareResponse::default();
@@ -134,9 +140,11 @@ fn decode(request: Request) -> Result<Asked, RequestError> {
             .forgotten
             .extend(topic.partitions.iter().map(|index| id(topic.topic_id, *index)));
     }
-    (asked.max_records, asked.max_bytes) =
-        (unsigned(request.max_records), unsigned(request.max_bytes));
-    asked.max_wait_ms = unsigned(request.max_wait_ms);
+    asked.limits = FetchLimits {
+        records: unsigned(request.max_records),
+        bytes: unsigned(request.max_bytes),
+        wait_ms: unsigned(request.max_wait_ms),
+    };
     Ok(asked)
 }
 
@@ -145,13 +153,7 @@ impl Asked {
         let group = group.unwrap_or_default().to_string();
         let member = member.unwrap_or_default().to_string();
         let update = Update { group, member, epoch, added: Vec::new(), forgotten: Vec::new() };
-        Self {
-            update,
-            acknowledgements: BTreeMap::new(),
-            max_records: 0,
-            max_bytes: 0,
-            max_wait_ms: 0,
-        }
+        Self { update, acknowledgements: BTreeMap::new(), limits: FetchLimits::default() }
     }
 
     fn name(
@@ -197,7 +199,7 @@ fn accept(
         return Err(of_session(ResponseError::InvalidShareSessionEpoch));
     }
     asked.check().map_err(of_request)?;
-    let fetches = asked.max_records > 0 && asked.update.epoch != CLOSING_EPOCH;
+    let fetches = asked.limits.records > 0 && asked.update.epoch != CLOSING_EPOCH;
     let (member, mut partitions) =
         handler.share_sessions.update(broker, asked.update).map_err(of_session)?;
     partitions.retain(|_| fetches);
@@ -221,11 +223,12 @@ async fn respond(
     context: &Context,
     api: ApiKey,
     Accepted { member, settings, partitions, named }: Accepted,
-    ((max_records, max_bytes, max_wait_ms), limits_records): ((u32, u32, u32), bool),
+    limits: FetchLimits,
+    limits_records: bool,
     throttle: &mut FetchThrottle,
 ) -> (ShareResponse, Vec<FileSlice>) {
     let (broker, mut outcomes) = (&context.broker, Vec::with_capacity(named.len()));
-    let mut max_wait = timeout(max_wait_ms).min(member.wait_max());
+    let mut max_wait = timeout(limits.wait_ms).min(member.wait_max());
     for (id, applied) in named {
         let Some(applied) = applied else {
             outcomes.push((id, Ok(())));
@@ -243,8 +246,8 @@ async fn respond(
         group: &member.group,
         settings: &settings,
         partitions: &partitions,
-        demand: Demand::new(member.holder, max_records.into(), settings.lock_ms),
-        max_bytes: throttle.limit(max_bytes) as usize,
+        demand: Demand::new(member.holder, limits.records.into(), settings.lock_ms),
+        max_bytes: throttle.limit(limits.bytes) as usize,
         limits_records,
         max_wait,
         catch_up: CATCH_UP,

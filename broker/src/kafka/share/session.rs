@@ -73,7 +73,7 @@ impl Sessions {
         let mut session = match self.0.remove(&key) {
             // The member keeps the records of a session that it replaces.
             Some(old) if epoch == OPENING_EPOCH => Session { partitions: BTreeSet::new(), ..old },
-            None if epoch == OPENING_EPOCH => Session::new(broker, &key),
+            None if epoch == OPENING_EPOCH => Session::new(broker, &key.0, &key.1),
             None => return Err(ResponseError::ShareSessionNotFound),
             Some(session) if epoch == CLOSING_EPOCH => return Ok((session.member, Vec::new())),
             Some(session) if epoch == session.next_epoch => session,
@@ -102,10 +102,10 @@ impl Sessions {
 }
 
 impl Session {
-    fn new(broker: &Arc<Broker>, (group, member): &(String, String)) -> Self {
+    fn new(broker: &Arc<Broker>, group: &str, member: &str) -> Self {
         let member = Arc::new(Member {
             broker: Arc::clone(broker),
-            group: group.clone(),
+            group: group.to_owned(),
             holder: lease(member, broker.tasks.random_seed()),
             held: AtomicU64::new(0),
             sent_ms: AtomicU64::new(0),

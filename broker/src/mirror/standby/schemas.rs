@@ -244,7 +244,7 @@ async fn import(
     let ((definition, guid), identity) =
         found.ok_or_else(|| refusal("the source has just deleted it"))?;
     let (registry, deadline) = (&mirrors.registry, Instant::now() + REGISTRY_TIMEOUT);
-    let candidate = registry.candidate((subject, definition), true, &|_| Ok(()), deadline).await?;
+    let candidate = registry.candidate(subject, definition, true, &|_| Ok(()), deadline).await?;
     let mut digests = candidate.digests();
     // Its id would otherwise mean something else here than at the source.
     if digests.identity != identity {

@@ -77,8 +77,9 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     let node = &round.mirrors.node;
     for change in changes {
         let submission = Submission::ChangeGroupSettings(change.clone());
-        let is_done = (node.images.clone(), |image: &Image| change.is_in(image));
-        node.control.submit_until(&submission, is_done, CONTROLLER_TIMEOUT).await?;
+        let images = node.images.clone();
+        let is_done = |image: &Image| change.is_in(image);
+        node.control.submit_until(&submission, images, is_done, CONTROLLER_TIMEOUT).await?;
     }
     Ok(())
 }

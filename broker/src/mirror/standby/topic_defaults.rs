@@ -52,8 +52,10 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         let change =
             ChangeTopicDefaults::Copy { mirror: round.name.to_owned(), defaults: theirs.clone() };
         let submission = Submission::ChangeTopicDefaults(change.clone());
-        let is_done = (node.images.clone(), |image: &Image| image.has_defaults_change(&change));
-        let copied = node.control.submit_until(&submission, is_done, CONTROLLER_TIMEOUT).await;
+        let images = node.images.clone();
+        let is_done = |image: &Image| image.has_defaults_change(&change);
+        let copied =
+            node.control.submit_until(&submission, images, is_done, CONTROLLER_TIMEOUT).await;
         copied.map_err(|failure| Obstacle::Unavailable(failure.message))?;
         tracing::info!(mirror = round.name, old = ?ours, new = ?theirs, "topic defaults copied");
     }

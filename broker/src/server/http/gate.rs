@@ -20,7 +20,7 @@ use tidemark_console::User;
 use tidemark_protocol::messages::Operation;
 
 use crate::{
-    access::{CLUSTER, Caller, Identity},
+    access::{CLUSTER, Caller, Identity, Resource},
     audit,
     broker::Broker,
     http_server::{self, CHALLENGE, Peer},
@@ -125,8 +125,9 @@ impl Gate {
             Guarded::over(PROTOCOL, broker, caller).audit_denial(Operation::Describe, CLUSTER);
             return Err(HttpRejection(StatusCode::FORBIDDEN, why));
         }
-        let may =
-            move |operation, kind, name: &str| caller.may_request(&access, operation, (kind, name));
+        let may = move |operation, kind, name: &str| {
+            caller.may_request(&access, operation, Resource::new(kind, name))
+        };
         Ok(Some(User::new(principal, may)))
     }
 

@@ -49,7 +49,7 @@ pub(crate) fn begin(broker: &Guarded, access: &Access, change: &AccessChange) ->
         known.verifiers.iter().any(|it| it.mechanism == mechanism).then_some("a password")
     };
     let of_rule = |action, rule: &Rule| {
-        broker.audit(action, if rule.resource == CLUSTER.0 { CLUSTER_NAME } else { &rule.name })
+        broker.audit(action, if rule.resource == CLUSTER.kind { CLUSTER_NAME } else { &rule.name })
     };
     match change {
         AccessChange::SetVerifier { user, verifier } => {
@@ -164,7 +164,7 @@ impl Display for Acl<'_> {
         let (operation, kind) = (rule.operation.name(), rule.resource.name());
         write!(out, "{verb} {:?} from {:?} to {operation} {kind}", rule.user, rule.host)?;
         match rule.pattern {
-            _ if rule.resource == CLUSTER.0 => Ok(()),
+            _ if rule.resource == CLUSTER.kind => Ok(()),
             Pattern::Literal => write!(out, " {:?}", rule.name),
             Pattern::Prefixed => write!(out, " {:?} (prefix)", rule.name),
         }

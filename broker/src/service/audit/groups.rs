@@ -68,27 +68,30 @@ async fn offsets(broker: &Guarded, group: &str) -> Offsets {
 /// Sets or deletes the offsets of the named partitions, in their order.
 pub(crate) async fn set_offsets(
     broker: &Guarded,
-    (action, group): (Action, &str),
+    action: Action,
+    group: &str,
     targets: Vec<(TopicPartition, Option<Offset>)>,
 ) -> Attempt {
     let before = offsets(broker, group).await;
-    changes(broker, (action, group), &before, targets)
+    changes(broker, action, group, &before, targets)
 }
 
 /// Deletes all offsets, or those of some topics.
 pub(crate) async fn delete(
     broker: &Guarded,
-    (action, group): (Action, &str),
+    action: Action,
+    group: &str,
     topics: Option<&[TopicId]>,
 ) -> Attempt {
     let before = offsets(broker, group).await;
     let deleted = before.keys().filter(|id| topics.is_none_or(|it| it.contains(&id.topic_id)));
-    changes(broker, (action, group), &before, deleted.map(|id| (*id, None)))
+    changes(broker, action, group, &before, deleted.map(|id| (*id, None)))
 }
 
 fn changes(
     broker: &Guarded,
-    (action, group): (Action, &str),
+    action: Action,
+    group: &str,
     before: &Offsets,
     targets: impl IntoIterator<Item = (TopicPartition, Option<Offset>)>,
 ) -> Attempt {
@@ -113,7 +116,8 @@ pub(crate) fn sought(attempt: &mut Attempt, seek: &GroupSeek) {
 /// and wherever an offset goes back.
 pub(crate) async fn commit(
     broker: &Guarded,
-    (group, member): (&str, Option<&GroupMember>),
+    group: &str,
+    member: Option<&GroupMember>,
     committed: &[OffsetToCommit],
 ) -> Option<Attempt> {
     if member.is_some_and(|member| member.epoch >= 0) {
@@ -128,7 +132,7 @@ pub(crate) async fn commit(
     }
     let begins_series = broker.begins_series_of_commits(group);
     (begins_series || moves().any(|(before, after)| after < before))
-        .then(|| changes(broker, (Action::GroupCommit, group), &before, targets))
+        .then(|| changes(broker, Action::GroupCommit, group, &before, targets))
 }
 
 pub(crate) fn configure(

@@ -149,7 +149,7 @@ pub(super) async fn read_page(
         Some(from) => from,
         None => loop {
             let log_start = view.log_start_offset();
-            match find_start(broker, &view, (request.query.since_ms, end), &mut page.gaps).await {
+            match find_start(broker, &view, request.query.since_ms, end, &mut page.gaps).await {
                 Err(_) if view.log_start_offset() > log_start => {}
                 // The scan reaches the corrupt events, and reports them.
                 Err(failure) if failure.code == ErrorCode::CorruptData => break log_start,
@@ -204,7 +204,8 @@ async fn read(
 async fn find_start(
     broker: &Broker,
     view: &Arc<PartitionView>,
-    (since_ms, end): (TimestampMs, Offset),
+    since_ms: TimestampMs,
+    end: Offset,
     gaps: &mut Vec<String>,
 ) -> Result<Offset, Failure> {
     let found = list_offsets::search(broker, view, since_ms, end).await?;

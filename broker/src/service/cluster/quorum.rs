@@ -33,7 +33,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) async fn ask_active<R: Request>(
     broker: Guarded,
     request: R,
-    (operation, wait): (Operation, Duration),
+    operation: Operation,
+    wait: Duration,
     here: impl AsyncFnOnce(Guarded, R) -> Result<R::Response, Failure>,
 ) -> Result<R::Response, Failure> {
     match broker.control.leader() {
@@ -50,7 +51,7 @@ pub(crate) async fn describe_quorum_anywhere(
     broker: Guarded,
     request: DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, Failure> {
-    ask_active(broker, request, (Operation::Describe, ANSWER_TIMEOUT), describe_quorum).await
+    ask_active(broker, request, Operation::Describe, ANSWER_TIMEOUT, describe_quorum).await
 }
 
 /// [`describe_with_levels`] by the active controller, wherever it is.
@@ -58,7 +59,7 @@ pub(crate) async fn describe_with_levels_anywhere(
     broker: Guarded,
     request: QuorumWithLevelsRequest,
 ) -> Result<QuorumWithLevelsResponse, Failure> {
-    ask_active(broker, request, (Operation::Describe, ANSWER_TIMEOUT), describe_with_levels).await
+    ask_active(broker, request, Operation::Describe, ANSWER_TIMEOUT, describe_with_levels).await
 }
 
 /// [`change_quorum`] by the active controller, wherever it is.
@@ -70,7 +71,7 @@ pub(crate) async fn change_quorum_anywhere(
     let attempt = audit::cluster::change_quorum(&broker, &request);
     let removed = request.add_at.is_none().then_some(request.node);
     let response = attempt
-        .run(|broker| ask_active(broker, request, (Operation::Alter, wait), change_quorum))
+        .run(|broker| ask_active(broker, request, Operation::Alter, wait, change_quorum))
         .await?;
     if let Some(node) = removed {
         Box::pin(audit::cluster::flush_removed_controller(&broker, node)).await;

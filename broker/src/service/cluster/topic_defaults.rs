@@ -40,7 +40,7 @@ pub(crate) async fn topic_defaults(
     if request.changes.is_empty() {
         broker.require(Operation::DescribeConfigs, CLUSTER)?;
         let image = broker.image();
-        return Ok(describe(&broker, (&image, &image), &SettingChanges::new()));
+        return Ok(describe(&broker, &image, &image, &SettingChanges::new()));
     }
     let mut attempt =
         broker.audit(Action::ClusterDefaults, CLUSTER_NAME).unless(request.validate_only);
@@ -73,7 +73,7 @@ async fn alter(
     if !request.validate_only {
         commit(&broker, &change, request.timeout_ms).await?;
     }
-    Ok(describe(&broker, (&before, &after), &changes))
+    Ok(describe(&broker, &before, &after, &changes))
 }
 
 /// The metadata with everything that is committed now. With older metadata, a preview would miss
@@ -94,8 +94,8 @@ pub(crate) async fn commit(
     timeout_ms: u32,
 ) -> Result<(), Failure> {
     let (submission, wait) = (Submission::ChangeTopicDefaults(change.clone()), timeout(timeout_ms));
-    let is_done = (broker.images.clone(), |image: &Image| image.has_defaults_change(change));
-    broker.control.submit_until(&submission, is_done, wait).await?;
+    let is_done = |image: &Image| image.has_defaults_change(change);
+    broker.control.submit_until(&submission, broker.images.clone(), is_done, wait).await?;
     if broker.config.roles.is_broker() {
         let (index, mut assigned) = (broker.image().metadata_index(), broker.assigned.clone());
         // The change is committed, even if this broker is slow to apply it or stops.
@@ -106,7 +106,8 @@ pub(crate) async fn commit(
 
 fn describe(
     broker: &Guarded,
-    (before, after): (&Image, &Image),
+    before: &Image,
+    after: &Image,
     changes: &SettingChanges,
 ) -> TopicDefaultsResponse {
     let mut response = TopicDefaultsResponse::default();
@@ -132,7 +133,7 @@ fn describe(
     }
     if !changes.is_empty() {
         long_scan(before.topic_count(), || {
-            add_topics(broker, (before, after), changes, &mut response);
+            add_topics(broker, before, after, changes, &mut response);
         });
     }
     response
@@ -162,7 +163,7 @@ fn deletions<'a>(
     long_scan(image.topic_count(), || {
         // Values that conflict with a topic do not take effect.
         if let Ok(after) = image.after_defaults_change(&change) {
-            add_topics(broker, (image, &after), &changes, &mut preview);
+            add_topics(broker, image, &after, &changes, &mut preview);
         }
     });
     let first = preview.at_risk.iter().take(WARNED_MAX);
@@ -189,7 +190,8 @@ fn describe_default(defaults: &TopicDefaults, setting: &Setting) -> TopicDefault
 /// Counts the topics that the change affects, and lists those at risk.
 fn add_topics(
     broker: &Guarded,
-    (before, after): (&Image, &Image),
+    before: &Image,
+    after: &Image,
     changes: &SettingChanges,
     response: &mut TopicDefaultsResponse,
 ) {

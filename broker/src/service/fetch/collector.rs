@@ -316,7 +316,7 @@ impl<'a> Collector<'a> {
             && !is_local(self.fetch.broker, rack)
             && !view.is_read_remotely(offset)
             && let now = self.fetch.broker.clock.now()
-            && let Some(follower) = redirects.choose((pass.image, view), rack, offset, now)
+            && let Some(follower) = redirects.choose(pass.image, view, rack, offset, now)
         {
             return Ok(Attempt::Redirected(read, follower));
         }

@@ -55,7 +55,8 @@ impl Redirects {
     /// it sends to [`Self::record`].
     pub(super) fn choose(
         &self,
-        (image, view): (&Image, &PartitionView),
+        image: &Image,
+        view: &PartitionView,
         rack: &str,
         offset: Offset,
         now: Instant,

@@ -22,7 +22,7 @@ pub(crate) async fn delete_group(
     broker: Guarded,
     request: DeleteGroupRequest,
 ) -> Result<DeleteGroupResponse, Failure> {
-    let attempt = audit::groups::delete(&broker, (Action::GroupDelete, &request.group), None).await;
+    let attempt = audit::groups::delete(&broker, Action::GroupDelete, &request.group, None).await;
     attempt.run(|broker| delete(broker, request)).await
 }
 
@@ -32,7 +32,7 @@ async fn delete(
 ) -> Result<DeleteGroupResponse, Failure> {
     require_no_locks(&broker, &request.group, |_| true).await?;
     let asked = GroupRequest::DeleteGroup { group: request.group.clone() };
-    let deletion = ask(&broker, (Operation::Delete, &request.group), request.timeout_ms, asked);
+    let deletion = ask(&broker, Operation::Delete, &request.group, request.timeout_ms, asked);
     match and_tell_leaders(&broker, &request.group, deletion).await? {
         GroupResponse::DeleteGroup => Ok(DeleteGroupResponse {}),
         other => Err(wrong_answer(&other)),
@@ -55,7 +55,7 @@ async fn remove(
     let RemoveMemberRequest { group, name, is_instance, timeout_ms } = request;
     let member = if is_instance { MemberName::Instance(name) } else { MemberName::Id(name) };
     let remove = RemoveMember { group: group.clone(), member };
-    match ask(&broker, (Operation::Read, &group), timeout_ms, GroupRequest::RemoveMember(remove))
+    match ask(&broker, Operation::Read, &group, timeout_ms, GroupRequest::RemoveMember(remove))
         .await?
     {
         GroupResponse::RemoveMember => Ok(RemoveMemberResponse {}),

@@ -27,7 +27,7 @@ pub(crate) async fn join_group(
     join: JoinGroup,
 ) -> impl Future<Output = Result<Joined, Failure>> + Send + use<> {
     let group = join.group.clone();
-    let asked = begin(broker, (Operation::Read, &group), GroupRequest::JoinGroup(join)).await;
+    let asked = begin(broker, Operation::Read, &group, GroupRequest::JoinGroup(join)).await;
     async move {
         match asked.await? {
             GroupResponse::JoinGroup(joined) => Ok(Joined::Group(joined)),
@@ -42,7 +42,7 @@ pub(crate) async fn sync_group(
     sync: SyncGroup,
 ) -> impl Future<Output = Result<SyncedGroup, Failure>> + Send + use<> {
     let group = sync.group.clone();
-    let asked = begin(broker, (Operation::Read, &group), GroupRequest::SyncGroup(sync)).await;
+    let asked = begin(broker, Operation::Read, &group, GroupRequest::SyncGroup(sync)).await;
     async move {
         match asked.await? {
             GroupResponse::SyncGroup(synced) => Ok(synced),
@@ -56,8 +56,7 @@ pub(crate) async fn heartbeat(
     beat: ClassicHeartbeat,
 ) -> impl Future<Output = Result<(), Failure>> + Send + use<> {
     let group = beat.group.clone();
-    let asked =
-        begin(broker, (Operation::Read, &group), GroupRequest::ClassicHeartbeat(beat)).await;
+    let asked = begin(broker, Operation::Read, &group, GroupRequest::ClassicHeartbeat(beat)).await;
     async move {
         match asked.await? {
             GroupResponse::ClassicHeartbeat => Ok(()),
@@ -72,7 +71,7 @@ pub(crate) async fn leave_group(
     leave: LeaveGroup,
 ) -> impl Future<Output = Result<Vec<Result<(), ErrorCode>>, Failure>> + Send + use<> {
     let group = leave.group.clone();
-    let asked = begin(broker, (Operation::Read, &group), GroupRequest::LeaveGroup(leave)).await;
+    let asked = begin(broker, Operation::Read, &group, GroupRequest::LeaveGroup(leave)).await;
     async move {
         match asked.await? {
             GroupResponse::LeaveGroup(outcomes) => Ok(outcomes),

@@ -24,7 +24,7 @@ pub(crate) async fn heartbeat(
     broker: Guarded,
     request: GroupHeartbeatRequest,
 ) -> Result<GroupHeartbeatResponse, Failure> {
-    let partition = partition_of_group(&broker, (Operation::Read, &request.group))?;
+    let partition = partition_of_group(&broker, Operation::Read, &request.group)?;
     // Registered before the question, so that nothing decided after the answer is missed.
     let waiting =
         broker.coordinators.held_heartbeats.wait(partition, &request.group, &request.member);
@@ -52,7 +52,7 @@ pub(crate) async fn beat(
     let asked = match may_read(broker, &beat) {
         Ok(()) => {
             let request = GroupRequest::Heartbeat(beat);
-            Ok(begin(broker, (Operation::Read, &group), request).await)
+            Ok(begin(broker, Operation::Read, &group, request).await)
         }
         Err(failure) => Err(failure),
     };

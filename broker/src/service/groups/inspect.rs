@@ -102,7 +102,7 @@ pub(crate) async fn describe_tasks(
     request: DescribeTasksRequest,
 ) -> Result<DescribeTasksResponse, Failure> {
     let group = request.group;
-    let partition = partition_of_group(&broker, (Operation::Describe, &group))?;
+    let partition = partition_of_group(&broker, Operation::Describe, &group)?;
     let described = broker.coordinators.describe_streams(&group).await?;
     let problem = broker.coordinators.groups.visit(partition, move |it| it.streams_problem(&group));
     let (mut response, problem, image) =
@@ -148,7 +148,7 @@ pub(super) async fn whole_description(
     timeout_ms: u32,
 ) -> Result<groups::GroupDescription, Failure> {
     let asked = GroupRequest::DescribeGroup { group: group.to_owned() };
-    match ask(broker, (Operation::Describe, group), timeout_ms, asked).await? {
+    match ask(broker, Operation::Describe, group, timeout_ms, asked).await? {
         GroupResponse::DescribeGroup(mut described) => {
             let image = broker.image();
             for member in described.members.iter_mut().filter(|_| described.is_classic) {

@@ -112,7 +112,7 @@ impl Positions {
                 (lag.records, member) = (lag.records.saturating_sub(finished), None);
             }
             let drained_in_ms = committed.zip(lag.as_ref().ok()).and_then(|(committed, lag)| {
-                broker.lag.drained_in_ms(now_ms, group, partition, (committed, lag))
+                broker.lag.drained_in_ms(now_ms, group, partition, committed, lag)
             });
             GroupLag { partition, member, committed, lag, drained_in_ms }
         });
@@ -165,7 +165,7 @@ async fn positions(
         partitions: None,
         require_stable: false,
     };
-    match ask(broker, (Operation::Describe, group), timeout_ms, GroupRequest::FetchOffsets(fetch))
+    match ask(broker, Operation::Describe, group, timeout_ms, GroupRequest::FetchOffsets(fetch))
         .await?
     {
         GroupResponse::FetchOffsets(found) => {

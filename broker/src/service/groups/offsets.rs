@@ -66,7 +66,7 @@ pub(crate) async fn begin_commit(
     committer: fn(Option<GroupMember>) -> Committer,
 ) -> impl Future<Output = Result<CommitOffsetsResponse, Failure>> + Send + use<> {
     let attempt =
-        audit::groups::commit(&broker, (&request.group, request.member.as_ref()), &request.offsets)
+        audit::groups::commit(&broker, &request.group, request.member.as_ref(), &request.offsets)
             .await;
     let broker = attempt.as_ref().map_or(broker, Attempt::broker);
     let committed = submit_commit(broker, request, committer).await;
@@ -88,8 +88,7 @@ async fn submit_commit(
     let refused = broker.sort_out(Operation::Read, &mut offsets, |one| one.partition);
     let partitions: Vec<_> = offsets.iter().map(|one| one.partition).collect();
     let commit = CommitOffsets { group: group.clone(), committer: committer(member), offsets };
-    let asked =
-        begin(&broker, (Operation::Read, &group), GroupRequest::CommitOffsets(commit)).await;
+    let asked = begin(&broker, Operation::Read, &group, GroupRequest::CommitOffsets(commit)).await;
     async move {
         match within(timeout_ms, asked).await? {
             GroupResponse::CommitOffsets(outcomes) => {
@@ -237,10 +236,10 @@ pub(crate) async fn delete_offsets(
     broker: Guarded,
     request: DeleteOffsetsRequest,
 ) -> Result<DeleteOffsetsResponse, Failure> {
-    let (what, targets) =
-        ((Action::GroupDeleteOffsets, &*request.group), request.partitions.iter());
+    let targets = request.partitions.iter().map(|id| (*id, None)).collect();
     let attempt =
-        audit::groups::set_offsets(&broker, what, targets.map(|id| (*id, None)).collect()).await;
+        audit::groups::set_offsets(&broker, Action::GroupDeleteOffsets, &request.group, targets)
+            .await;
     let outcome = delete(attempt.broker(), request).await;
     attempt.end_all(outcome.as_ref().map(|response| &response.partitions[..]));
     outcome
@@ -253,8 +252,8 @@ async fn delete(
     let DeleteOffsetsRequest { group, mut partitions, timeout_ms } = request;
     let refused = broker.sort_out(Operation::Read, &mut partitions, |one| *one);
     let delete = DeleteOffsets { group: group.clone(), partitions: partitions.clone() };
-    let (wanted, delete) = ((Operation::Delete, &*group), GroupRequest::DeleteOffsets(delete));
-    match ask(&broker, wanted, timeout_ms, delete).await? {
+    let delete = GroupRequest::DeleteOffsets(delete);
+    match ask(&broker, Operation::Delete, &group, timeout_ms, delete).await? {
         GroupResponse::DeleteOffsets(outcomes) => {
             let outcomes = in_words(partitions.into_iter(), outcomes);
             let partitions = refused.among(outcomes, |_, failure| Err(failure));

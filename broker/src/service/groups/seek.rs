@@ -26,7 +26,7 @@ pub(crate) async fn seek_group(
     request: SeekGroupRequest,
 ) -> Result<SeekGroupResponse, Failure> {
     let targets = request.offsets.iter().map(|one| (one.partition, Some(one.offset))).collect();
-    let attempt = set_offsets(&broker, (Action::GroupSeek, &request.group), targets).await;
+    let attempt = set_offsets(&broker, Action::GroupSeek, &request.group, targets).await;
     let attempt = attempt.unless(request.dry_run);
     attempt.run_and(|broker| seek(broker, request), |it, done| sought(it, &done.seek)).await
 }
@@ -39,7 +39,7 @@ async fn seek(broker: Guarded, request: SeekGroupRequest) -> Result<SeekGroupRes
     }
     let offsets = offsets.into_iter().map(|target| (target.partition, target.offset)).collect();
     let seek = SeekOffsets { group: group.clone(), by, offsets, dry_run };
-    let seek = ask(&broker, (Operation::Read, &group), timeout_ms, GroupRequest::SeekOffsets(seek));
+    let seek = ask(&broker, Operation::Read, &group, timeout_ms, GroupRequest::SeekOffsets(seek));
     match and_tell_leaders(&broker, &group, seek).await? {
         GroupResponse::SeekOffsets(seek) => Ok(SeekGroupResponse { seek: show(None, seek) }),
         other => Err(wrong_answer(&other)),
@@ -60,7 +60,7 @@ async fn undo(broker: Guarded, request: UndoSeekRequest) -> Result<UndoSeekRespo
         id = Some(may_undo(&broker, &group, id).await?);
     }
     let undo = groups::UndoSeek { group: group.clone(), by, id, dry_run };
-    match ask(&broker, (Operation::Read, &group), timeout_ms, GroupRequest::UndoSeek(undo)).await? {
+    match ask(&broker, Operation::Read, &group, timeout_ms, GroupRequest::UndoSeek(undo)).await? {
         GroupResponse::UndoSeek(seek) => Ok(UndoSeekResponse { seek: show(None, seek) }),
         other => Err(wrong_answer(&other)),
     }
@@ -69,7 +69,7 @@ async fn undo(broker: Guarded, request: UndoSeekRequest) -> Result<UndoSeekRespo
 /// Refuses to undo a change of topics that the caller may not read. Returns which one it is: another may be the last by
 /// the time that it is undone.
 async fn may_undo(broker: &Guarded, group: &str, id: Option<u64>) -> Result<u64, Failure> {
-    let seeks = history(broker, (Operation::Read, group)).await?;
+    let seeks = history(broker, Operation::Read, group).await?;
     // They are numbered from 1: where there is none, none is found.
     let id = id.or(seeks.last().map(|(last, _)| *last)).unwrap_or_default();
     let image = broker.image();
@@ -86,7 +86,7 @@ pub(crate) async fn seek_history(
     broker: Guarded,
     request: SeekHistoryRequest,
 ) -> Result<SeekHistoryResponse, Failure> {
-    let mut seeks = history(&broker, (Operation::Describe, &request.group)).await?;
+    let mut seeks = history(&broker, Operation::Describe, &request.group).await?;
     let image = broker.image();
     for (_, seek) in &mut seeks {
         seek.changes.retain(|change| broker.may_see(&image, change.partition));
@@ -99,10 +99,11 @@ pub(crate) async fn seek_history(
 /// The changes that can be undone, each with its id, oldest first.
 async fn history(
     broker: &Guarded,
-    wanted: (Operation, &str),
+    operation: Operation,
+    group: &str,
 ) -> Result<Vec<(u64, record::Seek)>, Failure> {
-    let asked = GroupRequest::SeekHistory { group: wanted.1.to_owned() };
-    match ask(broker, wanted, QUESTION_TIMEOUT_MS, asked).await? {
+    let asked = GroupRequest::SeekHistory { group: group.to_owned() };
+    match ask(broker, operation, group, QUESTION_TIMEOUT_MS, asked).await? {
         GroupResponse::SeekHistory(seeks) => Ok(seeks),
         other => Err(wrong_answer(&other)),
     }

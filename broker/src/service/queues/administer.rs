@@ -50,7 +50,7 @@ pub(crate) async fn reset(
     starts: Vec<(TopicPartition, Offset)>,
 ) -> Result<(), Failure> {
     let targets = starts.iter().map(|(id, start)| (*id, Some(*start))).collect();
-    let attempt = audit::groups::set_offsets(broker, (Action::GroupSeek, group), targets).await;
+    let attempt = audit::groups::set_offsets(broker, Action::GroupSeek, group, targets).await;
     attempt.run(|broker| async move { reset_starts(&broker, group, starts).await }).await
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn delete_progress(
     topics: Vec<TopicId>,
 ) -> Result<Vec<bool>, Failure> {
     let attempt =
-        audit::groups::delete(broker, (Action::GroupDeleteOffsets, group), Some(&topics)).await;
+        audit::groups::delete(broker, Action::GroupDeleteOffsets, group, Some(&topics)).await;
     attempt.run(|broker| async move { delete_of_topics(&broker, group, topics).await }).await
 }
 

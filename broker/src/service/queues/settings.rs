@@ -84,8 +84,10 @@ async fn apply(
     }
     let change = ChangeGroupSettings::new(group.to_owned(), changes);
     let submission = Submission::ChangeGroupSettings(change.clone());
-    let is_done = (broker.images.clone(), |image: &Image| change.is_in(image));
-    let outcome = broker.control.submit_until(&submission, is_done, timeout(timeout_ms)).await;
+    let images = broker.images.clone();
+    let is_done = |image: &Image| change.is_in(image);
+    let outcome =
+        broker.control.submit_until(&submission, images, is_done, timeout(timeout_ms)).await;
     let (user, client) = (&broker.caller().identity, broker.caller().peer_ip.to_canonical());
     match &outcome {
         Ok(()) => tracing::info!(%user, %client, ?group, "group settings changed: {asked}"),

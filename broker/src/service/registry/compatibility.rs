@@ -85,7 +85,7 @@ impl Call<'_> {
             };
             let new = Arc::clone(new);
             let reasons =
-                registry.compute(move || compare(&new, (version, &old), level, policy)).await?;
+                registry.compute(move || compare(&new, version, &old, level, policy)).await?;
             if !reasons.is_empty() {
                 return Ok(reasons);
             }
@@ -96,7 +96,8 @@ impl Call<'_> {
 
 fn compare(
     new: &Schema,
-    (version, old): (u32, &Schema),
+    version: u32,
+    old: &Schema,
     level: Compatibility,
     policy: Policy,
 ) -> Vec<String> {

@@ -26,7 +26,8 @@ impl Call<'_> {
     pub(super) async fn find_equivalent(
         &self,
         subject: &str,
-        (candidate, normalize): (&Candidate, bool),
+        candidate: &Candidate,
+        normalize: bool,
         state: &mut RegistryResponse,
         is_look_up: bool,
     ) -> Result<(), Failure> {

@@ -35,7 +35,7 @@ impl Call<'_> {
             candidate.use_text(true);
             found = self.inspect(&subject, &candidate, normalize, deleted).await?;
         }
-        self.find_equivalent(&subject, (&candidate, normalize), &mut found, true).await?;
+        self.find_equivalent(&subject, &candidate, normalize, &mut found, true).await?;
         if found.schema.is_some() {
             found.live.clear();
             return Ok(found);
@@ -81,7 +81,7 @@ impl Call<'_> {
         if state.schema.is_none() && self.inherit(subject, &mut candidate, &state).await? {
             state = self.inspect(subject, &candidate, normalize, false).await?;
         }
-        self.find_equivalent(subject, (&candidate, normalize), &mut state, false).await?;
+        self.find_equivalent(subject, &candidate, normalize, &mut state, false).await?;
         let (live, effective) = (std::mem::take(&mut state.live), state.effective);
         if state.schema.is_some() {
             return Ok(state);

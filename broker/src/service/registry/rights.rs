@@ -12,20 +12,20 @@ use tidemark_protocol::{
 
 use super::Call;
 use crate::{
-    access::CLUSTER,
+    access::{CLUSTER, Resource},
     service::{Guarded, topic},
 };
 
 /// The topic whose ACLs govern a subject. It is `None` for a context or the whole registry.
-fn resource(scope: &str) -> Option<(ResourceKind, &str)> {
+fn resource(scope: &str) -> Option<Resource<'_>> {
     let name = Some(subject::split(scope).1).filter(|name| !name.is_empty())?;
     Some(topic(subject::topic_of(scope).unwrap_or(name)))
 }
 
 /// The topic whose ACLs govern reading. It is `None` for a subject of no topic, whose shared types all readers need.
-fn resource_to_read<'a>(image: &Image, scope: &'a str) -> Option<(ResourceKind, &'a str)> {
+fn resource_to_read<'a>(image: &Image, scope: &'a str) -> Option<Resource<'a>> {
     resource(scope)
-        .filter(|(_, name)| subject::topic_of(scope).is_some() || image.topic(name).is_some())
+        .filter(|it| subject::topic_of(scope).is_some() || image.topic(it.name).is_some())
 }
 
 impl Call<'_> {

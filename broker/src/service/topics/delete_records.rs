@@ -100,15 +100,15 @@ async fn trim(
     if let Some((bucket, topic)) = bucket.zip(topic)
         && !topic.config.cleanup_policy.compact
     {
-        keep_uncopied((broker, bucket), (&view, epoch), before).await;
+        keep_uncopied(broker, bucket, &view, epoch, before).await;
     }
     let trim = Trim { before, keeps_offloaded };
     let start = view.shard.ask(|reply| Command::Trim { partition, trim, reply }).await??;
     let replicated = timeout_at(deadline, delete_from_replicas(&view, epoch, start)).await;
     replicated.unwrap_or_else(|_elapsed| Err(not_replicated(&view)))?;
     let Some(bucket) = bucket else { return Ok(start) };
-    if record_in_cut((broker, bucket), (&view, epoch), start).await.is_none() {
-        delete_from_bucket(bucket, (&view, epoch), before.unwrap_or(start)).await?;
+    if record_in_cut(broker, bucket, &view, epoch, start).await.is_none() {
+        delete_from_bucket(bucket, &view, epoch, before.unwrap_or(start)).await?;
     }
     Ok(view.log_start_offset())
 }
@@ -131,8 +131,10 @@ fn refuse_offloaded(view: &PartitionView, before: Option<Offset>) -> Result<(), 
 /// Keeps the records that are about to be trimmed for their upload. The cut may be earlier than the
 /// trim, and a restore then needs them.
 async fn keep_uncopied(
-    (node, bucket): (&Node, &BucketHandle),
-    (view, epoch): (&Arc<PartitionView>, LeaderEpoch),
+    node: &Node,
+    bucket: &BucketHandle,
+    view: &Arc<PartitionView>,
+    epoch: LeaderEpoch,
     before: Option<Offset>,
 ) {
     let known = view.remote.lead(Some(epoch), |it| {
@@ -157,8 +159,10 @@ async fn keep_uncopied(
 /// Has the active controller's node write the trim to the bucket, with those of other partitions.
 /// `None`: the partition's own manifest must have it.
 async fn record_in_cut(
-    (node, bucket): (&Node, &BucketHandle),
-    (view, epoch): (&PartitionView, LeaderEpoch),
+    node: &Node,
+    bucket: &BucketHandle,
+    view: &PartitionView,
+    epoch: LeaderEpoch,
     start: Offset,
 ) -> Option<()> {
     // Earlier releases read no cut.
@@ -212,7 +216,8 @@ fn leader_changed(view: &PartitionView) -> Failure {
 /// Waits until the manifest has the deletion, or a restore would bring the records back.
 async fn delete_from_bucket(
     bucket: &BucketHandle,
-    (view, epoch): (&Arc<PartitionView>, LeaderEpoch),
+    view: &Arc<PartitionView>,
+    epoch: LeaderEpoch,
     start: Offset,
 ) -> Result<(), Failure> {
     let waiter = Arc::new(Waiter::default());

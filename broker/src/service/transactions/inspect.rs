@@ -135,7 +135,7 @@ pub(crate) async fn describe_transaction(
 ) -> Result<DescribeTransactionResponse, Failure> {
     let id = request.transactional_id;
     let describe = TransactionRequest::Describe { id: id.clone() };
-    let one = match ask(&broker, (Operation::Describe, &id), QUESTION_TIMEOUT_MS, describe).await? {
+    let one = match ask(&broker, Operation::Describe, &id, QUESTION_TIMEOUT_MS, describe).await? {
         TransactionResponse::Describe(one) => one,
         other => return Err(wrong_answer(&other)),
     };
@@ -176,7 +176,7 @@ async fn abort(
 ) -> Result<AbortTransactionResponse, Failure> {
     let id = request.transactional_id;
     let abort = TransactionRequest::Abort { id: id.clone() };
-    match ask(&broker, (Operation::Write, &id), request.timeout_ms, abort).await? {
+    match ask(&broker, Operation::Write, &id, request.timeout_ms, abort).await? {
         TransactionResponse::Abort => Ok(AbortTransactionResponse {}),
         other => Err(wrong_answer(&other)),
     }

@@ -147,7 +147,8 @@ pub(crate) async fn join_as_client(
 pub(crate) async fn join_with_offsets(
     broker: &Guarded,
     group: &str,
-    (transactional_id, producer): (&str, ProducerIdentity),
+    transactional_id: &str,
+    producer: ProducerIdentity,
     timeout_ms: u32,
 ) -> Result<JoinTransactionResponse, Failure> {
     // Before the internal topic is made, which the first request does.

@@ -38,8 +38,8 @@ pub(crate) async fn commit_offsets_in_transaction(
 ) -> Result<CommitTransactionalOffsetsResponse, Failure> {
     let deadline = Instant::now() + timeout(request.timeout_ms);
     let committing = async {
-        let who = (&*request.group, request.member.as_ref());
-        let attempt = audit::groups::commit(broker, who, &request.offsets).await;
+        let (group, member) = (&request.group, request.member.as_ref());
+        let attempt = audit::groups::commit(broker, group, member, &request.offsets).await;
         let broker = attempt.as_ref().map_or_else(|| broker.clone(), Attempt::broker);
         let outcome = commit(&broker, request, committer, deadline).await;
         if let Some(attempt) = attempt {
@@ -63,7 +63,7 @@ async fn commit(
 ) -> Result<CommitTransactionalOffsetsResponse, Failure> {
     let producer = request.producer;
     broker.require(Operation::Write, transactional_id(&request.transactional_id))?;
-    let partition = partition_of_group(broker, (Operation::Read, &request.group))?;
+    let partition = partition_of_group(broker, Operation::Read, &request.group)?;
     let refused = broker.sort_out(Operation::Read, &mut request.offsets, |one| one.partition);
     let begin = move |groups: &mut tidemark_coordinator::GroupCoordinator| {
         groups.begin_verification(producer.producer_id, producer.epoch)

@@ -12,7 +12,7 @@ use crate::{
     quotas::Admitted,
     server::{
         greeting::{Greeted, Protocol},
-        listener::serve_requests,
+        listener::{AcceptedConnection, serve_requests},
     },
 };
 
@@ -26,11 +26,12 @@ async fn connect_as_remote(broker: &TestBroker) -> Kafka {
         received: BytesMut::new(),
         identity: Identity::Anonymous,
     };
-    let addresses = (broker.address, SocketAddr::from(([192, 0, 2, 1], 1)), Admitted::Anyone);
+    let (local_address, peer) = (broker.address, SocketAddr::from(([192, 0, 2, 1], 1)));
     let (broker, leave) = (broker.inner(), Shutdown::new());
-    let slot = broker.slots.acquire(addresses.1.ip(), leave.clone());
+    let slot = broker.slots.acquire(peer.ip(), leave.clone());
+    let connection = AcceptedConnection { peer, admitted: Admitted::Anyone, leave, slot };
     broker.tasks.clone().spawn("connection", async move {
-        serve_requests(&broker, greeted, addresses, (leave, slot)).await;
+        serve_requests(&broker, greeted, local_address, connection).await;
     });
     client
 }
