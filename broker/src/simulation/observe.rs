@@ -93,25 +93,6 @@ impl SimBroker {
         self.broker.partitions.get(id).is_some() || self.broker.partitions.is_unopened(id)
     }
 
-    /// The first offset at which the broker knows its replica to be damaged.
-    #[doc(hidden)]
-    pub fn damaged_from(&self, id: TopicPartition) -> Option<Offset> {
-        self.broker.partitions.get(id)?.reader.damaged_from()
-    }
-
-    /// Whether `cluster health` would report damage on this broker.
-    #[doc(hidden)]
-    pub fn reports_damage(&self) -> bool {
-        self.broker.reports_damage()
-    }
-
-    /// Whether this follower refuses to truncate committed records that its leader lacks.
-    #[doc(hidden)]
-    pub fn refuses_truncation(&self, id: TopicPartition) -> bool {
-        let view = self.broker.partitions.get(id);
-        view.is_some_and(|view| view.candidacy.refused_truncation().is_some())
-    }
-
     /// How far a consumer can read. `None`: the broker does not serve it the partition in this epoch.
     pub fn readable_end(
         &self,
@@ -140,18 +121,6 @@ impl SimBroker {
     pub fn has_acknowledged_early(&self, id: TopicPartition) -> bool {
         let view = self.broker.partitions.get(id);
         view.is_some_and(|view| view.has_acknowledged_from(view.high_watermark()))
-    }
-
-    /// The ids of the producers that a replica remembers.
-    #[doc(hidden)]
-    pub fn producer_ids(&self, id: TopicPartition) -> Option<Vec<i64>> {
-        self.shards.iter().find_map(|shard| shard.producer_ids(id))
-    }
-
-    /// The last offset of the oldest batch of a producer that a replica remembers.
-    #[doc(hidden)]
-    pub fn oldest_batch(&self, id: TopicPartition, producer_id: i64) -> Option<Offset> {
-        self.shards.iter().find_map(|shard| shard.oldest_batch(id, producer_id))
     }
 
     /// What a replica would tell a consumer that reads all its committed transactions at once.
@@ -193,6 +162,35 @@ impl SimBroker {
             }
         }
         all.freeze()
+    }
+}
+
+#[doc(hidden)]
+impl SimBroker {
+    /// The first offset at which the broker knows its replica to be damaged.
+    pub fn damaged_from(&self, id: TopicPartition) -> Option<Offset> {
+        self.broker.partitions.get(id)?.reader.damaged_from()
+    }
+
+    /// Whether `cluster health` would report damage on this broker.
+    pub fn reports_damage(&self) -> bool {
+        self.broker.reports_damage()
+    }
+
+    /// Whether this follower refuses to truncate committed records that its leader lacks.
+    pub fn refuses_truncation(&self, id: TopicPartition) -> bool {
+        let view = self.broker.partitions.get(id);
+        view.is_some_and(|view| view.candidacy.refused_truncation().is_some())
+    }
+
+    /// The ids of the producers that a replica remembers.
+    pub fn producer_ids(&self, id: TopicPartition) -> Option<Vec<i64>> {
+        self.shards.iter().find_map(|shard| shard.producer_ids(id))
+    }
+
+    /// The last offset of the oldest batch of a producer that a replica remembers.
+    pub fn oldest_batch(&self, id: TopicPartition, producer_id: i64) -> Option<Offset> {
+        self.shards.iter().find_map(|shard| shard.oldest_batch(id, producer_id))
     }
 }
 
