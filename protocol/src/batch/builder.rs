@@ -91,9 +91,10 @@ impl BatchBuilder {
         self.max_timestamp = self.max_timestamp.max(timestamp_ms);
         self.headers_max = self.headers_max.max(headers.len());
 
-        let deltas = (timestamp_ms.wrapping_sub(self.base_timestamp), i64::from(delta));
+        let timestamp_delta = timestamp_ms.wrapping_sub(self.base_timestamp);
+        let deltas = Deltas { timestamp_delta, offset_delta: i64::from(delta) };
         let out = &mut self.buffer;
-        begin_record(out, deltas, (key, value), headers.len(), headers_bytes(headers));
+        begin_record(out, deltas, key, value, headers.len(), headers_bytes(headers));
         for header in headers {
             put_optional(out, Some(header.key.as_bytes()));
             put_optional(out, header.value.as_deref());
@@ -181,10 +182,17 @@ pub fn put_record(
     record: &Record,
     raw_headers: &[u8],
 ) {
-    let deltas = (timestamp_delta, offset_delta.cast_signed());
-    let content = (record.key.as_deref(), record.value.as_deref());
-    begin_record(out, deltas, content, record.headers.len(), raw_headers.len());
+    let deltas = Deltas { timestamp_delta, offset_delta: offset_delta.cast_signed() };
+    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+    begin_record(out, deltas, key, value, record.headers.len(), raw_headers.len());
     out.put_slice(raw_headers);
+}
+
+/// A record's timestamp and offset, relative to those of its batch.
+#[derive(Clone, Copy)]
+struct Deltas {
+    timestamp_delta: i64,
+    offset_delta: i64,
 }
 
 /// Writes a record up to the number of its headers. The caller appends their `headers_bytes`.
@@ -192,8 +200,9 @@ pub fn put_record(
 #[inline(always)]
 fn begin_record(
     out: &mut BytesMut,
-    (timestamp_delta, offset_delta): (i64, i64),
-    (key, value): (Option<&[u8]>, Option<&[u8]>),
+    Deltas { timestamp_delta, offset_delta }: Deltas,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
     header_count: usize,
     headers_bytes: usize,
 ) {

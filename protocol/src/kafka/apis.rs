@@ -189,13 +189,13 @@ impl Api {
     /// UTF-8.
     pub fn request_in(&self, from: i16, to: i16, body: &[u8]) -> Result<Bytes, LayoutError> {
         debug_assert_eq!(self.is_flexible(from), self.is_flexible(to), "{:?}", self.key);
-        Ok(rewrite(self.layout, self.is_flexible(from), (from, to), body)?.freeze())
+        Ok(rewrite(self.layout, self.is_flexible(from), from, to, body)?.freeze())
     }
 
     /// The same for a response.
     pub fn response_in(&self, from: i16, to: i16, body: &[u8]) -> Result<Bytes, LayoutError> {
         let layout = response_layout(self.key).ok_or(LayoutError::Response(to))?;
-        Ok(rewrite(layout, self.is_flexible(from), (from, to), body)?.freeze())
+        Ok(rewrite(layout, self.is_flexible(from), from, to, body)?.freeze())
     }
 
     /// The version next to this one in which `kafka-protocol` reads and writes the API.

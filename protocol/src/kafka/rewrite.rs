@@ -118,7 +118,8 @@ pub(super) fn response_layout(key: ApiKey) -> Option<Layout> {
 pub(super) fn rewrite(
     layout: Layout,
     is_flexible: bool,
-    (from, to): (i16, i16),
+    from: i16,
+    to: i16,
     body: &[u8],
 ) -> Result<BytesMut, LayoutError> {
     let cursor = Cursor::new(body, from, is_flexible);

@@ -108,7 +108,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
 }
 
 /// Whether an event was later than `at_ms`. Earlier releases stored only the time of the store.
-fn is_later((wall_ms, store_ms): (TimestampMs, TimestampMs), at_ms: TimestampMs) -> bool {
+fn is_later(wall_ms: TimestampMs, store_ms: TimestampMs, at_ms: TimestampMs) -> bool {
     at_ms < if wall_ms == 0 { store_ms.saturating_add(CLOCK_SLACK_MS) } else { wall_ms }
 }
 
@@ -129,7 +129,7 @@ impl Plan {
         };
         self.history_ms = Some(self.state.history_ms).filter(|history_ms| at_ms < *history_ms);
         let mut replaced = self.state.superseded.iter().copied();
-        if let Some(superseded) = replaced.find(|it| is_later((it.wall_ms, it.at_ms), at_ms)) {
+        if let Some(superseded) = replaced.find(|it| is_later(it.wall_ms, it.at_ms, at_ms)) {
             self.state = bucket.manifest_numbered(dir, superseded.number).await?;
             self.complete_ms = Some(superseded.complete_ms).filter(|ms| *ms > 0);
         }
@@ -153,7 +153,7 @@ impl Plan {
         };
         let start_at = |ms: TimestampMs| {
             let mut past = state.starts.iter().filter(|past| past.is_trim || at_ms.is_some());
-            let past = past.find(|past| is_later((past.wall_ms, past.until_ms), ms));
+            let past = past.find(|past| is_later(past.wall_ms, past.until_ms, ms));
             let first = state.spans().next().map_or(state.end, |first| first.base);
             past.map_or(state.start, |past| past.start.clamp(first, state.start))
                 .max(trimmed_by(ms))
@@ -201,7 +201,7 @@ impl Plan {
         // The check of a large partition always takes longer. Its claim is in time for the objects
         // that the source has not dropped yet, unless a sweep has deleted it as abandoned.
         if claimed_at.elapsed() < grace {
-            match is_still_referenced(bucket, (from, self.read_number), (to, &first)).await {
+            match is_still_referenced(bucket, from, self.read_number, to, &first).await {
                 Ok(true) => return Ok(first),
                 Err(error) if !error.is_damage() => return Err(error),
                 Ok(false) | Err(_) => {}
@@ -214,8 +214,10 @@ impl Plan {
 /// Whether the newest manifest in `from` needs every object that `first` has borrowed.
 async fn is_still_referenced(
     bucket: &Bucket,
-    (from, read_number): (&str, u64),
-    (to, first): (&str, &Manifest),
+    from: &str,
+    read_number: u64,
+    to: &str,
+    first: &Manifest,
 ) -> Result<bool, BucketError> {
     let Intact { document, number, damage } = bucket.intact_manifest(from).await?;
     // A sweep replaces a corrupt manifest before it deletes anything.

@@ -152,7 +152,7 @@ impl<D: Disk> Log<D> {
         let next_offset = last.next_offset();
         if !(policy == WritePolicy::Behind && self.cache(placed, bytes, next_offset)?) {
             self.write_cached()?;
-            self.write(placed, (bytes, next_offset), now_ms)?;
+            self.write(placed, bytes, next_offset, now_ms)?;
         }
         for placed in placed {
             self.assign_epoch(placed.epoch, placed.base);
@@ -172,7 +172,8 @@ impl<D: Disk> Log<D> {
     fn write(
         &mut self,
         placed: &[PlacedBatch<'_>],
-        (bytes, next_offset): (u64, Offset),
+        bytes: u64,
+        next_offset: Offset,
         now_ms: u64,
     ) -> Result<(), AppendError> {
         let file = self.tail_for(bytes, next_offset, now_ms)?;
@@ -185,7 +186,7 @@ impl<D: Disk> Log<D> {
         }
         if let Err(error) = copy(&file, start, placed) {
             if self.leave_unreadable_tail(&file, start) {
-                return self.write(placed, (bytes, next_offset), now_ms);
+                return self.write(placed, bytes, next_offset, now_ms);
             }
             // Whole batches may have been written after the log end, where a recovery would accept
             // them.

@@ -406,7 +406,8 @@ fn has_record(bytes: &Bytes, offset: Offset) -> bool {
 fn answer<D: Disk>(
     segment: &Segment<D>,
     file: &Arc<OpenFile<D>>,
-    (start, end): (Option<BatchStart>, u64),
+    start: Option<BatchStart>,
+    end: u64,
     next_offset: Offset,
     tally: Option<Tally>,
 ) -> Option<ReadOutcome<FileSlice>> {

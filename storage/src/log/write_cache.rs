@@ -87,7 +87,8 @@ impl WriteCache {
     pub(super) fn read(
         &self,
         front: &FileSlice,
-        (offset, upper_bound): (Offset, Offset),
+        offset: Offset,
+        upper_bound: Offset,
         max_bytes: u64,
         memory: &Arc<WriteCacheMemory>,
     ) -> Option<(FileSlice, Offset)> {

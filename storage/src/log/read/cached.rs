@@ -40,8 +40,8 @@ impl<D: Disk> LogReader<D> {
 
     fn join(&self, front: &FileSlice, request: ReadRequest) -> Option<ReadOutcome<FileSlice>> {
         let (cache, memory) = (&self.shared.cache, &self.shared.files.write_cache);
-        let offsets = (request.offset, request.upper_bound);
-        let (bytes, next_offset) = cache.read(front, offsets, request.max_bytes, memory)?;
+        let ReadRequest { offset, upper_bound, max_bytes, .. } = request;
+        let (bytes, next_offset) = cache.read(front, offset, upper_bound, max_bytes, memory)?;
         Some(ReadOutcome::Batches { bytes, next_offset })
     }
 }

@@ -146,7 +146,7 @@ impl<D: Disk> LogReader<D> {
         Ok(if start.is_none() && complete {
             Some(nothing(request))
         } else {
-            answer(segment, file, (start, end.position), end.offset, None)
+            answer(segment, file, start, end.position, end.offset, None)
         })
     }
 

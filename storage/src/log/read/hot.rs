@@ -151,5 +151,5 @@ pub(super) fn read<D: Disk>(
         next_offset = header.next_offset();
         walk.walk.skip(&header);
     }
-    Ok(answer(segment, file, (start, walk.walk.position()), next_offset, tally))
+    Ok(answer(segment, file, start, walk.walk.position(), next_offset, tally))
 }
