@@ -94,8 +94,8 @@ impl Admin {
     /// The group remembers which letters were redriven. All others stay pending.
     pub async fn redrive(&self, group: &str, what: &Redrive) -> Result<Redriven, RedriveError> {
         let described = self.describe_queue(group).await?;
-        let mut letters = Letters::open(self, (group, &described), what.before_ms).await?;
-        let mut sources = Sources::new(self, (group, &described)).await?;
+        let mut letters = Letters::open(self, group, &described, what.before_ms).await?;
+        let mut sources = Sources::new(self, group, &described).await?;
         // An earlier release stores nothing about a redrive by key.
         let marks = !what.dry_run && (letters.stores_ranges() || what.key.is_none());
         let (mut recovered, mut seen) = (Recovered::default(), BTreeSet::new());
@@ -137,9 +137,9 @@ impl Admin {
         dry_run: bool,
     ) -> Result<(Redriven, Option<RedriveError>), AdminError> {
         let described = self.describe_queue(group).await?;
-        let mut sources = Sources::new(self, (group, &described)).await?;
+        let mut sources = Sources::new(self, group, &described).await?;
         // First, so that the letter of a record that fails again stays pending.
-        let letters = Letters::open(self, (group, &described), None).await;
+        let letters = Letters::open(self, group, &described, None).await;
         let (mut counts, mut done, mut outcome) = (Redriven::default(), BTreeSet::new(), Ok(()));
         for (id, offsets) in records {
             let (name, list) = (group.to_owned(), offsets.iter().copied().collect());

@@ -84,7 +84,7 @@ impl Consumer {
                 refused = self.on_failure(at, failure).err().or(refused);
                 continue;
             }
-            let reading = new_reading((at, slot), partition, &source, slot.position);
+            let reading = new_reading(at, slot, partition, &source, slot.position);
             by_broker.entry(source.address).or_default().push(reading);
         }
         self.start_sessions(by_broker);
@@ -194,7 +194,7 @@ impl Consumer {
                         && slot.position_of == Some(partition.topic_id)
                     {
                         let offset = slot.received.max(slot.position);
-                        readings.push(new_reading((at, slot), partition, &source, offset));
+                        readings.push(new_reading(at, slot, partition, &source, offset));
                     } else {
                         slot.detach();
                     }
@@ -335,7 +335,8 @@ impl Consumer {
 }
 
 fn new_reading(
-    (at, slot): (usize, &Slot),
+    at: usize,
+    slot: &Slot,
     partition: TopicPartition,
     source: &Source,
     offset: Offset,
@@ -354,7 +355,7 @@ fn find(
     let Some(topic) = metadata.topic(name).filter(|topic| slot.is_of(topic.id)) else {
         return Err(ConsumeError::UnknownTopic { topic: name.clone() });
     };
-    match Source::choose(metadata, (name, partition), rack, slot.hold) {
+    match Source::choose(metadata, name, partition, rack, slot.hold) {
         Some(source) => Ok((TopicPartition { topic_id: topic.id, partition }, source)),
         None if partition < topic.partition_count() => {
             Err(ConsumeError::NoLeader { topic: name.clone(), partition })

@@ -43,7 +43,8 @@ impl Source {
     /// `None`: the partition has no leader.
     pub(super) fn choose(
         metadata: &Metadata,
-        (topic, partition): (&str, PartitionIndex),
+        topic: &str,
+        partition: PartitionIndex,
         rack: Option<&str>,
         hold: Hold,
     ) -> Option<Self> {
@@ -99,7 +100,7 @@ mod tests {
     }
 
     fn chosen(isr: &[BrokerId], rack: Option<&str>, hold: Hold) -> [String; 2] {
-        let source = |index| Source::choose(&metadata(isr), ("t", index), rack, hold).unwrap();
+        let source = |index| Source::choose(&metadata(isr), "t", index, rack, hold).unwrap();
         [0, 1].map(|index| source(index).address.to_string())
     }
 

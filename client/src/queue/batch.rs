@@ -58,7 +58,7 @@ impl QueueBatch {
     /// Appends the locked records.
     pub(super) fn unpack(&self, records: &mut Vec<QueueRecord>) -> Result<(), ConsumeError> {
         let Self { ref topic, partition, ref batch, lock_duration, terms, .. } = *self;
-        let corrupt = |error| corrupt((topic, partition), batch.header.base_offset, &error);
+        let corrupt = |error| corrupt(topic, partition, batch.header.base_offset, &error);
         for record in batch.iter_records().map_err(corrupt)? {
             let record = record.map_err(corrupt)?;
             if let Some((receipt, delivery_count)) = self.lock(record.offset) {
@@ -82,7 +82,8 @@ pub(super) fn ranges_in(batch: &Batch, ranges: &[AcquiredRange]) -> Vec<Acquired
 }
 
 pub(super) fn corrupt(
-    (topic, partition): (&Arc<str>, PartitionIndex),
+    topic: &Arc<str>,
+    partition: PartitionIndex,
     offset: Offset,
     error: &BatchError,
 ) -> ConsumeError {

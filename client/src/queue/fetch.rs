@@ -54,7 +54,8 @@ impl Shared {
     pub(super) fn begin_fetch(
         self: &Arc<Self>,
         routes: &Arc<Routes>,
-        (broker, address): (BrokerId, &Arc<str>),
+        broker: BrokerId,
+        address: &Arc<str>,
         max_records: u32,
     ) -> Fetch {
         let mut request = self.request(routes, max_records);
@@ -63,13 +64,13 @@ impl Shared {
         let (queue, routes) = (Arc::clone(self), Arc::clone(routes));
         let (at, responded) = (Arc::clone(address), Arc::clone(&has_response));
         let result = async move {
-            let fetched = queue.fetch((broker, &at), &request, &responded).await;
+            let fetched = queue.fetch(broker, &at, &request, &responded).await;
             let (response, payload) = fetched.inspect_err(|_| queue.receiver.failed(broker))?;
             queue.receiver.responded(broker, began.elapsed() > SLOW_FETCH);
             if response.metadata_index > routes.metadata_index {
                 queue.receiver.distrust_routes();
             }
-            split((&routes, began), (broker, &at), &response, payload)
+            split(&routes, began, broker, &at, &response, payload)
         };
         Fetch { broker, address: Arc::clone(address), began, has_response, result: result.boxed() }
     }
@@ -77,7 +78,8 @@ impl Shared {
     /// Fetches from one leader, and starts the group in partitions that are new to it.
     async fn fetch(
         &self,
-        (broker, address): (BrokerId, &Arc<str>),
+        broker: BrokerId,
+        address: &Arc<str>,
         request: &QueueFetchRequest,
         has_response: &AtomicBool,
     ) -> Result<(QueueFetchResponse, Bytes), RequestError> {
@@ -135,8 +137,10 @@ impl Shared {
 
 /// The batches in a response.
 fn split(
-    (routes, asked_at): (&Routes, Instant),
-    (broker, address): (BrokerId, &Arc<str>),
+    routes: &Routes,
+    asked_at: Instant,
+    broker: BrokerId,
+    address: &Arc<str>,
     response: &QueueFetchResponse,
     mut payload: Bytes,
 ) -> Result<Vec<QueueBatch>, ConsumeError> {
@@ -159,8 +163,8 @@ fn split(
         let mut offset = ranges.first().map_or(0, |range| range.start);
         for batch in batches(payload.split_to(length)) {
             let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch));
-            let batch = batch
-                .map_err(|error| corrupt((&topic.name, partition.partition), offset, &error))?;
+            let batch =
+                batch.map_err(|error| corrupt(&topic.name, partition.partition, offset, &error))?;
             offset = batch.header.next_offset();
             received.push(QueueBatch {
                 topic: Arc::clone(&topic.name),

@@ -304,7 +304,7 @@ impl Shared {
             if is_empty || self.receiver.is_paused(*broker) || call.is_asking(*broker) {
                 continue;
             }
-            call.fetches.push(self.begin_fetch(routes, (*broker, address), call.max_records));
+            call.fetches.push(self.begin_fetch(routes, *broker, address, call.max_records));
             let hedge_at = Instant::now() + HEDGE_AFTER;
             while call.is_asking(*broker)
                 && let Ok(fetched) = timeout_at(hedge_at, call.next()).await

@@ -222,7 +222,8 @@ impl Topics {
     /// Batches from `offset` on, about `max_bytes`, at least one if there is one.
     pub(super) fn read(
         &self,
-        (at, epoch): (BrokerId, Option<LeaderEpoch>),
+        at: BrokerId,
+        epoch: Option<LeaderEpoch>,
         partition: TopicPartition,
         offset: Offset,
         max_bytes: usize,

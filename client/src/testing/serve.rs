@@ -205,8 +205,14 @@ impl Connection {
                 let read = if let Some(code) = refused.take() {
                     Err(Failure::new(code, "injected"))
                 } else {
-                    let at = (self.state.id, part.leader_epoch);
-                    locked(&self.state.shared.topics).read(at, part.partition, part.offset, left)
+                    let (at, epoch) = (self.state.id, part.leader_epoch);
+                    locked(&self.state.shared.topics).read(
+                        at,
+                        epoch,
+                        part.partition,
+                        part.offset,
+                        left,
+                    )
                 };
                 outcomes.push(read.map(|(mut fetched, bytes, _)| {
                     if payload.is_empty() || bytes.len() <= left {
@@ -235,8 +241,8 @@ impl Connection {
             let read = if let Some(code) = refused.take() {
                 Err(Failure::new(code, "injected"))
             } else {
-                let at = (self.state.id, part.leader_epoch);
-                locked(&self.state.shared.topics).read(at, part.partition, part.offset, 0)
+                let (at, epoch) = (self.state.id, part.leader_epoch);
+                locked(&self.state.shared.topics).read(at, epoch, part.partition, part.offset, 0)
             };
             if read.is_ok() {
                 positions.push((part.partition, part.offset));
@@ -399,9 +405,9 @@ impl PushTask {
                 }
                 let max_bytes = self.max_push_bytes;
                 self.state.wait_unpaused().await;
-                let whom = (self.state.id, None);
-                let read =
-                    locked(&self.state.shared.topics).read(whom, *partition, *offset, max_bytes);
+                let at = self.state.id;
+                let read = locked(&self.state.shared.topics)
+                    .read(at, None, *partition, *offset, max_bytes);
                 let (outcome, payload) = match read {
                     Ok((_, payload, _)) if payload.is_empty() => continue,
                     Ok((fetched, payload, next)) => {

@@ -58,7 +58,8 @@ impl<'a> Letters<'a> {
     /// Fails if the caller may not redrive the group's letters.
     pub(super) async fn open(
         admin: &'a Admin,
-        (group, described): (&'a str, &DescribeQueueResponse),
+        group: &'a str,
+        described: &DescribeQueueResponse,
         before_ms: Option<TimestampMs>,
     ) -> Result<Self, RedriveError> {
         let topic = admin.queue_settings(group).await?.given.remove(setting::DEAD_LETTER_TOPIC);

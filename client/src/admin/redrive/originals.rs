@@ -18,7 +18,8 @@ const SKEW_MS: TimestampMs = 60_000;
 /// The offsets at which a partition has the record that the letter for that offset has a copy of.
 pub(super) async fn find(
     admin: &Admin,
-    (topic, partition): (&str, PartitionIndex),
+    topic: &str,
+    partition: PartitionIndex,
     mut letters: BTreeMap<Offset, &ConsumedRecord>,
 ) -> Result<Vec<Offset>, RedriveError> {
     let start = offsets(admin, topic, partition..partition + 1, OffsetSpec::Earliest).await?;

@@ -61,7 +61,8 @@ impl Recovered {
 impl<'a> Sources<'a> {
     pub(super) async fn new(
         admin: &'a Admin,
-        (group, described): (&'a str, &'a DescribeQueueResponse),
+        group: &'a str,
+        described: &'a DescribeQueueResponse,
     ) -> Result<Self, AdminError> {
         let ids: BTreeSet<_> =
             described.partitions.iter().map(|it| it.partition.topic_id).collect();
@@ -85,8 +86,7 @@ impl<'a> Sources<'a> {
         }
         unknown.retain(|((_, id), _), _| self.reads(*id));
         for (((old, id), name), letters) in unknown {
-            let found =
-                Box::pin(originals::find(self.admin, (&name, id.partition), letters)).await?;
+            let found = Box::pin(originals::find(self.admin, &name, id.partition, letters)).await?;
             self.identified.extend(found.into_iter().map(|offset| ((old, offset), id)));
         }
         Ok(())

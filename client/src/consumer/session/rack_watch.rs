@@ -62,8 +62,8 @@ impl RackWatch {
                 continue;
             };
             let has_changed = |(topic, reading): &(Arc<str>, Reading)| {
-                let partition = (&**topic, reading.partition.partition);
-                Source::choose(&metadata, partition, self.rack.as_deref(), reading.hold)
+                let partition = reading.partition.partition;
+                Source::choose(&metadata, topic, partition, self.rack.as_deref(), reading.hold)
                     .is_some_and(|source| source.address != self.address)
             };
             if self.readings.iter().any(has_changed) {

@@ -241,13 +241,13 @@ async fn consume(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliEr
         return group::run(&client, &args, group, range, printer).await;
     }
     if let Some(group) = &args.queue.group {
-        return Box::pin(queue::run((session, &client), &args, group, range, printer)).await;
+        return Box::pin(queue::run(session, &client, &args, group, range, printer)).await;
     }
     let admin = client.admin().with_isolation(args.isolation());
     args.topics = pattern::expand(&admin, &args.topics).await?;
     let may_lack_starts = args.last.is_some() || !starts::counts_from_start(range);
-    let chosen = (&args.topics[..], &args.partition[..]);
-    let mut slices = Slices::look_up(&admin, chosen, (range, ends), may_lack_starts).await?;
+    let (topics, only) = (&args.topics, &args.partition);
+    let mut slices = Slices::look_up(&admin, topics, only, range, ends, may_lack_starts).await?;
     if let Some(count) = args.last {
         last::print(&client, &args, &slices, count, &mut printer).await?;
         if !args.follow {

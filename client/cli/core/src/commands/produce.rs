@@ -385,7 +385,7 @@ async fn produce(session: &Session, args: ProduceArgs) -> Result<Exit, CliError>
     let mut template = RecordTemplate::new(&args);
     source.encoders.encode_key(&mut template.blank.key).map_err(CliError::usage)?;
     let options = args.input.options();
-    let stopped = send::send_all(producer, &template, source, (options, args.quiet), &mut tally);
+    let stopped = send::send_all(producer, &template, source, options, args.quiet, &mut tally);
     let stopped = stopped.await?;
     let warnings = target.warnings(&args, &tally);
     let summary = tally.summary(&args.topic);

@@ -84,7 +84,7 @@ enum Encoding {
 impl Template {
     /// Appends the formatted `record`, the `number`th that is printed.
     pub(crate) fn render(&self, record: &RecordView<'_>, number: u64, out: &mut Vec<u8>) {
-        render(&self.pieces, record, (number, self.rendering), out);
+        render(&self.pieces, record, number, self.rendering, out);
     }
 
     pub(crate) fn set_rendering(&mut self, rendering: Rendering) {
@@ -196,7 +196,8 @@ fn encoding(chars: &mut Peekable<Chars<'_>>) -> Result<Encoding, String> {
 fn render(
     pieces: &[Piece],
     record: &RecordView<'_>,
-    (number, rendering): (u64, Rendering),
+    number: u64,
+    rendering: Rendering,
     out: &mut Vec<u8>,
 ) {
     for piece in pieces {
@@ -225,7 +226,7 @@ fn render(
                         value: header.value.as_deref(),
                         ..*record
                     };
-                    render(pieces, &inner, (number, rendering), out);
+                    render(pieces, &inner, number, rendering, out);
                 }
             }
         }

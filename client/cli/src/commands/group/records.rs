@@ -72,14 +72,15 @@ struct Record {
 
 impl Record {
     fn new(
-        place: (String, PartitionIndex),
+        topic: String,
+        partition: PartitionIndex,
         record: &UnfinishedRecord,
         members: &[MemberDescription],
     ) -> Self {
         let holder = |lease| members.iter().find(|it| is_lease_of(lease, &it.member));
         Self {
-            topic: place.0,
-            partition: place.1,
+            topic,
+            partition,
             offset: record.offset,
             state: record.state.name(),
             attempts: record.delivery_count,
@@ -129,8 +130,8 @@ pub(super) async fn run(session: &Session, args: &RecordsArgs) -> Result<Exit, C
     for id in partitions.iter().map(|one| one.partition) {
         let left = limit - records.len();
         let listed = admin.list_queue_records((&args.group, id), 0, args.state, left).await?;
-        let place = || (names.get(id), id.partition);
-        records.extend(listed.iter().map(|record| Record::new(place(), record, &members)));
+        let shown = |record| Record::new(names.get(id), id.partition, record, &members);
+        records.extend(listed.iter().map(shown));
     }
     session.output.print(&Listed { records })?;
     Ok(Exit::Success)

@@ -99,5 +99,5 @@ pub(super) async fn run(
     let mirror = find(admin, &args.name).await?;
     let mut config = mirror.config;
     args.apply(&mut config);
-    submit(session, admin, (mirror.name, config), false, true).await
+    submit(session, admin, mirror.name, config, false, true).await
 }

@@ -75,7 +75,8 @@ struct Removal {
 impl Removal {
     /// Asks for consent, unless it is a dry run.
     fn plan(
-        (mirror, mirror_deleted): (&str, bool),
+        mirror: &str,
+        mirror_deleted: bool,
         topics: Vec<MirrorTopic>,
         mut warnings: Vec<String>,
         consent: Consent,
@@ -141,7 +142,7 @@ pub(super) async fn resync(
          `copy_to_bucket` and tiered storage"
             .to_owned()
     });
-    let plan = Removal::plan((&args.name, false), topics, Vec::from_iter(dropped), args.consent)?;
+    let plan = Removal::plan(&args.name, false, topics, Vec::from_iter(dropped), args.consent)?;
     if !plan.dry_run {
         // A topic that was promoted while the question was open must stay.
         for topic in choose(find(admin, &args.name).await?, &plan.topics)? {
@@ -170,7 +171,8 @@ pub(super) async fn delete(
     });
     let topics = choose(mirror, &[])?;
     let mut plan = Removal::plan(
-        (&args.name, true),
+        &args.name,
+        true,
         topics,
         access.into_iter().collect::<Vec<_>>(),
         args.consent,

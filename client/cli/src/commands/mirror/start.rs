@@ -182,7 +182,7 @@ pub(super) async fn check(
     CheckArgs { mirror, adopt }: CheckArgs,
 ) -> Result<Exit, CliError> {
     let config = mirror.config();
-    submit(session, admin, (mirror.name, config), adopt, false).await
+    submit(session, admin, mirror.name, config, adopt, false).await
 }
 
 pub(super) async fn start(
@@ -206,14 +206,15 @@ pub(super) async fn start(
             consent.obtain(&format!("Make the topics that {source} also has read-only here?"))?;
         }
     }
-    submit(session, admin, (mirror.name, config), adopt, true).await
+    submit(session, admin, mirror.name, config, adopt, true).await
 }
 
 /// Checks a configuration, perhaps starts the mirror with it, and prints the findings.
 pub(super) async fn submit(
     session: &Session,
     admin: &Admin,
-    (name, config): (String, MirrorConfig),
+    name: String,
+    config: MirrorConfig,
     adopt: bool,
     starts: bool,
 ) -> Result<Exit, CliError> {

@@ -102,11 +102,12 @@ impl Report for Verified {
 /// Compares up to where the copy ended at first. Returns the equal records and the first difference.
 pub(super) async fn compare(
     admin: &Admin,
-    partition: (&str, PartitionIndex),
+    topic: &str,
+    partition: PartitionIndex,
 ) -> Result<(u64, Option<Offset>), CliError> {
     let (mut from, mut end, mut equal, mut progressed_at) = (0, None, 0, Instant::now());
     loop {
-        match admin.verify_mirror(partition, from).await {
+        match admin.verify_mirror((topic, partition), from).await {
             Ok(part) => {
                 (from, progressed_at) = (part.next, Instant::now());
                 equal += part.equal_records;
@@ -144,7 +145,9 @@ pub(super) async fn run(
         chosen.iter().flat_map(|it| (0..it.partitions).map(|index| (&*it.name, index))).collect();
     let (waiting, mut done, mut topics) = (progress::Status::new(), 0, BTreeMap::<_, Topic>::new());
     let mut compared = stream::iter(&partitions)
-        .map(async |partition| Ok::<_, CliError>((*partition, compare(admin, *partition).await?)))
+        .map(async |partition| {
+            Ok::<_, CliError>((*partition, compare(admin, partition.0, partition.1).await?))
+        })
         .buffered(PARTITIONS_IN_FLIGHT);
     while let Some(((name, partition), (equal, difference))) = compared.try_next().await? {
         let topic = topics

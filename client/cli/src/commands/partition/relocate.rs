@@ -157,7 +157,7 @@ pub(super) async fn run(session: &Session, args: MoveArgs) -> Result<Exit, CliEr
         }
     };
     let plan = Plan::new(planned, args.consent.dry_run);
-    carry_out(session, &admin, plan, &chosen, (args.pace, args.consent)).await
+    carry_out(session, &admin, plan, &chosen, args.pace, args.consent).await
 }
 
 pub(super) async fn balance(session: &Session, args: BalanceArgs) -> Result<Exit, CliError> {
@@ -187,7 +187,7 @@ pub(super) async fn balance(session: &Session, args: BalanceArgs) -> Result<Exit
         Err(error) => return Err(error.into()),
     };
     let plan = Plan::new(planned, args.consent.dry_run);
-    carry_out(session, &admin, plan, &chosen, (args.pace, args.consent)).await
+    carry_out(session, &admin, plan, &chosen, args.pace, args.consent).await
 }
 
 /// Converts a plan. It leaves out topics that the user may not describe, and those that are newer than
@@ -208,7 +208,8 @@ async fn carry_out(
     admin: &Admin,
     mut plan: Plan,
     chosen: &[Partition],
-    (pace, consent): (Pace, Consent),
+    pace: Pace,
+    consent: Consent,
 ) -> Result<Exit, CliError> {
     if plan.is_empty() {
         return show_under_way(session, admin, chosen, pace, consent).await;

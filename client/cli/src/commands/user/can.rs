@@ -85,7 +85,9 @@ impl Report for Answer {
 async fn denials(
     admin: &Admin,
     user: &str,
-    (operation, resource, name): (Operation, ResourceKind, &str),
+    operation: Operation,
+    resource: ResourceKind,
+    name: &str,
 ) -> Result<Vec<String>, CliError> {
     let applies = |rule: &&Rule| {
         let names_it = match rule.pattern {
@@ -129,7 +131,7 @@ pub(super) async fn run(session: &Session, args: CanArgs) -> Result<Exit, CliErr
     let denied_by = if allowed {
         Vec::new()
     } else {
-        denials(&admin, &user, (operation, resource, &name)).await?
+        denials(&admin, &user, operation, resource, &name).await?
     };
     let (operation, resource) = (operation.name(), resource.name());
     session.output.print(&Answer { user, operation, resource, name, allowed, denied_by })?;

@@ -46,7 +46,7 @@ pub(super) async fn measure(
     subject: &BenchTopic,
 ) -> Result<BenchReport, CliError> {
     if subject.created {
-        produce::send(session, client, subject, &args.volume, (1, None)).await?;
+        produce::send(session, client, subject, &args.volume, 1, None).await?;
     }
     let range = Range { from: None, to: Some(Point::End) };
     let names = [subject.name.clone()];

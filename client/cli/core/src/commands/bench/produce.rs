@@ -50,7 +50,7 @@ pub(super) async fn measure(
 ) -> Result<BenchReport, CliError> {
     let rate = args.rate.map(rate_of);
     let started = Instant::now();
-    let loaded = send(session, client, subject, &args.volume, (args.producers, rate)).await?;
+    let loaded = send(session, client, subject, &args.volume, args.producers, rate).await?;
     let elapsed = started.elapsed();
     let bytes = loaded.records * args.volume.record_bytes;
     Ok(BenchReport::new("produce", subject, loaded.records, bytes, elapsed)
@@ -69,7 +69,8 @@ pub(super) async fn send(
     client: &Client,
     subject: &BenchTopic,
     volume: &Volume,
-    (producers, rate): (u32, Option<f64>),
+    producers: u32,
+    rate: Option<f64>,
 ) -> Result<LoadResult, CliError> {
     let records = volume.records.or(volume.duration.is_none().then_some(RECORDS_DEFAULT));
     let state = Arc::new(LoadState::default());

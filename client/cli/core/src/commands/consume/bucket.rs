@@ -64,7 +64,7 @@ pub(super) async fn run(
             problems.extend(problem);
             let (entries, topic) = (bucket.entries(&manifest).await?, name.as_str().into());
             let backup = Backup { bucket, topic, partition, dir, manifest, entries };
-            let printed = backup.print(args, range, (&mut printer, &mut progress, pace)).await;
+            let printed = backup.print(args, range, &mut printer, &mut progress, pace).await;
             printer.flush()?;
             if printed? == Printed::Enough {
                 return conclude(&problems);
@@ -88,7 +88,9 @@ impl Backup<'_> {
         &self,
         args: &ConsumeArgs,
         range: Range,
-        (printer, progress, pace): (&mut Printer, &mut Progress, Pace),
+        printer: &mut Printer,
+        progress: &mut Progress,
+        pace: Pace,
     ) -> Result<Printed, CliError> {
         let (start, end) = (self.manifest.start, self.manifest.end);
         let from_time = self.offset_of(range.from.and_then(Point::time)).await?;

@@ -84,7 +84,8 @@ pub(super) struct Decoding {
 impl Decoding {
     pub(super) async fn decode(
         &mut self,
-        (topic, partition): (&Arc<str>, PartitionIndex),
+        topic: &Arc<str>,
+        partition: PartitionIndex,
         mut record: Record,
     ) -> Result<Shown, CliError> {
         let Some(decoder) = &mut self.decoder else { return Ok(record.into()) };

@@ -124,13 +124,12 @@ impl Printer {
                 if slice.to.is_some_and(|to| record.offset >= to) {
                     break;
                 }
-                let place = (&batch.topic, batch.partition);
-                let shown = self.shown(place, record).await?;
+                let shown = self.shown(&batch.topic, batch.partition, record).await?;
                 if !self.filter.passes(&shown.record) {
                     continue;
                 }
                 self.records += 1;
-                self.render((place.0, place.1), &shown)?;
+                self.render(&batch.topic, batch.partition, &shown)?;
                 if self.buffer.len() >= BUFFER_BYTES {
                     self.flush()?;
                 }
@@ -151,17 +150,18 @@ impl Printer {
         let ConsumedRecord { topic, partition, offset, timestamp_ms, key, value, headers, .. } =
             record.clone();
         let record = Record { offset, timestamp_ms, key, value, headers };
-        let shown = self.shown((&topic, partition), record).await?;
+        let shown = self.shown(&topic, partition, record).await?;
         Ok(self.filter.passes(&shown.record))
     }
 
     async fn shown(
         &mut self,
-        place: (&Arc<str>, PartitionIndex),
+        topic: &Arc<str>,
+        partition: PartitionIndex,
         record: Record,
     ) -> Result<Shown, CliError> {
         match &mut self.decoding {
-            Some(decoding) => Box::pin(decoding.decode(place, record)).await,
+            Some(decoding) => Box::pin(decoding.decode(topic, partition, record)).await,
             None => Ok(record.into()),
         }
     }
@@ -175,10 +175,10 @@ impl Printer {
         let ConsumedRecord { topic, partition, offset, timestamp_ms, key, value, headers, .. } =
             record;
         let record = Record { offset, timestamp_ms, key, value, headers };
-        let shown = self.shown((&topic, partition), record).await?;
+        let shown = self.shown(&topic, partition, record).await?;
         if self.filter.passes(&shown.record) {
             self.records += 1;
-            self.render((&topic, partition), &shown)?;
+            self.render(&topic, partition, &shown)?;
             if self.buffer.len() >= BUFFER_BYTES {
                 self.flush()?;
             }
@@ -187,10 +187,15 @@ impl Printer {
         Ok(if is_enough { Printed::Enough } else { Printed::More })
     }
 
-    fn render(&mut self, place: (&str, PartitionIndex), shown: &Shown) -> Result<(), CliError> {
+    fn render(
+        &mut self,
+        topic: &str,
+        partition: PartitionIndex,
+        shown: &Shown,
+    ) -> Result<(), CliError> {
         let begin = self.buffer.len();
         if let Style::Csv(rows) = &mut self.style {
-            let refused = rows.push(place, &shown.record, &mut self.buffer).err();
+            let refused = rows.push(topic, partition, &shown.record, &mut self.buffer).err();
             if let Some(error) = refused {
                 // What came before it is right.
                 self.flush()?;
@@ -202,7 +207,7 @@ impl Printer {
             }
             return Ok(());
         }
-        render(&self.style, place, shown, self.records, &mut self.buffer);
+        render(&self.style, topic, partition, shown, self.records, &mut self.buffer);
         if self.terminal && !matches!(self.style, Style::Template(_)) {
             let line = escape::visible_json(self.buffer.split_off(begin));
             self.buffer.extend_from_slice(&line);
@@ -248,7 +253,8 @@ fn damaged(batch: &ConsumedBatch, error: &BatchError) -> CliError {
 
 pub(super) fn render(
     style: &Style,
-    (topic, partition): (&str, PartitionIndex),
+    topic: &str,
+    partition: PartitionIndex,
     shown: &Shown,
     number: u64,
     out: &mut Vec<u8>,
@@ -340,7 +346,7 @@ mod tests {
         let batch = batch();
         let mut out = Vec::new();
         for record in batch.batch.records().unwrap() {
-            render(style, (&*batch.topic, batch.partition), &record.into(), 1, &mut out);
+            render(style, &batch.topic, batch.partition, &record.into(), 1, &mut out);
         }
         String::from_utf8(out).unwrap()
     }

@@ -61,7 +61,8 @@ struct Worker<'a> {
 }
 
 pub(super) async fn run(
-    (session, client): (&Session, &Client),
+    session: &Session,
+    client: &Client,
     args: &ConsumeArgs,
     group: &str,
     range: Range,

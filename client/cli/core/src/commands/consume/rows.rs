@@ -36,7 +36,8 @@ impl Rows {
     /// Appends the record's row, after the names of the columns if it is the first.
     pub(super) fn push(
         &mut self,
-        (topic, partition): (&str, PartitionIndex),
+        topic: &str,
+        partition: PartitionIndex,
         record: &Record,
         out: &mut Vec<u8>,
     ) -> Result<(), CliError> {
@@ -108,7 +109,7 @@ mod tests {
     fn printed(records: &[Record]) -> Result<String, String> {
         let (mut rows, mut out) = (Rows::new(true), Vec::new());
         for record in records {
-            rows.push(("orders", 2), record, &mut out).map_err(|error| error.to_string())?;
+            rows.push("orders", 2, record, &mut out).map_err(|error| error.to_string())?;
         }
         Ok(String::from_utf8(out).unwrap())
     }

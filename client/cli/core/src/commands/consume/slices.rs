@@ -66,14 +66,16 @@ impl Slices {
         range: Range,
         ends: Ends,
     ) -> Result<Self, CliError> {
-        Self::look_up(admin, (topics, only), (range, ends), false).await
+        Self::look_up(admin, topics, only, range, ends, false).await
     }
 
     /// Like [`Self::resolve`]. With `may_lack_starts`, a log start that is unknown counts as 0.
     pub(super) async fn look_up(
         admin: &Admin,
-        (topics, only): (&[String], &[PartitionIndex]),
-        (range, ends): (Range, Ends),
+        topics: &[String],
+        only: &[PartitionIndex],
+        range: Range,
+        ends: Ends,
         may_lack_starts: bool,
     ) -> Result<Self, CliError> {
         let (mut by_topic, mut unknown_starts) = (BTreeMap::new(), UnknownStarts::default());
@@ -94,7 +96,7 @@ impl Slices {
             } else {
                 offsets(admin, name, &partitions, OffsetSpec::Earliest).await?
             };
-            let extents = extents_from(admin, name, (&partitions, &starts), range).await?;
+            let extents = extents_from(admin, name, &partitions, &starts, range).await?;
             let slices = extents.iter().map(|extent| Slice::new(range, extent, ends));
             by_topic.insert(name.as_str().into(), partitions.iter().copied().zip(slices).collect());
         }
@@ -174,13 +176,14 @@ pub async fn extents(
     range: Range,
 ) -> Result<Vec<Extent>, CliError> {
     let starts = offsets(admin, topic, partitions, OffsetSpec::Earliest).await?;
-    extents_from(admin, topic, (partitions, &starts), range).await
+    extents_from(admin, topic, partitions, &starts, range).await
 }
 
 async fn extents_from(
     admin: &Admin,
     topic: &str,
-    (partitions, starts): (&[PartitionIndex], &[Offset]),
+    partitions: &[PartitionIndex],
+    starts: &[Offset],
     range: Range,
 ) -> Result<Vec<Extent>, CliError> {
     let ends = offsets(admin, topic, partitions, OffsetSpec::Latest).await?;

@@ -53,12 +53,13 @@ pub(super) async fn send_all(
     producer: Producer,
     template: &RecordTemplate,
     source: Source,
-    (options, quiet): (InputOptions, bool),
+    options: InputOptions,
+    quiet: bool,
     tally: &mut Tally,
 ) -> Result<Option<Exit>, CliError> {
     let producer = Arc::new(producer);
     tokio::select! {
-        stopped = send(producer.clone(), template, source, (options, quiet), tally) => stopped,
+        stopped = send(producer.clone(), template, source, options, quiet, tally) => stopped,
         never = obstacle::report(&producer) => match never {},
     }
 }
@@ -67,7 +68,8 @@ async fn send(
     producer: Arc<Producer>,
     template: &RecordTemplate,
     source: Source,
-    (options, quiet): (InputOptions, bool),
+    options: InputOptions,
+    quiet: bool,
     tally: &mut Tally,
 ) -> Result<Option<Exit>, CliError> {
     // A bar would stand between the lines that a person types.

@@ -46,7 +46,7 @@ pub(super) async fn replace(
     let may_be_compacted = settings.is_empty()
         || settings.iter().any(|it| it.name == "cleanup_policy" && it.value.contains("compact"));
     for partition in tail.partitions().filter(|_| !may_be_compacted) {
-        match verify::compare(admin, (topic, partition)).await {
+        match verify::compare(admin, topic, partition).await {
             // Nothing shows that the source has ever had the earlier records.
             Ok((0, _)) => {}
             Ok((_, difference)) => {

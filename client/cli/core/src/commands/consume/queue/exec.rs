@@ -176,7 +176,7 @@ impl<'a> Command<'a> {
         let Some(style) = &self.style else { return value.unwrap_or_default() };
         let (record, mut input) =
             (Record { offset, timestamp_ms, key, value, headers }, Vec::new());
-        render(style, (&topic, partition), &record.into(), number, &mut input);
+        render(style, &topic, partition, &record.into(), number, &mut input);
         input.into()
     }
 }
