@@ -49,10 +49,10 @@ async fn route(call: Call, request: Request<Body>) -> Outcome {
             read::records(&call, topic(name), target, &parts).await
         }
         (&Method::POST, ["topics", name]) => {
-            Ok(rest_proxy::produce(&call, (name, None), target, &parts, body).await)
+            Ok(rest_proxy::produce(&call, name, None, target, &parts, body).await)
         }
         (&Method::POST, ["topics", name, "partitions", partition]) => {
-            Ok(rest_proxy::produce(&call, (name, Some(partition)), target, &parts, body).await)
+            Ok(rest_proxy::produce(&call, name, Some(partition), target, &parts, body).await)
         }
         _ => {
             target.finish()?;

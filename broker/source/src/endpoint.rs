@@ -34,7 +34,8 @@ impl fmt::Debug for Endpoint {
 impl Endpoint {
     /// `key` is the setting that has the URLs. Credentials in a URL become the authorization.
     pub(crate) fn new<'a>(
-        (role, key): (&'static str, &str),
+        role: &'static str,
+        key: &str,
         texts: impl IntoIterator<Item = &'a str>,
         tls: impl FnOnce() -> Result<Tls, String>,
     ) -> Result<Self, String> {

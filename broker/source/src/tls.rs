@@ -153,8 +153,8 @@ fn verifier(settings: &Settings<'_>, files: &mut Files<'_>) -> Result<Verifier, 
     let system = system.map(|bytes| Material { key: names.trusted.clone(), bytes });
     let mut trusted = Vec::new();
     if let Some(material) = settings.trusted.as_ref().or(system.as_ref()) {
-        let password = (&*names.trusted_password, settings.trusted_password);
-        trusted = material.open(password, &mut Budget::default())?.trusted;
+        let (setting, password) = (&*names.trusted_password, settings.trusted_password);
+        trusted = material.open(setting, password, &mut Budget::default())?.trusted;
         trusted.retain(|it| webpki::anchor_from_trusted_cert(it).is_ok());
         if trusted.is_empty() {
             let key = &material.key;
@@ -165,16 +165,22 @@ fn verifier(settings: &Settings<'_>, files: &mut Files<'_>) -> Result<Verifier, 
             });
         }
     }
-    Ok(Verifier::new(settings, (trusted, trusts_system), pins))
+    Ok(Verifier::new(settings, trusted, trusts_system, pins))
 }
 
 impl Material {
-    /// `password` is a setting and its value.
-    fn open(&self, password: (&str, Option<&str>), budget: &mut Budget) -> Result<Store, String> {
-        Store::read(&self.bytes, password.1, budget).map_err(|error| self.explain(error, password))
+    /// `setting` is the name of the setting that has the password.
+    fn open(
+        &self,
+        setting: &str,
+        password: Option<&str>,
+        budget: &mut Budget,
+    ) -> Result<Store, String> {
+        Store::read(&self.bytes, password, budget)
+            .map_err(|error| self.explain(error, setting, password))
     }
 
-    fn explain(&self, error: StoreError, (setting, password): (&str, Option<&str>)) -> String {
+    fn explain(&self, error: StoreError, setting: &str, password: Option<&str>) -> String {
         let key = &self.key;
         match error {
             StoreError::Password if password.is_none() => {

@@ -183,7 +183,7 @@ impl<'a> Fields<'a> {
 
     fn endpoint(&self, role: &'static str, files: &mut Files<'_>) -> Result<Endpoint, String> {
         let urls = self.text("url")?.unwrap_or_default().split(',').map(str::trim);
-        let endpoint = Endpoint::new((role, &self.path("url")), urls, || self.tls(role, files))?;
+        let endpoint = Endpoint::new(role, &self.path("url"), urls, || self.tls(role, files))?;
         self.refuse_unused_tls(endpoint.tls.is_some())?;
         Ok(endpoint)
     }

@@ -114,12 +114,13 @@ struct Placed {
 /// Unlike Confluent's, the status is 200 only if all records were written: clients check nothing else.
 pub(super) async fn produce(
     call: &Call,
-    place: (&str, Option<&str>),
+    topic: &str,
+    partition: Option<&str>,
     target: Target,
     parts: &Parts,
     body: Body,
 ) -> Response<Body> {
-    let mut response = match Box::pin(write(call, place, target, parts, body)).await {
+    let mut response = match Box::pin(write(call, topic, partition, target, parts, body)).await {
         Ok(written) => json_response(StatusCode::OK, &written),
         Err(error) => {
             let failure = error.failure();
@@ -144,7 +145,8 @@ pub(super) async fn produce(
 
 async fn write(
     call: &Call,
-    (topic, partition): (&str, Option<&str>),
+    topic: &str,
+    partition: Option<&str>,
     mut target: Target,
     parts: &Parts,
     body: Body,
@@ -167,8 +169,8 @@ async fn write(
         return Err(ApiError::invalid("name the schemas in the body, not in the query"));
     }
 
-    let key_schema_id = schema_id(call, (topic, Part::Key), key_schema).await?;
-    let value_schema_id = schema_id(call, (topic, Part::Value), value_schema).await?;
+    let key_schema_id = schema_id(call, topic, Part::Key, key_schema).await?;
+    let value_schema_id = schema_id(call, topic, Part::Value, value_schema).await?;
     if let Format::Schema(schema_type) = format {
         let choice = |id: Option<u32>| id.map(|id| id.to_string()).unwrap_or_default();
         (write.key_schema, write.schema) = (choice(key_schema_id), choice(value_schema_id));
@@ -213,7 +215,8 @@ fn assign(records: &mut [InputRecord], partition: &str) -> Result<(), ApiError> 
 
 async fn schema_id(
     call: &Call,
-    (topic, part): (&str, Part),
+    topic: &str,
+    part: Part,
     schema: Option<Schema>,
 ) -> Result<Option<u32>, ApiError> {
     Ok(match schema {
@@ -263,11 +266,11 @@ pub(crate) fn parse(body: &[u8], format: Format) -> Result<Parsed, ApiError> {
         records.iter().any(|record| record.key.is_some()),
         records.iter().any(|record| record.value.is_some()),
     ];
-    let key = (envelope.key_schema, envelope.key_schema_id);
-    let value = (envelope.value_schema, envelope.value_schema_id);
+    let (key, key_id) = (envelope.key_schema, envelope.key_schema_id);
+    let (value, value_id) = (envelope.value_schema, envelope.value_schema_id);
     Ok(Parsed {
-        key_schema: parse_schema(format, Part::Key, key, has_keys)?,
-        value_schema: parse_schema(format, Part::Value, value, has_values)?,
+        key_schema: parse_schema(format, Part::Key, key, key_id, has_keys)?,
+        value_schema: parse_schema(format, Part::Value, value, value_id, has_values)?,
         records,
     })
 }
@@ -275,7 +278,8 @@ pub(crate) fn parse(body: &[u8], format: Format) -> Result<Parsed, ApiError> {
 fn parse_schema(
     format: Format,
     part: Part,
-    (text, id): (Option<String>, Option<u32>),
+    text: Option<String>,
+    id: Option<u32>,
     is_needed: bool,
 ) -> Result<Option<Schema>, ApiError> {
     let part = part.name();

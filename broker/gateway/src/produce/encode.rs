@@ -40,9 +40,9 @@ impl Call {
         max_age: Duration,
     ) -> Result<Vec<InputRecord>, ApiError> {
         let key =
-            self.encoder(session, (&write.topic, Part::Key), &write.key_schema, max_age).await?;
+            self.encoder(session, &write.topic, Part::Key, &write.key_schema, max_age).await?;
         let value =
-            self.encoder(session, (&write.topic, Part::Value), &write.schema, max_age).await?;
+            self.encoder(session, &write.topic, Part::Value, &write.schema, max_age).await?;
         let [key, value] = [key, value].map(|encoder| match (encoder, write.standard) {
             (Some(encoder), Some(schema_type)) => encoder.standard(schema_type).map(Some),
             (encoder, _) => Ok(encoder),
@@ -58,7 +58,8 @@ impl Call {
     async fn encoder(
         &self,
         session: &Session,
-        (topic, part): (&str, Part),
+        topic: &str,
+        part: Part,
         choice: &str,
         max_age: Duration,
     ) -> Result<Option<Encoder>, ApiError> {

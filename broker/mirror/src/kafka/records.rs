@@ -12,7 +12,8 @@ const FETCH_WITH_START: i16 = 5;
 pub(super) const FETCH_WITH_SESSIONS: i16 = 7;
 pub(super) const FETCH_BY_ID: i16 = 13;
 /// The session id and the epoch of a fetch that neither has nor opens a session.
-pub(super) const SESSIONLESS: (i32, i32) = (0, -1);
+const NO_SESSION: i32 = 0;
+const FINAL_EPOCH: i32 = -1;
 const CONSUMER: i32 = -1;
 
 /// A partition of the source in a request.
@@ -74,7 +75,8 @@ impl<'a> Fetch<'a> {
     pub(super) fn write_parts(
         &self,
         out: &mut Writer,
-        (session, epoch): (i32, i32),
+        session: i32,
+        epoch: i32,
         listed: &[(&Wanted, u32)],
         forgotten: &[Wanted],
     ) {
@@ -200,7 +202,7 @@ impl Call for Fetch<'_> {
 
     fn write(&self, out: &mut Writer) {
         let listed: Vec<_> = self.partitions.iter().map(|it| (it, self.max_bytes)).collect();
-        self.write_parts(out, SESSIONLESS, &listed, &[]);
+        self.write_parts(out, NO_SESSION, FINAL_EPOCH, &listed, &[]);
     }
 
     fn read(&self, response: &mut Reader) -> Result<FetchResponse, ResponseError> {
@@ -228,7 +230,7 @@ impl Call for FetchEach<'_> {
 
     fn write(&self, out: &mut Writer) {
         let listed: Vec<_> = self.0.partitions.iter().zip(self.1.iter().copied()).collect();
-        self.0.write_parts(out, SESSIONLESS, &listed, &[]);
+        self.0.write_parts(out, NO_SESSION, FINAL_EPOCH, &listed, &[]);
     }
 
     fn read(&self, response: &mut Reader) -> Result<FetchResponse, ResponseError> {

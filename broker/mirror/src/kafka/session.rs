@@ -170,7 +170,7 @@ impl Call for SessionFetch<'_> {
     }
 
     fn write(&self, out: &mut Writer) {
-        self.fetch.write_parts(out, (self.id, self.epoch), &self.listed, &self.forgotten);
+        self.fetch.write_parts(out, self.id, self.epoch, &self.listed, &self.forgotten);
     }
 
     fn read(&self, response: &mut Reader) -> Result<SessionResponse, ResponseError> {

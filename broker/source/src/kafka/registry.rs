@@ -20,7 +20,7 @@ pub(super) fn read(
     if urls.is_empty() {
         return Ok(None);
     }
-    let mut endpoint = Endpoint::new((ROLE, URL), urls, || ssl::read(file, PREFIX, ROLE, files))?;
+    let mut endpoint = Endpoint::new(ROLE, URL, urls, || ssl::read(file, PREFIX, ROLE, files))?;
     let get = |key: &str| file.get(&format!("{PREFIX}{key}")).or(file.get(key));
     let user_info = get("basic.auth.user.info");
     match get("basic.auth.credentials.source").map(str::to_ascii_uppercase).as_deref() {

@@ -131,7 +131,7 @@ fn oauth(file: &Properties, files: &mut Files<'_>) -> Result<OAuth, String> {
         let encode = |it: &str| {
             if encodes { byte_serialize(it.as_bytes()).collect() } else { it.to_owned() }
         };
-        let mut endpoint = token_endpoint(url, (file, &options), files)?;
+        let mut endpoint = token_endpoint(url, file, &options, files)?;
         endpoint.authorization = Some(basic(&encode(id), &encode(secret)));
         OAuth::granted(
             endpoint,
@@ -164,11 +164,12 @@ fn oauth(file: &Properties, files: &mut Files<'_>) -> Result<OAuth, String> {
 /// Its TLS settings are options in the JAAS line, except for librdkafka's.
 fn token_endpoint(
     url: &str,
-    (file, options): (&Properties, &Properties),
+    file: &Properties,
+    options: &Properties,
     files: &mut Files<'_>,
 ) -> Result<Endpoint, String> {
     const ROLE: &str = "the token endpoint";
-    Endpoint::new((ROLE, TOKEN_URL), [url], || {
+    Endpoint::new(ROLE, TOKEN_URL, [url], || {
         if let Some(path) = file.get("https.ca.location") {
             let mut own = Properties::default();
             own.insert("ssl.ca.location".to_owned(), path.to_owned(), 0);

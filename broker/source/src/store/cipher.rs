@@ -108,7 +108,7 @@ pub(super) fn decrypt(
         let both = (1..iterations.get()).fold(first, |last, _| Md5::digest(last));
         return cipher.decrypt(&both[..8], &both[8..], data);
     }
-    let derive = |id, bytes| derive(&SHA1, password, &salt, iterations, (id, bytes));
+    let derive = |id, bytes| derive(&SHA1, password, &salt, iterations, id, bytes);
     cipher.decrypt(&derive(1, cipher.key_bytes()), &derive(2, cipher.block_bytes()), data)
 }
 
@@ -162,7 +162,8 @@ pub(super) fn derive(
     password: &str,
     salt: &[u8],
     iterations: NonZeroU32,
-    (id, bytes): (u8, usize),
+    id: u8,
+    bytes: usize,
 ) -> Vec<u8> {
     let block = hash.block_len();
     let filled = |part: &[u8]| -> Vec<u8> {

@@ -78,7 +78,7 @@ fn verify(
         other => return Err(unknown(other)),
     };
     let (hash, iterations) = (algorithm.digest_algorithm(), budget.spend(whole(iterations)?)?);
-    let key = cipher::derive(hash, password, salt.content, iterations, (3, hash.output_len()));
+    let key = cipher::derive(hash, password, salt.content, iterations, 3, hash.output_len());
     hmac::verify(&hmac::Key::new(algorithm, &key), content, tag.content)
         .map_err(|_| StoreError::Password)
 }

@@ -46,9 +46,10 @@ impl ResolvesClientCert for Identities {
 pub(super) fn read(settings: &Settings<'_>) -> Result<Option<Identities>, String> {
     let Some(keys) = &settings.keys else { return Ok(None) };
     let (names, budget) = (&settings.names, &mut Budget::default());
-    let store_password = (&*names.store_password, settings.store_password);
-    let store = keys.open(store_password, budget)?;
-    let chain = settings.chain.as_ref().map(|it| it.open(store_password, budget)).transpose()?;
+    let (setting, store_password) = (&*names.store_password, settings.store_password);
+    let store = keys.open(setting, store_password, budget)?;
+    let chain =
+        settings.chain.as_ref().map(|it| it.open(setting, store_password, budget)).transpose()?;
     let (chain, chain_key) =
         (chain.as_ref().unwrap_or(&store), &settings.chain.as_ref().unwrap_or(keys).key);
     let (mut identities, mut problem) = (Vec::new(), None);
@@ -57,8 +58,8 @@ pub(super) fn read(settings: &Settings<'_>) -> Result<Option<Identities>, String
         if let (Err(StoreError::Password), Some(password)) = (&opened, settings.store_password) {
             opened = key.decrypt(password, budget);
         }
-        let key_password = (&*names.key_password, settings.key_password);
-        let found = opened.map_err(|error| keys.explain(error, key_password)).and_then(|key| {
+        let explain = |error| keys.explain(error, &names.key_password, settings.key_password);
+        let found = opened.map_err(explain).and_then(|key| {
             certify(&key, chain).ok_or_else(|| {
                 format!(
                     "`{chain_key}` has no certificate for the private key, or its type is not \

@@ -20,6 +20,8 @@ use x509_cert::{
     },
 };
 
+use super::verifier::Chain;
+
 use crate::asn1::Parts;
 
 const INTERMEDIATES_MAX: u8 = 6;
@@ -50,7 +52,7 @@ pub(super) fn is_current(certificate: &[u8], now: UnixTime) -> bool {
 
 /// Whether the certificate is trusted itself, or was issued by one that is.
 pub(super) fn has_path(
-    (certificate, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+    Chain { certificate, intermediates }: Chain<'_>,
     trusted: &[CertificateDer<'_>],
     algorithms: &WebPkiSupportedAlgorithms,
     now: UnixTime,

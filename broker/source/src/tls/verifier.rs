@@ -83,12 +83,18 @@ pub(super) fn refusal(error: &io::Error) -> Option<String> {
     }
 }
 
-type Chain<'a> = (&'a CertificateDer<'a>, &'a [CertificateDer<'a>]);
+/// The certificates that a server presents.
+#[derive(Clone, Copy)]
+pub(super) struct Chain<'a> {
+    pub(super) certificate: &'a CertificateDer<'a>,
+    pub(super) intermediates: &'a [CertificateDer<'a>],
+}
 
 impl Verifier {
     pub(super) fn new(
         settings: &Settings<'_>,
-        (trusted, trusts_system): (Vec<CertificateDer<'static>>, bool),
+        trusted: Vec<CertificateDer<'static>>,
+        trusts_system: bool,
         pins: Vec<Vec<u8>>,
     ) -> Self {
         let mut roots = RootCertStore::empty();
@@ -146,7 +152,7 @@ impl Verifier {
     }
 
     fn check_issuer(&self, chain: Chain<'_>, now: UnixTime) -> Result<Option<Weakness>, String> {
-        let (certificate, intermediates) = chain;
+        let Chain { certificate, intermediates } = chain;
         let strict = ParsedCertificate::try_from(certificate).and_then(|parsed| {
             let algorithms = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(
@@ -197,11 +203,11 @@ impl Verifier {
         host: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<Option<Weakness>, String> {
-        let parsed = ParsedCertificate::try_from(chain.0);
+        let parsed = ParsedCertificate::try_from(chain.certificate);
         let Err(error) = parsed.and_then(|it| verify_server_name(&it, host)) else {
             return Ok(None);
         };
-        let (common_name, text) = (legacy::common_name(chain.0), host.to_str());
+        let (common_name, text) = (legacy::common_name(chain.certificate), host.to_str());
         // `webpki` does not apply a CA's name constraints to the CN. The legacy path has none.
         if matches!(host, ServerName::DnsName(_))
             && common_name.as_ref().is_some_and(|name| legacy::name_matches(name, &text))
@@ -241,7 +247,8 @@ impl ServerCertVerifier for Verifier {
         if self.pins.iter().any(|pin| pin == fingerprint.as_ref()) {
             return Ok(ServerCertVerified::assertion());
         }
-        let weaknesses = self.judge((certificate, intermediates), host, now).map_err(|why| {
+        let chain = Chain { certificate, intermediates };
+        let weaknesses = self.judge(chain, host, now).map_err(|why| {
             let digits: Vec<_> =
                 fingerprint.as_ref().iter().map(|it| format!("{it:02X}")).collect();
             let (key, digits) = (&self.names.pins, digits.join(":"));
