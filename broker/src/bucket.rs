@@ -161,12 +161,21 @@ impl Timing {
     }
 }
 
+/// What the bucket's cache shares with the rest of its node.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeResources<'a> {
+    pub(crate) memory: &'a Arc<Memory>,
+    pub(crate) metrics: &'a Metrics,
+    pub(crate) tasks: &'a Tasks,
+}
+
 impl BucketHandle {
     pub(crate) fn new(
         bucket: Bucket,
-        (data_dir, stored_index): (&DataDir<Disk>, Option<u64>),
+        data_dir: &DataDir<Disk>,
+        stored_index: Option<u64>,
         config: &NodeConfig,
-        (memory, metrics, tasks): (&Arc<Memory>, &Metrics, &Tasks),
+        NodeResources { memory, metrics, tasks }: NodeResources<'_>,
     ) -> Self {
         let bucket = bucket.wrapped(|store| Arc::new(Metered { store, metrics: metrics.clone() }));
         Self {

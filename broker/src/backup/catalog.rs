@@ -17,7 +17,7 @@ use tokio::{
 use super::{
     Context, Warnings,
     consistent::Round,
-    cut::Cutter,
+    cut::{self, Cutter},
     purge::{self, Expired},
     wrong_store,
 };
@@ -57,7 +57,7 @@ async fn keep_current(
         let outcome = if is_in_charge(node) {
             handle.state().cataloged.get_or_insert((0, began));
             handle.state().cut.get_or_insert(CutStatus { current_at: began, is_known: false });
-            Box::pin(Keeper::round(&mut keeper, (context, expired))).await
+            Box::pin(Keeper::round(&mut keeper, context, expired)).await
         } else {
             let mut state = handle.state();
             (keeper, state.cataloged, state.cut, state.key_problem) = (None, None, None, None);
@@ -122,7 +122,8 @@ struct Keeper {
 impl Keeper {
     async fn round(
         keeper: &mut Option<Self>,
-        (context, expired): (Context<'_>, &Expired),
+        context: Context<'_>,
+        expired: &Expired,
     ) -> Result<(), BucketError> {
         let Context { node, handle } = context;
         let (round_began, checked) = (node.clock.now(), handle.state().metadata_checked);
@@ -143,7 +144,8 @@ impl Keeper {
             let Some(image) = committed_image(node).await else { return Ok(()) };
             keeper.update(context, &image, expired).await?;
             handle.state().cataloged = Some((keeper.compared_index, began));
-            let round = (&*image, keeper.writer.catalog(), (began, began_ms));
+            let catalog = keeper.writer.catalog();
+            let round = cut::Round { image: &image, catalog, began, began_ms };
             match keeper.cutter.advance(context, round, &trims, is_last).await? {
                 Some(pause) => sleep(pause).await,
                 None => break,

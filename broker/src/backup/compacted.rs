@@ -161,11 +161,11 @@ impl Step<'_> {
         let (node, view) = (self.context.node, Arc::clone(self.view()));
         let compaction_mark = view.remote.compaction_mark().ok_or(Stop::Outdated)?;
         let start = view.reader.log_start_offset().clamp(offsets.start, offsets.end);
-        let (wanted, metrics) =
-            ((start..offsets.end, self.context.handle.link.part_bytes()), node.metrics.clone());
+        let (wanted, part_bytes, metrics) =
+            (start..offsets.end, self.context.handle.link.part_bytes(), node.metrics.clone());
         // Compaction goes by the same offset, so none that is installed has seen later records.
         let decided = (view.last_stable_offset(), self.now().wall_ms);
-        let reading = move || Extract::read(&view, wanted, |_, _| false, &metrics);
+        let reading = move || Extract::read(&view, wanted, part_bytes, |_, _| false, &metrics);
         let extract = node.tasks.blocking().run("read for the bucket", reading).await;
         let extract = extract.ok_or(Stop::Outdated)??;
         let is_whole = extract.end().unwrap_or(start) == offsets.end;

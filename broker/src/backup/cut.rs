@@ -32,7 +32,13 @@ const NUMBERED_MAX: u32 = 10_000;
 const CATCH_UP_MAX_MS: i64 = 1_000;
 
 /// The metadata of a round, its catalog, and when the round began on both clocks.
-type Round<'a> = (&'a Image, &'a Catalog, (Instant, TimestampMs));
+#[derive(Clone, Copy)]
+pub(super) struct Round<'a> {
+    pub(super) image: &'a Image,
+    pub(super) catalog: &'a Catalog,
+    pub(super) began: Instant,
+    pub(super) began_ms: TimestampMs,
+}
 
 pub(super) struct Cutter {
     writer: CutWriter,
@@ -122,7 +128,7 @@ impl Cutter {
     pub(super) async fn advance(
         &mut self,
         context: Context<'_>,
-        (image, catalog, (began, began_ms)): Round<'_>,
+        Round { image, catalog, began, began_ms }: Round<'_>,
         trims: &[(RecordTrimsRequest, oneshot::Sender<()>)],
         is_last: bool,
     ) -> Result<Option<Duration>, BucketError> {
@@ -152,7 +158,7 @@ impl Cutter {
             poll.is_complete && cut_ms >= next.not_before_ms.max(next.at_ms.unwrap_or(0));
         if advances {
             next.at_ms = Some(cut_ms);
-            renew(&mut next, (image, catalog), &poll);
+            renew(&mut next, image, catalog, &poll);
         } else if poll.has_earlier_release {
             next.at_ms = None;
         } else if next.at_ms.is_none() && catalog.topics.iter().all(|it| it.version_at(0).is_none())
@@ -274,7 +280,7 @@ pub(super) fn digests(
 
 /// Replaces what the cut has of each topic. A deleted one keeps it until it expires, since no leader
 /// writes its manifests any more.
-fn renew(cut: &mut Cut, (image, catalog): (&Image, &Catalog), poll: &Poll) {
+fn renew(cut: &mut Cut, image: &Image, catalog: &Catalog, poll: &Poll) {
     let deleted = catalog.topics.iter().filter(|it| it.deleted_ms.is_some() && !it.is_expired);
     let deleted: BTreeSet<_> = deleted.map(|topic| topic.id.to_string()).collect();
     cut.topics.retain(|id, _| deleted.contains(id));

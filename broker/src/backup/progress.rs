@@ -36,7 +36,7 @@ pub(crate) async fn report(
                 state.cut_ms = state.cut_ms.max(cut_ms);
             }
             drop(state);
-            add_partitions((node, handle), request.lists_manifests, &mut response);
+            add_partitions(node, handle, request.lists_manifests, &mut response);
         } else {
             response.sees_object =
                 handle.bucket.store().size(request.object.clone()).await?.is_some();
@@ -85,7 +85,8 @@ async fn sees_cut(
 }
 
 fn add_partitions(
-    (node, handle): (&Node, &BucketHandle),
+    node: &Node,
+    handle: &BucketHandle,
     lists_manifests: bool,
     response: &mut BackupProgressResponse,
 ) {

@@ -209,21 +209,23 @@ impl Step<'_> {
         let source = self.source(upload, from, bytes_max)?;
         let (view, metrics, end) =
             (Arc::clone(self.view()), node.metrics.clone(), upload.offsets.end);
-        let (part_bytes, times) = (link.part_bytes(), (upload.since_ms, self.writer.now_ms()));
+        let (part_bytes, since_ms, copied_ms) =
+            (link.part_bytes(), upload.since_ms, self.writer.now_ms());
         let is_from_log = matches!(source, Source::Log);
         let building = move || {
             let extract = match source {
                 Source::Gap(end) => {
                     let gap = ObjectBuilder::new(from, 0).gap_until(end);
-                    return Ok((gap.finish(times.0, times.1), 0));
+                    return Ok((gap.finish(since_ms, copied_ms), 0));
                 }
                 Source::Extract(extract) => extract,
                 Source::Log => {
                     let is_enough = |_, size| size + part_bytes > bytes_max && size > 0;
-                    Extract::read(&view, (from..end, part_bytes), is_enough, &metrics)?
+                    Extract::read(&view, from..end, part_bytes, is_enough, &metrics)?
                 }
             };
-            build(&extract, (from, bytes_max), times).map(|object| (object, extract.holes_end))
+            build(&extract, from, bytes_max, since_ms, copied_ms)
+                .map(|object| (object, extract.holes_end))
         };
         let built = node.tasks.blocking().run("copy to the bucket", building).await;
         let ((entry, content), holes_end) = built.ok_or(Stop::Outdated)??;
@@ -281,8 +283,10 @@ fn estimate(view: &PartitionView, manifest: &Manifest, decided: Offset) -> u64 {
 /// Copies the extract from `base` on into an object. Blocks on the disk.
 fn build(
     extract: &Extract,
-    (base, bytes_max): (Offset, usize),
-    (since_ms, copied_ms): (TimestampMs, TimestampMs),
+    base: Offset,
+    bytes_max: usize,
+    since_ms: TimestampMs,
+    copied_ms: TimestampMs,
 ) -> Result<(Entry, Bytes), Stop> {
     let size: usize = extract.parts_from(base).map(|part| part.bytes.len()).sum();
     let mut builder = ObjectBuilder::new(base, size);

@@ -88,8 +88,10 @@ impl Status {
             if image.topic_by_id(view.id.topic_id).is_some_and(|topic| is_copied(topic)) {
                 handle.observe(view, clock);
                 // Read first, because they take the same lock.
-                let ends = (view.remote_end().unwrap_or(0), view.remote.import_end());
-                view.remote.lead(None, |it| status.add(view, ends, it, clock.now()));
+                let (local_start, import_end) =
+                    (view.remote_end().unwrap_or(0), view.remote.import_end());
+                view.remote
+                    .lead(None, |it| status.add(view, local_start, import_end, it, clock.now()));
             }
         }
         status
@@ -98,7 +100,8 @@ impl Status {
     fn add(
         &mut self,
         view: &PartitionView,
-        (local_start, import_end): (Offset, Offset),
+        local_start: Offset,
+        import_end: Offset,
         led: &Leadership,
         now: Instant,
     ) {

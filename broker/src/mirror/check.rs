@@ -99,7 +99,8 @@ pub(crate) enum Existing {
 /// With `starts`, also starts the mirror unless something blocks that.
 pub(crate) async fn check(
     mirrors: &Mirrors,
-    (name, mut config): (&str, MirrorConfig),
+    name: &str,
+    mut config: MirrorConfig,
     existing: Existing,
     starts: bool,
 ) -> Result<ChangeMirrorResponse, Failure> {
@@ -223,7 +224,7 @@ impl Check<'_> {
         }
         for (name, source) in topics::selected(&cluster, config) {
             if adopts || !self.is_promoted(mirror, name) {
-                self.add_topic(mirror, (name, source), adopts);
+                self.add_topic(mirror, name, source, adopts);
             }
         }
         self.inspect_options(mirror, config, adopts);
@@ -241,14 +242,15 @@ impl Check<'_> {
             Box::pin(self.inspect_adopted()).await?;
         }
         self.inspect_sizes(config).await?;
-        let chosen = (&self.partitions[..], &config.groups);
-        let reading = offsets::read(self.mirrors, &mut self.client, chosen, false).await?;
+        let (partitions, patterns) = (&self.partitions[..], &config.groups);
+        let reading =
+            offsets::read(self.mirrors, &mut self.client, partitions, patterns, false).await?;
         self.response.groups = reading.groups.len().try_into().unwrap_or(u32::MAX);
         self.response.warnings.extend(reading.members_warning());
         let blocks = |problem| format!("a planned promotion will be refused while {problem}");
         self.response.warnings.extend(reading.problems.into_iter().map(blocks));
         let topics = self.topics.keys().cloned().collect();
-        let checking = standby::check(self.mirrors, (mirror, config), &mut self.client, topics);
+        let checking = standby::check(self.mirrors, mirror, config, &mut self.client, topics);
         let (findings, catalog) = Box::pin(checking).await;
         self.response.warnings.extend(findings.problems.into_iter().map(blocks));
         self.response.warnings.extend(findings.warnings);
@@ -277,7 +279,7 @@ impl Check<'_> {
         }
     }
 
-    fn add_topic(&mut self, mirror: &str, (name, source): (&Arc<str>, &SourceTopic), adopts: bool) {
+    fn add_topic(&mut self, mirror: &str, name: &Arc<str>, source: &SourceTopic, adopts: bool) {
         if check_topic_name(name).is_err() {
             return note(&mut self.blockers, &quote(name), "is not a valid topic name; exclude it");
         }
@@ -306,7 +308,7 @@ impl Check<'_> {
         (topic.name, topic.lag_records) = (name.to_string(), Some(0));
         topic.partitions = source.partitions.len().try_into().unwrap_or(u32::MAX);
         for partition in 0..topic.partitions {
-            let found = wanted((name, source), partition, |_| 0);
+            let found = wanted(name, source, partition, |_| 0);
             self.partitions
                 .extend(found.map(|(leader, it)| ((Arc::clone(name), partition), leader, it)));
         }
@@ -364,7 +366,7 @@ impl Check<'_> {
         }
         for (name, (_, leader, sample)) in sampled {
             let deadline = began + SAMPLING_TIME;
-            let fetched = fetch::one(&mut self.client, (leader, &sample), 1, deadline).await?;
+            let fetched = fetch::one(&mut self.client, leader, &sample, 1, deadline).await?;
             match fetched {
                 None => {
                     note(

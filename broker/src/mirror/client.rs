@@ -54,7 +54,7 @@ impl Origin {
         (host, port): &(String, u16),
     ) -> Result<Connection, String> {
         let source = Source::read(node, &self.name).await?;
-        Box::pin(Connection::open(node, &source, (host, *port), self.cluster_id.as_deref())).await
+        Box::pin(Connection::open(node, &source, host, *port, self.cluster_id.as_deref())).await
     }
 }
 
@@ -401,14 +401,16 @@ impl Client {
 /// The source of a copy, unless it is gone or has been replaced.
 pub(super) fn source_of<'a>(
     cluster: &'a SourceCluster,
-    (topic, state): (&Topic, &MirroredTopic),
+    topic: &Topic,
+    state: &MirroredTopic,
 ) -> Option<&'a SourceTopic> {
     cluster.topics.get(&topic.name).filter(|it| state.source_id.is_none_or(|id| it.id == Some(id)))
 }
 
 /// The leader of a source's partition, and the partition as requests name it.
 pub(super) fn wanted(
-    (name, source): (&Arc<str>, &SourceTopic),
+    name: &Arc<str>,
+    source: &SourceTopic,
     partition: PartitionIndex,
     offset: impl FnOnce(i32) -> Offset,
 ) -> Option<(i32, Wanted)> {
@@ -425,10 +427,10 @@ pub(super) fn copied_partitions<'a>(
 ) -> Vec<(TopicPartition, i32, Wanted)> {
     let mut partitions = Vec::new();
     for (topic, state) in topics {
-        let Some(source) = source_of(cluster, (topic, state)) else { continue };
+        let Some(source) = source_of(cluster, topic, state) else { continue };
         for partition in 0..topic.partition_count() {
             let id = TopicPartition { topic_id: topic.id, partition };
-            let found = wanted((&topic.name, source), partition, |_| 0);
+            let found = wanted(&topic.name, source, partition, |_| 0);
             let found = found.filter(|_| image.halted(id).is_none());
             partitions.extend(found.map(|(leader, wanted)| (id, leader, wanted)));
         }

@@ -56,10 +56,11 @@ impl Connection {
     pub(super) async fn open(
         node: &Arc<Node>,
         source: &Source,
-        host: (&str, u16),
+        host: &str,
+        port: u16,
         cluster_id: Option<&str>,
     ) -> Result<Self, String> {
-        let (mut it, renewal) = Self::logged_in(node, source, host).await?;
+        let (mut it, renewal) = Self::logged_in(node, source, host, port).await?;
         let found = it.call(Metadata::BROKERS).await.map_err(hint)?.id;
         if let Some(id) = cluster_id.filter(|id| *id != found) {
             let (address, found, key) = (it.address, quote(&found), source.bootstrap_key());
@@ -67,13 +68,18 @@ impl Connection {
                 "{address} belongs to cluster {found}, but the mirror copies cluster {id}; correct {key}"
             ));
         }
-        it.session = Session::new(renewal, source, host, &found);
+        it.session = Session::new(renewal, source, host, port, &found);
         Ok(it)
     }
 
     /// Connects, and learns the versions of the broker's requests.
-    async fn connect(node: &Arc<Node>, source: &Source, host: (&str, u16)) -> Result<Self, String> {
-        let (address, stream) = dial::dial(node, source, host).await?;
+    async fn connect(
+        node: &Arc<Node>,
+        source: &Source,
+        host: &str,
+        port: u16,
+    ) -> Result<Self, String> {
+        let (address, stream) = dial::dial(node, source, host, port).await?;
         let (node, versions, session) = (Arc::clone(node), Versions::default(), None);
         let mut it = Self {
             node,

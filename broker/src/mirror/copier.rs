@@ -206,10 +206,10 @@ impl Copier<'_> {
                 self.jobs.push(jobs::store(self.mirrors, ticket, report, None).boxed());
             }
             if self.audits < AUDITS_MAX
-                && let Some(audit) = copy.begin_auditing(now)
+                && let Some((ticket, audit)) = copy.begin_auditing(now)
             {
                 self.audits += 1;
-                self.jobs.push(jobs::audit(self.mirrors, audit, self.rate).boxed());
+                self.jobs.push(jobs::audit(self.mirrors, ticket, audit, self.rate).boxed());
             }
             if let Some((leader, part)) = self.wanted(copy, now) {
                 let (round, has_waiting) = rounds.entry(leader).or_default();
@@ -244,9 +244,9 @@ impl Copier<'_> {
         let machine = copy.machine.as_ref().filter(|it| copy.is_due(now) && !it.is_in_doubt())?;
         let (topic, state) =
             (self.image.topic_by_id(id.topic_id)?, self.image.mirrored(id.topic_id)?);
-        let source = source_of(&self.cluster, (topic, state));
+        let source = source_of(&self.cluster, topic, state);
         let found = source.and_then(|it| {
-            wanted((&topic.name, it), id.partition, |epoch| machine.fetch_offset(epoch))
+            wanted(&topic.name, it, id.partition, |epoch| machine.fetch_offset(epoch))
         });
         let why = match (found, &self.cluster_problem) {
             (Some((leader, wanted)), _) if self.cluster.brokers.contains_key(&leader) => {
@@ -431,9 +431,9 @@ impl Copier<'_> {
             if outcome.bytes() > 0 {
                 copy.served = self.counter;
             }
-            let (mut standing, times) = (standing(&self.image, id), (round.asked_ms, now_ms));
+            let mut standing = standing(&self.image, id);
             standing.is_anonymous = is_anonymous;
-            match copy.fetched(outcome, wanted.leader_epoch, times, standing) {
+            match copy.fetched(outcome, wanted.leader_epoch, round.asked_ms, now_ms, standing) {
                 Ok(None) => {}
                 Ok(Some(append)) => {
                     bytes += append.bytes();

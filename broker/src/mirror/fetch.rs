@@ -31,7 +31,8 @@ pub(super) async fn await_quota(pause: Duration, deadline: Instant) -> bool {
 /// The records of one partition, or its error code. `None`: the source has throttled until the deadline.
 pub(super) async fn one(
     client: &mut Client,
-    (leader, wanted): (i32, &Wanted),
+    leader: i32,
+    wanted: &Wanted,
     mut max_bytes: u32,
     deadline: Instant,
 ) -> Result<Option<Result<Fetched, i16>>, String> {

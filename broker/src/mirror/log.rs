@@ -62,7 +62,8 @@ pub(super) async fn last_batch(
     for _ in 0..EMPTY_BATCHES_MAX {
         let header = if end > view.reader.log_start_offset() {
             let (pool, metrics) = (&node.cold_reads, &node.metrics);
-            let batch = reads::read_to_log_end(pool, view, epoch, (end - 1, 1), metrics, |read| {
+            let wanted = reads::ReplicaRead { leader_epoch: epoch, offset: end - 1, max_bytes: 1 };
+            let batch = reads::read_to_log_end(pool, view, wanted, metrics, |read| {
                 read.lasting().map(|read| Bytes::clone(read.bytes.bytes()))
             });
             BatchHeader::parse(&batch.await?).map_err(|error| corrupt(error.to_string()))?

@@ -79,7 +79,8 @@ pub(super) struct Wait {
 pub(super) async fn read<K: Clone>(
     mirrors: &Mirrors,
     client: &mut Client,
-    (partitions, patterns): (&[(K, i32, Wanted)], &GroupPatterns),
+    partitions: &[(K, i32, Wanted)],
+    patterns: &GroupPatterns,
     requires_stable: bool,
 ) -> Result<Reading<K>, String> {
     let mut keys: BTreeMap<&str, BTreeMap<u32, &K>> = BTreeMap::new();
@@ -191,17 +192,17 @@ pub(super) async fn copy(
     let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let partitions = copied_partitions(&image, &Arc::clone(&client.cluster), copying);
     let patterns = &image.require_mirror(name).map_err(|failure| failure.message)?.config.groups;
-    let mut reading = read(mirrors, client, (&partitions, patterns), false).await?;
+    let mut reading = read(mirrors, client, &partitions, patterns, false).await?;
     let mut findings = Findings { problems: reading.problems.clone(), ..Findings::default() };
     let waited_for = if reading.groups.is_empty() { &[][..] } else { &partitions };
     let ends = client.limits(waited_for, Limit::HighWatermark).await?;
     let ends = ends.into_iter().filter_map(|(id, end)| Some((id, end.ok()?))).collect();
     let progress = await_records(mirrors, name, &ends).await;
-    let unread = removed::find((mirrors, name), client, &mut reading, &partitions, &progress).await;
+    let unread = removed::find(mirrors, name, client, &mut reading, &partitions, &progress).await;
     // A failure to remove offsets does not delay the others.
     let unread = unread.unwrap_or_else(Some);
     findings.warnings.extend(unread.filter(|_| findings.problems.is_empty()));
-    findings.warnings.extend(store(mirrors, (name, epoch), reading, &progress).await?);
+    findings.warnings.extend(store(mirrors, name, epoch, reading, &progress).await?);
     lock(&mirrors.state(name).report).offsets_read_at = Some(began);
     Ok(findings)
 }
@@ -264,7 +265,8 @@ async fn await_records(
 /// their own.
 pub(super) async fn store(
     mirrors: &Mirrors,
-    (name, epoch): (&str, LeaderEpoch),
+    name: &str,
+    epoch: LeaderEpoch,
     reading: Reading<TopicPartition>,
     progress: &BTreeMap<TopicPartition, CopyProgress>,
 ) -> Result<Option<String>, String> {

@@ -29,7 +29,7 @@ use super::{
     client::{Client, Origin, copied_partitions, source_of},
     inventory::{self, LeftBehind},
     leaders::Assumed,
-    offsets::{self, Reading},
+    offsets::{self, Reading, removed},
     progress::{FINDINGS_MAX, Gathered, gather, halted, recheck, stopped, summary},
     some_of, standby, stored,
     supervisor::{Findings, own_epoch},
@@ -216,7 +216,7 @@ impl<'a> Promotion<'a> {
         });
         blockers.extend(halted(&image, name, chosen.iter().map(|(topic, _)| *topic)));
         let is_alike = |(topic, state): (&Arc<Topic>, _)| {
-            source_of(&cluster, (topic, state))
+            source_of(&cluster, topic, state)
                 .is_some_and(|it| it.partitions.len() == topic.partitions.len())
         };
         let unlike: Vec<_> =
@@ -231,13 +231,13 @@ impl<'a> Promotion<'a> {
         let partitions = copied_partitions(&image, &cluster, chosen);
         let starts = client.limits(&partitions, Limit::Start).await.map_err(one)?;
         let ends = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
-        let before = offsets::read(mirrors, client, (&partitions, groups), true).await;
+        let before = offsets::read(mirrors, client, &partitions, groups, true).await;
         let before = before.map_err(one)?;
         if blockers.is_empty() || self.options.dry_run {
             // Equal ends do not show that a topic without an id is still the one that was copied.
             join(sleep(QUIET), recheck(mirrors, name, ends.keys().copied().collect())).await;
         }
-        let reading = offsets::read(mirrors, client, (&partitions, groups), true).await;
+        let reading = offsets::read(mirrors, client, &partitions, groups, true).await;
         let mut reading = reading.map_err(one)?;
         let later = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
         let wanted = partitions.iter().map(|(.., wanted)| wanted).collect();
@@ -249,20 +249,20 @@ impl<'a> Promotion<'a> {
             Err(blocker) => blockers.push(blocker),
         }
         let gathered = gather(mirrors, name).await;
-        blockers.extend(undrained(&partitions, (&starts, &ends, &later), &gathered));
+        blockers.extend(undrained(&partitions, &starts, &ends, &later, &gathered));
         self.response.warnings.extend(shorter(&partitions, &starts, &gathered));
         blockers.extend(still_committing(&before, &reading));
         blockers.extend_from_slice(&reading.problems);
         if reading.problems.is_empty() {
-            let (whose, progress) = ((mirrors, name), &gathered.partitions);
-            let unread = offsets::removed::find(whose, client, &mut reading, &partitions, progress);
+            let copied = &gathered.partitions;
+            let unread = removed::find(mirrors, name, client, &mut reading, &partitions, copied);
             blockers.extend(unread.await.map_err(one)?);
         }
         self.response.warnings.extend(reading.members_warning());
         self.response.groups = reading.groups.len().try_into().unwrap_or(u32::MAX);
         // After the records, whose schemas were registered before them.
         if blockers.is_empty() || self.options.dry_run {
-            let found = Box::pin(standby::drain(mirrors, (name, config), client, names)).await;
+            let found = Box::pin(standby::drain(mirrors, name, config, client, names)).await;
             blockers.extend(self.take(found));
         }
         if !blockers.is_empty() {
@@ -270,7 +270,7 @@ impl<'a> Promotion<'a> {
         }
         self.confirm_adoptions().await.map_err(one)?;
         // The next round would store them too, so a dry run may.
-        let stored = offsets::store(mirrors, (name, epoch), reading, &gathered.partitions);
+        let stored = offsets::store(mirrors, name, epoch, reading, &gathered.partitions);
         self.response.warnings.extend(stored.await.map_err(one)?);
         Ok(Drained { partitions, ends, deleted })
     }
@@ -434,7 +434,9 @@ impl<'a> Promotion<'a> {
 /// Why the copy does not have what the source has, given its log starts and two readings of its ends.
 fn undrained(
     partitions: &Partitions,
-    (starts, ends, later): (&Ends, &Ends, &Ends),
+    starts: &Ends,
+    ends: &Ends,
+    later: &Ends,
     gathered: &Gathered,
 ) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();

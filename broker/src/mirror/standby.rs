@@ -137,7 +137,9 @@ struct Round<'a> {
 
 impl<'a> Round<'a> {
     fn new(
-        (mirrors, name, config): (&'a Mirrors, &'a str, &'a MirrorConfig),
+        mirrors: &'a Mirrors,
+        name: &'a str,
+        config: &'a MirrorConfig,
         client: &'a mut Client,
         mode: Mode,
         topics: BTreeSet<Arc<str>>,
@@ -154,10 +156,13 @@ impl<'a> Round<'a> {
     /// Fails unless a majority of the source's brokers give what `memory` has. It is then forgotten, so
     /// that the next round reads it again.
     async fn confirm<D: Definition>(&mut self, memory: &mut D) -> Result<(), Obstacle> {
-        let (mirror, known) = ((self.mirrors, self.name, self.config), &*memory);
+        let (mirrors, name, config, known) = (self.mirrors, self.name, self.config, &*memory);
         let has_same = async |mut client: Client| {
             let mut other = D::default();
-            other.read(&mut Round::new(mirror, &mut client, Mode::Check, BTreeSet::new())).await?;
+            let topics = BTreeSet::new();
+            other
+                .read(&mut Round::new(mirrors, name, config, &mut client, Mode::Check, topics))
+                .await?;
             Ok(other.is_same(known))
         };
         let confirmed = self.client.confirm(label(D::STATE), has_same).await;
@@ -242,7 +247,7 @@ pub(super) async fn follow(
     let config = image.require_mirror(name).map_err(|failure| failure.message)?.config.clone();
     let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let topics = copying.map(|(topic, _)| Arc::clone(&topic.name)).collect();
-    let mut round = Round::new((mirrors, name, &config), client, Mode::Follow, topics);
+    let mut round = Round::new(mirrors, name, &config, client, Mode::Follow, topics);
     match part {
         Part::Definitions => {
             round.copy_definitions(&mut *state.standby.definitions.lock().await).await;
@@ -256,12 +261,13 @@ pub(super) async fn follow(
 /// the next round would, so a dry run may call it too.
 pub(super) async fn drain(
     mirrors: &Mirrors,
-    (name, config): (&str, &MirrorConfig),
+    name: &str,
+    config: &MirrorConfig,
     client: &mut Client,
     topics: BTreeSet<Arc<str>>,
 ) -> Findings {
     let state = mirrors.state(name);
-    let mut round = Round::new((mirrors, name, config), client, Mode::Final, topics);
+    let mut round = Round::new(mirrors, name, config, client, Mode::Final, topics);
     round.copy_definitions(&mut *state.standby.definitions.lock().await).await;
     state.standby.is_awaited.store(true, Ordering::Relaxed);
     let mut memory = state.standby.queues.lock().await;
@@ -280,11 +286,12 @@ pub(super) async fn offers_users(client: &mut Client) -> Result<bool, String> {
 /// What a mirror of these topics would find, and the source's schemas for [`reserve_ids`].
 pub(super) async fn check(
     mirrors: &Mirrors,
-    (name, config): (&str, &MirrorConfig),
+    name: &str,
+    config: &MirrorConfig,
     client: &mut Client,
     topics: BTreeSet<Arc<str>>,
 ) -> (Findings, Catalog) {
-    let mut round = Round::new((mirrors, name, config), client, Mode::Check, topics);
+    let mut round = Round::new(mirrors, name, config, client, Mode::Check, topics);
     let mut memory = Definitions::default();
     round.copy_definitions(&mut memory).await;
     round.copy_queues(&mut queues::Memory::default()).await;

@@ -95,10 +95,10 @@ pub(super) async fn run(mirrors: &Mirrors, name: &str) {
             biased;
             () = ended => {}
             never = complete_promotions(mirrors, name) => match never {},
-            never = repeat((mirrors, name, &origin), Kind::Topics) => match never {},
-            never = repeat((mirrors, name, &origin), Kind::Offsets(epoch)) => match never {},
-            never = repeat((mirrors, name, &origin), Kind::Standby(Part::Definitions)) => match never {},
-            never = repeat((mirrors, name, &origin), Kind::Standby(Part::Queues)) => match never {},
+            never = repeat(mirrors, name, &origin, Kind::Topics) => match never {},
+            never = repeat(mirrors, name, &origin, Kind::Offsets(epoch)) => match never {},
+            never = repeat(mirrors, name, &origin, Kind::Standby(Part::Definitions)) => match never {},
+            never = repeat(mirrors, name, &origin, Kind::Standby(Part::Queues)) => match never {},
         }
         *lock(&mirrors.state(name).report) = Report::default();
         mirrors.state(name).standby.forget();
@@ -112,7 +112,7 @@ enum Kind {
     Standby(Part),
 }
 
-async fn repeat((mirrors, name, origin): (&Mirrors, &str, &Origin), kind: Kind) -> Infallible {
+async fn repeat(mirrors: &Mirrors, name: &str, origin: &Origin, kind: Kind) -> Infallible {
     let (mut client, mut failing_since) = (mirrors.client(name, origin.clone()).paced(), None);
     // A forced promotion must still report these when the source is gone.
     let mut last = Findings::default();

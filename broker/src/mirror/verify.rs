@@ -138,8 +138,8 @@ impl<'a> Sides<'a> {
         let (mirror, origin) =
             (state.mirror.clone(), Origin::of(image.require_mirror(&state.mirror)?));
         let find = |client: &Client| {
-            let source = source_of(&client.cluster, (topic, state))?;
-            wanted((&topic.name, source), view.id.partition, |_| 0)
+            let source = source_of(&client.cluster, topic, state)?;
+            wanted(&topic.name, source, view.id.partition, |_| 0)
         };
         let spare = lock(&mirrors.state(&mirror).spare_clients).pop();
         let spare = spare.filter(|client| client.origin == origin);
@@ -184,8 +184,7 @@ impl<'a> Sides<'a> {
         deadline: Instant,
     ) -> Result<Option<Part>, Failure> {
         self.wanted.offset = from;
-        let fetched =
-            fetch::one(&mut self.client, (self.leader, &self.wanted), PART_BYTES, deadline);
+        let fetched = fetch::one(&mut self.client, self.leader, &self.wanted, PART_BYTES, deadline);
         let Some(fetched) = fetched.await.map_err(source_failure)? else { return Ok(None) };
         let fetched = fetched
             .map_err(|code| source_failure(format!("the source returned {}", error_name(code))))?;

@@ -52,7 +52,8 @@ impl LogDirs {
         topic: &Topic,
         id: TopicPartition,
         checkpoint: Option<&Checkpoint>,
-        (stray, now_ms): (Stray, u64),
+        stray: Stray,
+        now_ms: u64,
     ) -> Result<(Log, Producers), OpenError> {
         self.claim(topic, id)?;
         let dir = self.dir(topic, id.partition);

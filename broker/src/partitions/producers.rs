@@ -480,9 +480,9 @@ impl Producers {
     }
 
     /// Forgets producers that have been silent for long, or sooner if memory is short.
-    pub(crate) fn maintain(&mut self, (now_ms, wall_ms): (u64, u64), log: &Log, committed: Offset) {
+    pub(crate) fn maintain(&mut self, now_ms: u64, wall_ms: u64, log: &Log, committed: Offset) {
         self.wall_ms = wall_ms;
-        self.limit.maintain(&mut self.states, (now_ms, wall_ms), (committed, log.log_end_offset()));
+        self.limit.maintain(&mut self.states, now_ms, wall_ms, committed, log.log_end_offset());
         self.states.log_start_reached(log.log_start_offset());
         let (marked_ms, marked_end) =
             *self.mark.get_or_insert_with(|| (wall_ms, log.log_end_offset()));

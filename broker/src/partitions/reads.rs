@@ -59,6 +59,14 @@ pub(crate) struct Wanted {
     pub(crate) isolation: Isolation,
 }
 
+/// A read that may pass the high watermark.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplicaRead {
+    pub(crate) leader_epoch: LeaderEpoch,
+    pub(crate) offset: Offset,
+    pub(crate) max_bytes: usize,
+}
+
 /// The pool for reads that may wait for the disk.
 #[derive(Debug)]
 pub(crate) struct ColdReads {
@@ -304,8 +312,7 @@ pub(crate) fn aborted_in(view: &PartitionView, offsets: Range<Offset>) -> Vec<Ab
 pub(crate) async fn read_to_log_end<T>(
     pool: &ColdReads,
     view: &Arc<PartitionView>,
-    leader_epoch: LeaderEpoch,
-    (offset, max_bytes): (Offset, usize),
+    ReplicaRead { leader_epoch, offset, max_bytes }: ReplicaRead,
     metrics: &Metrics,
     secure: impl FnOnce(Read) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -328,7 +335,8 @@ pub(crate) async fn read_for_replica(
     max_bytes: usize,
     metrics: &Metrics,
 ) -> Result<Read, Failure> {
-    read_to_log_end(pool, view, leader_epoch, (offset, max_bytes), metrics, Read::lasting).await
+    let wanted = ReplicaRead { leader_epoch, offset, max_bytes };
+    read_to_log_end(pool, view, wanted, metrics, Read::lasting).await
 }
 
 /// [`Reader::slice`] or [`Reader::slice_records`].

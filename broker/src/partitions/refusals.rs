@@ -85,11 +85,13 @@ impl Refusals {
     /// `None` if no later batch depends on this one.
     pub(crate) fn receive(
         self: &Arc<Self>,
-        partition: (TopicHash, TopicPartition),
+        topic: TopicHash,
+        partition: TopicPartition,
         header: &BatchHeader,
     ) -> Option<Received> {
         let producer = (header.producer_id, header.producer_epoch);
-        let batch = BatchId { partition, producer, sequence: header.base_sequence };
+        let batch =
+            BatchId { partition: (topic, partition), producer, sequence: header.base_sequence };
         // The id of a keyed write is used for a single request.
         let is_numbered = header.producer_id >= 0 && !is_keyed_producer(header.producer_id);
         is_numbered.then(|| Received { refusals: Arc::clone(self), batch })

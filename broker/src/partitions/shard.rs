@@ -408,7 +408,7 @@ impl Shard {
     fn adopt(&mut self, adoption: Adoption) {
         let Adoption { log, producers, view, replica, assignment, committed } = adoption;
         let id = view.id;
-        let mut partition = Partition::new((log, producers), view, replica);
+        let mut partition = Partition::new(log, producers, view, replica);
         if let Some(committed) = committed {
             partition.replica.restore_committed(committed);
         }

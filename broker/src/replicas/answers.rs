@@ -139,8 +139,9 @@ impl ReplicaAnswer {
             let next_offset = (!read.bytes.is_empty()).then_some(read.next_offset);
             Ok(PushedAnswer { next_offset, ..with(push, read.bytes) })
         };
-        let (epoch, wanted) = (self.to.leader_epoch, (offset, bytes_max));
-        match reads::read_to_log_end(cold_reads, view, epoch, wanted, metrics, served).await {
+        let leader_epoch = self.to.leader_epoch;
+        let wanted = reads::ReplicaRead { leader_epoch, offset, max_bytes: bytes_max };
+        match reads::read_to_log_end(cold_reads, view, wanted, metrics, served).await {
             Ok(answer) => {
                 metrics.cluster().sent(answer.batches.len() as u64);
                 answer

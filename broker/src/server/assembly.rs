@@ -15,7 +15,7 @@ use crate::{
     audit::AuditLog,
     background::{assignments::AssignmentsTask, journal},
     broker::Broker,
-    bucket::BucketHandle,
+    bucket::{BucketHandle, NodeResources},
     cluster::controller::{LOCAL_CONNECTION, Runner},
     config::{NodeConfig, listeners::Listener},
     connection::BufferPool,
@@ -113,8 +113,9 @@ impl Server {
         let (assigned_in, assigned) = watch::channel(0);
         let (registration_in, registration) = watch::channel(RegistrationState::default());
         let memory = Memory::of(&config);
-        let stored = (&*data_dir, plane.controller.as_ref().map(Runner::log_end_index));
-        let handle = |it| BucketHandle::new(it, stored, &config, (&memory, &metrics, &tasks));
+        let stored_index = plane.controller.as_ref().map(Runner::log_end_index);
+        let resources = NodeResources { memory: &memory, metrics: &metrics, tasks: &tasks };
+        let handle = |it| BucketHandle::new(it, &data_dir, stored_index, &config, resources);
         let node = Arc::new(Node {
             bucket: environment.bucket.map(handle),
             id: config.node_id,

@@ -101,6 +101,6 @@ pub(super) async fn search(
     let local = found.map_err(|error| read_failure(view, end, error, &broker.metrics))?;
     // After the local search, so that no record is missed that is offloaded meanwhile.
     let searching =
-        view.remote_offset_for_timestamp((timestamp_ms, end), (&broker.memory, &broker.tasks));
+        view.remote_offset_for_timestamp(timestamp_ms, end, &broker.memory, &broker.tasks);
     Ok(Box::pin(searching).await?.or(local))
 }

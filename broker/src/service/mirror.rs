@@ -51,13 +51,13 @@ async fn change(
         let existing = |adopt| if adopt { Existing::Adopted } else { Existing::Refused };
         match action {
             MirrorAction::Check { config, adopt } => {
-                check(mirrors, (name, config), existing(adopt), false).await
+                check(mirrors, name, config, existing(adopt), false).await
             }
             MirrorAction::Start { config, adopt } => {
-                check(mirrors, (name, config), existing(adopt), true).await
+                check(mirrors, name, config, existing(adopt), true).await
             }
             MirrorAction::FailBack { config, dry_run } => {
-                check(mirrors, (name, config), Existing::FailedBack, !dry_run).await
+                check(mirrors, name, config, Existing::FailedBack, !dry_run).await
             }
             MirrorAction::Accept { topics } => findings::accept(mirrors, name, &topics).await,
             MirrorAction::Delete | MirrorAction::DeleteWithAccess => {

@@ -98,7 +98,7 @@ pub(crate) struct PartitionData {
 
 impl PartitionData {
     fn receive(&self, first: &BatchHeader, refusals: &Arc<Refusals>) -> Option<Received> {
-        refusals.receive((self.topic, self.partition), first)
+        refusals.receive(self.topic, self.partition, first)
     }
 
     /// Rejects the batches before they have reached their shard.

@@ -38,7 +38,7 @@ pub(crate) async fn read_state(
         StateRequest::Queue { group: name, partition, from } => {
             broker.require_by(&image, Operation::Describe, group(&name))?;
             broker.require_id(&image, Operation::Describe, partition.topic_id)?;
-            let queue = queue_store::export_one(&broker.mirrors, (name, partition, from));
+            let queue = queue_store::export_one(&broker.mirrors, name, partition, from);
             queue.await.map(StateResponse::Queue)
         }
         StateRequest::GroupSettings { known } => Ok(group_settings(broker, &image, known)),

@@ -127,7 +127,7 @@ impl Logs<'_> {
         let reports = self.partitions.transaction_reports.clone();
         let open = move || {
             let topic = &opening.placed.topic;
-            let log = dirs.open(topic, id, checkpoint.as_ref(), (stray, now_ms));
+            let log = dirs.open(topic, id, checkpoint.as_ref(), stray, now_ms);
             if log.as_ref().is_ok_and(|(log, _)| log.reader().is_incomplete()) {
                 reports.add(id);
             }

@@ -103,8 +103,8 @@ pub(super) async fn restore(
     let commits = positions::Commits { at_cut: &saved.offsets, last: &later.offsets, is_final };
     let offsets = Box::pin(positions::translate(&mut starts, &targets, commits)).await?;
     Box::pin(commit_all(restore, offsets, &mut items, response)).await?;
-    let saved = (&saved.queues, &later.queues);
-    Box::pin(queues::restore(&mut starts, &targets, &mut items, saved, response)).await?;
+    let (saved, later) = (&saved.queues, &later.queues);
+    Box::pin(queues::restore(&mut starts, &targets, &mut items, saved, later, response)).await?;
     response.active_groups.truncate(NAMED_MAX);
     items.store().await
 }
@@ -154,7 +154,7 @@ async fn read(
         return Ok(saved);
     };
     let consequence = "some groups may lack their offsets or queue progress, or have older ones";
-    let mut reader = Reader::open(restore, (topic, partition), as_of, consequence).await?;
+    let mut reader = Reader::open(restore, topic, partition, as_of, consequence).await?;
     while let Some((object, offsets)) = reader.next().await? {
         if reader.has_skipped {
             saved.queues.distrust();

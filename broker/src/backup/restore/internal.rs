@@ -47,7 +47,8 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     pub(super) async fn open(
         restore: &'a Restore<'a>,
-        (topic, partition): (&CatalogTopic, PartitionIndex),
+        topic: &CatalogTopic,
+        partition: PartitionIndex,
         as_of: AsOf<'_>,
         consequence: &str,
     ) -> Result<Self, Failure> {

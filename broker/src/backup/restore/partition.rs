@@ -37,8 +37,10 @@ pub(super) struct Outline {
 /// partition. `is_imported`: whether its leader downloads all its records before it serves any.
 pub(super) async fn outline(
     restore: &Restore<'_>,
-    (topic, partition): (&CatalogTopic, PartitionIndex),
-    (to, is_imported): (Option<TopicId>, bool),
+    topic: &CatalogTopic,
+    partition: PartitionIndex,
+    to: Option<TopicId>,
+    is_imported: bool,
 ) -> Result<Outline, Failure> {
     let Restore { broker, bucket, request, cut, .. } = restore;
     let _turn = restore.in_flight.acquire().await;
@@ -54,7 +56,7 @@ pub(super) async fn outline(
     let empty = CutPosition::default();
     wanted.consistent = restore.consistent.map(|cut| (cut, cut.position(id).unwrap_or(&empty)));
     let mut plan = Box::pin(plan(bucket, &from, wanted)).await?;
-    Box::pin(check(restore, (&name, &from), &mut plan, is_imported)).await?;
+    Box::pin(check(restore, &name, &from, &mut plan, is_imported)).await?;
     if let Some((cut, position)) = wanted.consistent {
         consistent::end_transactions(&mut plan, cut, position);
     }
@@ -80,7 +82,8 @@ pub(super) async fn outline(
 
 async fn check(
     restore: &Restore<'_>,
-    (name, dir): (&str, &str),
+    name: &str,
+    dir: &str,
     plan: &mut Plan,
     is_imported: bool,
 ) -> Result<(), Failure> {

@@ -56,7 +56,8 @@ pub(super) async fn restore(
     starts: &mut Starts<'_>,
     targets: &Targets,
     items: &mut Items<'_>,
-    (saved, later): (&SavedQueues, &SavedQueues),
+    saved: &SavedQueues,
+    later: &SavedQueues,
     response: &mut RestoreResponse,
 ) -> Result<(), Failure> {
     let restore = starts.restore;
@@ -79,7 +80,7 @@ pub(super) async fn restore(
             ));
         }
         restore_settings(restore, group).await?;
-        match restore_group(starts, targets, group, (queues, started)).await {
+        match restore_group(starts, targets, group, queues, started).await {
             Err(failure) if failure.code == ErrorCode::GroupNotEmpty => {
                 response.active_groups.push(group.to_owned());
             }
@@ -103,7 +104,8 @@ async fn restore_group(
     starts: &mut Starts<'_>,
     targets: &Targets,
     group: &str,
-    (mut queues, later): (Queues, Queues),
+    mut queues: Queues,
+    later: Queues,
 ) -> Result<u64, Failure> {
     let started = queues.iter().chain(&later).filter(|(_, queue)| queue.has_started);
     let topics: BTreeSet<_> = started.map(|(id, _)| id.topic_id).collect();

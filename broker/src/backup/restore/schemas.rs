@@ -191,7 +191,7 @@ async fn load(
     let corrupt = |why: String| {
         Failure::new(ErrorCode::CorruptData, format!("the backup of the schema registry: {why}"))
     };
-    let mut reader = Reader::open(restore, (topic, 0), as_of, "schemas may be missing").await?;
+    let mut reader = Reader::open(restore, topic, 0, as_of, "schemas may be missing").await?;
     let mut loader = RegistryLoader::default();
     while let Some((object, offsets)) = reader.next().await? {
         let replaying = move || replay(&object, offsets, loader);

@@ -79,7 +79,8 @@ pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
 /// Turns the effective settings that a topic is restored with into its own settings.
 pub(super) fn preserve(
     defaults: &TopicDefaults,
-    (source, replication_factor): (&CatalogTopic, u16),
+    source: &CatalogTopic,
+    replication_factor: u16,
     given: &mut TopicSettings,
 ) {
     let majority = settings::min_insync_replicas_for(replication_factor.into());

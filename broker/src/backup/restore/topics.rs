@@ -206,7 +206,7 @@ async fn one(
     let is_imported = !BucketConfig::of(&given).may_offload;
     let began = Instant::now();
     let outlining = stream::iter(0..source.partitions)
-        .map(|index| partition::outline(restore, (source, index), (new_id, is_imported)));
+        .map(|index| partition::outline(restore, source, index, new_id, is_imported));
     let outlines: Vec<_> = outlining.buffered(PARTITIONS_IN_FLIGHT).try_collect().await?;
     shown.records = outlines.iter().map(|it| it.offsets.end - it.offsets.start).sum();
     shown.is_downloaded = is_imported && shown.records > 0;
@@ -224,18 +224,18 @@ async fn one(
     // Records from before copying was turned off need the bucket.
     given.extend(not_copied.filter(|_| shown.records == 0));
     if let Some(existing) = restored_as(image, name, source.id) {
-        check_repetition(restore, (name, existing), &outlines).await?;
+        check_repetition(restore, name, existing, &outlines).await?;
     } else {
         shown.suspended = suspend_retention(restore, &shown, &mut given)?;
     }
     if let Some(id) = new_id {
         refuse_if_late(restore, name, began)?;
-        let of = (source, shown.replication_factors.1);
-        topic_defaults::preserve(broker.image().topic_defaults(), of, &mut given);
+        let replicas = shown.replication_factors.1;
+        topic_defaults::preserve(broker.image().topic_defaults(), source, replicas, &mut given);
         let tiering = |it: &Outline| {
             Tiering::restored(source.id, (it.offsets.start, it.offsets.end), is_imported)
         };
-        create(restore, (id, &shown), given, outlines.iter().map(tiering).collect()).await?;
+        create(restore, id, &shown, given, outlines.iter().map(tiering).collect()).await?;
     }
     Ok(Restored { shown, complete_ms: outlines.iter().filter_map(|it| it.complete_ms).min() })
 }
@@ -293,7 +293,8 @@ fn suspend_retention(
 /// Refuses to call a topic restored if an earlier restore gave it other records.
 async fn check_repetition(
     restore: &Restore<'_>,
-    (name, topic_id): (&str, TopicId),
+    name: &str,
+    topic_id: TopicId,
     outlines: &[Outline],
 ) -> Result<(), Failure> {
     let comparing = stream::iter(0..).zip(stream::iter(0..outlines.len())).map(|(partition, at)| async move {
@@ -318,7 +319,8 @@ async fn check_repetition(
 
 async fn create(
     restore: &Restore<'_>,
-    (id, shown): (TopicId, &BackupTopic),
+    id: TopicId,
+    shown: &BackupTopic,
     given: TopicSettings,
     partitions: Vec<Tiering>,
 ) -> Result<(), Failure> {

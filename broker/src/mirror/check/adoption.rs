@@ -67,7 +67,7 @@ impl Check<'_> {
             let verdict = match end {
                 0 => Some(Ok(())),
                 _ if *source_end < end => Some(Err(Halt::Diverged(*source_end))),
-                _ => self.continues((id, end), (source_leader, wanted.clone()), deadline).await?,
+                _ => self.continues(id, end, source_leader, wanted.clone(), deadline).await?,
             };
             match verdict {
                 Some(Ok(())) => {}
@@ -86,8 +86,10 @@ impl Check<'_> {
     /// Takes the first step of a copy. `None`: one of the two logs could not be read in time.
     async fn continues(
         &mut self,
-        (id, end): (TopicPartition, Offset),
-        (source_leader, mut wanted): (i32, Wanted),
+        id: TopicPartition,
+        end: Offset,
+        source_leader: i32,
+        mut wanted: Wanted,
         deadline: Instant,
     ) -> Result<Option<Result<(), Halt>>, String> {
         let reading = timeout(LEADER_TIMEOUT, last_batch(self.mirrors, id, end));
@@ -95,7 +97,7 @@ impl Check<'_> {
         let Some(last) = last.filter(|it| it.record_count > 0) else { return Ok(None) };
         let mut copy = PartitionCopy::new(end, Some(last));
         wanted.offset = copy.fetch_offset(wanted.leader_epoch);
-        let fetched = fetch::one(&mut self.client, (source_leader, &wanted), 1, deadline).await?;
+        let fetched = fetch::one(&mut self.client, source_leader, &wanted, 1, deadline).await?;
         let Some(Ok(fetched)) = fetched else { return Ok(None) };
         let config = self.image.topic_by_id(id.topic_id).map(|topic| topic.config);
         let compacted = config.filter(|config| config.cleanup_policy.compact);

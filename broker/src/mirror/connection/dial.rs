@@ -21,7 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn dial(
     node: &Node,
     source: &Source,
-    (host, port): (&str, u16),
+    host: &str,
+    port: u16,
 ) -> Result<(String, Halves), String> {
     if !source.allows(host) {
         let (host, key) = (quote(host), source.hosts_key());

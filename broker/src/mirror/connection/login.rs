@@ -40,7 +40,8 @@ impl Session {
     pub(super) fn new(
         renewal: Renewal,
         source: &Source,
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         cluster_id: &str,
     ) -> Option<Box<Self>> {
         let (renew_at, host, cluster_id) =
@@ -54,11 +55,12 @@ impl Connection {
     pub(super) async fn logged_in(
         node: &Arc<Node>,
         source: &Source,
-        host: (&str, u16),
+        host: &str,
+        port: u16,
     ) -> Result<(Self, Renewal), String> {
         let (mut password, mut is_first) = (source.password(), true);
         loop {
-            let mut connection = Self::connect(node, source, host).await?;
+            let mut connection = Self::connect(node, source, host, port).await?;
             let why = match connection.log_in(source, password).await {
                 Ok(renewal) => return Ok((connection, renewal)),
                 Err(why) => why,
@@ -97,7 +99,7 @@ impl Connection {
             self.is_broken = true;
             let Session { source, host: (host, port), cluster_id, .. } = *session;
             let source = changed?.unwrap_or(source);
-            *self = Self::open(&node, &source, (&host, port), Some(&cluster_id)).await?;
+            *self = Self::open(&node, &source, &host, port, Some(&cluster_id)).await?;
             Ok(())
         })
     }

@@ -274,11 +274,13 @@ impl Copy {
         &mut self,
         outcome: Outcome,
         source_epoch: i32,
-        times: (TimestampMs, TimestampMs),
+        asked_ms: TimestampMs,
+        now_ms: TimestampMs,
         standing: Standing,
     ) -> Result<Option<Append>, Halt> {
         (self.is_busy, self.is_anonymous) = (false, self.is_anonymous || standing.is_anonymous);
         let Some(machine) = &mut self.machine else { return Ok(None) };
+        let times = (asked_ms, now_ms);
         let planned = match outcome {
             Outcome::Records(fetched) => machine.fetched(source_epoch, fetched, times, standing),
             Outcome::Witnessed(fetched, witness) => match machine.confirm(*witness, standing) {

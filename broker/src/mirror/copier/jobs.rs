@@ -50,7 +50,8 @@ pub(super) enum Done {
 
 pub(super) async fn audit(
     mirrors: &Mirrors,
-    (ticket, audit): (Ticket, Audit),
+    ticket: Ticket,
+    audit: Audit,
     rate: Option<u64>,
 ) -> Event {
     let verdict = Box::pin(audit::run(mirrors, Arc::clone(&ticket.view), audit, rate)).await;

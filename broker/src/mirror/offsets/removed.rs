@@ -105,7 +105,8 @@ async fn missing(
 /// Adds the offsets to remove to the reading. Returns a finding about the groups that were copied
 /// before, and that the reading lacks although the source may still have them.
 pub(in crate::mirror) async fn find(
-    (mirrors, name): (&Mirrors, &str),
+    mirrors: &Mirrors,
+    name: &str,
     client: &mut Client,
     reading: &mut Reading<TopicPartition>,
     partitions: &[(TopicPartition, i32, Wanted)],

@@ -157,7 +157,7 @@ async fn copied_ends(round: &mut Round<'_>) -> BTreeMap<TopicPartition, Offset> 
     let image = round.mirrors.node.image();
     let ends = progress.into_iter().filter(|(_, it)| it.is_following).filter_map(|(id, it)| {
         let (topic, state) = image.topic_by_id(id.topic_id).zip(image.mirrored(id.topic_id))?;
-        let topic_id = source_of(&round.client.cluster, (topic, state))?.id?;
+        let topic_id = source_of(&round.client.cluster, topic, state)?.id?;
         Some((TopicPartition { topic_id, ..id }, it.high_watermark))
     });
     ends.collect()

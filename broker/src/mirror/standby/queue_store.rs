@@ -38,10 +38,12 @@ pub(crate) async fn export_all(mirrors: &Mirrors) -> Result<Vec<GroupQueues>, Fa
 /// A group's progress in a partition, with its pages from an offset on.
 pub(crate) async fn export_one(
     mirrors: &Mirrors,
-    queue: (String, TopicPartition, Offset),
+    group: String,
+    partition: TopicPartition,
+    from: Offset,
 ) -> Result<Option<ExportedQueue>, Failure> {
-    let (broker, mut request) = (coordinator(mirrors, &queue.0)?, ExportQueuesRequest::default());
-    request.queue = Some(queue);
+    let (broker, mut request) = (coordinator(mirrors, &group)?, ExportQueuesRequest::default());
+    request.queue = Some((group, partition, from));
     Ok(export_at(mirrors, broker, request).await?.queue)
 }
 

@@ -107,7 +107,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     let (image, cluster) = (round.mirrors.node.image(), Arc::clone(&round.client.cluster));
     let mut copies = BTreeMap::new();
     for (topic, state) in image.topics_of_mirror(round.name) {
-        let id = source_of(&cluster, (topic, state)).and_then(|it| it.id);
+        let id = source_of(&cluster, topic, state).and_then(|it| it.id);
         copies.extend(
             id.filter(|_| round.topics.contains(&topic.name))
                 .map(|id| (id, Copied { topic, state })),
@@ -124,7 +124,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
 
     let (mut batch, mut pages, mut own, mut active) = (Vec::new(), 0, Vec::new(), Vec::new());
     for (group, (theirs, ours)) in groups {
-        let mut update = Update::plan(group, (theirs, ours), &copies, &source.hidden_topics);
+        let mut update = Update::plan(group, theirs, ours, &copies, &source.hidden_topics);
         if !update.removed.is_empty() && theirs.is_none() && source.may_hide(round, group).await? {
             update.removed.clear();
         }
@@ -215,7 +215,8 @@ impl Update {
     /// `copies` and `hidden` have the source's topic ids.
     fn plan(
         group: &str,
-        (theirs, ours): (Option<&GroupQueues>, Option<&GroupQueues>),
+        theirs: Option<&GroupQueues>,
+        ours: Option<&GroupQueues>,
         copies: &BTreeMap<TopicId, Copied<'_>>,
         hidden: &BTreeSet<TopicId>,
     ) -> Self {
@@ -349,7 +350,7 @@ async fn store(round: &mut Round<'_>, mut batch: Vec<Update>) -> Result<(), Obst
         let (group, removed) = (update.group.clone(), std::mem::take(&mut update.removed));
         let has_letters = has_letters(&update.dead_letter_topic, &progress);
         let (parts, is_current) = update.into_parts(&progress, has_letters);
-        let outcome = send(round, (&group, image.metadata_index()), parts, removed).await;
+        let outcome = send(round, &group, image.metadata_index(), parts, removed).await;
         match outcome {
             Ok(()) if !has_letters => held.push(quote(&group)),
             Ok(()) if is_current => {}
@@ -400,7 +401,7 @@ async fn confirm_removals(
     for update in batch {
         update.removed.retain(|(id, _)| {
             let copy = image.topic_by_id(id.topic_id).zip(image.mirrored(id.topic_id));
-            copy.is_some_and(|(topic, state)| source_of(&client.cluster, (topic, state)).is_some())
+            copy.is_some_and(|(topic, state)| source_of(&client.cluster, topic, state).is_some())
         });
     }
     Ok(())
@@ -408,7 +409,8 @@ async fn confirm_removals(
 
 async fn send(
     round: &mut Round<'_>,
-    (group, metadata_index): (&str, u64),
+    group: &str,
+    metadata_index: u64,
     mut parts: Vec<Part>,
     mut removed: Vec<(TopicPartition, QueueOrigin)>,
 ) -> Result<(), Failure> {
@@ -447,7 +449,7 @@ async fn ends_of_letters(
             continue;
         };
         let partitions = copied_partitions(image, &cluster, [copy]);
-        let is_whole = source_of(&cluster, (copy.0, copy.1))
+        let is_whole = source_of(&cluster, copy.0, copy.1)
             .is_some_and(|it| it.partitions.len() == partitions.len());
         let ends = round.client.limits(&partitions, Limit::HighWatermark).await?;
         let ends: Option<Vec<_>> =

@@ -47,7 +47,7 @@ impl Listing {
     ) -> Result<bool, Obstacle> {
         let (mut known, mut after, mut new) = (round.known(self.revision), None, Self::default());
         for _ in 0..PAGES_MAX {
-            let page = match Self::page(round, side, (known.take(), after)).await? {
+            let page = match Self::page(round, side, known.take(), after).await? {
                 Some(StateResponse::Catalog(page)) => page,
                 Some(StateResponse::Unchanged) => return Ok(true),
                 Some(_) => return Err(unexpected()),
@@ -67,7 +67,8 @@ impl Listing {
     async fn page(
         round: &mut Round<'_>,
         side: Side,
-        (known, after): (Option<u64>, Option<CatalogEntry>),
+        known: Option<u64>,
+        after: Option<CatalogEntry>,
     ) -> Result<Option<StateResponse>, Obstacle> {
         if side == Side::Source {
             return round.ask(StateRequest::Catalog { known, after }).await;

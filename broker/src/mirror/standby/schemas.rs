@@ -125,7 +125,7 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Findings, 
         let is_done = plan.changes.is_empty() && plan.additions.is_empty();
         if is_done || round.mode == Mode::Check || last == Some(here.revision) {
             refusals.retain(|_, _| !is_done);
-            let findings = describe(round, &image, (plan, refusals));
+            let findings = describe(round, &image, &plan, refusals);
             *settled = (round.mode == Mode::Follow).then(|| (revisions, findings.clone()));
             return Ok(findings);
         }
@@ -143,7 +143,7 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Findings, 
 fn reach_in<'a>(round: &'a Round<'_>, image: &'a Image) -> impl Fn(&str) -> Reach + 'a {
     let orphans = image.topics_of_mirror(round.name);
     let orphans =
-        orphans.filter(|(topic, state)| source_of(&round.client.cluster, (topic, state)).is_none());
+        orphans.filter(|(topic, state)| source_of(&round.client.cluster, topic, state).is_none());
     let orphans: BTreeSet<&str> = orphans.map(|(topic, _)| &*topic.name).collect();
     let shared = if image.is_partly_promoted(round.name) {
         Reach::Additions
@@ -227,7 +227,7 @@ async fn add(
     for (version, subject, how) in additions {
         let id = id_of(version);
         let found = definitions.get(&id).cloned().zip(source.listing.catalog.identity(&id));
-        imports.push(import(round.mirrors, (subject, *how), found));
+        imports.push(import(round.mirrors, subject, *how, found));
     }
     for ((version, ..), outcome) in additions.iter().zip(join_all(imports).await) {
         tolerate(outcome, named(version), refusals)?;
@@ -237,7 +237,8 @@ async fn add(
 
 async fn import(
     mirrors: &Mirrors,
-    (subject, import): (&str, SchemaImport),
+    subject: &str,
+    import: SchemaImport,
     found: Option<(Definition, [u8; 32])>,
 ) -> Result<(), Failure> {
     let refusal = |why: &str| Failure::new(ErrorCode::InvalidSchema, why);
@@ -262,7 +263,7 @@ fn named(version: &SchemaVersion) -> String {
 }
 
 /// What concerns only other topics than those of the round is a warning.
-fn describe(round: &Round<'_>, image: &Image, (plan, refusals): (Plan, Refusals)) -> Findings {
+fn describe(round: &Round<'_>, image: &Image, plan: &Plan, refusals: Refusals) -> Findings {
     let reach = reach_in(round, image);
     let matters = |version: &&SchemaVersion| {
         let exists =

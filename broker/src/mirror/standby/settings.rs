@@ -52,7 +52,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     let (mut changes, mut kept) = (Vec::new(), BTreeSet::new());
     for (group, theirs) in wanted.filter(|(group, _)| round.config.groups.includes(group)) {
         let ours = image.group_settings(group).unwrap_or(&none);
-        match change(ours, theirs, (&origin, round.config.copies_access)) {
+        match change(ours, theirs, &origin, round.config.copies_access) {
             Some(wanted) => changes.push(ChangeGroupSettings::new(group.to_owned(), wanted)),
             None => drop(kept.insert(quote(group))),
         }
@@ -92,7 +92,8 @@ fn visible(given: &TopicSettings) -> TopicSettings {
 fn change(
     ours: &TopicSettings,
     theirs: &TopicSettings,
-    (origin, copies_access): (&str, bool),
+    origin: &str,
+    copies_access: bool,
 ) -> Option<BTreeMap<String, Option<String>>> {
     let (present, wanted) = (visible(ours), visible(theirs));
     let mark = |settings: &TopicSettings| format!("{origin}{:x}", state_digest(settings));
@@ -219,7 +220,7 @@ mod tests {
     fn follow(ours: &mut TopicSettings, limit: Option<&str>) -> bool {
         let theirs =
             limit.map(|it| (DELIVERY_LIMIT.to_owned(), it.to_owned())).into_iter().collect();
-        let Some(changes) = change(ours, &theirs, ("1 ", false)) else { return false };
+        let Some(changes) = change(ours, &theirs, "1 ", false) else { return false };
         ours.retain(|name, _| !changes.contains_key(name));
         ours.extend(changes.into_iter().filter_map(|(name, value)| Some((name, value?))));
         visible(ours) == theirs

@@ -96,7 +96,7 @@ fn checkpoint(data_dir: &DataDir<Disk>, log: &Log) -> Outcome<()> {
 fn leave_and_come_back(disk: &SimDisk, stage: &mut Stage) -> Outcome<()> {
     let (data_dir, dirs, _) = start(disk)?;
     let topic = topic();
-    let (mut log, _) = dirs.open(&topic, ID, None, (Stray::MoveAside, 1000))?;
+    let (mut log, _) = dirs.open(&topic, ID, None, Stray::MoveAside, 1000)?;
     write(&mut log, &BEFORE)?;
     flush(&mut log)?;
     *stage = Stage::FirstFlushed;
@@ -106,7 +106,7 @@ fn leave_and_come_back(disk: &SimDisk, stage: &mut Stage) -> Outcome<()> {
     LogDirs::forget(&data_dir, &[ID]);
     dirs.delete(log)?;
     *stage = Stage::Back;
-    let (mut log, _) = dirs.open(&topic, ID, None, (Stray::MoveAside, 2000))?;
+    let (mut log, _) = dirs.open(&topic, ID, None, Stray::MoveAside, 2000)?;
     write(&mut log, &AFTER)?;
     flush(&mut log)?;
     *stage = Stage::BackAndFlushed;
@@ -117,7 +117,7 @@ fn leave_and_come_back(disk: &SimDisk, stage: &mut Stage) -> Outcome<()> {
 fn found(disk: &SimDisk) -> Vec<u8> {
     let (_data_dir, dirs, mut checkpoints) = start(disk).unwrap();
     let checkpoint = checkpoints.take_logs().remove(&ID);
-    let opened = dirs.open(&topic(), ID, checkpoint.as_ref(), (Stray::Keep, 3000));
+    let opened = dirs.open(&topic(), ID, checkpoint.as_ref(), Stray::Keep, 3000);
     let (log, _) = opened.unwrap();
     let reader = log.reader();
     assert!(reader.quarantined().is_empty(), "a crash is not damage");
@@ -190,7 +190,7 @@ fn a_kill_leaves_one_life_of_a_partition_that_came_back() {
 fn what_could_not_be_forgotten_is_forgotten_once_there_is_room() {
     let disk = SimDisk::new(1);
     let (data_dir, dirs, _) = start(&disk).unwrap();
-    let (mut log, _) = dirs.open(&topic(), ID, None, (Stray::MoveAside, 1000)).unwrap();
+    let (mut log, _) = dirs.open(&topic(), ID, None, Stray::MoveAside, 1000).unwrap();
     write(&mut log, &BEFORE).unwrap();
     flush(&mut log).unwrap();
     checkpoint(&data_dir, &log).unwrap();
@@ -211,12 +211,12 @@ fn what_could_not_be_forgotten_is_forgotten_once_there_is_room() {
 fn a_log_that_cannot_be_opened_is_set_aside_only_if_it_has_other_replicas() {
     let disk = SimDisk::new(1);
     let (_data_dir, dirs, _) = start(&disk).unwrap();
-    let (mut log, _) = dirs.open(&topic(), ID, None, (Stray::MoveAside, 1000)).unwrap();
+    let (mut log, _) = dirs.open(&topic(), ID, None, Stray::MoveAside, 1000).unwrap();
     write(&mut log, &BEFORE).unwrap();
     flush(&mut log).unwrap();
     drop(log);
     disk.bit_rot(Path::new("/data/topics/t/3/partition.meta"), 14, 0);
-    let refusal = dirs.open(&topic(), ID, None, (Stray::MoveAside, 2000)).map(drop).unwrap_err();
+    let refusal = dirs.open(&topic(), ID, None, Stray::MoveAside, 2000).map(drop).unwrap_err();
     assert!(refusal.to_string().contains("there is no other replica"), "{refusal}");
 
     let history = crate::simulation::tests::history();
@@ -224,9 +224,9 @@ fn a_log_that_cannot_be_opened_is_set_aside_only_if_it_has_other_replicas() {
     let mut partition = Partition::clone(&image.topic("t").unwrap().partitions[0]);
     partition.replicas = [1, 2, 3].into_iter().collect();
     let replicated = Topic { partitions: vec![partition.into(); 4], ..topic() };
-    assert!(dirs.open(&replicated, ID, None, (Stray::Keep, 2000)).is_err(), "its owner is unknown");
+    assert!(dirs.open(&replicated, ID, None, Stray::Keep, 2000).is_err(), "its owner is unknown");
     for now_ms in [2000, 3000] {
-        let (log, _) = dirs.open(&replicated, ID, None, (Stray::MoveAside, now_ms)).unwrap();
+        let (log, _) = dirs.open(&replicated, ID, None, Stray::MoveAside, now_ms).unwrap();
         assert_eq!((log.log_end_offset(), log.damaged_from()), (0, Some(0)));
         assert!(disk.exists(Path::new("/data/damaged/t-3-2000/00000000000000000000.log")).unwrap());
     }
@@ -237,9 +237,9 @@ fn after_the_loss_of_the_checkpoint_only_a_new_partition_is_known_to_be_empty() 
     for stray in [Stray::Keep, Stray::MoveAside] {
         let (_data_dir, mut dirs, _) = start(&SimDisk::new(1)).unwrap();
         dirs.has_lost_checkpoint = true;
-        drop(dirs.open(&topic(), ID, None, (stray, 1000)).unwrap());
+        drop(dirs.open(&topic(), ID, None, stray, 1000).unwrap());
         dirs.has_lost_checkpoint = false;
-        let (log, _) = dirs.open(&topic(), ID, None, (Stray::Keep, 2000)).unwrap();
+        let (log, _) = dirs.open(&topic(), ID, None, Stray::Keep, 2000).unwrap();
         assert_eq!(log.reader().is_incomplete(), stray == Stray::Keep);
     }
 }
@@ -267,13 +267,13 @@ fn only_current_metadata_decides_whether_batches_of_an_unconfirmed_epoch_are_kep
     };
     for (isr, end) in [(&[1][..], 2), (&[1, 2], 1)] {
         let (_data_dir, dirs, _) = start(&SimDisk::new(1)).unwrap();
-        let (mut log, _) = dirs.open(&with_isr(isr), ID, None, (Stray::MoveAside, 1000)).unwrap();
+        let (mut log, _) = dirs.open(&with_isr(isr), ID, None, Stray::MoveAside, 1000).unwrap();
         write(&mut log, &[1]).unwrap();
         flush(&mut log).unwrap();
         log.append(&[batch(2).unwrap()], 2, 1000).unwrap();
         drop(log);
-        assert!(dirs.open(&with_isr(&[1, 2]), ID, None, (Stray::Keep, 2000)).is_err());
-        let (log, _) = dirs.open(&with_isr(isr), ID, None, (Stray::MoveAside, 2000)).unwrap();
+        assert!(dirs.open(&with_isr(&[1, 2]), ID, None, Stray::Keep, 2000).is_err());
+        let (log, _) = dirs.open(&with_isr(isr), ID, None, Stray::MoveAside, 2000).unwrap();
         assert_eq!(log.log_end_offset(), end);
     }
 }

@@ -88,10 +88,11 @@ impl Limit {
 
     /// Must be called after every change of the state.
     pub(super) fn charge(&mut self, states: &ProducerStates) {
-        self.set_charged((states.producers().len(), states.keyed_count()));
+        self.set_charged(states.producers().len(), states.keyed_count());
     }
 
-    fn set_charged(&mut self, new: (usize, usize)) {
+    fn set_charged(&mut self, producers: usize, keyed: usize) {
+        let new = (producers, keyed);
         let old = std::mem::replace(&mut self.charged, new);
         if old != new {
             // The sum wraps, so adding the difference also subtracts.
@@ -193,12 +194,14 @@ impl Limit {
         self.memory.share.limit_bytes / PRODUCER_BYTES
     }
 
-    /// Evicts idle producers. `offsets`: the committed offset and the end of the log.
+    /// Evicts idle producers. `end` is the end of the log.
     pub(super) fn maintain(
         &mut self,
         states: &mut ProducerStates,
-        (now_ms, wall_ms): (u64, u64),
-        (committed, end): (Offset, Offset),
+        now_ms: u64,
+        wall_ms: u64,
+        committed: Offset,
+        end: Offset,
     ) {
         let notes = self.refused.len();
         self.refused.retain(|_, note| now_ms < note.until_ms);
@@ -218,13 +221,13 @@ impl Limit {
             self.idle_below = offset;
         }
         let idle_below = self.idle_below;
-        self.evict(states, (limit_bytes / 2, EVICTIONS_MAX), |it| it.last_offset < idle_below);
+        self.evict(states, limit_bytes / 2, EVICTIONS_MAX, |it| it.last_offset < idle_below);
 
         let (opened_ms, opened_end) = *self.opened.get_or_insert((now_ms, end));
         if opened_ms + GRACE_MS <= now_ms {
             let (below, before_ms) = (opened_end.min(committed), self.idle_before_ms(wall_ms));
             let was_idle = |it: &Producer| it.last_offset < below && it.last_ms < before_ms;
-            self.evict(states, (limit_bytes / 10 * 7, EVICTIONS_MAX), was_idle);
+            self.evict(states, limit_bytes / 10 * 7, EVICTIONS_MAX, was_idle);
         }
     }
 
@@ -234,7 +237,7 @@ impl Limit {
         let ceiling_bytes = self.memory.share.limit_bytes / 4 * 5;
         let (added, before_ms) =
             (self.charged().saturating_sub(before), self.idle_before_ms(wall_ms));
-        self.evict(states, (ceiling_bytes, added), |it| it.last_ms < before_ms);
+        self.evict(states, ceiling_bytes, added, |it| it.last_ms < before_ms);
     }
 
     fn idle_before_ms(&self, wall_ms: u64) -> TimestampMs {
@@ -245,7 +248,8 @@ impl Limit {
     fn evict(
         &mut self,
         states: &mut ProducerStates,
-        (target_bytes, count_max): (usize, usize),
+        target_bytes: usize,
+        count_max: usize,
         is_idle: impl Fn(&Producer) -> bool,
     ) {
         let surplus =
@@ -261,7 +265,7 @@ impl Limit {
 
 impl Drop for Limit {
     fn drop(&mut self) {
-        self.set_charged((0, 0));
+        self.set_charged(0, 0);
         self.memory.refused_count.fetch_sub(self.refused.len(), Relaxed);
     }
 }
@@ -323,7 +327,7 @@ mod tests {
 
         fn maintain(&mut self, now_ms: u64) -> Vec<i64> {
             let end = self.states.next_offset();
-            self.limit.maintain(&mut self.states, (now_ms, WALL_MS), (end, end));
+            self.limit.maintain(&mut self.states, now_ms, WALL_MS, end, end);
             self.states.producers().map(|(id, _)| id).collect()
         }
     }

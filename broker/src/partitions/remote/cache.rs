@@ -153,7 +153,7 @@ impl Cache {
         if slots.contains_key(&key) || slots.len() >= SLOTS_MAX || pool.waiting() > 0 {
             return;
         }
-        evict(&mut slots, (pool, false), size_of_object(entry));
+        evict(&mut slots, pool, false, size_of_object(entry));
         if let Some(lease) = pool.try_lease(size_of_object(entry)) {
             slots.insert(key.clone(), Slot::Loading(Vec::new()));
             let (entry, dir) = (entry.clone(), Some(Arc::clone(dir)));
@@ -257,7 +257,7 @@ impl Cache {
             let entries = self.bucket.chapter(&entry).await?;
             let bytes =
                 entries.iter().map(|it| ENTRY_BYTES + it.aborted.len() * ABORTED_BYTES).sum();
-            evict(&mut self.lock(), (&self.memory.bucket_index, true), bytes);
+            evict(&mut self.lock(), &self.memory.bucket_index, true, bytes);
             let lease = Arc::new(self.memory.bucket_index.charge(bytes));
             return Ok((Item::Page { entries: entries.into(), _lease: lease }, bytes));
         };
@@ -272,13 +272,13 @@ impl Cache {
 
     async fn reserve(&self, bytes: usize) -> Lease {
         let pool = &self.memory.bucket_reads;
-        evict(&mut self.lock(), (pool, false), bytes);
+        evict(&mut self.lock(), pool, false, bytes);
         let mut claim = pin!(pool.claim(bytes));
         loop {
             if let Ok(lease) = timeout(EVICTION_INTERVAL, &mut claim).await {
                 return lease;
             }
-            evict(&mut self.lock(), (pool, false), bytes);
+            evict(&mut self.lock(), pool, false, bytes);
         }
     }
 
@@ -302,7 +302,7 @@ fn size_of_object(entry: &Entry) -> usize {
 }
 
 /// Evicts data objects, or else manifest pages, least recently used first, until `bytes` more fit their pool.
-fn evict(slots: &mut BTreeMap<Key, Slot>, (pool, pages): (&Pool, bool), bytes: usize) {
+fn evict(slots: &mut BTreeMap<Key, Slot>, pool: &Pool, pages: bool, bytes: usize) {
     let mut excess = (pool.used_bytes() + bytes).saturating_sub(pool.capacity_bytes());
     while excess > 0 {
         let candidates = slots.iter().filter_map(|(key, slot)| match slot {

@@ -34,7 +34,8 @@ impl Extract {
     /// offset and the size so far. It ends early at records that were deleted. Blocks on the disk.
     pub(crate) fn read(
         view: &PartitionView,
-        (Range { start: mut from, end }, part_bytes): (Range<Offset>, usize),
+        Range { start: mut from, end }: Range<Offset>,
+        part_bytes: usize,
         is_enough: impl Fn(Offset, usize) -> bool,
         metrics: &Metrics,
     ) -> Result<Self, Failure> {

@@ -90,8 +90,10 @@ impl PartitionView {
     /// The first offloaded record below `end` with this timestamp or a later one, and its timestamp.
     pub(crate) async fn remote_offset_for_timestamp(
         self: &Arc<Self>,
-        (timestamp_ms, end): (TimestampMs, Offset),
-        (memory, tasks): (&Memory, &Tasks),
+        timestamp_ms: TimestampMs,
+        end: Offset,
+        memory: &Memory,
+        tasks: &Tasks,
     ) -> Result<Option<(Offset, TimestampMs)>, Failure> {
         let (start, end) = (self.log_start_offset(), end.min(self.reader.log_start_offset()));
         if start >= end {

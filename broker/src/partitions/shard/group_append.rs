@@ -91,7 +91,7 @@ impl Partition {
         let Ok(Admitted::New) = self.admit(&batches, None, false) else {
             return;
         };
-        match self.write(&batches, (acks, epoch), context) {
+        match self.write(&batches, acks, epoch, context) {
             Ok(mut offset) => {
                 for request in group.drain(..) {
                     offset = self.appended(request, offset, began, context);

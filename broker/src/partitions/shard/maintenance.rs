@@ -97,8 +97,9 @@ impl Partition {
         self.complete_producers(context);
         // This repeats a record that the disk has refused.
         self.record_start(Start::default());
-        let (now, committed) = ((context.now_ms, context.wall_ms), self.replica.high_watermark());
-        self.forget_aborted(|producers, log| producers.maintain(now, log, committed));
+        let (now_ms, wall_ms) = (context.now_ms, context.wall_ms);
+        let committed = self.replica.high_watermark();
+        self.forget_aborted(|producers, log| producers.maintain(now_ms, wall_ms, log, committed));
         if self.replica.leader_epoch().is_none() {
             // A follower deletes only what its leader has deleted, which the disk may have failed to record.
             let start = self.log.log_start_offset();

@@ -40,8 +40,7 @@ impl Shard {
             return drop(reply.send(Err(unknown_partition(id))));
         };
         let base_offset = partition.log.log_end_offset();
-        if let Err(failure) = partition.append_mirrored((append, kept_from), leader_epoch, context)
-        {
+        if let Err(failure) = partition.append_mirrored(append, kept_from, leader_epoch, context) {
             return drop(reply.send(Err(failure)));
         }
         let (token, end_offset) = (context.next_token, partition.log.log_end_offset());
@@ -57,7 +56,8 @@ impl Shard {
 impl Partition {
     fn append_mirrored(
         &mut self,
-        (append, kept_from): (Option<Append>, ProducerId),
+        append: Option<Append>,
+        kept_from: ProducerId,
         epoch: LeaderEpoch,
         context: &mut ShardContext,
     ) -> Result<(), Failure> {

@@ -71,7 +71,8 @@ pub(super) struct Partition {
 
 impl Partition {
     pub(super) fn new(
-        (log, producers): (Log, Producers),
+        log: Log,
+        producers: Producers,
         view: Arc<PartitionView>,
         replica: tidemark_replication::Config,
     ) -> Self {

@@ -298,7 +298,7 @@ impl Partition {
             }
             Admitted::Unverified(guard) => return Ok(Taken::Unverified(guard)),
         }
-        self.write(&produce.batches, (produce.acks, epoch), context).map(Taken::Appended)
+        self.write(&produce.batches, produce.acks, epoch, context).map(Taken::Appended)
     }
 
     /// See [`Producers::admit`](crate::partitions::producers::Producers::admit).
@@ -372,7 +372,8 @@ impl Partition {
     pub(super) fn write(
         &mut self,
         batches: &[Batch],
-        (acks, epoch): (Acks, LeaderEpoch),
+        acks: Acks,
+        epoch: LeaderEpoch,
         context: &mut ShardContext,
     ) -> Result<Offset, Failure> {
         let policy = self.write_policy(acks, context);

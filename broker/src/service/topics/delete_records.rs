@@ -147,7 +147,7 @@ async fn keep_uncopied(
     let (reading, metrics) = (Arc::clone(view), node.metrics.clone());
     let bytes_max = (TRIMMED_PARTS_MAX - count) * part_bytes;
     let is_enough = move |next, bytes| next >= before || bytes >= bytes_max;
-    let read = move || Extract::read(&reading, (offsets, part_bytes), is_enough, &metrics);
+    let read = move || Extract::read(&reading, offsets, part_bytes, is_enough, &metrics);
     // What cannot be read becomes a gap in the backup, and the cut waits until it is past the trim.
     if let Ok(Ok(extract)) = node.cold_reads.run(read).await {
         view.remote.lead(Some(epoch), |it| it.trimmed.append(extract));

@@ -224,7 +224,7 @@ fn a_forgotten_producer_retries_once_after_more_refusals_than_a_connection_remem
     let receive = |produce: &AppendRequest, distance| {
         let mut id = produce.partition;
         id.partition += distance;
-        refusals.receive((TopicHash::of(&"orders"), id), &produce.batches[0].header)
+        refusals.receive(TopicHash::of(&"orders"), id, &produce.batches[0].header)
     };
     let (earlier, _) = pair.request(1, part(0, 3), Acks::All);
     for distance in 1..300 {

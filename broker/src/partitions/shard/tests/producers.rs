@@ -54,8 +54,11 @@ impl Pair {
         for sequence in sequences {
             let (mut produce, outcome) = self.request(1, numbered(0, *sequence, 1), Acks::All);
             produce.orders_retries = orders_retries;
-            produce.received = refusals
-                .receive((TopicHash::of(&"orders"), produce.partition), &produce.batches[0].header);
+            produce.received = refusals.receive(
+                TopicHash::of(&"orders"),
+                produce.partition,
+                &produce.batches[0].header,
+            );
             self[1].tell(Command::Produce(produce));
             outcomes.push(outcome);
         }
@@ -152,7 +155,7 @@ fn a_retry_waits_only_if_an_earlier_batch_may_have_failed_again() {
                 let mut id = earlier.partition;
                 id.partition += distance;
                 let received =
-                    refusals.receive((TopicHash::of(&"orders"), id), &earlier.batches[0].header);
+                    refusals.receive(TopicHash::of(&"orders"), id, &earlier.batches[0].header);
                 received.unwrap().failed(Failure::new(ErrorCode::NotLeader, ""), pair.now_ms());
             }
             pair.wait_ms(1);
