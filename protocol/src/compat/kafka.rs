@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kafka_protocol::messages::fetch_response::EpochEndOffset;
 
 use crate::kafka::{
     apis::Api,
@@ -35,4 +36,16 @@ pub fn encode_throttled_fetch(
 ) -> Result<Vec<Bytes>, String> {
     let header = FetchHeader { throttle_time_ms, ..FetchHeader::new(version, correlation) };
     encode_fetch_response(header, topics, endpoints, &BTreeMap::new(), &BTreeMap::new())
+}
+
+/// [`encode_fetch_response`] without a session and without preferred replicas.
+pub fn encode_diverging_fetch(
+    (version, correlation): (i16, i32),
+    throttle_time_ms: i32,
+    topics: &[FetchedTopic],
+    endpoints: &[Endpoint],
+    diverging: &BTreeMap<usize, EpochEndOffset>,
+) -> Result<Vec<Bytes>, String> {
+    let header = FetchHeader { throttle_time_ms, ..FetchHeader::new(version, correlation) };
+    encode_fetch_response(header, topics, endpoints, diverging, &BTreeMap::new())
 }

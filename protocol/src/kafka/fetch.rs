@@ -13,7 +13,7 @@ pub use super::writer::Endpoint;
 use super::writer::Writer;
 use crate::TopicId;
 #[doc(hidden)]
-pub use crate::compat::kafka::{encode_fetch, encode_throttled_fetch};
+pub use crate::compat::kafka::{encode_diverging_fetch, encode_fetch, encode_throttled_fetch};
 
 /// The first versions that have each field or encoding.
 const WITH_THROTTLE_TIME: i16 = 1;
@@ -88,18 +88,6 @@ impl FetchHeader {
     pub fn new(version: i16, correlation: i32) -> Self {
         Self { version, correlation, throttle_time_ms: 0, session_id: 0 }
     }
-}
-
-/// [`encode_fetch_response`] without a session and without preferred replicas.
-pub fn encode_diverging_fetch(
-    (version, correlation): (i16, i32),
-    throttle_time_ms: i32,
-    topics: &[FetchedTopic],
-    endpoints: &[Endpoint],
-    diverging: &BTreeMap<usize, EpochEndOffset>,
-) -> Result<Vec<Bytes>, String> {
-    let header = FetchHeader { throttle_time_ms, ..FetchHeader::new(version, correlation) };
-    encode_fetch_response(header, topics, endpoints, diverging, &BTreeMap::new())
 }
 
 /// Encodes a response as slices, in the order in which they are sent.

@@ -18,6 +18,7 @@ const RELEASED: &[&str] = &[
     "settings::Values",
     "run_with_gate",
     "requests().api(",
+    "encode_diverging_fetch",
     "encode_fetch(",
     "encode_throttled_fetch",
     "advertised_min",
