@@ -16,15 +16,17 @@ use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
 
-pub use builder::{BatchBuilder, put_record};
-pub use filler::{
-    barrier, barrier_keeping, emptied_barrier, fillers, is_barrier, is_barrier_header,
-    kept_by_barrier,
-};
+pub use builder::BatchBuilder;
+pub use filler::{barrier, fillers, is_barrier};
 pub use header::{BatchHeader, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType};
 use header::{CONTROL_BIT, TIMESTAMP_TYPE_BIT, TRANSACTIONAL_BIT};
 pub use records::{Record, RecordHeader, RecordParts, Records};
 
+#[doc(hidden)]
+pub use self::{
+    builder::put_record,
+    filler::{barrier_keeping, emptied_barrier, is_barrier_header, kept_by_barrier},
+};
 pub use crate::compression::Compression;
 use crate::{ErrorCode, LeaderEpoch, Offset, TimestampMs, compression::CompressionError};
 

@@ -69,6 +69,13 @@ pub use registry::*;
 pub use repair::*;
 pub use replica::*;
 pub use schemas::*;
-pub use standby::*;
+pub use standby::{
+    ExportQueuesRequest, ExportQueuesResponse, ExportedQueue, GroupQueues, MirrorQueuesRequest,
+    MirrorQueuesResponse, QueueOrigin, QueueSummary,
+};
+#[doc(hidden)]
+pub use standby::{
+    PromotedTopic, STATE_API_KEY, STATE_SCHEMAS_MAX, StateRequest, StateResponse, state_digest,
+};
 pub use topic_defaults::*;
 pub use transactions::*;

@@ -53,11 +53,9 @@ pub use log::{
 };
 #[doc(hidden)]
 pub use log::{
-    CompactionState, RepairError, RepairJob, RepairOutcome, RepairStep, WriteCacheMemory,
-    WritePolicy,
+    CompactionState, EpochLimit, RebuildPolicy, RepairError, RepairJob, RepairOutcome, RepairStep,
+    WriteCacheMemory, WritePolicy,
 };
-#[doc(hidden)]
-pub use log::{EpochLimit, RebuildPolicy};
 pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;
 pub use summary::{SUMMARY_BYTES_MAX, Summary};

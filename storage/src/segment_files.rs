@@ -93,32 +93,6 @@ impl<D: Disk> SegmentFiles<D> {
         Arc::strong_count(&self.open.failed_reads) > 1
     }
 
-    /// Lets logs cache batches in `memory`. Without it, every append is written at once.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_write_cache(self, memory: Arc<WriteCacheMemory>) -> Self {
-        Self { write_cache: memory, ..self }
-    }
-
-    /// Limits the memory of all segment indexes, apart from 12 KiB for each segment that is being
-    /// written. There is no limit by default.
-    #[doc(hidden)]
-    pub fn limit_index_memory(&self, bytes: usize) {
-        self.indexes.set_limit(bytes);
-    }
-
-    /// The memory that segment indexes take now.
-    #[doc(hidden)]
-    pub fn index_memory_bytes(&self) -> usize {
-        self.indexes.used_bytes()
-    }
-
-    /// How often an index was evicted or made sparser to keep the limit.
-    #[doc(hidden)]
-    pub fn index_evictions(&self) -> u64 {
-        self.indexes.evictions()
-    }
-
     /// The disk the files are on.
     pub fn disk(&self) -> &D {
         &self.disk
@@ -182,6 +156,31 @@ impl<D: Disk> SegmentFiles<D> {
     fn clock(&self) -> MutexGuard<'_, Clock> {
         // After a panic a holder may be missing from the list. Its file then stays open longer.
         self.open.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[doc(hidden)]
+impl<D: Disk> SegmentFiles<D> {
+    /// Lets logs cache batches in `memory`. Without it, every append is written at once.
+    #[must_use]
+    pub fn with_write_cache(self, memory: Arc<WriteCacheMemory>) -> Self {
+        Self { write_cache: memory, ..self }
+    }
+
+    /// Limits the memory of all segment indexes, apart from 12 KiB for each segment that is being
+    /// written. There is no limit by default.
+    pub fn limit_index_memory(&self, bytes: usize) {
+        self.indexes.set_limit(bytes);
+    }
+
+    /// The memory that segment indexes take now.
+    pub fn index_memory_bytes(&self) -> usize {
+        self.indexes.used_bytes()
+    }
+
+    /// How often an index was evicted or made sparser to keep the limit.
+    pub fn index_evictions(&self) -> u64 {
+        self.indexes.evictions()
     }
 }
 

@@ -12,7 +12,6 @@ use axum::http::{HeaderMap, header, uri::Authority};
 const PRIVATE: &[&str] = &[".localhost", ".local", ".internal", ".lan", ".home.arpa"];
 
 /// The host of a request, if another site could own it. A request of HTTP/1.0 may name none.
-#[doc(hidden)]
 pub fn unknown_host<'a>(
     authority: Option<&'a Authority>,
     headers: &'a HeaderMap,

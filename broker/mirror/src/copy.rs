@@ -198,82 +198,6 @@ impl PartitionCopy {
         }
     }
 
-    /// The source's log may have been replaced, so the next fetch begins with the last batch.
-    #[doc(hidden)]
-    pub fn distrust(&mut self) {
-        self.verified_in = None;
-    }
-
-    /// What an anonymous source must still have after it has sent records from the fetch offset on.
-    #[doc(hidden)]
-    pub fn witness(&self, source_epoch: i32) -> Option<Witness> {
-        let last = self.last.filter(|_| self.is_verified_in(source_epoch))?;
-        // The source's compressor may be worse, and an old format has more bytes for each record.
-        let bytes = if last.leader_epoch == NO_EPOCH {
-            2 * last.batch_bytes + 32 * last.record_count as usize
-        } else {
-            last.batch_bytes
-        };
-        Some(Witness {
-            offset: last.last_offset(),
-            max_bytes: bytes.try_into().unwrap_or(u32::MAX),
-        })
-    }
-
-    /// Takes the response to a fetch of the [witness](Self::witness). Returns whether the records that
-    /// were fetched before it continue the copy.
-    #[doc(hidden)]
-    pub fn confirm(&mut self, fetched: Fetched, standing: Standing) -> Result<bool, Halt> {
-        let verified_in = self.verified_in.take();
-        let batches = parse(fetched.records, self.last.map_or(0, |last| last.last_offset()))?;
-        let is_confirmed = self.verify(&batches, fetched.log_start, standing)?;
-        self.verified_in = verified_in.filter(|_| is_confirmed);
-        Ok(is_confirmed)
-    }
-
-    /// The comparison that is due, if the local log is committed up to this offset.
-    #[doc(hidden)]
-    pub fn audit(&self, high_watermark: Offset) -> Option<Audit> {
-        if self.doubted.is_some() {
-            let from = self.last.map(|last| last.base_offset);
-            return (high_watermark >= self.position).then_some(Audit::Records(from));
-        }
-        self.keys.audit(high_watermark).filter(|_| self.verified_in.is_some())
-    }
-
-    /// Whether [`Audit::PurgedKeys`] has yet to pass.
-    #[doc(hidden)]
-    pub fn is_suspect(&self) -> bool {
-        self.keys.suspect_to.is_some()
-    }
-
-    /// Whether fetching waits for [`Audit::Records`].
-    #[doc(hidden)]
-    pub fn is_in_doubt(&self) -> bool {
-        self.doubted.is_some()
-    }
-
-    /// Whether the copy is known to be a prefix of the source's log, without keys that it has deleted.
-    #[doc(hidden)]
-    pub fn is_audited(&self) -> bool {
-        self.doubted.is_none() && self.keys.unchecked_to.is_none()
-    }
-
-    /// Takes the outcome of [`Audit::Records`]. Only equal records of the last batch count.
-    #[doc(hidden)]
-    pub fn compared(&mut self, found: Comparison, standing: Standing) -> Result<(), Halt> {
-        let one_sided = found.one_sided.filter(|_| standing.tombstones_kept_ms.is_none());
-        if let Some(offset) = found.different.or(one_sided) {
-            return Err(Halt::Diverged(offset));
-        }
-        if found.equal == 0 {
-            let offset = self.last.map_or(self.position - 1, |last| last.last_offset());
-            self.give_up_comparing(offset, true, standing)?;
-        }
-        self.accepted = self.doubted.take();
-        Ok(())
-    }
-
     /// The fetch offset was out of range, and afterwards the source's log began at `log_start`.
     pub fn out_of_range(
         &mut self,
@@ -546,6 +470,77 @@ impl PartitionCopy {
             self.missed = Some((self.position, to));
         }
         (self.position, append.skip_to, self.last) = (to, to, None);
+        Ok(())
+    }
+}
+
+#[doc(hidden)]
+impl PartitionCopy {
+    /// The source's log may have been replaced, so the next fetch begins with the last batch.
+    pub fn distrust(&mut self) {
+        self.verified_in = None;
+    }
+
+    /// What an anonymous source must still have after it has sent records from the fetch offset on.
+    pub fn witness(&self, source_epoch: i32) -> Option<Witness> {
+        let last = self.last.filter(|_| self.is_verified_in(source_epoch))?;
+        // The source's compressor may be worse, and an old format has more bytes for each record.
+        let bytes = if last.leader_epoch == NO_EPOCH {
+            2 * last.batch_bytes + 32 * last.record_count as usize
+        } else {
+            last.batch_bytes
+        };
+        Some(Witness {
+            offset: last.last_offset(),
+            max_bytes: bytes.try_into().unwrap_or(u32::MAX),
+        })
+    }
+
+    /// Takes the response to a fetch of the [witness](Self::witness). Returns whether the records that
+    /// were fetched before it continue the copy.
+    pub fn confirm(&mut self, fetched: Fetched, standing: Standing) -> Result<bool, Halt> {
+        let verified_in = self.verified_in.take();
+        let batches = parse(fetched.records, self.last.map_or(0, |last| last.last_offset()))?;
+        let is_confirmed = self.verify(&batches, fetched.log_start, standing)?;
+        self.verified_in = verified_in.filter(|_| is_confirmed);
+        Ok(is_confirmed)
+    }
+
+    /// The comparison that is due, if the local log is committed up to this offset.
+    pub fn audit(&self, high_watermark: Offset) -> Option<Audit> {
+        if self.doubted.is_some() {
+            let from = self.last.map(|last| last.base_offset);
+            return (high_watermark >= self.position).then_some(Audit::Records(from));
+        }
+        self.keys.audit(high_watermark).filter(|_| self.verified_in.is_some())
+    }
+
+    /// Whether [`Audit::PurgedKeys`] has yet to pass.
+    pub fn is_suspect(&self) -> bool {
+        self.keys.suspect_to.is_some()
+    }
+
+    /// Whether fetching waits for [`Audit::Records`].
+    pub fn is_in_doubt(&self) -> bool {
+        self.doubted.is_some()
+    }
+
+    /// Whether the copy is known to be a prefix of the source's log, without keys that it has deleted.
+    pub fn is_audited(&self) -> bool {
+        self.doubted.is_none() && self.keys.unchecked_to.is_none()
+    }
+
+    /// Takes the outcome of [`Audit::Records`]. Only equal records of the last batch count.
+    pub fn compared(&mut self, found: Comparison, standing: Standing) -> Result<(), Halt> {
+        let one_sided = found.one_sided.filter(|_| standing.tombstones_kept_ms.is_none());
+        if let Some(offset) = found.different.or(one_sided) {
+            return Err(Halt::Diverged(offset));
+        }
+        if found.equal == 0 {
+            let offset = self.last.map_or(self.position - 1, |last| last.last_offset());
+            self.give_up_comparing(offset, true, standing)?;
+        }
+        self.accepted = self.doubted.take();
         Ok(())
     }
 }

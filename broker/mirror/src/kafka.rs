@@ -17,10 +17,6 @@ use std::ops::RangeInclusive;
 
 use bytes::{BufMut as _, Bytes};
 
-#[doc(hidden)]
-pub use self::inventory::{ListConfiguredGroups, ListUsers};
-#[doc(hidden)]
-pub use self::sasl::SaslStep;
 pub use self::{
     access::{Acl, DescribeAcls, DescribeQuotas, SourceQuota},
     cluster::{
@@ -34,7 +30,9 @@ pub use self::{
 #[doc(hidden)]
 pub use self::{
     cluster::DescribeQuorum,
+    inventory::{ListConfiguredGroups, ListUsers},
     records::FetchEach,
+    sasl::SaslStep,
     session::{FetchSession, SessionFetch, SessionResponse},
     standby::{EpochEnds, GroupConfigs, GroupStates, ReadState, Refusable, ShareStates},
 };

@@ -31,7 +31,6 @@ pub struct DeletedKeys {
 
 impl DeletedKeys {
     /// Finds only keys that are certainly deleted, and as many as its memory holds.
-    #[doc(hidden)]
     pub fn proven() -> Self {
         Self { needs_proof: true, ..Self::default() }
     }

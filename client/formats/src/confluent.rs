@@ -18,6 +18,7 @@ use tidemark_protocol::{
 };
 pub use tidemark_schema::wire::{format_guid, parse_guid};
 
+#[doc(hidden)]
 pub use self::remote::{Remote, RemoteContents, RemoteError, basic_authorization};
 
 pub const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";

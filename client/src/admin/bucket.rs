@@ -69,38 +69,6 @@ impl Admin {
         call.backup_of(&call.whole_cluster().await?, DescribeBucketRequest::new(copy_now)).await
     }
 
-    /// Like [`Self::describe_backup`] with `copy_now`. Brokers also check that their objects exist, and
-    /// a partition is `unprotected` until that has happened after `began`. Repeat the call until none is.
-    #[doc(hidden)]
-    pub async fn sync_backup(&self, began: Instant) -> Result<Backup, AdminError> {
-        let (call, mut request) = (self.begin_call(), DescribeBucketRequest::new(true));
-        let metadata = call.whole_cluster().await?;
-        request.checked_within_ms = began.elapsed().as_millis().try_into().ok();
-        call.backup_of(&metadata, request).await
-    }
-
-    /// The `target_lag`, `lag` and `unprotected` of one topic. All are 0 if it is not copied.
-    #[doc(hidden)]
-    pub async fn describe_topic_backup(&self, topic: &TopicMetadata) -> Backup {
-        let (call, mut request) = (&self.begin_call(), DescribeBucketRequest::new(false));
-        request.topic = Some(topic.id);
-        let leaders: BTreeSet<_> = topic.partitions.iter().filter_map(|it| it.leader).collect();
-        let ask =
-            |id| async move { Some((id, call.read(&Target::Broker(id), &request).await.ok()?)) };
-        let responses: Vec<_> =
-            join_all(leaders.into_iter().map(ask)).await.into_iter().flatten().collect();
-        let mut backup = Backup::of(&responses, 0);
-        if responses.is_empty() {
-            let any = self.begin_call().read(&Target::Any, &request).await;
-            backup.target_lag = Duration::from_millis(any.map_or(0, |it| it.target_lag_ms));
-        }
-        if !backup.target_lag.is_zero() {
-            let reported = responses.iter().map(|(_, it)| u64::from(it.led_partitions)).sum();
-            backup.unprotected += (topic.partitions.len() as u64).saturating_sub(reported);
-        }
-        backup
-    }
-
     pub(crate) async fn backup_of(
         &self,
         metadata: &MetadataResponse,
@@ -157,22 +125,6 @@ impl Admin {
         self.send_restore(request).await
     }
 
-    /// Sends the request with this `Admin`'s timeout.
-    #[doc(hidden)]
-    pub async fn send_restore(
-        &self,
-        mut request: RestoreRequest,
-    ) -> Result<RestoreResponse, AdminError> {
-        request.timeout_ms = self.timeout_ms();
-        let controller = self.newest_metadata(Some(Vec::new())).await?.broker_id;
-        let (asking, watching) =
-            (pin!(self.ask_alone(controller, &request)), pin!(self.await_silence(controller)));
-        match select(asking, watching).await {
-            Either::Left((outcome, _)) => outcome,
-            Either::Right((error, _)) => Err(error.into()),
-        }
-    }
-
     /// Returns when a broker no longer responds to a small request. A step of a restore may take long.
     async fn await_silence(&self, broker: BrokerId) -> RequestError {
         let (known, mut request) = (self.cluster.metadata(), DescribeBucketRequest::new(false));
@@ -187,6 +139,54 @@ impl Admin {
                 Ok(_) | Err(RequestError::Refused(_)) => {}
                 Err(error) => return error,
             }
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Admin {
+    /// Like [`Self::describe_backup`] with `copy_now`. Brokers also check that their objects exist, and
+    /// a partition is `unprotected` until that has happened after `began`. Repeat the call until none is.
+    pub async fn sync_backup(&self, began: Instant) -> Result<Backup, AdminError> {
+        let (call, mut request) = (self.begin_call(), DescribeBucketRequest::new(true));
+        let metadata = call.whole_cluster().await?;
+        request.checked_within_ms = began.elapsed().as_millis().try_into().ok();
+        call.backup_of(&metadata, request).await
+    }
+
+    /// The `target_lag`, `lag` and `unprotected` of one topic. All are 0 if it is not copied.
+    pub async fn describe_topic_backup(&self, topic: &TopicMetadata) -> Backup {
+        let (call, mut request) = (&self.begin_call(), DescribeBucketRequest::new(false));
+        request.topic = Some(topic.id);
+        let leaders: BTreeSet<_> = topic.partitions.iter().filter_map(|it| it.leader).collect();
+        let ask =
+            |id| async move { Some((id, call.read(&Target::Broker(id), &request).await.ok()?)) };
+        let responses: Vec<_> =
+            join_all(leaders.into_iter().map(ask)).await.into_iter().flatten().collect();
+        let mut backup = Backup::of(&responses, 0);
+        if responses.is_empty() {
+            let any = self.begin_call().read(&Target::Any, &request).await;
+            backup.target_lag = Duration::from_millis(any.map_or(0, |it| it.target_lag_ms));
+        }
+        if !backup.target_lag.is_zero() {
+            let reported = responses.iter().map(|(_, it)| u64::from(it.led_partitions)).sum();
+            backup.unprotected += (topic.partitions.len() as u64).saturating_sub(reported);
+        }
+        backup
+    }
+
+    /// Sends the request with this `Admin`'s timeout.
+    pub async fn send_restore(
+        &self,
+        mut request: RestoreRequest,
+    ) -> Result<RestoreResponse, AdminError> {
+        request.timeout_ms = self.timeout_ms();
+        let controller = self.newest_metadata(Some(Vec::new())).await?.broker_id;
+        let (asking, watching) =
+            (pin!(self.ask_alone(controller, &request)), pin!(self.await_silence(controller)));
+        match select(asking, watching).await {
+            Either::Left((outcome, _)) => outcome,
+            Either::Right((error, _)) => Err(error.into()),
         }
     }
 }

@@ -148,52 +148,6 @@ impl Schema {
         }
     }
 
-    /// Whether a registry must store [`text`](Self::text) even if it normalizes, so that readers agree
-    /// with the schema's writer on Protobuf's message indexes.
-    #[doc(hidden)]
-    pub fn needs_placeholders(&self) -> bool {
-        matches!(&self.model, Model::Protobuf(protobuf) if protobuf.needs_placeholders())
-    }
-
-    /// For Avro, the text with the types of its references inline.
-    #[doc(hidden)]
-    pub fn resolved_text(&self) -> Result<Option<String>, SchemaError> {
-        match &self.model {
-            Model::Avro(avro) => avro.resolved_text().map(Some),
-            Model::Protobuf(_) | Model::Json(_) => Ok(None),
-        }
-    }
-
-    /// Whether `stored`, which has the same references, is this schema as another client or registry
-    /// prints it. A look-up accepts more than a registration, whose changes must not be lost.
-    #[doc(hidden)]
-    pub fn matches(&self, stored: &Self, is_look_up: bool) -> bool {
-        match (&self.model, &stored.model) {
-            _ if self.fingerprint == stored.fingerprint => true,
-            (Model::Protobuf(own), Model::Protobuf(its)) => own.matches(its, is_look_up),
-            // Karapace stores its keys sorted.
-            (Model::Json(own), Model::Json(its)) => {
-                own.normalized_text == *if is_look_up { &its.normalized_text } else { &stored.text }
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether both are Protobuf files with the same types, whatever their message indexes and their imports' types.
-    #[doc(hidden)]
-    pub fn declares_the_same(&self, other: &Self) -> bool {
-        match (&self.model, &other.model) {
-            (Model::Protobuf(own), Model::Protobuf(its)) => own.loose_digest == its.loose_digest,
-            _ => false,
-        }
-    }
-
-    /// Whether writers number the messages of this Protobuf file differently, because a map precedes a nested one.
-    #[doc(hidden)]
-    pub fn has_ambiguous_indexes(&self) -> bool {
-        matches!(&self.model, Model::Protobuf(protobuf) if protobuf.has_ambiguous_indexes())
-    }
-
     /// Equal for schemas that count as the same version of a subject. It covers the content of
     /// dependencies. The registry stores it: after a change, equivalent schemas would get new versions.
     pub fn fingerprint(&self) -> [u8; 16] {
@@ -251,33 +205,6 @@ impl Schema {
         self.decode_with_warning(payload).map(|(json, _)| json)
     }
 
-    /// Like [`decode`](Self::decode), with a warning if the payload may be another Protobuf message.
-    #[doc(hidden)]
-    pub fn decode_with_warning(
-        &self,
-        payload: &[u8],
-    ) -> Result<(String, Option<String>), SchemaError> {
-        match &self.model {
-            Model::Avro(avro) => Ok((avro.decode(payload)?, None)),
-            Model::Protobuf(protobuf) => protobuf.decode(payload),
-            Model::Json(_) => Ok((json_schema::minify(payload)?, None)),
-        }
-    }
-
-    /// Like [`encode`](Self::encode), but Avro is in the JSON encoding of its specification: bytes are
-    /// Latin-1, and logical types have no special form.
-    #[doc(hidden)]
-    pub fn encode_standard(
-        &self,
-        json: &str,
-        message: Option<&str>,
-    ) -> Result<Vec<u8>, SchemaError> {
-        match &self.model {
-            Model::Avro(avro) => avro.encode(json, Source::Standard),
-            Model::Protobuf(_) | Model::Json(_) => self.encode(json, message),
-        }
-    }
-
     /// JSON as a valid payload. `message` names a Protobuf message; the default is the first.
     pub fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, SchemaError> {
         match &self.model {
@@ -287,28 +214,6 @@ impl Schema {
                 let payload = json_schema::minify(json.as_bytes())?.into_bytes();
                 schema.validate(&payload).map(|()| payload)
             }
-        }
-    }
-
-    /// Converts a JSON object of strings, such as a row of CSV, to the types of the fields with those names. What
-    /// does not fit stays a string, for [`encode`](Self::encode) to refuse.
-    #[doc(hidden)]
-    pub fn type_cells(&self, row: &str, message: Option<&str>) -> Result<String, SchemaError> {
-        match &self.model {
-            Model::Avro(avro) => cells::convert(row, |column| avro.cell_types(column)),
-            Model::Protobuf(protobuf) => {
-                cells::convert(row, |column| protobuf.cell_types(message, column))
-            }
-            Model::Json(schema) => cells::convert(row, |column| schema.cell_types(column)),
-        }
-    }
-
-    /// Why some readers would not recognize this Protobuf message in what `encode` returns.
-    #[doc(hidden)]
-    pub fn encoding_warning(&self, message: Option<&str>) -> Option<String> {
-        match &self.model {
-            Model::Protobuf(protobuf) => protobuf.encoding_warning(message),
-            Model::Avro(_) | Model::Json(_) => None,
         }
     }
 
@@ -328,6 +233,95 @@ impl Schema {
             Model::Avro(_) => Ok(()),
             Model::Protobuf(protobuf) => protobuf.can_validate(),
             Model::Json(json) => json.validator().map(drop),
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Schema {
+    /// Whether a registry must store [`text`](Self::text) even if it normalizes, so that readers agree
+    /// with the schema's writer on Protobuf's message indexes.
+    pub fn needs_placeholders(&self) -> bool {
+        matches!(&self.model, Model::Protobuf(protobuf) if protobuf.needs_placeholders())
+    }
+
+    /// For Avro, the text with the types of its references inline.
+    pub fn resolved_text(&self) -> Result<Option<String>, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.resolved_text().map(Some),
+            Model::Protobuf(_) | Model::Json(_) => Ok(None),
+        }
+    }
+
+    /// Whether `stored`, which has the same references, is this schema as another client or registry
+    /// prints it. A look-up accepts more than a registration, whose changes must not be lost.
+    pub fn matches(&self, stored: &Self, is_look_up: bool) -> bool {
+        match (&self.model, &stored.model) {
+            _ if self.fingerprint == stored.fingerprint => true,
+            (Model::Protobuf(own), Model::Protobuf(its)) => own.matches(its, is_look_up),
+            // Karapace stores its keys sorted.
+            (Model::Json(own), Model::Json(its)) => {
+                own.normalized_text == *if is_look_up { &its.normalized_text } else { &stored.text }
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether both are Protobuf files with the same types, whatever their message indexes and their imports' types.
+    pub fn declares_the_same(&self, other: &Self) -> bool {
+        match (&self.model, &other.model) {
+            (Model::Protobuf(own), Model::Protobuf(its)) => own.loose_digest == its.loose_digest,
+            _ => false,
+        }
+    }
+
+    /// Whether writers number the messages of this Protobuf file differently, because a map precedes a nested one.
+    pub fn has_ambiguous_indexes(&self) -> bool {
+        matches!(&self.model, Model::Protobuf(protobuf) if protobuf.has_ambiguous_indexes())
+    }
+
+    /// Like [`decode`](Self::decode), with a warning if the payload may be another Protobuf message.
+    pub fn decode_with_warning(
+        &self,
+        payload: &[u8],
+    ) -> Result<(String, Option<String>), SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => Ok((avro.decode(payload)?, None)),
+            Model::Protobuf(protobuf) => protobuf.decode(payload),
+            Model::Json(_) => Ok((json_schema::minify(payload)?, None)),
+        }
+    }
+
+    /// Like [`encode`](Self::encode), but Avro is in the JSON encoding of its specification: bytes are
+    /// Latin-1, and logical types have no special form.
+    pub fn encode_standard(
+        &self,
+        json: &str,
+        message: Option<&str>,
+    ) -> Result<Vec<u8>, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.encode(json, Source::Standard),
+            Model::Protobuf(_) | Model::Json(_) => self.encode(json, message),
+        }
+    }
+
+    /// Converts a JSON object of strings, such as a row of CSV, to the types of the fields with those names. What
+    /// does not fit stays a string, for [`encode`](Self::encode) to refuse.
+    pub fn type_cells(&self, row: &str, message: Option<&str>) -> Result<String, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => cells::convert(row, |column| avro.cell_types(column)),
+            Model::Protobuf(protobuf) => {
+                cells::convert(row, |column| protobuf.cell_types(message, column))
+            }
+            Model::Json(schema) => cells::convert(row, |column| schema.cell_types(column)),
+        }
+    }
+
+    /// Why some readers would not recognize this Protobuf message in what `encode` returns.
+    pub fn encoding_warning(&self, message: Option<&str>) -> Option<String> {
+        match &self.model {
+            Model::Protobuf(protobuf) => protobuf.encoding_warning(message),
+            Model::Avro(_) | Model::Json(_) => None,
         }
     }
 }

@@ -175,7 +175,6 @@ impl BatchBuilder {
 
 /// Appends a record of another batch to `out`, with new deltas. `raw_headers` are those of
 /// [`super::Records::raw_headers`], because decoding replaces invalid UTF-8 in their names.
-#[doc(hidden)]
 pub fn put_record(
     out: &mut BytesMut,
     (timestamp_delta, offset_delta): (i64, u64),

@@ -32,26 +32,22 @@ pub fn barrier(timestamp_ms: TimestampMs) -> Batch {
 
 /// A [`barrier`] after which the source's idempotent producers may continue, if their ids are at least
 /// `kept_from`. Earlier releases take it for a plain one.
-#[doc(hidden)]
 pub fn barrier_keeping(timestamp_ms: TimestampMs, kept_from: i64) -> Batch {
     barrier_with(timestamp_ms, &[&BARRIER_VALUE[..], &kept_from.to_be_bytes()].concat())
 }
 
 /// The `kept_from` of [`barrier_keeping`]. `None` for a plain barrier.
-#[doc(hidden)]
 pub fn kept_by_barrier(barrier: &Batch) -> Option<i64> {
     let value = barrier.iter_records_within(0).ok()?.next()?.ok()?.value?;
     value.get(BARRIER_VALUE.len()..)?.first_chunk().copied().map(i64::from_be_bytes)
 }
 
 /// Whether the header is that of a barrier. Every other control batch in a log ends a transaction.
-#[doc(hidden)]
 pub fn is_barrier_header(header: &BatchHeader) -> bool {
     header.attributes == CONTROL_BIT && header.record_count > 0
 }
 
 /// The batch without records that Kafka's consumers get in place of a barrier.
-#[doc(hidden)]
 pub fn emptied_barrier(barrier: &BatchHeader) -> Batch {
     let filler = fillers(barrier.base_offset..barrier.next_offset()).next();
     let filler = filler.expect("a batch has at least one offset");

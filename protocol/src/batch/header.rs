@@ -50,13 +50,17 @@ pub struct BatchHeader {
 impl BatchHeader {
     /// Length of a header, in bytes.
     pub const BYTES: usize = 61;
+
     /// Attribute bit, set by compaction (KIP-534): from the base timestamp on, compaction may
     /// delete the batch's tombstones.
     pub const DELETE_HORIZON_BIT: u16 = 0x40;
+
     /// Bytes in front of what the length field counts: the base offset and the field itself.
     pub(super) const LENGTH_EXCLUDES: usize = 12;
+
     /// Where the CRC lies.
     pub(super) const CRC_AT: usize = 17;
+
     /// Where the CRC's range begins: the attributes.
     pub const CRC_FROM: usize = 21;
 
@@ -123,39 +127,6 @@ impl BatchHeader {
         Ok(())
     }
 
-    /// The header of a batch without records or producer.
-    #[doc(hidden)]
-    pub fn empty(
-        base_offset: Offset,
-        leader_epoch: LeaderEpoch,
-        last_offset_delta: u32,
-        timestamp: TimestampMs,
-    ) -> Self {
-        Self {
-            base_offset,
-            batch_bytes: Self::BYTES,
-            leader_epoch,
-            crc: 0,
-            attributes: 0,
-            last_offset_delta,
-            base_timestamp: timestamp,
-            max_timestamp: timestamp,
-            producer_id: NO_PRODUCER_ID,
-            producer_epoch: NO_PRODUCER_EPOCH,
-            base_sequence: NO_SEQUENCE,
-            record_count: 0,
-        }
-    }
-
-    /// Writes this header over the first bytes of `batch`, and sets the length and the CRC in both.
-    #[doc(hidden)]
-    pub fn seal(&mut self, batch: &mut [u8]) {
-        self.batch_bytes = batch.len();
-        self.write(batch.first_chunk_mut().expect("a batch begins with its header"));
-        self.crc = crc32c(&batch[Self::CRC_FROM..]);
-        batch[Self::CRC_AT..Self::CRC_FROM].copy_from_slice(&self.crc.to_be_bytes());
-    }
-
     fn write(&self, out: &mut [u8; Self::BYTES]) {
         let length = u32::try_from(self.batch_bytes - Self::LENGTH_EXCLUDES)
             .expect("a batch is at most BATCH_BYTES_MAX long");
@@ -217,6 +188,40 @@ impl BatchHeader {
     pub(super) fn has_reserved_bits(&self) -> bool {
         self.attributes & !(COMPRESSION_BITS | TIMESTAMP_TYPE_BIT | TRANSACTIONAL_BIT | CONTROL_BIT)
             != 0
+    }
+}
+
+#[doc(hidden)]
+impl BatchHeader {
+    /// The header of a batch without records or producer.
+    pub fn empty(
+        base_offset: Offset,
+        leader_epoch: LeaderEpoch,
+        last_offset_delta: u32,
+        timestamp: TimestampMs,
+    ) -> Self {
+        Self {
+            base_offset,
+            batch_bytes: Self::BYTES,
+            leader_epoch,
+            crc: 0,
+            attributes: 0,
+            last_offset_delta,
+            base_timestamp: timestamp,
+            max_timestamp: timestamp,
+            producer_id: NO_PRODUCER_ID,
+            producer_epoch: NO_PRODUCER_EPOCH,
+            base_sequence: NO_SEQUENCE,
+            record_count: 0,
+        }
+    }
+
+    /// Writes this header over the first bytes of `batch`, and sets the length and the CRC in both.
+    pub fn seal(&mut self, batch: &mut [u8]) {
+        self.batch_bytes = batch.len();
+        self.write(batch.first_chunk_mut().expect("a batch begins with its header"));
+        self.crc = crc32c(&batch[Self::CRC_FROM..]);
+        batch[Self::CRC_AT..Self::CRC_FROM].copy_from_slice(&self.crc.to_be_bytes());
     }
 }
 

@@ -13,14 +13,11 @@ use crate::{
 };
 
 /// The API key under which a [`StateRequest`] travels in Kafka's protocol.
-#[doc(hidden)]
 pub const STATE_API_KEY: i16 = 32_000;
 /// Most schemas in a [`StateRequest::Schemas`]. The largest ones then still fit a response.
-#[doc(hidden)]
 pub const STATE_SCHEMAS_MAX: usize = 16;
 
 /// 64 bits of a SHA-256 of the value's encoding. Digests are stored, so this must never change.
-#[doc(hidden)]
 pub fn state_digest(value: &impl Serialize) -> u64 {
     let mut bytes = Vec::new();
     messagepack::encode(value, &mut bytes).expect("plain data encodes into a vector");
@@ -28,7 +25,6 @@ pub fn state_digest(value: &impl Serialize) -> u64 {
 }
 
 /// What a mirror asks any broker of a Tidemark source. `known` is the revision of an earlier response.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StateRequest {
@@ -42,7 +38,6 @@ pub enum StateRequest {
 }
 
 /// Each variant answers the [`StateRequest`] of its name, with what the caller may see.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StateResponse {
@@ -72,7 +67,6 @@ pub enum StateResponse {
 }
 
 /// The latest promotion of a topic.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromotedTopic {
     pub name: String,

@@ -106,7 +106,6 @@ pub struct CatalogTopic {
 }
 
 /// How far the backup of a topic was when it was deleted, by a broker's clock. Later cuts do not cover it.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Deletion {
@@ -149,15 +148,22 @@ impl CatalogTopic {
         }
     }
 
+    /// The earlier versions, each with the time at which it was seen replaced.
+    fn ended(&self) -> impl Iterator<Item = (&Version, TimestampMs)> {
+        let ends = self.earlier.iter().skip(1).map(|it| it.since_ms).chain([self.since_ms]);
+        self.earlier.iter().zip(ends)
+    }
+}
+
+#[doc(hidden)]
+impl CatalogTopic {
     /// Records its [`Deletion`].
-    #[doc(hidden)]
     pub fn set_deletion(&mut self, copied_ms: TimestampMs, seen_ms: TimestampMs) {
         self.deletion = Some(Deletion { copied_ms, seen_ms });
     }
 
     /// Continues the history of `before`, without the versions that ended before `expiry_ms`. A version that
     /// was not copied stays, because only it shows that the backup lacks the records of its time.
-    #[doc(hidden)]
     #[must_use]
     pub fn following(
         mut self,
@@ -192,14 +198,7 @@ impl CatalogTopic {
         self
     }
 
-    /// The earlier versions, each with the time at which it was seen replaced.
-    fn ended(&self) -> impl Iterator<Item = (&Version, TimestampMs)> {
-        let ends = self.earlier.iter().skip(1).map(|it| it.since_ms).chain([self.since_ms]);
-        self.earlier.iter().zip(ends)
-    }
-
     /// The periods in which it was not copied, oldest first. One that goes on ends at the greatest time.
-    #[doc(hidden)]
     pub fn pauses(&self) -> impl Iterator<Item = Range<TimestampMs>> {
         let earlier = self.ended().filter(|(version, _)| !is_copied(&version.settings));
         let current = (!is_copied(&self.settings)).then_some(self.since_ms..TimestampMs::MAX);
@@ -207,7 +206,6 @@ impl CatalogTopic {
     }
 
     /// Its partition count and its settings at a time. `None`: that is before its known history.
-    #[doc(hidden)]
     pub fn version_at(&self, at_ms: TimestampMs) -> Option<(u32, &TopicSettings)> {
         if self.since_ms <= at_ms {
             return Some((self.partitions, &self.settings));
@@ -217,14 +215,12 @@ impl CatalogTopic {
     }
 
     /// Its settings at a time, or the oldest ones that are known.
-    #[doc(hidden)]
     pub fn settings_at(&self, at_ms: TimestampMs) -> &TopicSettings {
         let oldest = self.earlier.first().map_or(&self.settings, |first| &first.settings);
         self.version_at(at_ms).map_or(oldest, |(_, settings)| settings)
     }
 
     /// The least number that the newest manifest of a partition must have; 0 if it may have none.
-    #[doc(hidden)]
     pub fn expected_manifest(&self, cut: &Cut, partition: u32) -> u64 {
         let id = TopicPartition { topic_id: self.id, partition };
         // A deleted topic may have come and gone between two cuts.
@@ -236,8 +232,48 @@ impl CatalogTopic {
 }
 
 impl Catalog {
+    /// The newest catalog of a cluster.
+    pub async fn load(bucket: &Bucket, cluster_id: &str) -> Result<Option<Self>, BucketError> {
+        let Intact { document, damage, .. } = Self::load_intact(bucket, cluster_id).await?;
+        damage.map_or(Ok(document.map(|(catalog, _)| catalog)), Err)
+    }
+
+    /// Decodes and validates the object of that name. The bytes may be anything.
+    pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, BucketError> {
+        let catalog: Self = document::decode(name, bytes)?;
+        if catalog.topics.iter().any(|topic| topic.partitions > TOPIC_PARTITIONS_MAX) {
+            return Err(BucketError::corrupt(name, "a topic has too many partitions"));
+        }
+        Ok(catalog)
+    }
+
+    /// The topics by name as of a time, or else as of the catalog. With `or_deleted`, a name that no
+    /// topic had then stands for the last topic that had it before.
+    pub fn topics_at(
+        &self,
+        at_ms: Option<TimestampMs>,
+        or_deleted: bool,
+    ) -> BTreeMap<&str, &CatalogTopic> {
+        // Those that were not deleted yet come first, and among them the one that went next.
+        let rank = |topic: &CatalogTopic| match (topic.deleted_ms, at_ms) {
+            (None, _) => (false, TimestampMs::MAX),
+            (Some(deleted_ms), Some(at_ms)) if deleted_ms > at_ms => (false, deleted_ms),
+            (Some(deleted_ms), _) => (true, deleted_ms.saturating_neg()),
+        };
+        let mut found = BTreeMap::new();
+        for topic in self.topics.iter().filter(|it| !it.is_expired && (or_deleted || !rank(it).0)) {
+            let best = found.entry(topic.name.as_str()).or_insert(topic);
+            if rank(topic) < rank(best) {
+                *best = topic;
+            }
+        }
+        found
+    }
+}
+
+#[doc(hidden)]
+impl Catalog {
     /// Replaces the topic defaults, and keeps the old ones in their history.
-    #[doc(hidden)]
     pub fn set_topic_defaults(&mut self, defaults: TopicSettings, now_ms: TimestampMs) {
         if defaults != self.topic_defaults {
             let old = std::mem::replace(&mut self.topic_defaults, defaults);
@@ -249,21 +285,13 @@ impl Catalog {
     }
 
     /// The topic defaults at a time, or the oldest ones that are known. `None`: the newest.
-    #[doc(hidden)]
     pub fn topic_defaults_at(&self, at_ms: Option<TimestampMs>) -> &TopicSettings {
         let mut earlier = self.earlier_topic_defaults.iter();
         let then = earlier.find(|(until_ms, _)| at_ms.is_some_and(|at_ms| at_ms < *until_ms));
         then.map_or(&self.topic_defaults, |(_, defaults)| defaults)
     }
 
-    /// The newest catalog of a cluster.
-    pub async fn load(bucket: &Bucket, cluster_id: &str) -> Result<Option<Self>, BucketError> {
-        let Intact { document, damage, .. } = Self::load_intact(bucket, cluster_id).await?;
-        damage.map_or(Ok(document.map(|(catalog, _)| catalog)), Err)
-    }
-
     /// Like [`Self::load`], with an older one if the newest is corrupt.
-    #[doc(hidden)]
     pub async fn load_intact(
         bucket: &Bucket,
         cluster_id: &str,
@@ -278,7 +306,6 @@ impl Catalog {
 
     /// The cut that belongs to this catalog, and why a newer cut or catalog cannot be read. It is empty in
     /// the backup of an earlier release.
-    #[doc(hidden)]
     pub async fn cut(
         &self,
         bucket: &Bucket,
@@ -305,17 +332,7 @@ impl Catalog {
         Ok((cut, damage))
     }
 
-    /// Decodes and validates the object of that name. The bytes may be anything.
-    pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, BucketError> {
-        let catalog: Self = document::decode(name, bytes)?;
-        if catalog.topics.iter().any(|topic| topic.partitions > TOPIC_PARTITIONS_MAX) {
-            return Err(BucketError::corrupt(name, "a topic has too many partitions"));
-        }
-        Ok(catalog)
-    }
-
     /// Stops listing the expired topics whose objects are gone.
-    #[doc(hidden)]
     pub fn forget_expired(&mut self, mut is_purged: impl FnMut(TopicId) -> bool) {
         for topic in self.topics.extract_if(.., |it| it.is_expired && is_purged(it.id)) {
             self.forgotten_ms = self.forgotten_ms.max(topic.deleted_ms.unwrap_or(0));
@@ -323,33 +340,9 @@ impl Catalog {
     }
 
     /// Whether a topic that was deleted after that time can no longer be restored.
-    #[doc(hidden)]
     pub fn has_expired_since(&self, at_ms: TimestampMs) -> bool {
         self.forgotten_ms > at_ms.max(0)
             || self.topics.iter().any(|it| it.is_expired && it.deleted_ms > Some(at_ms))
-    }
-
-    /// The topics by name as of a time, or else as of the catalog. With `or_deleted`, a name that no
-    /// topic had then stands for the last topic that had it before.
-    pub fn topics_at(
-        &self,
-        at_ms: Option<TimestampMs>,
-        or_deleted: bool,
-    ) -> BTreeMap<&str, &CatalogTopic> {
-        // Those that were not deleted yet come first, and among them the one that went next.
-        let rank = |topic: &CatalogTopic| match (topic.deleted_ms, at_ms) {
-            (None, _) => (false, TimestampMs::MAX),
-            (Some(deleted_ms), Some(at_ms)) if deleted_ms > at_ms => (false, deleted_ms),
-            (Some(deleted_ms), _) => (true, deleted_ms.saturating_neg()),
-        };
-        let mut found = BTreeMap::new();
-        for topic in self.topics.iter().filter(|it| !it.is_expired && (or_deleted || !rank(it).0)) {
-            let best = found.entry(topic.name.as_str()).or_insert(topic);
-            if rank(topic) < rank(best) {
-                *best = topic;
-            }
-        }
-        found
     }
 }
 

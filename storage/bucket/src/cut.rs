@@ -60,7 +60,6 @@ impl Cut {
     }
 
     /// Whether the object exists and was written by the [`CutWriter`] with that id.
-    #[doc(hidden)]
     pub async fn is_by(bucket: &Bucket, name: &str, writer_id: &str) -> Result<bool, BucketError> {
         match bucket.get(name, document::BYTES_MAX).await {
             Err(BucketError::Missing { .. }) => Ok(false),
@@ -130,7 +129,6 @@ impl CutWriter {
     }
 
     /// Tells this writer's cuts from all others, including those of the same name in another store.
-    #[doc(hidden)]
     pub fn id(&self) -> &str {
         &self.id
     }

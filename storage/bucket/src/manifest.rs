@@ -224,48 +224,6 @@ impl Manifest {
         self.take_small(bytes, bytes_max, from).first().map(|first| first.since_ms)
     }
 
-    /// Like [`Self::reopen`], and returns the entries in order.
-    #[doc(hidden)]
-    pub fn take_small(&mut self, mut bytes: u64, bytes_max: u64, from: Offset) -> Vec<Entry> {
-        let (from, mut taken, mut marks) = (from.max(self.start), Vec::new(), 0);
-        while let Some(last) = self.entries.pop_if(|last| {
-            let is_small = last.bytes <= bytes && last.bytes + bytes <= bytes_max;
-            last.base >= from && is_small && marks + last.marks.len() < MARKS_MAX
-        }) {
-            (self.end, bytes, marks) = (last.base, bytes + last.bytes, marks + last.marks.len());
-            taken.push(last);
-        }
-        taken.reverse();
-        taken
-    }
-
-    /// Replaces the entries or the page that have the same offsets as `entries`.
-    ///
-    /// # Panics
-    /// If there are none.
-    #[doc(hidden)]
-    pub async fn replace(
-        &mut self,
-        bucket: &Bucket,
-        dir: &str,
-        entries: Vec<Entry>,
-    ) -> Result<(), BucketError> {
-        let Entry { base, end, .. } = Entry::spanning(&entries);
-        let splice = |all: &mut Vec<Entry>, entries| {
-            let from = all.partition_point(|it| it.base < base);
-            all.splice(from..all.partition_point(|it| it.base < end), entries);
-        };
-        let Some(page) = self.chapters.iter_mut().find(|page| page.end >= end) else {
-            splice(&mut self.entries, entries);
-            return Ok(());
-        };
-        let is_whole = (page.base, page.end) == (base, end);
-        let mut all = if is_whole { Vec::new() } else { bucket.chapter(page).await? };
-        splice(&mut all, entries);
-        *page = bucket.put_page(dir, &all).await?;
-        Ok(())
-    }
-
     /// Removes the offsets from `end` on, which is the end of a batch and at least the first offset.
     pub async fn truncate(&mut self, bucket: &Bucket, end: Offset) -> Result<(), BucketError> {
         if let Some(at) = self.chapters.iter().position(|page| page.end >= end) {
@@ -300,6 +258,49 @@ impl Manifest {
             self.chapters.push(bucket.put_page(dir, &self.entries[..count]).await?);
             self.entries.drain(..count);
         }
+        Ok(())
+    }
+}
+
+#[doc(hidden)]
+impl Manifest {
+    /// Like [`Self::reopen`], and returns the entries in order.
+    pub fn take_small(&mut self, mut bytes: u64, bytes_max: u64, from: Offset) -> Vec<Entry> {
+        let (from, mut taken, mut marks) = (from.max(self.start), Vec::new(), 0);
+        while let Some(last) = self.entries.pop_if(|last| {
+            let is_small = last.bytes <= bytes && last.bytes + bytes <= bytes_max;
+            last.base >= from && is_small && marks + last.marks.len() < MARKS_MAX
+        }) {
+            (self.end, bytes, marks) = (last.base, bytes + last.bytes, marks + last.marks.len());
+            taken.push(last);
+        }
+        taken.reverse();
+        taken
+    }
+
+    /// Replaces the entries or the page that have the same offsets as `entries`.
+    ///
+    /// # Panics
+    /// If there are none.
+    pub async fn replace(
+        &mut self,
+        bucket: &Bucket,
+        dir: &str,
+        entries: Vec<Entry>,
+    ) -> Result<(), BucketError> {
+        let Entry { base, end, .. } = Entry::spanning(&entries);
+        let splice = |all: &mut Vec<Entry>, entries| {
+            let from = all.partition_point(|it| it.base < base);
+            all.splice(from..all.partition_point(|it| it.base < end), entries);
+        };
+        let Some(page) = self.chapters.iter_mut().find(|page| page.end >= end) else {
+            splice(&mut self.entries, entries);
+            return Ok(());
+        };
+        let is_whole = (page.base, page.end) == (base, end);
+        let mut all = if is_whole { Vec::new() } else { bucket.chapter(page).await? };
+        splice(&mut all, entries);
+        *page = bucket.put_page(dir, &all).await?;
         Ok(())
     }
 }

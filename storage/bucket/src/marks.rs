@@ -38,9 +38,9 @@ impl From<Mark> for Stored {
     }
 }
 
+#[doc(hidden)]
 impl Entry {
     /// Keeps those of these ascending marks that cover its offsets, or none if they end too early.
-    #[doc(hidden)]
     pub fn set_marks(&mut self, marks: &[Mark]) {
         let from = marks.partition_point(|mark| mark.end <= self.base);
         let last = marks.partition_point(|mark| mark.end < self.end);
@@ -51,7 +51,6 @@ impl Entry {
     }
 
     /// Joins neighbouring marks from before `before_ms` into ones that span at most `span_ms`.
-    #[doc(hidden)]
     pub fn join_marks(&mut self, before_ms: TimestampMs, span_ms: i64) {
         self.marks.dedup_by(|later, earlier| {
             let joins = 0 < earlier.since_ms

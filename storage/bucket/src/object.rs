@@ -52,8 +52,16 @@ impl ObjectBuilder {
         self.extend_from((0, bytes), copy, aborted)
     }
 
+    /// The entry, which has no name yet, and the content. See [`Entry::since_ms`].
+    pub fn finish(self, since_ms: TimestampMs, copied_ms: TimestampMs) -> (Entry, Bytes) {
+        let (bytes, crc32c) = (self.content.len() as u64, crc32c(&self.content));
+        (Entry { bytes, crc32c, since_ms, copied_ms, ..self.entry }, self.content.into())
+    }
+}
+
+#[doc(hidden)]
+impl ObjectBuilder {
     /// Like [`Self::extend`], without the leading batches that end at or below `from`.
-    #[doc(hidden)]
     pub fn extend_from<E: From<BatchError>>(
         &mut self,
         (from, bytes): (Offset, usize),
@@ -89,7 +97,6 @@ impl ObjectBuilder {
     }
 
     /// Fills an empty builder with batches that stand for records that were never copied.
-    #[doc(hidden)]
     #[must_use]
     pub fn gap_until(mut self, end: Offset) -> Self {
         assert!(self.content.is_empty(), "a gap is an object of its own");
@@ -99,12 +106,6 @@ impl ObjectBuilder {
         }
         (self.entry.end, self.entry.is_gap) = (end, true);
         self
-    }
-
-    /// The entry, which has no name yet, and the content. See [`Entry::since_ms`].
-    pub fn finish(self, since_ms: TimestampMs, copied_ms: TimestampMs) -> (Entry, Bytes) {
-        let (bytes, crc32c) = (self.content.len() as u64, crc32c(&self.content));
-        (Entry { bytes, crc32c, since_ms, copied_ms, ..self.entry }, self.content.into())
     }
 }
 

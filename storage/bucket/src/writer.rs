@@ -29,22 +29,6 @@ impl Writer {
         Self::resume(bucket, dir, epoch, (manifest, number))
     }
 
-    /// Continues from what [`Bucket::intact_manifest`] has found. Fails if a later leader wrote it.
-    #[doc(hidden)]
-    pub fn resume(
-        bucket: &Bucket,
-        dir: String,
-        epoch: LeaderEpoch,
-        (mut manifest, number): (Manifest, u64),
-    ) -> Result<Self, BucketError> {
-        if manifest.epoch > epoch {
-            return Err(BucketError::Fenced { dir, epoch: manifest.epoch });
-        }
-        manifest.number = number;
-        let chain = Chain::new(layout::manifests(&dir), number);
-        Ok(Self { bucket: bucket.clone(), dir, epoch, chain, manifest: Arc::new(manifest) })
-    }
-
     /// The manifest that was last loaded or committed.
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
@@ -86,23 +70,39 @@ impl Writer {
         self.chain.confirm(&self.bucket).await
     }
 
-    /// Like [`Self::confirm`], by a listing of the partition's directory.
-    #[doc(hidden)]
-    pub fn confirm_among(&mut self, listed: &[Listed]) -> Result<(), BucketError> {
-        self.chain.confirm_among(listed)
-    }
-
-    /// The name of the manifest.
-    #[doc(hidden)]
-    pub fn name(&self) -> String {
-        self.chain.name()
-    }
-
     /// The time by the store's clock.
     ///
     /// # Panics
     /// Before the takeover.
     pub fn now_ms(&self) -> TimestampMs {
         self.chain.now_ms()
+    }
+}
+
+#[doc(hidden)]
+impl Writer {
+    /// Continues from what [`Bucket::intact_manifest`] has found. Fails if a later leader wrote it.
+    pub fn resume(
+        bucket: &Bucket,
+        dir: String,
+        epoch: LeaderEpoch,
+        (mut manifest, number): (Manifest, u64),
+    ) -> Result<Self, BucketError> {
+        if manifest.epoch > epoch {
+            return Err(BucketError::Fenced { dir, epoch: manifest.epoch });
+        }
+        manifest.number = number;
+        let chain = Chain::new(layout::manifests(&dir), number);
+        Ok(Self { bucket: bucket.clone(), dir, epoch, chain, manifest: Arc::new(manifest) })
+    }
+
+    /// Like [`Self::confirm`], by a listing of the partition's directory.
+    pub fn confirm_among(&mut self, listed: &[Listed]) -> Result<(), BucketError> {
+        self.chain.confirm_among(listed)
+    }
+
+    /// The name of the manifest.
+    pub fn name(&self) -> String {
+        self.chain.name()
     }
 }

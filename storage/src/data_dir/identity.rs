@@ -20,6 +20,7 @@ fn read_intact<D: Disk>(disk: &D, path: &Path) -> Option<Vec<u8>> {
     state_file::decode::<DataDirIdentity>(Kind::Format, &bytes).is_ok().then_some(bytes)
 }
 
+#[doc(hidden)]
 impl<D: Disk> LockedDataDir<D> {
     /// Replaces a missing, corrupt or unreadable `format` by its copy, if that is intact.
     pub(super) fn restore_format(&self) -> Result<(), DiskError> {
@@ -32,7 +33,6 @@ impl<D: Disk> LockedDataDir<D> {
     }
 
     /// The directory id in the marker of a controller, if that is intact.
-    #[doc(hidden)]
     pub fn marked_directory_id(&self) -> Option<[u8; 16]> {
         let path = self.root.join(CONTROLLER_FILE);
         state_file::read(&self.disk, &path, Kind::Controller, SMALL_FILE_BYTES_MAX).ok()?
@@ -40,7 +40,6 @@ impl<D: Disk> LockedDataDir<D> {
 
     /// Gives the directory an identity, whichever it had. The next start recovers the logs as after a
     /// crash. The format version is kept if it can be read.
-    #[doc(hidden)]
     pub fn replace_identity(&self, identity: &DataDirIdentity) -> Result<(), DiskError> {
         for name in [CLEAN_FILE, COPY_FILE] {
             match self.disk.unlink(&self.root.join(name)) {

@@ -205,80 +205,6 @@ impl SimDisk {
         state.image.flip_bit(inode, offset, bit, false);
     }
 
-    /// Makes reads of these bytes fail until they are written again, as bad sectors do. A slice of
-    /// them panics, because a mapping would raise SIGBUS. Panics if there are no such bytes.
-    #[doc(hidden)]
-    pub fn make_unreadable(&self, path: &Path, range: Range<u64>) {
-        let mut state = self.lock_state();
-        let inode = state.image.file_at(path).expect("the file to damage exists");
-        state.image.make_unreadable(inode, range);
-    }
-
-    /// What remains of the ranges that [`SimDisk::make_unreadable`] was given for a file.
-    #[doc(hidden)]
-    pub fn unreadable(&self, path: &Path) -> Vec<Range<u64>> {
-        let state = self.lock_state();
-        state.image.file_at(path).map_or(Vec::new(), |it| state.image.unreadable(it).to_vec())
-    }
-
-    /// The bytes of a file that are unreadable, and on which a read of the open file has failed.
-    #[doc(hidden)]
-    pub fn failed_reads(&self, path: &Path) -> Vec<Range<u64>> {
-        let state = self.lock_state();
-        state.image.file_at(path).map_or(Vec::new(), |inode| state.image.failed_reads(inode))
-    }
-
-    /// Whether there are [`Self::failed_reads`].
-    #[doc(hidden)]
-    pub fn has_failed_read(&self, path: &Path) -> bool {
-        !self.failed_reads(path).is_empty()
-    }
-
-    /// The content of a file, including its unreadable bytes. It is empty if there is no such file.
-    #[doc(hidden)]
-    pub fn content(&self, path: &Path) -> Vec<u8> {
-        let State { image, .. } = &*self.lock_state();
-        image.file_at(path).map_or(Vec::new(), |inode| image.read(inode, 0..image.len(inode)))
-    }
-
-    /// Replaces the content of a closed file durably, whatever faults the disk has. Panics if there
-    /// is no such file.
-    #[doc(hidden)]
-    pub fn overwrite(&self, path: &Path, content: &[u8]) {
-        let State { image, .. } = &mut *self.lock_state();
-        let inode = image.file_at(path).expect("the file to overwrite exists");
-        assert!(!image.is_open(inode), "the file to overwrite is closed");
-        let len = content.len() as u64;
-        image.shrink(inode, 0);
-        image.grow(inode, len);
-        image.write(inode, 0, content);
-        image.sync(inode, 0..len);
-    }
-
-    /// Shortens a file durably, also while it is open. Its handles then keep their length, and
-    /// cannot read beyond `len`. Panics unless the file is longer.
-    #[doc(hidden)]
-    pub fn truncate(&self, path: &Path, len: u64) {
-        let mut state = self.lock_state();
-        let inode = state.image.file_at(path).expect("the file to truncate exists");
-        state.image.truncate(inode, len);
-    }
-
-    /// Deletes a file or a whole directory durably. Open files stay usable. Panics if there is no
-    /// such name.
-    #[doc(hidden)]
-    pub fn delete(&self, path: &Path) {
-        let mut state = self.lock_state();
-        let (dir, name) = state.image.parent_of(Operation::Unlink, path).expect("it has a parent");
-        state.image.delete(dir, &name);
-    }
-
-    /// All files with their lengths, sorted by path.
-    #[doc(hidden)]
-    pub fn files(&self) -> Vec<(PathBuf, u64)> {
-        self.lock_state().image.files()
-    }
-
     /// Drops all clean pages from the page cache, as a kernel does when it needs memory.
     pub fn evict(&self) {
         self.lock_state().image.evict();
@@ -330,6 +256,74 @@ impl SimDisk {
             Handle::new(self.clone(), state.generation, inode, path.into()),
             capacity_bytes,
         )
+    }
+}
+
+#[doc(hidden)]
+impl SimDisk {
+    /// Makes reads of these bytes fail until they are written again, as bad sectors do. A slice of
+    /// them panics, because a mapping would raise SIGBUS. Panics if there are no such bytes.
+    pub fn make_unreadable(&self, path: &Path, range: Range<u64>) {
+        let mut state = self.lock_state();
+        let inode = state.image.file_at(path).expect("the file to damage exists");
+        state.image.make_unreadable(inode, range);
+    }
+
+    /// What remains of the ranges that [`SimDisk::make_unreadable`] was given for a file.
+    pub fn unreadable(&self, path: &Path) -> Vec<Range<u64>> {
+        let state = self.lock_state();
+        state.image.file_at(path).map_or(Vec::new(), |it| state.image.unreadable(it).to_vec())
+    }
+
+    /// The bytes of a file that are unreadable, and on which a read of the open file has failed.
+    pub fn failed_reads(&self, path: &Path) -> Vec<Range<u64>> {
+        let state = self.lock_state();
+        state.image.file_at(path).map_or(Vec::new(), |inode| state.image.failed_reads(inode))
+    }
+
+    /// Whether there are [`Self::failed_reads`].
+    pub fn has_failed_read(&self, path: &Path) -> bool {
+        !self.failed_reads(path).is_empty()
+    }
+
+    /// The content of a file, including its unreadable bytes. It is empty if there is no such file.
+    pub fn content(&self, path: &Path) -> Vec<u8> {
+        let State { image, .. } = &*self.lock_state();
+        image.file_at(path).map_or(Vec::new(), |inode| image.read(inode, 0..image.len(inode)))
+    }
+
+    /// Replaces the content of a closed file durably, whatever faults the disk has. Panics if there
+    /// is no such file.
+    pub fn overwrite(&self, path: &Path, content: &[u8]) {
+        let State { image, .. } = &mut *self.lock_state();
+        let inode = image.file_at(path).expect("the file to overwrite exists");
+        assert!(!image.is_open(inode), "the file to overwrite is closed");
+        let len = content.len() as u64;
+        image.shrink(inode, 0);
+        image.grow(inode, len);
+        image.write(inode, 0, content);
+        image.sync(inode, 0..len);
+    }
+
+    /// Shortens a file durably, also while it is open. Its handles then keep their length, and
+    /// cannot read beyond `len`. Panics unless the file is longer.
+    pub fn truncate(&self, path: &Path, len: u64) {
+        let mut state = self.lock_state();
+        let inode = state.image.file_at(path).expect("the file to truncate exists");
+        state.image.truncate(inode, len);
+    }
+
+    /// Deletes a file or a whole directory durably. Open files stay usable. Panics if there is no
+    /// such name.
+    pub fn delete(&self, path: &Path) {
+        let mut state = self.lock_state();
+        let (dir, name) = state.image.parent_of(Operation::Unlink, path).expect("it has a parent");
+        state.image.delete(dir, &name);
+    }
+
+    /// All files with their lengths, sorted by path.
+    pub fn files(&self) -> Vec<(PathBuf, u64)> {
+        self.lock_state().image.files()
     }
 }
 

@@ -47,9 +47,9 @@ impl<D: Disk> Shared<D> {
     }
 }
 
+#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// Records durably that the log may lack records after its present end.
-    #[doc(hidden)]
     pub fn mark_incomplete(&mut self, cause: String) -> Result<(), DiskError> {
         if !self.dir_exists {
             self.shared.create_dir()?;
@@ -64,7 +64,6 @@ impl<D: Disk> Log<D> {
 
     /// Removes the marker, if there is one. For a replica that is known to have all committed
     /// records again.
-    #[doc(hidden)]
     pub fn mark_complete(&mut self) -> Result<(), DiskError> {
         self.complete_from(0)
     }
@@ -84,15 +83,14 @@ impl<D: Disk> Log<D> {
     }
 }
 
+#[doc(hidden)]
 impl<D: Disk> LogReader<D> {
     /// Whether the log may lack records that it once stored after [`Self::damaged_from`].
-    #[doc(hidden)]
     pub fn is_incomplete(&self) -> bool {
         self.shared.incomplete_from().is_some()
     }
 
     /// Notices if an operator has accepted the loss by deleting the marker. May block.
-    #[doc(hidden)]
     pub fn check_incomplete_marker(&self) {
         let path = self.shared.path(INCOMPLETE_FILE);
         if self.is_incomplete() && self.shared.disk().exists(&path).is_ok_and(|exists| !exists) {

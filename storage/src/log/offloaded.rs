@@ -33,16 +33,15 @@ pub(super) struct Offloaded {
     stored: Option<Record>,
 }
 
+#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// What [`Self::record_offloaded`] was last given. `0..0` if that is unknown.
-    #[doc(hidden)]
     pub fn offloaded(&self) -> Range<Offset> {
         self.offloaded.offsets.clone()
     }
 
     /// Records that the offsets below `offsets` are deleted, and that those in it are not. Durable when
     /// it returns `Ok`. After an error it is in effect until a crash, and should be repeated.
-    #[doc(hidden)]
     pub fn record_offloaded(&mut self, offsets: Range<Offset>) -> Result<(), DiskError> {
         let incarnation = self.meta.incarnation;
         let record = Record { incarnation, deleted_below: offsets.start, log_start: offsets.end };

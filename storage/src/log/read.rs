@@ -175,18 +175,6 @@ impl<D: Disk> LogReader<D> {
         self.shared.damaged_from()
     }
 
-    /// All ranges that are known to be corrupt on disk, including those that memory still has.
-    #[doc(hidden)]
-    pub fn ranges_to_repair(&self) -> Vec<Range<Offset>> {
-        quarantine::all(&self.shared)
-    }
-
-    /// Deletes the temporary files of a [`super::RepairJob`] that was not installed.
-    #[doc(hidden)]
-    pub fn discard_repair(&self) {
-        super::repair::discard(&self.shared);
-    }
-
     /// Reads whole batches, beginning with the one that contains `offset`, or that follows it after
     /// compaction. All of them end at or below `upper_bound`, and they have at most `max_bytes`,
     /// except that a single batch may be larger.
@@ -376,6 +364,19 @@ impl<D: Disk> LogReader<D> {
             Some(range) => Ok(range.start),
             None => Ok(Offset::MAX),
         }
+    }
+}
+
+#[doc(hidden)]
+impl<D: Disk> LogReader<D> {
+    /// All ranges that are known to be corrupt on disk, including those that memory still has.
+    pub fn ranges_to_repair(&self) -> Vec<Range<Offset>> {
+        quarantine::all(&self.shared)
+    }
+
+    /// Deletes the temporary files of a [`super::RepairJob`] that was not installed.
+    pub fn discard_repair(&self) {
+        super::repair::discard(&self.shared);
     }
 }
 

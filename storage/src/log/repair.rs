@@ -82,9 +82,9 @@ struct Target<D: Disk> {
     stored_end: Offset,
 }
 
+#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// How far compaction has changed this log.
-    #[doc(hidden)]
     pub fn compaction_state(&self) -> CompactionState {
         // A pass that crossed a gap has not seen the records in it.
         let mut unbroken_end = self.log_start_offset();
@@ -102,7 +102,6 @@ impl<D: Disk> Log<D> {
     /// [`super::FlushJob`] first. The last segment is never replaced, so this may begin a new one.
     ///
     /// There must be only one job at a time.
-    #[doc(hidden)]
     pub fn repair_job(
         &mut self,
         offset: Offset,
@@ -137,7 +136,6 @@ impl<D: Disk> Log<D> {
 
     /// Makes the offsets below `end` due for compaction, because another replica needs them compacted for
     /// its repair. Returns whether the log needs a [`super::FlushJob`] first.
-    #[doc(hidden)]
     pub fn request_compaction(&mut self, end: Offset, now_ms: u64) -> Result<bool, StorageError> {
         let end = end.min(self.log_end_offset());
         if !self.config.cleanup.compact || self.shared.is_fenced() || end <= self.cleaned_end() {
@@ -170,7 +168,6 @@ impl<D: Disk> Log<D> {
     /// Puts the new segment in place and lifts the quarantine of its offsets. Durable when it
     /// returns `Ok(true)`. `Ok(false)`: the log has changed since the job was made, and nothing was
     /// done. An error half-way fences the log.
-    #[doc(hidden)]
     pub fn install_repair(&mut self, done: &RepairOutcome<D>) -> Result<bool, StorageError> {
         if self.shared.is_fenced() {
             return Err(StorageError::Fenced);

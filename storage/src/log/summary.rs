@@ -82,43 +82,6 @@ impl<D: Disk> Log<D> {
         SummaryJob { shared: Arc::clone(&self.shared), stored }
     }
 
-    /// Stores a summary even if a later one is stored, which a truncation is about to invalidate.
-    ///
-    /// # Panics
-    /// Like [`Self::summary_job`].
-    #[doc(hidden)]
-    pub fn replace_summary(&self, summary: Summary) -> Result<(), DiskError> {
-        let SummaryJob { shared, stored } = self.summary_job(summary);
-        stored.write(&shared, &mut shared.state_files())
-    }
-
-    /// Like [`Self::restart_at`] the summary's end. Whenever the restart has happened, also after a
-    /// crash, the log has this summary.
-    ///
-    /// # Panics
-    /// If the summary is too long.
-    #[doc(hidden)]
-    pub fn restart_after(&mut self, summary: Summary) -> Result<(), StorageError> {
-        assert!(summary.content.len() <= SUMMARY_BYTES_MAX, "a summary is too long");
-        self.prepare_restart()?;
-        // It describes the next incarnation, so it is ignored until the restart is durable.
-        let (incarnation, truncations) = (self.meta.incarnation + 1, self.truncations.count() + 1);
-        let stored = Stored { incarnation, truncations, summary };
-        stored.write(&self.shared, &mut self.shared.state_files())?;
-        let restarted = self.restart_at(stored.summary.end_offset);
-        restarted.inspect_err(|_| self.shared.state_files().summary = None)
-    }
-
-    /// The end of the summary in the log's directory, if that is valid. May read from the disk.
-    #[doc(hidden)]
-    pub fn stored_summary_end(&self) -> Option<Offset> {
-        let (mut state_files, truncations) = (self.shared.state_files(), self.truncations.count());
-        if state_files.summary.is_none_or(|(known, _)| known != truncations) {
-            state_files.summary = self.summary_file().map(|it| (truncations, it.end_offset));
-        }
-        state_files.summary.map(|(_, end_offset)| end_offset)
-    }
-
     /// The latest summary whose batches are all still in the log, if there is one. Reads from the
     /// disk.
     pub fn summary(&self) -> Option<Summary> {
@@ -150,6 +113,43 @@ impl<D: Disk> Log<D> {
         incarnation == self.meta.incarnation
             && end_offset <= self.log_end_offset()
             && self.truncations.lowest_since(truncations).is_none_or(|lowest| lowest >= end_offset)
+    }
+}
+
+#[doc(hidden)]
+impl<D: Disk> Log<D> {
+    /// Stores a summary even if a later one is stored, which a truncation is about to invalidate.
+    ///
+    /// # Panics
+    /// Like [`Self::summary_job`].
+    pub fn replace_summary(&self, summary: Summary) -> Result<(), DiskError> {
+        let SummaryJob { shared, stored } = self.summary_job(summary);
+        stored.write(&shared, &mut shared.state_files())
+    }
+
+    /// Like [`Self::restart_at`] the summary's end. Whenever the restart has happened, also after a
+    /// crash, the log has this summary.
+    ///
+    /// # Panics
+    /// If the summary is too long.
+    pub fn restart_after(&mut self, summary: Summary) -> Result<(), StorageError> {
+        assert!(summary.content.len() <= SUMMARY_BYTES_MAX, "a summary is too long");
+        self.prepare_restart()?;
+        // It describes the next incarnation, so it is ignored until the restart is durable.
+        let (incarnation, truncations) = (self.meta.incarnation + 1, self.truncations.count() + 1);
+        let stored = Stored { incarnation, truncations, summary };
+        stored.write(&self.shared, &mut self.shared.state_files())?;
+        let restarted = self.restart_at(stored.summary.end_offset);
+        restarted.inspect_err(|_| self.shared.state_files().summary = None)
+    }
+
+    /// The end of the summary in the log's directory, if that is valid. May read from the disk.
+    pub fn stored_summary_end(&self) -> Option<Offset> {
+        let (mut state_files, truncations) = (self.shared.state_files(), self.truncations.count());
+        if state_files.summary.is_none_or(|(known, _)| known != truncations) {
+            state_files.summary = self.summary_file().map(|it| (truncations, it.end_offset));
+        }
+        state_files.summary.map(|(_, end_offset)| end_offset)
     }
 }
 

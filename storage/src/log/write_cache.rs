@@ -36,7 +36,6 @@ const CACHED_BYTES_MAX: u64 = 64 << 10;
 const EMPTY: Offset = Offset::MAX;
 
 /// When an append reaches the segment file.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WritePolicy {
@@ -166,22 +165,20 @@ impl WriteCache {
     }
 }
 
+#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// Bytes of batches that are in the write cache, and not in a segment yet.
-    #[doc(hidden)]
     pub fn cached_bytes(&self) -> u64 {
         self.shared.cache.bytes()
     }
 
     /// Whether the write caches of all logs together are short of memory.
-    #[doc(hidden)]
     pub fn is_write_cache_short(&self) -> bool {
         self.shared.files.write_cache.is_short()
     }
 
     /// Writes the cached batches to the last segment, without a sync. After an error they stay
     /// cached. Any part of them may have been written, which is harmless: they belong to the log.
-    #[doc(hidden)]
     pub fn write_cached(&mut self) -> Result<(), DiskError> {
         if self.cached_bytes() == 0 {
             return Ok(());

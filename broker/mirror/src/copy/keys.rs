@@ -54,9 +54,9 @@ impl KeyChecks {
     }
 }
 
+#[doc(hidden)]
 impl PartitionCopy {
     /// An audit of the keys has found no deleted one below this offset.
-    #[doc(hidden)]
     pub fn keys_checked(&mut self, end: Offset) {
         let keys = &mut self.keys;
         keys.checked_to = keys.checked_to.max(end);
@@ -64,7 +64,6 @@ impl PartitionCopy {
         keys.suspect_to = keys.suspect_to.filter(|to| *to > end);
     }
 
-    #[doc(hidden)]
     pub fn findings(&self) -> Findings {
         let KeyChecks { unchecked_to, suspect_to, .. } = self.keys;
         Findings {
@@ -77,7 +76,6 @@ impl PartitionCopy {
 
     /// Takes over the checks that are pending in the metadata. Returns a report if the metadata lacks
     /// something. The caller appends nothing before that is stored, or a crash could hide a finding.
-    #[doc(hidden)]
     pub fn reconcile(&mut self, stored: Findings) -> Option<Report> {
         // The metadata has one range, so a new gap extends the one that is not accepted yet.
         if let Some(((from, _), (earlier, _))) = self.missed.as_mut().zip(stored.missed) {

@@ -25,9 +25,11 @@ impl Versions {
         let version = call.version_max().min(*served.end());
         (version >= *C::VERSIONS.start().max(served.start())).then_some(version)
     }
+}
 
+#[doc(hidden)]
+impl Versions {
     /// After a request in version `asked`, the lower one in which the broker must be asked again.
-    #[doc(hidden)]
     pub fn retry_in(&self, asked: i16) -> Option<i16> {
         // Before Kafka 2.4, a refusal does not list the versions.
         let version = self.of(&ApiVersions).filter(|it| *it < asked).unwrap_or(0);
@@ -35,7 +37,6 @@ impl Versions {
     }
 
     /// Says why [`Self::of`] has no version.
-    #[doc(hidden)]
     pub fn lack<C: Call>(&self, call: &C) -> String {
         let range = |from: i16, to: i16| {
             if from == to { format!("version {from}") } else { format!("versions {from} to {to}") }
@@ -48,14 +49,12 @@ impl Versions {
 
     /// Whether the broker is Tidemark 0.2.0 or later. No Kafka has both of these versions of `Fetch`:
     /// 4.0 removed the first (KIP-896), and 4.1 added the second.
-    #[doc(hidden)]
     pub fn is_tidemark(&self) -> bool {
         self.served.get(&Fetch::KEY).is_some_and(|it| it.contains(&0) && it.contains(&18))
     }
 
     /// Whether the client has to wait for the throttle time. Before Kafka 2.0, which added version 2 of
     /// `ApiVersions`, the broker has delayed its response by that time instead (KIP-219).
-    #[doc(hidden)]
     pub fn throttles_clients(&self) -> bool {
         self.served.get(&ApiVersions::KEY).is_none_or(|it| *it.end() >= 2)
     }

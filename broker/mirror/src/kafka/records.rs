@@ -59,18 +59,6 @@ impl<'a> Fetch<'a> {
         Self { partitions, max_bytes, max_wait_ms }
     }
 
-    /// Whether a response in this version has the log starts.
-    #[doc(hidden)]
-    pub fn has_log_starts(version: i16) -> bool {
-        version >= FETCH_WITH_START
-    }
-
-    /// Whether a request in this version fails for a topic that was deleted and created again.
-    #[doc(hidden)]
-    pub fn is_by_id(version: i16) -> bool {
-        version >= FETCH_BY_ID
-    }
-
     /// Writes these partitions, each with its limit in bytes, and those that the session forgets.
     pub(super) fn write_parts(
         &self,
@@ -162,6 +150,19 @@ impl<'a> Fetch<'a> {
             response.end()?;
         }
         Ok((FetchResponse { throttle_ms, partitions }, true))
+    }
+}
+
+#[doc(hidden)]
+impl<'a> Fetch<'a> {
+    /// Whether a response in this version has the log starts.
+    pub fn has_log_starts(version: i16) -> bool {
+        version >= FETCH_WITH_START
+    }
+
+    /// Whether a request in this version fails for a topic that was deleted and created again.
+    pub fn is_by_id(version: i16) -> bool {
+        version >= FETCH_BY_ID
     }
 }
 

@@ -34,7 +34,6 @@ const RETRY: Schedule = Schedule::doubling(Duration::from_millis(250), Duration:
 /// About the headers of a request and its response.
 const HEADER_BYTES: u64 = 500;
 
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Remote {
     client: reqwest::Client,
@@ -46,7 +45,6 @@ pub struct Remote {
 }
 
 /// Everything in a registry.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct RemoteContents {
@@ -59,7 +57,6 @@ pub struct RemoteContents {
     pub empty_subjects: Vec<String>,
 }
 
-#[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum RemoteError {
@@ -77,7 +74,6 @@ impl fmt::Display for RemoteError {
 }
 
 /// The header `Authorization` for `USER:PASSWORD`.
-#[doc(hidden)]
 pub fn basic_authorization(user_info: &str) -> String {
     let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
     format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}")))

@@ -76,26 +76,6 @@ impl Schemas {
 }
 
 impl Encoder {
-    /// Takes the JSON that the specification of this type defines, as Confluent's REST Proxy does.
-    /// Fails if the schema has another type.
-    #[doc(hidden)]
-    pub fn standard(self, schema_type: SchemaType) -> Result<Self, String> {
-        let (found, wanted) = (self.schema.format().name(), schema_type.name());
-        if found != wanted {
-            return Err(format!(
-                "schema {} is {found}, not {wanted}; use its content type",
-                self.id
-            ));
-        }
-        Ok(Self { is_standard: true, ..self })
-    }
-
-    /// Why some consumers would misread its records.
-    #[doc(hidden)]
-    pub fn warning(&self) -> Option<String> {
-        self.schema.encoding_warning(self.message.as_deref())
-    }
-
     /// The error says what is wrong with the JSON.
     pub fn encode(&self, json: &[u8]) -> Result<Bytes, String> {
         let encode = if self.is_standard { Schema::encode_standard } else { Schema::encode };
@@ -111,13 +91,6 @@ impl Encoder {
         format!("the {} does not match schema {}: {error}", self.part.name(), self.id)
     }
 
-    /// Like [`Self::encode`], for a row of a table: an object of strings, which get the types of their fields.
-    #[doc(hidden)]
-    pub fn encode_cells(&self, row: &[u8]) -> Result<Bytes, String> {
-        let typed = self.schema.type_cells(self.text(row)?, self.message.as_deref());
-        self.encode(typed.map_err(|error| self.mismatch(&error))?.as_bytes())
-    }
-
     /// Like [`Self::encode`], for text that may also be a string without its quotation marks.
     pub fn encode_text(&self, text: &[u8]) -> Result<Bytes, String> {
         self.encode(text).or_else(|error| {
@@ -125,5 +98,32 @@ impl Encoder {
                 std::str::from_utf8(text).ok().map(|it| serde_json::Value::from(it).to_string());
             quoted.and_then(|quoted| self.encode(quoted.as_bytes()).ok()).ok_or(error)
         })
+    }
+}
+
+#[doc(hidden)]
+impl Encoder {
+    /// Takes the JSON that the specification of this type defines, as Confluent's REST Proxy does.
+    /// Fails if the schema has another type.
+    pub fn standard(self, schema_type: SchemaType) -> Result<Self, String> {
+        let (found, wanted) = (self.schema.format().name(), schema_type.name());
+        if found != wanted {
+            return Err(format!(
+                "schema {} is {found}, not {wanted}; use its content type",
+                self.id
+            ));
+        }
+        Ok(Self { is_standard: true, ..self })
+    }
+
+    /// Why some consumers would misread its records.
+    pub fn warning(&self) -> Option<String> {
+        self.schema.encoding_warning(self.message.as_deref())
+    }
+
+    /// Like [`Self::encode`], for a row of a table: an object of strings, which get the types of their fields.
+    pub fn encode_cells(&self, row: &[u8]) -> Result<Bytes, String> {
+        let typed = self.schema.type_cells(self.text(row)?, self.message.as_deref());
+        self.encode(typed.map_err(|error| self.mismatch(&error))?.as_bytes())
     }
 }

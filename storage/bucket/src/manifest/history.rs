@@ -58,19 +58,6 @@ impl Manifest {
         self.delete_below(start, Moment::new(now_ms, 0), false);
     }
 
-    /// Like [`Self::raise_start`], for a deletion at `at.wall_ms`.
-    #[doc(hidden)]
-    pub fn delete_below(&mut self, start: Offset, at: Moment, is_trim: bool) {
-        if start > self.end {
-            self.start_over_at(start, at);
-        } else if start > self.start {
-            let Moment { store_ms: until_ms, wall_ms } = at;
-            self.starts.push(PastStart { start: self.start, until_ms, wall_ms, is_trim });
-            self.start = start;
-            self.thin_out_starts();
-        }
-    }
-
     /// Joins the two shortest neighbouring periods in favour of the lower start: a restore gets more,
     /// never less. The first period never grows, so that it expires.
     fn thin_out_starts(&mut self) {
@@ -89,46 +76,9 @@ impl Manifest {
         self.start_over_at(offset, Moment::new(now_ms, 0));
     }
 
-    #[doc(hidden)]
-    pub fn start_over_at(&mut self, offset: Offset, now: Moment) {
-        self.supersede_at(now);
-        (self.start, self.end) = (offset, offset);
-        (self.chapters, self.entries, self.starts) = (Vec::new(), Vec::new(), Vec::new());
-        (self.verifying, self.damaged) = (None, BTreeSet::new());
-    }
-
     /// Keeps the committed manifest for restores, before records of it are replaced.
     pub fn supersede(&mut self, now_ms: TimestampMs) {
         self.supersede_at(Moment::new(now_ms, 0));
-    }
-
-    #[doc(hidden)]
-    pub fn supersede_at(&mut self, Moment { store_ms: at_ms, wall_ms }: Moment) {
-        let is_kept = self.superseded.last().is_some_and(|last| last.number == self.number);
-        if !self.entries.is_empty() && !is_kept {
-            if self.superseded.len() == HISTORY_MAX {
-                let forgotten = self.superseded.remove(0);
-                self.forget_before(forgotten.wall_ms, forgotten.at_ms);
-            }
-            let (number, complete_ms) = (self.number, self.complete_ms);
-            self.superseded.push(Superseded { number, at_ms, wall_ms, complete_ms });
-        }
-    }
-
-    /// By the store's clock, every object was uploaded at this time or later. `None` without objects.
-    #[doc(hidden)]
-    pub fn oldest_upload_ms(&self) -> Option<TimestampMs> {
-        self.spans().map(|span| span.copied_ms).min()
-    }
-
-    /// Begins a backup whose earlier records were deleted by `deleted_ms`, before they were copied. A
-    /// restore to an earlier time reports that, unless it can use a replaced manifest.
-    #[doc(hidden)]
-    pub fn begin_at(&mut self, offset: Offset, deleted_ms: TimestampMs, now: Moment) {
-        self.start_over_at(offset, now);
-        if self.superseded.is_empty() {
-            self.forget_before(deleted_ms, now.store_ms);
-        }
     }
 
     fn forget_before(&mut self, wall_ms: TimestampMs, store_ms: TimestampMs) {
@@ -144,9 +94,56 @@ impl Manifest {
     ) -> Result<(), BucketError> {
         self.expire_history_before(bucket, dir, Moment::new(before_ms, TimestampMs::MAX)).await
     }
+}
+
+#[doc(hidden)]
+impl Manifest {
+    /// Like [`Self::raise_start`], for a deletion at `at.wall_ms`.
+    pub fn delete_below(&mut self, start: Offset, at: Moment, is_trim: bool) {
+        if start > self.end {
+            self.start_over_at(start, at);
+        } else if start > self.start {
+            let Moment { store_ms: until_ms, wall_ms } = at;
+            self.starts.push(PastStart { start: self.start, until_ms, wall_ms, is_trim });
+            self.start = start;
+            self.thin_out_starts();
+        }
+    }
+
+    pub fn start_over_at(&mut self, offset: Offset, now: Moment) {
+        self.supersede_at(now);
+        (self.start, self.end) = (offset, offset);
+        (self.chapters, self.entries, self.starts) = (Vec::new(), Vec::new(), Vec::new());
+        (self.verifying, self.damaged) = (None, BTreeSet::new());
+    }
+
+    pub fn supersede_at(&mut self, Moment { store_ms: at_ms, wall_ms }: Moment) {
+        let is_kept = self.superseded.last().is_some_and(|last| last.number == self.number);
+        if !self.entries.is_empty() && !is_kept {
+            if self.superseded.len() == HISTORY_MAX {
+                let forgotten = self.superseded.remove(0);
+                self.forget_before(forgotten.wall_ms, forgotten.at_ms);
+            }
+            let (number, complete_ms) = (self.number, self.complete_ms);
+            self.superseded.push(Superseded { number, at_ms, wall_ms, complete_ms });
+        }
+    }
+
+    /// By the store's clock, every object was uploaded at this time or later. `None` without objects.
+    pub fn oldest_upload_ms(&self) -> Option<TimestampMs> {
+        self.spans().map(|span| span.copied_ms).min()
+    }
+
+    /// Begins a backup whose earlier records were deleted by `deleted_ms`, before they were copied. A
+    /// restore to an earlier time reports that, unless it can use a replaced manifest.
+    pub fn begin_at(&mut self, offset: Offset, deleted_ms: TimestampMs, now: Moment) {
+        self.start_over_at(offset, now);
+        if self.superseded.is_empty() {
+            self.forget_before(deleted_ms, now.store_ms);
+        }
+    }
 
     /// Like [`Self::expire_history`], for what is that old on both clocks.
-    #[doc(hidden)]
     pub async fn expire_history_before(
         &mut self,
         bucket: &Bucket,
@@ -183,7 +180,6 @@ impl Manifest {
     }
 
     /// Forgets the superseded manifests that are missing or corrupt, or have such a page. Returns why.
-    #[doc(hidden)]
     pub async fn forget_damaged_history(
         &mut self,
         bucket: &Bucket,

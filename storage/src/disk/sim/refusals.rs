@@ -16,15 +16,14 @@ pub struct Refusals {
     pub is_full: bool,
 }
 
+#[doc(hidden)]
 impl SimDisk {
     /// Changes which operations fail from now on. A fork of the disk refuses none.
-    #[doc(hidden)]
     pub fn refuse(&self, refusals: Refusals) {
         self.lock_state().refusals = refusals;
     }
 
     /// The number of operations that have failed because of [`SimDisk::refuse`].
-    #[doc(hidden)]
     pub fn refused(&self) -> u64 {
         self.lock_state().refused
     }

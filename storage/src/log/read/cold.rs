@@ -94,6 +94,7 @@ impl<'a, D: Disk> VerifyingWalk<'a, D> {
     }
 }
 
+#[doc(hidden)]
 impl<D: Disk> LogReader<D> {
     /// Reads from one segment, from a boundary on. `None` if it has nothing at or after the offset.
     pub(super) fn read_cold(
@@ -165,7 +166,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Whether a read has met unreadable bytes, and yet no damage is known.
-    #[doc(hidden)]
     pub fn has_failed_reads(&self) -> bool {
         let has_failed = |segment: &Arc<Segment<D>>| {
             segment.open_file().is_some_and(|file| file.failed_read().is_some())
@@ -176,7 +176,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Quarantines the first live batches that a failed read has hit, whichever reader made it. May block.
-    #[doc(hidden)]
     pub fn examine_failed_reads(&self) -> Result<(), DiskError> {
         for segment in self.shared.segments.load_full().iter() {
             let Some(file) = segment.open_file().filter(|_| self.damaged_from().is_none()) else {

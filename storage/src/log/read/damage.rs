@@ -30,17 +30,16 @@ pub(in crate::log) fn cause<D: Disk>(segment: &Segment<D>) -> String {
     }
 }
 
+#[doc(hidden)]
 impl<D: Disk> LogReader<D> {
     /// What this process has last found wrong with the log. Meaningful only while
     /// [`Self::damaged_from`] returns an offset.
-    #[doc(hidden)]
     pub fn damage_cause(&self) -> Option<Arc<String>> {
         self.shared.damage_cause.load_full()
     }
 
     /// Whether a read that succeeded has quarantined other offsets since the last call. No caller
     /// got an error for that damage.
-    #[doc(hidden)]
     pub fn take_unreported_damage(&self) -> bool {
         self.shared.has_unreported_damage.swap(false, Ordering::AcqRel)
     }

@@ -143,7 +143,6 @@ impl<D: Disk> RepairJob<D> {
     }
 
     /// A replica that has compacted this far is not refused with [`RepairError::CompactedLess`].
-    #[doc(hidden)]
     pub fn cleaned_end_needed(&self) -> Offset {
         self.own.removals_end.max(self.compacted_end)
     }
@@ -155,7 +154,6 @@ impl<D: Disk> RepairJob<D> {
 
     /// The end of the last corrupt range that begins before the end of this job. That is as far as
     /// [`Self::replacing_below`] has to reach, and the other replica may be corrupt after it.
-    #[doc(hidden)]
     pub fn damaged_end(&self) -> Offset {
         let ranges = quarantine::all(&self.shared);
         let last = ranges.iter().rfind(|range| range.start < self.target.offsets.end);

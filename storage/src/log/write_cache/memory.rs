@@ -17,7 +17,6 @@ use std::{
 const BATCH_OVERHEAD_BYTES: usize = 320;
 
 /// The memory of all write caches. The default has a limit of 0, which disables them.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct WriteCacheMemory {
     limit_bytes: usize,
