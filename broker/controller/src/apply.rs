@@ -74,7 +74,7 @@ impl Image {
             Record::BrokerChanged { .. } => self.apply_broker(index, record)?,
             Record::BrokerUnregistered { broker_id } => self.apply_removal(index, *broker_id)?,
             Record::TopicCreated { id, name, settings, given } => {
-                self.apply_topic(index, *id, name, (settings, given.as_ref()))?;
+                self.apply_topic(index, *id, name, settings, given.as_ref())?;
             }
             Record::PartitionsAdded { topic_id, first_partition, replicas } => {
                 self.apply_partitions(index, *topic_id, *first_partition, replicas)?;
@@ -86,7 +86,7 @@ impl Image {
                 self.note_losses(*topic_id, changes);
             }
             Record::TopicSettingsChanged { topic_id, settings, given } => {
-                self.apply_settings(index, *topic_id, (settings, given.as_ref()))?;
+                self.apply_settings(index, *topic_id, settings, given.as_ref())?;
             }
             Record::TopicDeleted { topic_id } => self.apply_deletion(index, *topic_id)?,
             Record::ReplicationThrottled { bytes_per_second } => {
@@ -209,7 +209,8 @@ impl Image {
         index: u64,
         id: TopicId,
         name: &str,
-        (settings, given): (&TopicSettings, Option<&TopicSettings>),
+        settings: &TopicSettings,
+        given: Option<&TopicSettings>,
     ) -> Result<(), ApplyError> {
         if self.names.contains_key(name) || self.topics.contains_key(&id) {
             return Err(contradiction(index, format!("creates topic {name} ({id}), which exists")));
@@ -236,12 +237,13 @@ impl Image {
         &mut self,
         index: u64,
         id: TopicId,
-        (settings, given): (&TopicSettings, Option<&TopicSettings>),
+        settings: &TopicSettings,
+        given: Option<&TopicSettings>,
     ) -> Result<(), ApplyError> {
         let topic = self.topic_mut(index, id)?;
-        let before = (&topic.settings, &topic.given);
-        let given = given.cloned();
-        let given = given.unwrap_or_else(|| settings::given_by_first_release(before, settings));
+        let given = given.cloned().unwrap_or_else(|| {
+            settings::given_by_first_release(&topic.settings, &topic.given, settings)
+        });
         topic.config = parse(index, settings, &given)?;
         topic.settings.clone_from(settings);
         topic.given = given;

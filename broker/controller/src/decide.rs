@@ -171,7 +171,9 @@ impl Changes {
 /// in the same entry.
 fn new_partitions(
     image: &Image,
-    (topic_id, config, racks): (TopicId, &TopicConfig, LeaderRacks<'_>),
+    topic_id: TopicId,
+    config: &TopicConfig,
+    racks: LeaderRacks<'_>,
     first_partition: PartitionIndex,
     mut replicas: Vec<Vec<BrokerId>>,
 ) -> impl Iterator<Item = Record> + use<> {

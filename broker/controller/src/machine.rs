@@ -44,7 +44,7 @@ use crate::{
     feature_level::FeatureLevel,
     image::Image,
     quorum::{Action, Committed, EntryId, Quorum, QuorumEvent},
-    record::{Decision, LogEntry, Record},
+    record::{LogEntry, Record},
 };
 
 /// Most commands and heartbeats that wait for a commit; further ones are refused as overloaded.
@@ -191,7 +191,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
                 self.take_command(now_ms, token, &command, sender, effects);
             }
             ControllerEvent::Heartbeat { token, connection, request } => {
-                self.take_heartbeat(now_ms, (token, connection), &request, sender, effects);
+                let has_decided = self.process_heartbeat(now_ms, connection, &request, sender);
+                self.answer_heartbeat(token, request.broker_id, has_decided, effects);
             }
             ControllerEvent::ConnectionClosed { connection } => {
                 if let Some(active) = &mut self.active {
@@ -279,11 +280,15 @@ impl<Q: Quorum> ControllerMachine<Q> {
 
     /// Decides a command on all earlier decisions, and proposes the records to the quorum.
     fn decide(&mut self, command: &Command) -> Result<Answer, Failure> {
-        let decision = self.require_active()?.image.decide_records(command)?;
-        self.propose_decision(decision)
+        let (records, answer) = self.require_active()?.image.decide_records(command)?;
+        self.propose_decision(records, answer)
     }
 
-    fn propose_decision(&mut self, (records, mut answer): Decision) -> Result<Answer, Failure> {
+    fn propose_decision(
+        &mut self,
+        records: Vec<Record>,
+        mut answer: Answer,
+    ) -> Result<Answer, Failure> {
         if records.is_empty() {
             return Ok(answer);
         }
@@ -378,7 +383,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
                     effects.push(ControllerEffect::Send { to, message, is_sign_of_life });
                 }
                 Action::Committed(id, entry) => {
-                    self.commit(now_ms, (id, entry), &mut unpublished, effects);
+                    self.commit(now_ms, id, entry, &mut unpublished, effects);
                 }
                 Action::Restored { image } => {
                     self.publish(&mut unpublished, effects);
@@ -447,7 +452,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
     fn commit(
         &mut self,
         now_ms: u64,
-        (id, entry): (EntryId, LogEntry),
+        id: EntryId,
+        entry: LogEntry,
         unpublished: &mut Unpublished,
         effects: &mut Vec<ControllerEffect>,
     ) {

@@ -184,12 +184,12 @@ pub(crate) fn given_at_first(settings: &TopicSettings) -> TopicSettings {
 }
 
 /// What the owner of a topic has given, after a node of the first release has changed `settings`.
-/// `before` are both maps until then.
 pub(crate) fn given_by_first_release(
-    before: (&TopicSettings, &TopicSettings),
+    settings_before: &TopicSettings,
+    given_before: &TopicSettings,
     settings: &TopicSettings,
 ) -> TopicSettings {
-    let (settings_before, mut given) = (before.0, before.1.clone());
+    let mut given = given_before.clone();
     for setting in &SETTINGS[..ORIGINAL] {
         let now = settings.get(setting.name);
         if settings_before.get(setting.name) != now {
@@ -255,12 +255,12 @@ pub fn is_original(name: &str) -> bool {
     SETTINGS[..ORIGINAL].iter().any(|setting| setting.name == name)
 }
 
-/// The name of a setting that the first release does not know, unless it has its default or no effect.
+/// Whether the first release does not know a setting, unless it has its default or no effect.
 /// Takes what [`canonical`] returns.
-pub(crate) fn newer_than_first_release((name, value): (String, String)) -> Option<String> {
+pub(crate) fn is_newer_than_first_release(name: &str, value: &str) -> bool {
     let former = FORMER.iter().filter(|setting| setting.name == TIMESTAMP_DIFFERENCE_MAX_MS);
     let mut newer = SETTINGS[ORIGINAL..].iter().chain(former);
-    newer.any(|setting| setting.name == name && setting.default != value).then_some(name)
+    newer.any(|setting| setting.name == name && setting.default != value)
 }
 
 /// Whether earlier releases refuse this value of a setting, which concerns the bucket. Takes what

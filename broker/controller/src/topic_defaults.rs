@@ -268,18 +268,19 @@ impl Image {
 
     #[doc(hidden)]
     pub fn effective_settings(&self, topic: &Topic) -> EffectiveSettings {
-        self.with_inherited((topic.id, &topic.name), &topic.settings, &topic.given)
+        self.with_inherited(topic.id, &topic.name, &topic.settings, &topic.given)
     }
 
     /// The effective settings of a topic that has, or would have, these two maps.
     pub(crate) fn with_inherited(
         &self,
-        topic: (TopicId, &str),
+        id: TopicId,
+        topic: &str,
         settings: &TopicSettings,
         own: &TopicSettings,
     ) -> EffectiveSettings {
         let mut given = self.topic_defaults.effective();
-        given.retain(|name, _| !own.contains_key(name) && self.inherits(topic, name));
+        given.retain(|name, _| !own.contains_key(name) && self.inherits((id, topic), name));
         let inherited: BTreeSet<_> = given.keys().cloned().collect();
         given.extend(own.clone());
         let settings = if inherited.is_empty() {

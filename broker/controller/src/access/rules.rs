@@ -253,7 +253,8 @@ mod tests {
         rules: &BTreeSet<Rule>,
         asker: Asker<'_>,
         operation: Operation,
-        (resource, name): (ResourceKind, &str),
+        resource: ResourceKind,
+        name: &str,
     ) -> bool {
         use Operation::{All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
         let address = asker.address.to_canonical().to_string();
@@ -365,7 +366,7 @@ mod tests {
                     let may_some = access.allows_some(asker, operation, resource);
                     for name in &names {
                         let may = access.allows(asker, operation, resource, name);
-                        let expected = naive(&left, asker, operation, (resource, name));
+                        let expected = naive(&left, asker, operation, resource, name);
                         prop_assert_eq!(may, expected, "{:?} {:?} {:?} {:?}", asker, operation, resource, name);
                         prop_assert!(may_some || !may, "{:?} {:?} {:?} {:?}", asker, operation, resource, name);
                     }

@@ -28,14 +28,13 @@ pub(super) fn decide(image: &Image, command: &AddPartitions) -> Result<Decision,
         let places = candidates_for(image, replication_factor)?;
         assign(&places, present..wanted, replication_factor, command.seed, racks)
     } else {
-        let new = (present, wanted - present);
-        placement::check_new(image, &command.replicas, new, replication_factor)?;
+        placement::check_new(image, &command.replicas, present..wanted, replication_factor)?;
         command.replicas.clone()
     };
     let answer = Answer::PartitionsAdded(AddPartitionsResponse { partitions: wanted });
     if wanted == present || command.validate_only {
         return Ok((Vec::new(), answer));
     }
-    let records = new_partitions(image, (topic.id, &topic.config, racks), present, replicas);
+    let records = new_partitions(image, topic.id, &topic.config, racks, present, replicas);
     Ok((records.collect(), answer))
 }

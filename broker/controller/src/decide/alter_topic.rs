@@ -29,7 +29,7 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     given.extend(changes.into_iter().filter_map(|(name, value)| Some((name, value?))));
     image.require_rack_preference(&given)?;
     let settings = settings::in_force(&given, minimum);
-    let effective = image.with_inherited((topic.id, &topic.name), &settings, &given);
+    let effective = image.with_inherited(topic.id, &topic.name, &settings, &given);
     effective.check_together()?;
     image.check_tiering(topic, &effective.given)?;
     let config = effective.config()?;

@@ -45,14 +45,14 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
     image.require_rack_preference(&given)?;
     let minimum = settings::default_minimum((*replication_factor).into());
     let settings = settings::in_force(&given, minimum);
-    let effective = image.with_inherited((*id, name), &settings, &given);
+    let effective = image.with_inherited(*id, name, &settings, &given);
     let racks = LeaderRacks::of(&effective.given);
     let replicas = if command.replicas.is_empty() {
         let places = candidates_for(image, (*replication_factor).into())?;
         assign(&places, 0..*partitions, (*replication_factor).into(), command.seed, racks)
     } else {
-        let (new, factor) = ((0, *partitions), (*replication_factor).into());
-        placement::check_new(image, &command.replicas, new, factor)?;
+        let factor = (*replication_factor).into();
+        placement::check_new(image, &command.replicas, 0..*partitions, factor)?;
         command.replicas.clone()
     };
     effective.check_together()?;
@@ -69,7 +69,7 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
     let config = effective.config()?;
     let (name, given) = (name.clone(), Some(given));
     let mut records = vec![Record::TopicCreated { id: *id, name, settings, given }];
-    records.extend(new_partitions(image, (*id, &config, racks), 0, replicas));
+    records.extend(new_partitions(image, *id, &config, racks, 0, replicas));
     Ok((records, Answer::TopicCreated(response)))
 }
 

@@ -1,5 +1,7 @@
 //! Validates explicit replica assignments.
 
+use std::ops::Range;
+
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, PartitionIndex};
 
 use crate::{
@@ -7,22 +9,22 @@ use crate::{
     image::{Broker, Image},
 };
 
-/// Checks the replicas of new partitions, from `first_partition` on. Brokers that are not alive may
-/// get some, and catch up later, but one of each partition has to be there to lead it.
+/// Checks the replicas of new partitions. Brokers that are not alive may get some, and catch up
+/// later, but one of each partition has to be there to lead it.
 pub(super) fn check_new(
     image: &Image,
     replicas: &[Vec<BrokerId>],
-    (first_partition, count): (PartitionIndex, u32),
+    partitions: Range<PartitionIndex>,
     replication_factor: usize,
 ) -> Result<(), Failure> {
     let refuse = |message| Err(Failure::new(ErrorCode::InvalidPartitions, message));
-    if replicas.len() != count as usize {
-        let lists = replicas.len();
+    if replicas.len() != partitions.len() {
+        let (count, lists) = (partitions.len(), replicas.len());
         return refuse(format!(
             "{count} new partitions need one replica list each, but the request has {lists}"
         ));
     }
-    for (partition, replicas) in (first_partition..).zip(replicas) {
+    for (partition, replicas) in partitions.zip(replicas) {
         check_brokers(image, replicas)?;
         if replicas.len() != replication_factor {
             let count = replicas.len();

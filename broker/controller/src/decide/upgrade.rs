@@ -34,17 +34,18 @@ fn of_access_change(change: &AccessChange) -> Feature {
 }
 
 /// The feature that a topic setting needs. Takes its canonical name and value.
-fn of_setting(setting: (String, String)) -> Option<Feature> {
-    if setting.0 == settings::LEADER_RACKS {
+fn of_setting(name: String, value: &str) -> Option<Feature> {
+    if name == settings::LEADER_RACKS {
         return Some(RACK_PREFERENCE);
     }
-    if settings::needs_tiering(&setting.0, &setting.1) {
-        return Some(Feature::setting(TIERING.level(), setting.0));
+    if settings::needs_tiering(&name, value) {
+        return Some(Feature::setting(TIERING.level(), name));
     }
-    if settings::SCHEMAS.iter().any(|it| it.name == setting.0) {
-        return Some(Feature::setting(settings::REGISTRY.level(), setting.0));
+    if settings::SCHEMAS.iter().any(|it| it.name == name) {
+        return Some(Feature::setting(settings::REGISTRY.level(), name));
     }
-    settings::newer_than_first_release(setting).map(|name| Feature::setting(FeatureLevel::V2, name))
+    settings::is_newer_than_first_release(&name, value)
+        .then(|| Feature::setting(FeatureLevel::V2, name))
 }
 
 fn highest(features: impl IntoIterator<Item = Feature>) -> Option<Feature> {
@@ -53,7 +54,7 @@ fn highest(features: impl IntoIterator<Item = Feature>) -> Option<Feature> {
 
 /// The level that a topic's settings need.
 pub(crate) fn level_of_settings(given: &TopicSettings) -> FeatureLevel {
-    let features = given.clone().into_iter().filter_map(of_setting);
+    let features = given.clone().into_iter().filter_map(|(name, value)| of_setting(name, &value));
     features.map(|feature| feature.level()).max().unwrap_or_default()
 }
 
@@ -67,11 +68,13 @@ impl Command {
             Self::CreateTopic(command) => {
                 let given =
                     settings::canonical(command.given.as_ref().unwrap_or(&command.settings));
-                highest(given.ok()?.into_iter().filter_map(of_setting))
+                highest(
+                    given.ok()?.into_iter().filter_map(|(name, value)| of_setting(name, &value)),
+                )
             }
             Self::AlterTopic(command) => {
                 let changes = alter_topic::changes(command).ok()?.into_iter();
-                highest(changes.filter_map(|(name, value)| of_setting((name, value?))))
+                highest(changes.filter_map(|(name, value)| of_setting(name, &value?)))
             }
             _ => None,
         }

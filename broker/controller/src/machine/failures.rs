@@ -63,9 +63,9 @@ impl<Q: Quorum> ControllerMachine<Q> {
             }
         }
         let describes_logs = level >= FeatureLevel::V4;
-        let decision =
+        let (records, answer) =
             register_broker::decide(&self.require_active()?.image, command, describes_logs)?;
-        self.propose_decision(decision)
+        self.propose_decision(records, answer)
     }
 
     fn fence_failed(&mut self, now_ms: u64) -> Result<(), Failure> {

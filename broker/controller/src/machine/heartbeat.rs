@@ -20,22 +20,21 @@ use crate::{
 };
 
 impl<Q: Quorum> ControllerMachine<Q> {
-    pub(super) fn take_heartbeat(
+    /// `has_decided` is the result of [`Self::process_heartbeat`].
+    pub(super) fn answer_heartbeat(
         &mut self,
-        now_ms: u64,
-        (token, connection): (Token, ConnectionId),
-        request: &HeartbeatRequest,
-        sender: FeatureLevel,
+        token: Token,
+        broker_id: BrokerId,
+        has_decided: Result<bool, Failure>,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        match self.process_heartbeat(now_ms, connection, request, sender) {
+        match has_decided {
             // Answered when the change is committed.
             Ok(true) => {
-                let broker_id = request.broker_id;
                 self.answer_when_committed(PendingAnswer::Heartbeat { token, broker_id }, effects);
             }
             Ok(false) => {
-                let outcome = self.heartbeat_outcome(request.broker_id);
+                let outcome = self.heartbeat_outcome(broker_id);
                 effects.push(ControllerEffect::HeartbeatAnswer { token, outcome });
             }
             Err(failure) => {
@@ -45,7 +44,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
     }
 
     /// Whether the heartbeat led to a decision.
-    fn process_heartbeat(
+    pub(super) fn process_heartbeat(
         &mut self,
         now_ms: u64,
         connection: ConnectionId,
@@ -63,7 +62,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let broker = active.image.require_run(broker_id, broker_epoch)?;
         let command = change(broker, metadata_index, wanted);
         let next_index = active.image.metadata_index();
-        let run = (broker_id, broker_epoch);
+        let run = BrokerRun { broker_id, broker_epoch };
         let session = active.sessions.heartbeat(run, now_ms, connection, metadata_index);
         session.supported_level = Some(levels::reported(sender, supports_access));
         session.is_full = wanted == WantedState::Full;

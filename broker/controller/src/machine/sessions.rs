@@ -8,6 +8,7 @@ use tidemark_protocol::{BrokerEpoch, BrokerId};
 
 use super::event::ConnectionId;
 use crate::{
+    command::BrokerRun,
     feature_level::FeatureLevel,
     image::{Broker, Image},
 };
@@ -78,12 +79,12 @@ impl Sessions {
 
     pub(super) fn heartbeat(
         &mut self,
-        (id, epoch): (BrokerId, BrokerEpoch),
+        run: BrokerRun,
         now_ms: u64,
         connection: ConnectionId,
         metadata_index: u64,
     ) -> &mut Session {
-        let session = self.renew(id, epoch, now_ms);
+        let session = self.renew(run.broker_id, run.broker_epoch, now_ms);
         session.connection = Some(connection);
         (session.is_lost, session.is_replaced) = (false, false);
         session.metadata_index = session.metadata_index.max(metadata_index);

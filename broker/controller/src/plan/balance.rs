@@ -167,9 +167,7 @@ impl Planner<'_> {
                         == is_last_resort;
                 helps.then_some([(excess - bytes).max(0.0), bytes, 0.0, 0.0])
             };
-            emptiest
-                .iter()
-                .find_map(|to| self.best(Goal::FullDisk, Kind::Replica, (from, *to), cost))
+            emptiest.iter().find_map(|to| self.best(Goal::FullDisk, Kind::Replica, from, *to, cost))
         })
     }
 
@@ -249,7 +247,7 @@ impl Planner<'_> {
                 }
                 let mut lower = order.iter().take_while(|to| level(from) - level(**to) > tolerance);
                 let cost = |shift| self.cost(resource, shift);
-                if let Some(shift) = lower.find_map(|to| self.best(goal, kind, (from, *to), cost)) {
+                if let Some(shift) = lower.find_map(|to| self.best(goal, kind, from, *to, cost)) {
                     self.take(goal, shift)?;
                     continue 'steps;
                 }
@@ -284,7 +282,7 @@ impl Planner<'_> {
         }
         // The best amount takes one of the two to the mean, so that it needs no further step.
         let (gives, takes) = (from.level(resource), to.level(resource));
-        let mean = scale.mean_for(model, (shift.from, shift.to));
+        let mean = scale.mean_for(model, shift.from, shift.to);
         let to_mean = (gives - mean).min(mean - takes);
         let ideal = to_mean.max(((gives - takes) / 2.0).min(scale.tolerance));
         let amount = from.scaled(resource, model.amount(shift, resource));
@@ -322,7 +320,8 @@ impl Planner<'_> {
         &self,
         goal: Goal,
         kind: Kind,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         cost: impl Fn(Shift) -> Option<Cost>,
     ) -> Option<Shift> {
         let mut best: Option<(Cost, Shift)> = None;

@@ -37,8 +37,7 @@ pub fn place(
         let wanted = replication_factor.map_or(present.len(), usize::from);
         check(wanted, candidates.len())?;
         load.count(id.topic_id, &present, -1);
-        let mut target =
-            target_replicas(&load, &candidates, (id.topic_id, &present), (wanted, turn));
+        let mut target = target_replicas(&load, &candidates, id.topic_id, &present, wanted, turn);
         if target != present {
             load.put_leader_first(id.topic_id, &mut target);
         }
@@ -55,8 +54,10 @@ pub fn place(
 fn target_replicas(
     load: &PlannedLoad<'_>,
     candidates: &[Candidate],
-    (topic, present): (TopicId, &[BrokerId]),
-    (wanted, turn): (usize, PartitionIndex),
+    topic: TopicId,
+    present: &[BrokerId],
+    wanted: usize,
+    turn: PartitionIndex,
 ) -> Vec<BrokerId> {
     let stays = |id: &BrokerId| candidates.iter().any(|place| place.broker == *id);
     let mut target: Vec<_> = present.iter().copied().filter(stays).collect();

@@ -98,7 +98,7 @@ impl Scale {
     /// and one of them ends up away from the mean.
     pub(super) fn is_disturbed(&self, model: &Model<'_>, shift: Shift) -> bool {
         let Some([before, after]) = self.levels(model, shift) else { return false };
-        let mean = self.mean_for(model, (shift.from, shift.to));
+        let mean = self.mean_for(model, shift.from, shift.to);
         after.1 - after.0 > before.0 - before.1
             && (after.0 < mean - self.margin || after.1 > mean + self.margin)
     }
@@ -109,7 +109,7 @@ impl Scale {
     }
 
     /// The level that two brokers should approach.
-    pub(super) fn mean_for(&self, model: &Model<'_>, (one, other): (usize, usize)) -> f64 {
+    pub(super) fn mean_for(&self, model: &Model<'_>, one: usize, other: usize) -> f64 {
         let rack = model.brokers[one].rack;
         if rack == model.brokers[other].rack { self.rack_means[rack] } else { self.mean }
     }

@@ -34,8 +34,9 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(before: (u64, u64)) -> Self {
-        Self { before, ..Self::default() }
+    /// An empty store that continues after the entry with this index and term.
+    pub(super) fn new(index: u64, term: u64) -> Self {
+        Self { before: (index, term), ..Self::default() }
     }
 
     pub(super) fn first(&self) -> u64 {

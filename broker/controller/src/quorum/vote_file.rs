@@ -95,7 +95,8 @@ impl<D: Disk> VoteFile<D> {
         disk: &D,
         dir: &Path,
         me: VoterId,
-        (vote, commit): (Vote, u64),
+        vote: Vote,
+        commit: u64,
     ) -> Result<(), DiskError> {
         let mut bytes = vec![0; PAGES * PAGE_BYTES];
         let copy = Copy { sequence: 1, vote, commit, me }.encode();
@@ -332,7 +333,7 @@ mod tests {
         let disk = SimDisk::new(seed);
         disk.create_dir(Path::new(DIR)).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
-        VoteFile::create(&disk, Path::new(DIR), ME, (Vote::default(), 0)).unwrap();
+        VoteFile::create(&disk, Path::new(DIR), ME, Vote::default(), 0).unwrap();
         disk
     }
 

@@ -429,7 +429,7 @@ proptest! {
             let mut image = Image::default();
             let defaults = TopicDefaults { dynamic: dynamic.clone(), ..TopicDefaults::default() };
             image.set_topic_defaults(defaults).unwrap();
-            image.with_inherited((TopicId::ZERO, "orders"), &settings::understood(own), own)
+            image.with_inherited(TopicId::ZERO, "orders", &settings::understood(own), own)
         };
         let source = effective(&there, &own);
         let mut given = source.given.clone();

@@ -111,7 +111,7 @@ impl<D: Disk> RaftQuorum<D> {
 fn prepare<D: Disk>(disk: &D, dir: &Path, me: VoterId) -> Result<(), Boxed> {
     wal::create_dir(disk, dir)?;
     if !VoteFile::exists(disk, dir)? {
-        VoteFile::create(disk, dir, me, (Vote::default(), 0))?;
+        VoteFile::create(disk, dir, me, Vote::default(), 0)?;
     }
     Ok(())
 }
@@ -158,7 +158,7 @@ fn begin<D: Disk>(
     written.map_err(to_boxed)?;
     // The vote file is written last: with it the cluster exists.
     let vote = Vote { term: FIRST_TERM, for_id: 0 };
-    Ok(VoteFile::create(disk, dir, me, (vote, count))?)
+    Ok(VoteFile::create(disk, dir, me, vote, count)?)
 }
 
 fn is_bootstrapped<D: Disk>(disk: &D, dir: &Path) -> Result<bool, Boxed> {
@@ -263,7 +263,7 @@ fn open_votes<D: Disk>(
         if wal.last() == 1 {
             wal.restart(0).map_err(to_boxed)?;
         }
-        VoteFile::create(disk, dir, me, (Vote::default(), 0))?;
+        VoteFile::create(disk, dir, me, Vote::default(), 0)?;
     }
     Ok(VoteFile::open(disk, dir, me)?)
 }
@@ -304,11 +304,11 @@ fn recover<D: Disk>(
     let Contents { entries, commit } = wal.read()?;
     check_terms(&entries, snapshot.as_ref())?;
     let mut store = match (start, &snapshot) {
-        (0, _) => Store::new((0, 0)),
-        (_, Some(snapshot)) if snapshot.end == start => Store::new((start, snapshot.term)),
+        (0, _) => Store::new(0, 0),
+        (_, Some(snapshot)) if snapshot.end == start => Store::new(start, snapshot.term),
         (_, snapshot) => match snapshots.term_of(start)? {
-            Some(term) => Store::new((start, term)),
-            None => Store::new((end, snapshot.as_ref().map_or(0, |snapshot| snapshot.term))),
+            Some(term) => Store::new(start, term),
+            None => Store::new(end, snapshot.as_ref().map_or(0, |snapshot| snapshot.term)),
         },
     };
     let kept = entries.partition_point(|entry| entry.index < store.first());

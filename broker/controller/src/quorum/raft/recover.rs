@@ -40,9 +40,8 @@ pub struct RecoveryPlan {
 impl<D: Disk> RaftQuorum<D> {
     /// Plans a forced recovery. It changes no more in `dir` than a start does.
     pub fn plan_recovery(disk: D, dir: &Path, me: VoterId) -> Result<RecoveryPlan, QuorumError> {
-        let opened = Self::open(disk, dir, me, QuorumConfig::default())?;
-        let voter = opened.0.me;
-        Self::plan(opened, voter, |image, lost| Ok(image.recovered(me.node, lost)))
+        let (quorum, image) = Self::open(disk, dir, me, QuorumConfig::default())?;
+        quorum.plan(image, quorum.me, |image, lost| Ok(image.recovered(me.node, lost)))
     }
 
     /// Plans a separate cluster from a copy of a controller's metadata. `controllers` has the host and
@@ -54,9 +53,9 @@ impl<D: Disk> RaftQuorum<D> {
         me: VoterId,
         controllers: &BTreeMap<NodeId, (String, u16)>,
     ) -> Result<RecoveryPlan, QuorumError> {
-        let opened = Self::open(disk, dir, me, QuorumConfig::default())?;
-        let mut plan =
-            Self::plan(opened, me, |image, others| image.separated(me.node, others, controllers))?;
+        let (quorum, image) = Self::open(disk, dir, me, QuorumConfig::default())?;
+        let mut plan = quorum
+            .plan(image, me, |image, others| image.separated(me.node, others, controllers))?;
         plan.lost.retain(|node| !controllers.contains_key(node));
         plan.partitions = plan.snapshot.image.survivals(me.node, &plan.lost);
         Ok(plan)
@@ -64,29 +63,30 @@ impl<D: Disk> RaftQuorum<D> {
 
     /// `next` gets the image with all stored entries, and the other members of the quorum.
     fn plan(
-        (quorum, mut image): (Self, Image),
+        &self,
+        mut image: Image,
         me: VoterId,
         next: impl Fn(&Image, &[NodeId]) -> Result<Image, Boxed>,
     ) -> Result<RecoveryPlan, QuorumError> {
-        let dir = &quorum.disk.dir;
+        let dir = &self.disk.dir;
         let mut plan = || -> Result<RecoveryPlan, Boxed> {
-            let store = quorum.node.store();
+            let store = self.node.store();
             if store.last() == 0 {
                 return Err("this node has never received the metadata; choose a controller that \
                             was a voter"
                     .into());
             }
             // The lost leader may have committed and acted on any entry that this node has stored.
-            for index in quorum.applied + 1..=store.last() {
+            for index in self.applied + 1..=store.last() {
                 let content = entry::content(store.get(index).expect("it is in the log"))?;
                 image.apply_entry(entry::metadata_index(index), &content.into_records())?;
             }
-            let members = quorum.membership.voters().chain(quorum.membership.learners());
+            let members = self.membership.voters().chain(self.membership.learners());
             let mut lost: Vec<_> = members.map(|(_, voter)| voter.node).collect();
             lost.retain(|node| *node != me.node);
             lost.sort_unstable();
             lost.dedup();
-            let term = next_generation(quorum.node.raft.term)
+            let term = next_generation(self.node.raft.term)
                 .ok_or("the quorum has been recovered too often; export the topics instead")?;
             let alone = Membership::new(&[me], &[]).expect("one voter is a quorum");
             Ok(RecoveryPlan {
