@@ -91,22 +91,23 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 pub(crate) fn decode_key<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
-    decode_part("key", bytes, (KEY_BYTES_MAX, LIST_ELEMENTS_MAX))
+    decode_part("key", bytes, KEY_BYTES_MAX, LIST_ELEMENTS_MAX)
 }
 
 pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
-    decode_part("value", bytes, (BATCH_BYTES_MAX, LIST_ELEMENTS_MAX))
+    decode_part("value", bytes, BATCH_BYTES_MAX, LIST_ELEMENTS_MAX)
 }
 
 /// Only its length limits a snapshot, because whatever was stored must be readable.
 pub(crate) fn decode_snapshot<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
-    decode_part("snapshot", bytes, (bytes.len(), bytes.len()))
+    decode_part("snapshot", bytes, bytes.len(), bytes.len())
 }
 
 fn decode_part<T: DeserializeOwned>(
     part: &'static str,
     bytes: &[u8],
-    (limit_bytes, elements_max): (usize, usize),
+    limit_bytes: usize,
+    elements_max: usize,
 ) -> Result<T, RecordError> {
     if bytes.len() > limit_bytes {
         return Err(RecordError::TooLarge { part, bytes: bytes.len(), limit_bytes });

@@ -155,7 +155,7 @@ impl<'a> ConsumerMembership<'a> {
         let same = before.is_some_and(|before| has_same_assignor_input(before, &member));
         match kind {
             JoinKind::Rejoin if is_unchanged => {}
-            JoinKind::Replace(old) => self.replace_member(now, name, (&old, id), member),
+            JoinKind::Replace(old) => self.replace_member(now, name, &old, id, member),
             JoinKind::Rejoin | JoinKind::New => {
                 self.context.write(Change::Member(name.to_owned(), id.to_owned(), Some(member)));
             }
@@ -194,8 +194,8 @@ impl<'a> ConsumerMembership<'a> {
                 return Ok(JoinKind::Replace(holder.to_owned()));
             }
             Some(holder) => {
-                let holder = (holder, group.members[holder].host.as_str());
-                return Err(self.context.unreleased_instance(now, name, holder));
+                let host = &group.members[holder].host;
+                return Err(self.context.unreleased_instance(now, name, holder, host));
             }
             None => {}
         }
@@ -210,7 +210,7 @@ impl<'a> ConsumerMembership<'a> {
         let (group, member) =
             self.context.require_member(name, id, heartbeat.instance.as_deref())?;
         let current = &group.currents[id];
-        check_epoch(id, heartbeat.epoch, (current.epoch, current.previous_epoch), || {
+        check_epoch(id, heartbeat.epoch, current.epoch, current.previous_epoch, || {
             heartbeat.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned))
         })?;
         let changed = updated_member(Some(member), heartbeat)?;

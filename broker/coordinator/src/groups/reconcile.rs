@@ -123,7 +123,8 @@ fn next<T: Copy + Ord>(
 pub(super) fn check_epoch(
     member: &str,
     epoch: i32,
-    (current, previous): (i32, i32),
+    current: i32,
+    previous: i32,
     owns_nothing_lost: impl FnOnce() -> bool,
 ) -> Result<(), Failure> {
     if epoch == current || (epoch < current && epoch == previous && owns_nothing_lost()) {

@@ -86,7 +86,8 @@ impl Context {
         &self,
         now: Now,
         group: &str,
-        (holder, host): (&str, &str),
+        holder: &str,
+        host: &str,
     ) -> Failure {
         let at = if host.is_empty() { String::new() } else { format!(" at {host}") };
         let session_ends_ms = self.session_deadline_ms(group, holder).unwrap_or(now.mono_ms);

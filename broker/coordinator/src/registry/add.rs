@@ -79,11 +79,11 @@ impl RegistryState {
             }
             // A repeated import follows the soft deletes at its source, and undoes none here.
             if value.is_deleted || !is_deleted {
-                return Ok((Vec::new(), self.describe(subject, (version, value))));
+                return Ok((Vec::new(), self.describe(subject, version, value)));
             }
             let value = VersionValue::own(id, is_deleted);
             let change = Change::Version(subject.clone(), version, Some(value));
-            return Ok((vec![change], self.describe(subject, (version, value))));
+            return Ok((vec![change], self.describe(subject, version, value)));
         }
         if import.needs_mode {
             self.require_mode(subject, &[RegistryMode::Import], "a registration with an id")?;

@@ -30,8 +30,8 @@ impl RegistryState {
                 let subject = subject::canonical(subject)?;
                 let effective = self.effective(&subject);
                 let normalize = *normalize || effective.normalize == Some(true);
-                if let Some(found) = self.find(&subject, digests, normalize, *deleted) {
-                    response = self.describe(&subject, found);
+                if let Some((version, value)) = self.find(&subject, digests, normalize, *deleted) {
+                    response = self.describe(&subject, version, value);
                 }
                 (response.live, response.effective) = (self.live(&subject), effective);
             }
@@ -40,7 +40,8 @@ impl RegistryState {
             }
             StoreCall::Direct(RegistryCall::Version { subject, version, deleted }) => {
                 let subject = subject::canonical(subject)?;
-                response = self.describe(&subject, self.version(&subject, *version, *deleted)?);
+                let (version, value) = self.version(&subject, *version, *deleted)?;
+                response = self.describe(&subject, version, value);
             }
             StoreCall::Direct(RegistryCall::List { filter, after }) => {
                 (response.versions, response.has_more) = page(self.list(filter, after.as_ref())?);
@@ -153,7 +154,8 @@ impl RegistryState {
     pub(super) fn describe(
         &self,
         subject: &str,
-        (version, value): (u32, VersionValue),
+        version: u32,
+        value: VersionValue,
     ) -> RegistryResponse {
         let mut response = RegistryResponse::default();
         response.versions.push(SchemaVersion::new(subject, version, value.id, value.is_deleted));

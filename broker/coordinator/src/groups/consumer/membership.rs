@@ -60,7 +60,8 @@ impl ConsumerMembership<'_> {
         &mut self,
         now: Now,
         group: &str,
-        (old, new): (&str, &str),
+        old: &str,
+        new: &str,
         member: Member,
     ) {
         let found = self.context.state.group(group).expect("the caller found the member in it");

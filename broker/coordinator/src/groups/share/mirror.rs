@@ -76,7 +76,10 @@ impl ShareGroups<'_> {
         }
         let mut response = MirrorQueuesResponse::default();
         let mut parts = parts.into_iter();
-        response.refusal = parts.try_for_each(|part| self.mirror_part(&group, part)).err();
+        let stored = parts.try_for_each(|(part, replaced, digest)| {
+            self.mirror_part(&group, part, replaced, digest)
+        });
+        response.refusal = stored.err();
         self.context.schedule_share_sweep();
         response
     }
@@ -84,7 +87,9 @@ impl ShareGroups<'_> {
     fn mirror_part(
         &mut self,
         group: &str,
-        (mut part, replaced, digest): (RestoreQueueRequest, Option<QueueOrigin>, u64),
+        mut part: RestoreQueueRequest,
+        replaced: Option<QueueOrigin>,
+        digest: u64,
     ) -> Result<(), Failure> {
         let is_expected = self.origin(group, part.partition) == replaced.map(Some);
         if part.frontier.is_some() && !is_expected {

@@ -229,7 +229,7 @@ impl ShareGroups<'_> {
             if is_first {
                 self.set_starts(&name, &[(id, frontier)], origin);
             }
-            self.add_pages(&name, id, (frontier, origin), pages);
+            self.add_pages(&name, id, frontier, origin, pages);
         }
         if redriven.is_some() || !redriven_later.is_empty() {
             if self.group(&name).is_err() {
@@ -246,7 +246,8 @@ impl ShareGroups<'_> {
         &mut self,
         name: &str,
         id: TopicPartition,
-        (frontier, origin): (Offset, QueueOrigin),
+        frontier: Offset,
+        origin: QueueOrigin,
         pages: BTreeMap<u32, Page>,
     ) {
         let head = self.group(name).expect("it has started").heads[&id];

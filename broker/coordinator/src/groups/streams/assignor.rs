@@ -48,7 +48,7 @@ pub(super) fn assign(work: &[Work], members: &[Candidate<'_>]) -> Vec<Tasks> {
     if !members.is_empty() {
         let (tasks, claims) = (all_tasks(work), claims(members));
         place_active(&mut placement, &tasks, &claims);
-        place_standbys(&mut placement, (&tasks, work), &claims);
+        place_standbys(&mut placement, &tasks, work, &claims);
         balance_standbys(&mut placement);
     }
     placement.tasks
@@ -120,7 +120,7 @@ fn place_active(placement: &mut Placement, tasks: &[Task], claims: &Claims) {
     }
 }
 
-fn place_standbys(placement: &mut Placement, (tasks, work): (&[Task], &[Work]), claims: &Claims) {
+fn place_standbys(placement: &mut Placement, tasks: &[Task], work: &[Work], claims: &Claims) {
     let mut unplaced = Vec::new();
     for task in tasks.iter().copied() {
         let mut missing = work[task.subtopology].standby_replicas;

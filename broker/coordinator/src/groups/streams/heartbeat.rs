@@ -58,7 +58,7 @@ impl StreamsMembership<'_> {
         if self.context.stale_targets.remove(name).is_some() {
             self.check_targets(name);
         }
-        self.advance(now, (name, id), owned.as_ref(), *epoch == JOIN_EPOCH);
+        self.advance(now, name, id, owned.as_ref(), *epoch == JOIN_EPOCH);
         Ok(self.respond(beat, owned.as_ref()))
     }
 
@@ -194,8 +194,8 @@ impl StreamsMembership<'_> {
         match instance_id.as_deref().and_then(|instance| group.member_of_instance(instance)) {
             Some(holder) if group.is_away(holder) => Ok(Some(holder.to_owned())),
             Some(holder) => {
-                let holder = (holder, group.members[holder].host.as_str());
-                Err(self.context.unreleased_instance(now, name, holder))
+                let host = &group.members[holder].host;
+                Err(self.context.unreleased_instance(now, name, holder, host))
             }
             None => {
                 self.context.check_member_count(name, group.members.len())?;
@@ -214,8 +214,8 @@ impl StreamsMembership<'_> {
         let group = self.context.streams(name).ok_or_else(|| unknown_member(name, id))?;
         let before = group.require_member(name, id, instance_id.as_deref())?;
         let (current, owned) = (&group.currents[id], owned_tasks(group, &beat.request)?);
-        let epochs = (current.progress.epoch, current.progress.previous_epoch);
-        check_epoch(id, beat.request.member_epoch, epochs, || {
+        let (epoch, previous_epoch) = (current.progress.epoch, current.progress.previous_epoch);
+        check_epoch(id, beat.request.member_epoch, epoch, previous_epoch, || {
             let is_held = |(task, _): &(Task, Role)| group.holders(*task).any(|it| it.1 == id);
             owned.as_ref().is_some_and(|owned| owned.iter().all(is_held))
         })?;

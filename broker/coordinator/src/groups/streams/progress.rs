@@ -20,7 +20,8 @@ impl StreamsMembership<'_> {
     pub(super) fn advance(
         &mut self,
         now: Now,
-        (name, id): (&str, &str),
+        name: &str,
+        id: &str,
         owned: Option<&Tasks>,
         is_joining: bool,
     ) {
@@ -70,7 +71,8 @@ fn step(group: &StreamsGroup, id: &str, current: &Current, epoch: i32) -> Curren
         }
     }
     let target = MemberTarget { epoch, assigned: &target };
-    let mut progress = reconcile(progress, target, Some(owned), |one| is_free(group, id, *one));
+    let mut progress =
+        reconcile(progress, target, Some(owned), |&(task, role)| is_free(group, id, task, role));
     let active = progress.assigned.iter().filter(|one| one.1 == Role::Active);
     for task in active.map(|one| one.0).collect::<Vec<_>>() {
         progress.assigned.remove(&(task, Role::Standby));
@@ -83,7 +85,7 @@ fn step(group: &StreamsGroup, id: &str, current: &Current, epoch: i32) -> Curren
 
 /// A task is active on at most one member. The members of a process share their state directory, so at
 /// most one of them has the task in any role.
-fn is_free(group: &StreamsGroup, id: &str, (task, role): (Task, Role)) -> bool {
+fn is_free(group: &StreamsGroup, id: &str, task: Task, role: Role) -> bool {
     let process = &group.members[id].process;
     group.holders(task).filter(|(_, holder)| *holder != id).all(|(held_as, holder)| {
         let is_active_twice = role == Role::Active && held_as == Role::Active;

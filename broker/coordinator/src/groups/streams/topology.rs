@@ -177,7 +177,7 @@ fn internal_counts<'a>(
     let mut counts = repartition_counts(topology, |name| existing(name).unwrap_or(1));
     for one in &topology.subtopologies {
         for group in &one.copartition_groups {
-            copartition(copartitioned(one, group), existing, &mut counts)?;
+            copartition(one, group, existing, &mut counts)?;
         }
     }
     let (mut tasks, mut partitions) = (0, 0);
@@ -259,10 +259,12 @@ fn copartitioned<'a>(
 /// Gives the repartition topics of a group the count of its source topics and of those with a fixed
 /// count, which must all agree. If it has neither, the largest count applies.
 fn copartition<'a>(
-    (sources, repartitioned): (Vec<&'a String>, Vec<&'a TopicInfo>),
+    one: &'a Subtopology,
+    group: &CopartitionGroup,
     existing: impl Fn(&str) -> Option<u32>,
     counts: &mut Counts<'a>,
 ) -> Result<(), String> {
+    let (sources, repartitioned) = copartitioned(one, group);
     let of_sources = sources.iter().filter_map(|name| Some((*name, existing(name)?)));
     let fixed = repartitioned.iter().filter(|topic| topic.partitions > 0);
     let mut given = of_sources.chain(fixed.map(|it| (&it.name, it.partitions.cast_unsigned())));
