@@ -99,7 +99,8 @@ enum FollowerState {
 impl Follower {
     pub(crate) fn begin(
         core: &mut Core,
-        (leader, epoch): (BrokerId, LeaderEpoch),
+        leader: BrokerId,
+        epoch: LeaderEpoch,
         membership: Membership,
         effects: &mut Vec<Effect>,
     ) -> Self {
@@ -191,7 +192,7 @@ impl Follower {
         match *event {
             Event::Fetched(ref fetched) => self.fetched(core, fetched, effects),
             Event::Appended { end_offset, last_epoch } => {
-                self.appended(core, (end_offset, last_epoch), effects);
+                self.appended(core, end_offset, last_epoch, effects);
             }
             Event::Truncated { log } => self.truncated(core, log, effects),
             Event::EffectRefused => {
@@ -317,7 +318,8 @@ impl Follower {
     fn appended(
         &mut self,
         core: &mut Core,
-        (end_offset, last_epoch): (Offset, LeaderEpoch),
+        end_offset: Offset,
+        last_epoch: LeaderEpoch,
         effects: &mut Vec<Effect>,
     ) {
         let FollowerState::Appending { high_watermark, log_start_offset } = self.state else {

@@ -196,7 +196,7 @@ impl Leader {
         core.log.log_end_offset = end_offset;
         let durability = core.config.durability;
         for follower in &mut self.followers {
-            follower.leader_appended(durability, (before, end_offset), core.now_ms);
+            follower.leader_appended(durability, before, end_offset, core.now_ms);
         }
         self.await_acks(core, produced, effects);
         self.serve_ahead(core, effects);

@@ -266,7 +266,8 @@ impl Progress {
     pub(crate) fn leader_appended(
         &mut self,
         durability: StorageDurability,
-        (before, after): (Offset, Offset),
+        before: Offset,
+        after: Offset,
         now_ms: u64,
     ) {
         if self.stored_offset(durability) >= before {

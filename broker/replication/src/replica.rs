@@ -79,14 +79,14 @@ impl Replica {
     /// gap, metadata that goes back): continuing would acknowledge records that do not exist.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         self.core.now_ms = now_ms;
-        let before = (self.leader_epoch(), self.core.high_watermark);
+        let (epoch_before, watermark_before) = (self.leader_epoch(), self.core.high_watermark);
         // These raise a follower's high watermark to its log start, which its leader has not confirmed.
         let is_local = matches!(event, Event::Assigned { .. } | Event::Truncated { .. });
         match event {
             _ if matches!(self.role, Role::Ended(_)) => self.refuse(&event, effects),
             Event::Assigned { assignment, settings, log } => {
                 let are_new = self.core.set_settings(settings);
-                self.assigned(&assignment, (log, are_new), effects);
+                self.assigned(&assignment, log, are_new, effects);
             }
             Event::StorageFailed => self.end(ErrorCode::StorageFailed, effects),
             Event::Stop { reason } => self.end(reason, effects),
@@ -105,10 +105,10 @@ impl Replica {
                 Role::Ended(_) => unreachable!("handled above"),
             },
         }
-        if self.core.high_watermark > before.1 && (!is_local || self.leader().is_some()) {
+        if self.core.high_watermark > watermark_before && (!is_local || self.leader().is_some()) {
             self.note_committed();
         }
-        self.check_invariants(before);
+        self.check_invariants(epoch_before, watermark_before);
     }
 
     /// What this replica knows to be committed. It belongs into the log's checkpoint.
@@ -313,7 +313,8 @@ impl Replica {
     fn assigned(
         &mut self,
         assignment: &Assignment,
-        (log, are_settings_new): (LogState, bool),
+        log: LogState,
+        are_settings_new: bool,
         effects: &mut Vec<Effect>,
     ) {
         self.check_assignment(assignment);
@@ -364,8 +365,7 @@ impl Replica {
             }
             Some(id) => {
                 let membership = Membership::of(core.config.broker_id, assignment);
-                let leader = (id, leader_epoch);
-                Role::Follower(Follower::begin(core, leader, membership, effects))
+                Role::Follower(Follower::begin(core, id, leader_epoch, membership, effects))
             }
             None => Role::Idle,
         };
@@ -428,13 +428,15 @@ impl Replica {
     }
 
     /// Cheap enough to stay on: a few comparisons after every event.
-    fn check_invariants(&self, before: (Option<LeaderEpoch>, Offset)) {
+    fn check_invariants(&self, epoch_before: Option<LeaderEpoch>, watermark_before: Offset) {
         let Core { log, high_watermark, .. } = &self.core;
         assert!(*high_watermark <= log.log_end_offset, "watermark past the log end: {self:?}");
         assert!(log.flushed_offset <= log.log_end_offset, "flushed past the log end: {self:?}");
-        let (epoch, watermark) = before;
-        let still_leads = epoch.is_some() && self.leader_epoch() == epoch;
-        assert!(!still_leads || *high_watermark >= watermark, "watermark went back: {self:?}");
+        let still_leads = epoch_before.is_some() && self.leader_epoch() == epoch_before;
+        assert!(
+            !still_leads || *high_watermark >= watermark_before,
+            "watermark went back: {self:?}"
+        );
     }
 }
 
