@@ -8,20 +8,22 @@ mod balancer;
 mod decide;
 mod pause;
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{BrokerId, TimestampMs, TopicPartition, shared_map::SharedMap, wildcard};
+use tidemark_protocol::{BrokerId, TimestampMs, TopicPartition, wildcard};
 
 pub use self::{
     balancer::{Balancer, Measurement, Outcome, State},
     decide::{ChangeBalancing, Round},
     pause::Pause,
 };
+pub use crate::image::balancing::{Balancing, Cancellation, Move, Settings};
 use crate::{
     feature_level::{Feature, FeatureLevel},
     image::{Image, Partition, Topic},
     plan::{Goal, Kind, Step},
+    record::BalancingRecord,
 };
 
 pub const BALANCING: Feature = Feature::new(FeatureLevel::V4, "continuous balancing");
@@ -30,25 +32,6 @@ pub const BALANCING: Feature = Feature::new(FeatureLevel::V4, "continuous balanc
 const MEMORY_MS: TimestampMs = 24 * 60 * 60 * 1000;
 /// For so many intervals a new replica or leader stays, and a cancelled move is not tried again.
 const STAY_INTERVALS: u64 = 60;
-
-/// What an operator can set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Settings {
-    pub is_enabled: bool,
-    /// Most replicas that are copied at a time.
-    pub moves_max: u32,
-    /// The time between two rounds. Most other periods are multiples of it.
-    pub interval_ms: u64,
-    /// Patterns for the topics that never move.
-    pub exclude: Vec<String>,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self { is_enabled: false, moves_max: 10, interval_ms: 30_000, exclude: Vec::new() }
-    }
-}
 
 impl Settings {
     pub fn excludes(&self, topic: &str) -> bool {
@@ -60,15 +43,6 @@ impl Settings {
     }
 }
 
-/// A step that the balancer has begun. Its `Display` is the reason.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Move {
-    pub step: Step,
-    pub begun_ms: TimestampMs,
-    pub cancelled: Option<(TimestampMs, Cancellation)>,
-}
-
 impl Move {
     /// Whether a step of the same partition at this time returns to the broker that this move has left.
     fn is_reversed_by(&self, step: &Step, at_ms: TimestampMs) -> bool {
@@ -76,58 +50,6 @@ impl Move {
             && (self.step.kind, self.step.from) == (step.kind, step.to)
             && !has_expired(self.begun_ms, at_ms)
     }
-}
-
-impl fmt::Display for Move {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.step.fmt(out)?;
-        self.cancelled.map_or(Ok(()), |(_, cause)| write!(out, "; cancelled because {cause}"))
-    }
-}
-
-/// Why the balancer has given up a move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Cancellation {
-    BrokerDown,
-    DestinationFull,
-    Stalled,
-}
-
-impl fmt::Display for Cancellation {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Self::BrokerDown => "a broker that it needs stayed down",
-            Self::DestinationFull => "the destination's disk became nearly full",
-            Self::Stalled => "the copy did not catch up",
-        })
-    }
-}
-
-/// The balancer's part of the metadata.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Balancing {
-    settings: Arc<Settings>,
-    /// The time of the latest round. It only increases.
-    round_ms: TimestampMs,
-    /// The moves within [`MEMORY_MS`] and those that they have reversed, the oldest first.
-    moves: SharedMap<TopicPartition, Vec<Move>>,
-    /// The partitions that an operator has reassigned. The controller has no wall clock, so the time is
-    /// that of the next round.
-    held: SharedMap<TopicPartition, Option<TimestampMs>>,
-}
-
-/// One change of [`Balancing`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum BalancingRecord {
-    Configured(Settings),
-    /// It follows the changes of the partitions in its entry.
-    Round {
-        now_ms: TimestampMs,
-        begun: Vec<Step>,
-        cancelled: Vec<(TopicPartition, Cancellation)>,
-    },
-    Held(Vec<TopicPartition>),
 }
 
 /// [`Balancing`] in a snapshot.

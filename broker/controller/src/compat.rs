@@ -4,12 +4,40 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::{Failure, TimestampMs, messages::TopicSettings};
 
-use crate::{Broker, Command, DeleteTopic, Fences, Image, Partition, Reverted, TopicConfig};
+use crate::{
+    Answer, ApplyError, Broker, Command, DeleteTopic, Fences, Image, LogEntry, MetadataRecord,
+    Partition, Reverted, TopicConfig, decide::elect_compared, election::ElectCompared,
+    record::Record,
+};
 
 pub use crate::{
     machine::event::CommittedAnswer as Answered,
     plan::{LocalPartition as Placed, ReplicaBroker as Member, replica_brokers as members},
 };
+
+/// Records to commit together, and the answer to give afterwards. Without records nothing changes.
+pub type Decision = (Vec<MetadataRecord>, Answer);
+
+impl Image {
+    /// Checks the command against this image and returns the records to commit. They apply to this
+    /// image only.
+    pub fn decide(&self, command: &Command) -> Result<Decision, Failure> {
+        let (records, answer) = self.decide_records(command)?;
+        Ok((records.into_iter().map(Record::into_released).collect(), answer))
+    }
+
+    /// Like [`Self::decide`], for the leaders that comparisons of logs have chosen.
+    #[doc(hidden)]
+    pub fn decide_compared(&self, command: &ElectCompared) -> Result<Vec<MetadataRecord>, Failure> {
+        Ok(elect_compared::decide(self, command)?.into_iter().map(Record::into_released).collect())
+    }
+
+    /// Applies the entry at `index`, which must equal [`Image::metadata_index`]. The entry may have
+    /// no records. After an error the image is incomplete: drop it.
+    pub fn apply(&mut self, index: u64, records: &[MetadataRecord]) -> Result<(), ApplyError> {
+        self.apply_entry(index, &LogEntry::from_released(records.to_vec()))
+    }
+}
 
 impl Command {
     /// [`Self::mark_repeated`].

@@ -28,6 +28,7 @@ use tidemark_protocol::{
 };
 
 use self::change::{Change, ChangedPartition};
+pub use crate::definitions::CLUSTER_PARTITIONS_MAX;
 use crate::{
     command::{Answer, Command},
     image::{Broker, Image, Partition, Topic},
@@ -36,7 +37,8 @@ use crate::{
     record::{self, PartitionChange, Record},
     settings::TopicConfig,
 };
-pub use crate::{definitions::CLUSTER_PARTITIONS_MAX, record::released::Decision};
+
+pub use crate::compat::Decision;
 
 impl Image {
     /// The response that the command would get on this image.

@@ -1,5 +1,7 @@
 //! Identities and limits that records, commands and images share. Imports no other module.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::TopicId;
 
@@ -20,3 +22,6 @@ pub(crate) const PRODUCER_IDS_END: u64 = i64::MAX.cast_unsigned();
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct IncarnationId(#[serde(with = "serde_bytes")] pub [u8; 16]);
+
+/// Advertised addresses (`host:port`) by listener name.
+pub type Listeners = BTreeMap<String, String>;

@@ -5,6 +5,15 @@
 //! Clones share unchanged data through `Arc`s. Applying a record to a shared image copies the topic
 //! and a few hundred pointers in the enclosing maps. Further records modify that copy in place
 //! until the next clone.
+//!
+//! The submodules hold the data of one feature each. The logic of a feature is in a module of the
+//! crate's root, which imports this one and is not imported by it.
+
+pub(crate) mod balancing;
+pub(crate) mod mirrors;
+pub(crate) mod step;
+pub(crate) mod tiering;
+pub(crate) mod topic_defaults;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,18 +29,16 @@ use tidemark_protocol::{
     shared_map::SharedMap,
 };
 
+use self::{
+    balancing::Balancing, mirrors::Mirrors, tiering::Tiering, topic_defaults::TopicDefaults,
+};
 pub use crate::definitions::REPLICAS_MAX;
 use crate::{
     access::Access,
-    balancing::Balancing,
-    definitions::IncarnationId,
+    definitions::{IncarnationId, Listeners},
     feature_level::{Feature, FeatureLevel},
-    listeners::Listeners,
-    mirror::Mirrors,
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
-    tiering::Tiering,
-    topic_defaults::TopicDefaults,
 };
 
 /// Most brokers that an error message lists.

@@ -50,13 +50,19 @@ pub use command::{
     ReassignPartition, RegisterBroker, SetDraining, Submission, UnregisterBroker,
 };
 pub use decide::Decision;
-pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, REPLICAS_MAX};
+pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, Listeners, REPLICAS_MAX};
 pub use feature_level::{Feature, FeatureLevel};
 pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS, STREAMS_GROUPS};
-pub use image::{Broker, Image, Partition, Topic};
+#[doc(hidden)]
+pub use image::topic_defaults::TopicDefaults;
+pub use image::{
+    Broker, Image, Partition, Topic,
+    mirrors::{CopiedAccess, Mirror, MirrorPhase, MirroredTopic},
+    tiering::Tiering,
+};
 #[doc(hidden)]
 pub use leader_racks::{LeaderRacks, RACK_PREFERENCE};
-pub use listeners::{LISTENERS_MAX, Listeners, SetListeners};
+pub use listeners::{LISTENERS_MAX, SetListeners};
 pub use machine::{
     ControllerMachine, NodeSupport,
     event::{
@@ -70,10 +76,7 @@ pub use mirror::{
     AccessPlan, Fences, Reverted, SourceSetting, defaults_of_source, facts as mirror_facts,
     settings_of_copy,
 };
-pub use mirror::{
-    COPIED_USERS, ChangeMirror, CopiedAccess, FollowTopic, Mirror, MirrorPhase, MirroredTopic,
-    is_mirrored_setting,
-};
+pub use mirror::{COPIED_USERS, ChangeMirror, FollowTopic, is_mirrored_setting};
 #[doc(hidden)]
 pub use quorum::Diverged;
 pub use quorum::{
@@ -87,10 +90,10 @@ pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, enc
 pub use recovery::{Survival, is_recovery_between};
 pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
-pub use tiering::{ChangeTiering, Tiering};
+pub use tiering::ChangeTiering;
 #[doc(hidden)]
 pub use topic_defaults::{
-    ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, TOPIC_DEFAULTS, TopicDefaults,
+    ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, TOPIC_DEFAULTS,
 };
 
 #[doc(hidden)]

@@ -2,13 +2,12 @@
 //!
 //! A registration has room for one address, so the others follow in a record of their own.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure};
 
 use crate::{
     command::BrokerRun,
+    definitions::Listeners,
     feature_level::{Feature, FeatureLevel},
     image::Image,
     record::Record,
@@ -19,9 +18,6 @@ pub const LISTENERS_MAX: usize = 8;
 /// Longest name or address: a DNS name and a port.
 const TEXT_BYTES_MAX: usize = 259;
 pub(crate) const LISTENERS: Feature = Feature::new(FeatureLevel::V3, "additional listeners");
-
-/// Advertised addresses (`host:port`) by listener name.
-pub type Listeners = BTreeMap<String, String>;
 
 /// Replaces all additional listeners of a broker. They outlive its process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

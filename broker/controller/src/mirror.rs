@@ -10,21 +10,13 @@ mod settings;
 mod tests;
 mod users;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs, TopicId, TopicPartition,
-    messages::{MirrorConfig, Quota, QuotaEntity, Rule},
-    shared_map::SharedMap,
-};
+use tidemark_protocol::{ErrorCode, Failure, TopicId, TopicPartition, messages::Quota};
 
-use self::facts::{FACTS, Fact, Facts};
+use self::facts::FACTS;
 pub use self::users::COPIED_USERS;
-pub(crate) use self::users::CopiedUsers;
 pub use self::{
     access::{AccessPlan, Fences, Reverted},
     decide::{ChangeMirror, FollowTopic},
@@ -33,101 +25,17 @@ pub use self::{
 use crate::{
     access::AccessChange,
     feature_level::{Feature, FeatureLevel},
-    image::{Image, Topic},
+    image::{
+        Image, Topic,
+        mirrors::{CopiedAccess, History, Mirror, MirrorPhase, MirroredTopic, Mirrors},
+    },
+    record::MirrorRecord,
     settings::TopicConfig,
 };
 
 pub(crate) const MIRRORS: Feature = Feature::new(FeatureLevel::V3, "mirrors");
 /// [`History`], and group patterns.
 const HISTORY_LEVEL: FeatureLevel = FeatureLevel::V4;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Mirror {
-    pub config: MirrorConfig,
-    /// The id of the source. The mirror copies from no other cluster.
-    pub cluster_id: String,
-    /// Tells mirrors of the same name apart.
-    pub started_ms: TimestampMs,
-    /// Whether it takes no new topics, and ends when all are promoted.
-    pub is_ending: bool,
-}
-
-/// The ACLs and quotas that a mirror has created. It changes no others.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct CopiedAccess {
-    pub rules: BTreeSet<Rule>,
-    pub quotas: BTreeSet<QuotaEntity>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum MirrorPhase {
-    Copying,
-    /// Leaders copy nothing more, and append their barriers.
-    Promoting,
-    /// An ordinary topic, which the mirror leaves alone.
-    Promoted,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct MirroredTopic {
-    pub mirror: String,
-    /// `None` if the source has no topic ids.
-    pub source_id: Option<TopicId>,
-    pub phase: MirrorPhase,
-    /// When it became a copy. Offsets that groups committed here before are replaced.
-    pub since_ms: TimestampMs,
-    /// A time at which the source had nothing that the topic lacks. `None` for an adopted topic that
-    /// has yet to catch up.
-    pub complete_ms: Option<TimestampMs>,
-}
-
-/// What a mirror remembers from feature level 4 on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct History {
-    /// Topics that were deleted here after their promotion. They are not copied again.
-    deleted: BTreeSet<String>,
-    /// When an `Allow` rule for writes was removed, or a `Deny` rule added, to follow the source.
-    fences: BTreeMap<Rule, TimestampMs>,
-}
-
-/// The part of an image that concerns mirrors.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Mirrors {
-    by_name: Arc<BTreeMap<String, Mirror>>,
-    access: Arc<BTreeMap<String, CopiedAccess>>,
-    topics: SharedMap<TopicId, MirroredTopic>,
-    /// With the reason.
-    halted: SharedMap<TopicPartition, String>,
-    pub(crate) history: Arc<BTreeMap<String, History>>,
-    /// It has a section of its own in a snapshot.
-    pub(crate) users: Arc<CopiedUsers>,
-    pub(crate) facts: Facts,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MirrorRecord {
-    /// `None` also forgets its topics.
-    Mirror(String, Option<Mirror>),
-    Topic(TopicId, MirroredTopic),
-    Halted(TopicPartition, String),
-    /// Beside the record that makes these changes.
-    Access(String, Vec<AccessChange>),
-    /// Likewise: the digest of each user's new credentials, or `None` if the user is removed.
-    Users(String, Vec<(String, Option<u64>)>),
-    /// Adds a name to [`History::deleted`], or removes it.
-    PromotedDeleted {
-        mirror: String,
-        topic: String,
-        is_deleted: bool,
-    },
-    /// Changes [`History::fences`], in this order.
-    Fences(String, Vec<(Rule, Option<TimestampMs>)>),
-    Fact(Fact),
-}
 
 impl MirrorRecord {
     pub(crate) fn required_level(&self) -> FeatureLevel {

@@ -8,8 +8,9 @@ mod model;
 mod moves;
 mod place;
 mod scale;
-mod step;
 
+#[doc(hidden)]
+pub use crate::image::step::{Goal, Kind, Step};
 pub use balance::balance;
 #[doc(hidden)]
 pub use balance::{Plan, balance_by_load};
@@ -21,8 +22,6 @@ pub(crate) use moves::drain_partitions;
 pub use moves::{Moves, drain};
 pub use place::{evacuate, place};
 pub(crate) use scale::Precision;
-#[doc(hidden)]
-pub use step::{Goal, Kind, Step};
 
 #[doc(hidden)]
 pub use crate::compat::{Member, Placed, members};

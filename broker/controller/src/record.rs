@@ -10,7 +10,7 @@
 
 mod entry;
 mod pseudo_topic;
-pub(crate) mod released;
+mod released;
 #[cfg(test)]
 mod tests;
 
@@ -18,8 +18,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    BrokerEpoch, BrokerId, DirectoryId, PartitionIndex, TopicId, messagepack::MessageError,
-    messages::TopicSettings,
+    BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TimestampMs, TopicId,
+    TopicPartition,
+    findings::Findings,
+    messagepack::MessageError,
+    messages::{Rule, TopicSettings},
 };
 
 #[doc(hidden)]
@@ -27,9 +30,18 @@ pub use self::entry::LogEntry;
 pub use self::released::{MetadataRecord, decode_entry, encode_entry};
 pub use crate::definitions::IncarnationId;
 use crate::{
-    access::AccessChange, balancing::BalancingRecord, command::Answer, feature_level::FeatureLevel,
-    image::Partition, listeners::Listeners, mirror::MirrorRecord, tiering::Tiering,
-    topic_defaults::TopicDefaults,
+    access::AccessChange,
+    command::Answer,
+    definitions::Listeners,
+    feature_level::FeatureLevel,
+    image::{
+        Partition,
+        balancing::{Cancellation, Settings},
+        mirrors::{CopyName, Mirror, MirroredTopic, OwnSettings, Promotion, UnreadSchemas},
+        step::Step,
+        tiering::Tiering,
+        topic_defaults::TopicDefaults,
+    },
 };
 
 /// Records to commit together, and the response to send afterwards. Without records nothing changes.
@@ -130,6 +142,52 @@ impl Record {
             _ => None,
         }
     }
+}
+
+/// One change of a mirror, or of something that it copies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MirrorRecord {
+    /// `None` also forgets its topics.
+    Mirror(String, Option<Mirror>),
+    Topic(TopicId, MirroredTopic),
+    Halted(TopicPartition, String),
+    /// Beside the record that makes these changes.
+    Access(String, Vec<AccessChange>),
+    /// Likewise: the digest of each user's new credentials, or `None` if the user is removed.
+    Users(String, Vec<(String, Option<u64>)>),
+    /// Adds a name to the `deleted` topics of the mirror's history, or removes it.
+    PromotedDeleted {
+        mirror: String,
+        topic: String,
+        is_deleted: bool,
+    },
+    /// Changes the `fences` of the mirror's history, in this order.
+    Fences(String, Vec<(Rule, Option<TimestampMs>)>),
+    Fact(Fact),
+}
+
+/// Replaces one entry of [`Facts`](crate::image::mirrors::Facts). A snapshot has one for each entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Fact {
+    Findings(TopicPartition, Findings),
+    SourceEpochs(TopicId, LeaderEpoch),
+    Promotion(TopicId, Promotion),
+    UnreadSchemas(String, Option<UnreadSchemas>),
+    OwnSettings(CopyName, Option<OwnSettings>),
+    EarlierCleanup(TopicId, TopicSettings),
+}
+
+/// One change of [`Balancing`](crate::balancing::Balancing).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum BalancingRecord {
+    Configured(Settings),
+    /// It follows the changes of the partitions in its entry.
+    Round {
+        now_ms: TimestampMs,
+        begun: Vec<Step>,
+        cancelled: Vec<(TopicPartition, Cancellation)>,
+    },
+    Held(Vec<TopicPartition>),
 }
 
 /// One partition after a change. The change applies to the state with the previous partition epoch.

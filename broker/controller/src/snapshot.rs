@@ -26,14 +26,17 @@ use crate::{
     access::Access,
     balancing::{Balancing, SnapshotBalancing},
     decide::upgrade::level_of_settings,
-    definitions::CLUSTER_PARTITIONS_MAX,
+    definitions::{CLUSTER_PARTITIONS_MAX, Listeners},
     feature_level::FeatureLevel,
-    image::{Broker, Image, Partition, Topic},
-    listeners::Listeners,
-    mirror::{CopiedUsers, History, SnapshotMirrors, facts::Fact},
+    image::{
+        Broker, Image, Partition, Topic,
+        mirrors::{CopiedUsers, History},
+        tiering::Tiering,
+        topic_defaults::TopicDefaults,
+    },
+    mirror::SnapshotMirrors,
+    record::Fact,
     settings::{self, TopicConfig},
-    tiering::Tiering,
-    topic_defaults::TopicDefaults,
 };
 
 const MAGIC: [u8; 4] = *b"TDMI";

@@ -10,12 +10,8 @@ mod risk;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
-use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicId, is_internal_topic,
     messages::{SettingValue, TopicSettings},
@@ -24,7 +20,7 @@ use tidemark_protocol::{
 pub use self::{decide::ChangeTopicDefaults, risk::DataRisk};
 use crate::{
     feature_level::{Feature, FeatureLevel},
-    image::{Image, Topic},
+    image::{Image, Topic, topic_defaults::TopicDefaults},
     mirror::is_mirrored_setting,
     names::{did_you_mean, quote},
     record::Record,
@@ -56,17 +52,6 @@ impl DefaultSource {
             Self::Mirror => "mirror",
         }
     }
-}
-
-/// The defaults that the cluster has. All names and values are in canonical form.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicDefaults {
-    dynamic: TopicSettings,
-    /// For each setting, the last value on which the configurations of all brokers agreed.
-    configured: TopicSettings,
-    copied: TopicSettings,
-    /// The `topic_defaults` of each registered broker that has any.
-    by_broker: BTreeMap<BrokerId, TopicSettings>,
 }
 
 impl TopicDefaults {

@@ -9,14 +9,14 @@ use tidemark_protocol::{
     limits::TOPIC_NAME_BYTES_MAX, messages::BalancerRequest,
 };
 
-use super::{BALANCING, BalancingRecord, Cancellation, Settings};
+use super::{BALANCING, Cancellation, Settings};
 use crate::{
     command::ReassignPartition,
     decide::reassign::reassign_each,
     image::{Image, Partition},
     names::quote,
     plan::{Goal, Kind, Step},
-    record::Record,
+    record::{BalancingRecord, Record},
 };
 
 const MOVES_MAX: u32 = 1_000;

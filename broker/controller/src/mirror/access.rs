@@ -15,12 +15,11 @@ use tidemark_protocol::{
     messages::{Operation, Pattern, Permission, Quota, QuotaEntity, ResourceKind, Rule},
 };
 
-use super::{MirrorPhase, MirrorRecord};
 use crate::{
     access::{ANY, AccessChange, CHANGES_MAX},
     command::Command,
-    image::Image,
-    record::Record,
+    image::{Image, mirrors::MirrorPhase},
+    record::{MirrorRecord, Record},
 };
 
 /// A restriction of writes that is older than this at a promotion is a revocation, and stays.

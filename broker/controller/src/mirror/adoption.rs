@@ -4,10 +4,10 @@
 //! shows that the source has those records too. Until then the copy is not compacted, and a promotion gives it
 //! its earlier settings back. A planned promotion waits instead.
 
-use super::facts::{FACTS, Fact};
+use super::facts::FACTS;
 use crate::{
     image::{Image, Topic},
-    record::Record,
+    record::{Fact, Record},
     settings::SettingChanges,
 };
 

@@ -10,17 +10,17 @@ use tidemark_protocol::{
     wildcard,
 };
 
-use super::{
-    Mirror, MirrorPhase, MirrorRecord, MirroredTopic, Reverted, facts::FactChange,
-    is_mirrored_setting, settings::followed,
-};
+use super::{Reverted, facts::FactChange, is_mirrored_setting, settings::followed};
 use crate::{
     access::AccessChange,
     command::{AddPartitions, AlterTopic, Command, CreateTopic},
     decide::alter_topic,
-    image::{Image, Topic},
+    image::{
+        Image, Topic,
+        mirrors::{Mirror, MirrorPhase, MirroredTopic},
+    },
     names::check_topic_name,
-    record::Record,
+    record::{MirrorRecord, Record},
     settings,
 };
 

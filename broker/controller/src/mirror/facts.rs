@@ -8,63 +8,25 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicId, TopicPartition,
     findings::{Findings, Report},
-    messages::TopicSettings,
     shared_map::SharedMap,
 };
 
 pub use super::access::covers;
-pub use super::promotion::{EPOCH_MARGIN, PromotedAt, PromotedPartition, Promotion, Seal};
-use super::{MirrorRecord, Reverted, is_mirrored_setting, promotion::epoch_bound};
+pub use super::promotion::{EPOCH_MARGIN, PromotedAt, Seal};
+use super::{Reverted, is_mirrored_setting, promotion::epoch_bound};
+pub use crate::image::mirrors::{PromotedPartition, Promotion, UnreadSchemas};
 use crate::{
     command::CreateTopic,
     feature_level::{Feature, FeatureLevel},
-    image::{Image, Topic},
-    record::Record,
+    image::{
+        Image, Topic,
+        mirrors::{Facts, OwnSettings},
+    },
+    record::{Fact, MirrorRecord, Record},
     settings,
 };
 
 pub const FACTS: Feature = Feature::new(FeatureLevel::V5, "this operation of a mirror");
-
-/// A mirror cannot read the schemas of its source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnreadSchemas {
-    pub since_ms: TimestampMs,
-    pub is_accepted: bool,
-}
-
-/// What a deleted copy had and its source does not give, for the next copy of that name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OwnSettings {
-    given: TopicSettings,
-    replication_factor: u16,
-}
-
-/// The names of a mirror and of a topic.
-type CopyName = (String, String);
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Facts {
-    findings: SharedMap<TopicPartition, Findings>,
-    /// See [`epoch_bound`]. A topic whose source has low epochs needs no entry.
-    pub(super) source_epochs: SharedMap<TopicId, LeaderEpoch>,
-    /// It outlives the mirror.
-    pub(super) promotions: SharedMap<TopicId, Arc<Promotion>>,
-    unread_schemas: SharedMap<String, UnreadSchemas>,
-    own_settings: SharedMap<CopyName, OwnSettings>,
-    /// The [`CLEANUP`](super::adoption::CLEANUP) settings that a topic had before its adoption.
-    pub(super) earlier_cleanup: SharedMap<TopicId, TopicSettings>,
-}
-
-/// Replaces one entry of [`Facts`]. A snapshot has one for each entry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Fact {
-    Findings(TopicPartition, Findings),
-    SourceEpochs(TopicId, LeaderEpoch),
-    Promotion(TopicId, Promotion),
-    UnreadSchemas(String, Option<UnreadSchemas>),
-    OwnSettings(CopyName, Option<OwnSettings>),
-    EarlierCleanup(TopicId, TopicSettings),
-}
 
 /// The changes of mirrors that require [`FACTS`]. None of them raises the level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

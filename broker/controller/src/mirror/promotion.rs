@@ -8,36 +8,19 @@
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicId, TopicPartition};
 
-use super::facts::{FACTS, Fact};
+use super::facts::FACTS;
 use crate::{
-    image::{Image, Partition, Topic},
-    record::{PartitionChange, Record},
+    image::{
+        Image, Partition, Topic,
+        mirrors::{PromotedPartition, Promotion},
+    },
+    record::{Fact, PartitionChange, Record},
 };
 
 /// It covers the elections at the source that the mirror has not seen.
 pub const EPOCH_MARGIN: LeaderEpoch = 1_000;
 /// A higher epoch of a source is not followed, because Kafka's protocol has only 31 bits for epochs.
 const SOURCE_EPOCH_MAX: LeaderEpoch = 1 << 30;
-
-/// The latest promotion of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promotion {
-    /// The id of the cluster of which it was a copy.
-    pub source: String,
-    pub copied_access: bool,
-    /// The leader epoch that began with it in all partitions.
-    pub epoch: LeaderEpoch,
-    /// Partitions that were added later are missing.
-    pub partitions: Vec<PromotedPartition>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PromotedPartition {
-    /// The first offset that clients could write.
-    pub offset: Offset,
-    /// By how much this and all earlier promotions have raised the epoch.
-    pub skipped_epochs: LeaderEpoch,
-}
 
 /// To clients, every epoch of a partition before `epoch` ends at `offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

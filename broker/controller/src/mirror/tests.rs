@@ -2,9 +2,14 @@
 
 mod facts;
 
+use std::collections::BTreeMap;
+
 use tidemark_protocol::{
-    DirectoryId,
-    messages::{Operation, Pattern, Permission, ResourceKind, TopicSettings},
+    DirectoryId, TimestampMs,
+    messages::{
+        MirrorConfig, Operation, Pattern, Permission, QuotaEntity, ResourceKind, Rule,
+        TopicSettings,
+    },
 };
 
 use super::*;

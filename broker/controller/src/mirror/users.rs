@@ -7,22 +7,17 @@ use tidemark_protocol::{
     messages::{Verifier, state_digest},
 };
 
-use super::MirrorRecord;
 use crate::{
     access::AccessChange,
     command::{Answer, Command},
     feature_level::{Feature, FeatureLevel},
     image::Image,
-    record::Record,
+    record::{MirrorRecord, Record},
 };
 
 /// An older node would forget which users are copies, and revoked passwords would then stay valid.
 #[doc(hidden)]
 pub const COPIED_USERS: Feature = Feature::new(FeatureLevel::V4, "copying users");
-
-/// By user: its mirror, and the digest of the credentials that it has copied. A user whose credentials
-/// differ has been changed here.
-pub(crate) type CopiedUsers = BTreeMap<String, (String, u64)>;
 
 impl Image {
     /// Whether a topic of this mirror is promoted, or being promoted. Applications may then use this

@@ -11,11 +11,13 @@ use super::{
     model::{Model, Resource, Shift},
     moves::Moves,
     scale::{Precision, Scale},
-    step::{Goal, Kind, Step},
 };
 use crate::{
     command::ReassignPartition,
-    image::{Image, Topic},
+    image::{
+        Image, Topic,
+        step::{Goal, Kind, Step},
+    },
 };
 
 /// Most passes over all goals for one plan. A few suffice; the next plan finds what is left.

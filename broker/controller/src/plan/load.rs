@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{BrokerId, TopicPartition, messages::ReportLoadResponse};
 
-use super::step::Step;
-use crate::image::Image;
+use crate::image::{Image, step::Step};
 
 /// A move fills no disk beyond this fraction, while any broker is well below it.
 const FILL_LIMIT: f64 = 0.8;

@@ -5,12 +5,9 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{BrokerId, TopicPartition, messages::BrokerUsage};
 
-use super::{
-    load::{Disk, Load, PartitionLoad, float, small, whole},
-    step::Kind,
-};
+use super::load::{Disk, Load, PartitionLoad, float, small, whole};
 use crate::{
-    image::{Image, Partition, Topic},
+    image::{Image, Partition, Topic, step::Kind},
     leader_racks::LeaderRacks,
 };
 

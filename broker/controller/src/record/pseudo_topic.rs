@@ -9,7 +9,9 @@ use tidemark_protocol::{
 };
 
 use super::Record;
-use crate::{definitions::CLUSTER_PARTITIONS_MAX, feature_level::FeatureLevel, tiering::Tiering};
+use crate::{
+    definitions::CLUSTER_PARTITIONS_MAX, feature_level::FeatureLevel, image::tiering::Tiering,
+};
 
 const LEVEL: &str = "feature_level";
 /// The setting that names the broker, and the prefix of those that name its listeners.

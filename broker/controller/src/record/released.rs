@@ -1,9 +1,9 @@
-//! The released form of records, and the public functions that use it. They convert to and from
-//! [`Record`]. Nothing here can change: it is also the log's format below feature level 4.
+//! The released form of records, which converts to and from [`Record`].
+//! Nothing here can change: it is also the log's format below feature level 4.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    BrokerEpoch, BrokerId, DirectoryId, Failure, PartitionIndex, TopicId, messagepack,
+    BrokerEpoch, BrokerId, DirectoryId, PartitionIndex, TopicId, messagepack,
     messages::TopicSettings,
 };
 
@@ -12,19 +12,7 @@ use super::{
     entry::{self, LIST_ELEMENTS_MAX, TYPED},
     pseudo_topic,
 };
-use crate::{
-    access::AccessChange,
-    apply::ApplyError,
-    command::{Answer, Command},
-    decide::elect_compared,
-    definitions::METADATA_TOPIC_ID,
-    election::ElectCompared,
-    feature_level::FeatureLevel,
-    image::Image,
-};
-
-/// Records to commit together, and the answer to give afterwards. Without records nothing changes.
-pub type Decision = (Vec<MetadataRecord>, Answer);
+use crate::{access::AccessChange, definitions::METADATA_TOPIC_ID, feature_level::FeatureLevel};
 
 /// One change of the metadata. The records of a decision are committed together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,27 +143,6 @@ conversions! {
     ReplicationThrottled { bytes_per_second }
     ProducerIdsAllocated { next }
     AccessChanged { changes }
-}
-
-impl Image {
-    /// Checks the command against this image and returns the records to commit. They apply to this
-    /// image only.
-    pub fn decide(&self, command: &Command) -> Result<Decision, Failure> {
-        let (records, answer) = self.decide_records(command)?;
-        Ok((records.into_iter().map(Record::into_released).collect(), answer))
-    }
-
-    /// Like [`Self::decide`], for the leaders that comparisons of logs have chosen.
-    #[doc(hidden)]
-    pub fn decide_compared(&self, command: &ElectCompared) -> Result<Vec<MetadataRecord>, Failure> {
-        Ok(elect_compared::decide(self, command)?.into_iter().map(Record::into_released).collect())
-    }
-
-    /// Applies the entry at `index`, which must equal [`Image::metadata_index`]. The entry may have
-    /// no records. After an error the image is incomplete: drop it.
-    pub fn apply(&mut self, index: u64, records: &[MetadataRecord]) -> Result<(), ApplyError> {
-        self.apply_entry(index, &LogEntry::from_released(records.to_vec()))
-    }
 }
 
 /// Encodes an entry, for the log and the wire. Without records it is empty.

@@ -9,18 +9,12 @@
 use std::{env, fs, path::PathBuf, sync::Arc};
 
 use proptest::prelude::*;
-use tidemark_protocol::{
-    TopicId, TopicPartition,
-    findings::Findings,
-    messages::{Operation, Pattern, Permission, ResourceKind, Rule},
-};
+use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind};
 
 use super::*;
 use crate::{
-    balancing::{Cancellation, Settings},
-    image::Image,
-    mirror::facts::{Fact, PromotedPartition, Promotion, UnreadSchemas},
-    plan::{Goal, Kind, Step},
+    image::{Image, mirrors::PromotedPartition},
+    plan::{Goal, Kind},
 };
 
 const ORDERS: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 1 };

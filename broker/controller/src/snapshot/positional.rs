@@ -7,7 +7,10 @@ use tidemark_protocol::{BrokerId, TopicPartition, messages::TopicSettings};
 
 use super::{Section, Snapshot, SnapshotTopic};
 use crate::{
-    access::Access, image::Broker, listeners::Listeners, mirror::SnapshotMirrors, tiering::Tiering,
+    access::Access,
+    definitions::Listeners,
+    image::{Broker, tiering::Tiering},
+    mirror::SnapshotMirrors,
 };
 
 #[derive(Default, Serialize, Deserialize)]

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{BrokerId, messages::TopicSettings};
 
-use super::{DataRisk, DefaultSource, TopicDefaults};
+use super::{DataRisk, DefaultSource};
 use crate::{
-    image::Image,
+    image::{Image, topic_defaults::TopicDefaults},
     settings::{self, TopicConfig},
 };
 

@@ -6,11 +6,11 @@ use tidemark_protocol::{
     messages::{MirrorConfig, TopicSettings},
 };
 
-use super::{TOPIC_DEFAULTS, TopicDefaults, own_settings_changed};
+use super::{TOPIC_DEFAULTS, own_settings_changed};
 use crate::{
     command::BrokerRun,
     decide::alter_topic::{check_durability, partition_records},
-    image::{Image, Topic},
+    image::{Image, Topic, topic_defaults::TopicDefaults},
     mirror::is_mirrored_setting,
     names::quote,
     record::Record,
