@@ -16,12 +16,16 @@
 
 pub mod assignor;
 mod batching;
+mod checks;
 mod classic;
+mod config;
 mod consumer;
 mod context;
 mod describe;
 mod embedded;
 mod footprint;
+mod maps;
+mod member_progress;
 mod offsets;
 mod reconcile;
 pub mod record;
@@ -40,12 +44,14 @@ use tidemark_protocol::{ErrorCode, Failure, Offset};
 
 pub use self::{
     assignor::Assignor,
+    config::GroupConfig,
     offsets::MirrorOffsets,
     request::*,
     share::{SavedQueue, SavedQueues, ShareGroup, ShareGroups, ShareHeartbeat, ShareMembership},
     state::State,
 };
 use self::{
+    checks::check_group_name,
     classic::ClassicMembership,
     consumer::ConsumerMembership,
     context::{Context, Timer},
@@ -57,7 +63,6 @@ use self::{
 use crate::{
     ProducerEpoch, ProducerId,
     decision::{Decision, Now, Token},
-    limits::{GROUP_NAME_BYTES_MAX, GROUPS_MAX, ID_BYTES_MAX, NAME_BYTES_MAX},
     memory::MemoryUse,
     record::{LoadError, Record},
     topics::Topics,
@@ -65,49 +70,6 @@ use crate::{
 
 /// The result of a call of a group coordinator.
 pub type GroupDecision = Decision<GroupResponse, GroupEffect>;
-
-/// Settings of a group coordinator. The defaults are those of the broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupConfig {
-    pub session_timeout_ms: u64,
-    pub heartbeat_interval_ms: u64,
-    /// Heartbeat interval while a member has not reached its target assignment.
-    pub reconcile_interval_ms: u64,
-    /// Longest rebalance timeout that a member may ask for.
-    pub rebalance_timeout_ms_max: u32,
-    pub members_max: usize,
-    /// Most groups of one coordinator.
-    pub groups_max: usize,
-    /// For groups whose members have no preference.
-    pub assignor: Assignor,
-    /// How long the offsets of a group are kept after its last member left. `None`: until their
-    /// topic is deleted.
-    pub offset_retention_ms: Option<u64>,
-    /// How long an idle transactional producer is remembered.
-    pub producer_retention_ms: u64,
-    /// How long a new classic group waits for more members before its first generation.
-    pub initial_rebalance_delay_ms: u64,
-    /// Shortest and longest session timeout that a classic member may ask for.
-    pub classic_session_timeout_ms: (u32, u32),
-}
-
-impl Default for GroupConfig {
-    fn default() -> Self {
-        Self {
-            session_timeout_ms: 45_000,
-            heartbeat_interval_ms: 3_000,
-            reconcile_interval_ms: 200,
-            rebalance_timeout_ms_max: 24 * 60 * 60 * 1000,
-            members_max: 5_000,
-            groups_max: GROUPS_MAX,
-            assignor: Assignor::Sticky,
-            offset_retention_ms: None,
-            producer_retention_ms: 7 * 24 * 60 * 60 * 1000,
-            initial_rebalance_delay_ms: 1_000,
-            classic_session_timeout_ms: (6_000, 1_800_000),
-        }
-    }
-}
 
 /// Replays a coordinator's log.
 #[derive(Clone, Debug, Default)]
@@ -550,33 +512,4 @@ fn is_refused_as_full(outcome: &Outcome) -> bool {
         Ok(_) => false,
         Err(failure) => failure.code == ErrorCode::GroupFull,
     }
-}
-
-fn check_group_name(name: &str) -> Result<(), Failure> {
-    check_length("group's name", name, GROUP_NAME_BYTES_MAX)
-}
-
-fn check_name(what: &str, name: &str) -> Result<(), Failure> {
-    check_length(what, name, NAME_BYTES_MAX)
-}
-
-fn check_instance(name: Option<&str>) -> Result<(), Failure> {
-    name.map_or(Ok(()), |name| check_length("instance", name, ID_BYTES_MAX))
-}
-
-fn check_length(what: &str, name: &str, bytes_max: usize) -> Result<(), Failure> {
-    if (1..=bytes_max).contains(&name.len()) {
-        return Ok(());
-    }
-    let message = format!("the {what} must have 1 to {bytes_max} bytes, not {}", name.len());
-    Err(Failure::new(ErrorCode::InvalidGroup, message))
-}
-
-fn unknown_group(group: &str) -> Failure {
-    Failure::new(ErrorCode::UnknownGroup, format!("there is no group {group:?}"))
-}
-
-fn unknown_member(group: &str, member: &str) -> Failure {
-    let message = format!("group {group:?} has no member {member:?}: it left or was removed");
-    Failure::new(ErrorCode::UnknownMember, message)
 }

@@ -98,6 +98,13 @@ pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Recor
     decode_part("value", bytes, BATCH_BYTES_MAX, LIST_ELEMENTS_MAX)
 }
 
+/// Decodes the value of a record. `None` is a tombstone.
+pub(crate) fn optional<T: DeserializeOwned>(
+    value: Option<&[u8]>,
+) -> Result<Option<T>, RecordError> {
+    value.map(decode_value).transpose()
+}
+
 /// Only its length limits a snapshot, because whatever was stored must be readable.
 pub(crate) fn decode_snapshot<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
     decode_part("snapshot", bytes, bytes.len(), bytes.len())

@@ -11,7 +11,8 @@ use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::RemovalRea
 
 pub(super) use self::target::assignor_of;
 use super::{
-    Assignor, check_group_name, check_instance, check_name,
+    Assignor,
+    checks::{check_group_name, check_instance, check_name},
     classic::ClassicMembership,
     context::Context,
     reconcile::{MemberTarget, check_epoch, reconcile},

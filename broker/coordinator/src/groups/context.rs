@@ -9,15 +9,15 @@ use std::{
 use tidemark_protocol::{ErrorCode, Failure, Offset, TopicPartition};
 
 use super::{
-    GroupConfig, GroupDecision,
-    classic::ClassicGroup,
+    checks::{check_holder, unknown_member},
+    classic::state::ClassicGroup,
+    config::GroupConfig,
     footprint::{GROUP_BYTES, OFFSET_BYTES},
     record::{Change, Member},
     request::{GroupEffect, GroupResponse, Removal},
     state::{Group, State},
-    streams::{self, StreamsGroup},
+    streams::{soft_state::StreamsSoftState, state::StreamsGroup},
     subscription::{self, Matches},
-    unknown_member,
 };
 use crate::{
     deadlines::Deadlines,
@@ -89,7 +89,7 @@ pub(super) struct SoftState {
     /// asked for its assignment.
     pub(super) given_up: BTreeMap<String, BTreeSet<TopicPartition>>,
     pub(super) classic: Option<ClassicGroup>,
-    pub(super) streams: streams::SoftState,
+    pub(super) streams: StreamsSoftState,
     pub(super) matches: Matches,
     /// The most recent ones, oldest first.
     pub(super) removals: VecDeque<Removal>,
@@ -183,7 +183,7 @@ impl Context {
         self.effect(GroupEffect::Removed { group: group.to_owned(), removal });
     }
 
-    pub(super) fn finish_decision(&mut self) -> GroupDecision {
+    pub(super) fn finish_decision(&mut self) -> Decision<GroupResponse, GroupEffect> {
         let next_offset = self.next_offset();
         let mut out = std::mem::replace(&mut self.out, Output::new(next_offset));
         let is_member = |(group, member): &(String, String)| {
@@ -357,11 +357,4 @@ impl Context {
                        unused groups, set `group_offset_retention`, or raise `state_memory_bytes`";
         Err(Failure::new(ErrorCode::GroupFull, message))
     }
-}
-
-/// Refuses a member if another one holds the instance that it names.
-pub(super) fn check_holder(member: &str, holder: Option<&str>) -> Result<(), Failure> {
-    let Some(holder) = holder.filter(|holder| *holder != member) else { return Ok(()) };
-    let message = format!("member {holder:?} has taken over this instance");
-    Err(Failure::new(ErrorCode::FencedInstance, message))
 }

@@ -8,7 +8,8 @@ use tidemark_protocol::{
 };
 
 use super::{
-    classic::ClassicGroup,
+    checks::unknown_group,
+    classic::state::ClassicGroup,
     consumer::assignor_of,
     context::Context,
     record::MemberState,
@@ -17,7 +18,6 @@ use super::{
         Subscription,
     },
     state::Group,
-    unknown_group,
 };
 
 /// A read-only view of the groups of all protocols.

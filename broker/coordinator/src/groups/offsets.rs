@@ -13,13 +13,13 @@ use self::commit::CommitKind;
 pub use self::mirror::MirrorOffsets;
 pub(super) use self::transactional::Guards;
 use super::{
-    GroupEffect, check_group_name,
+    GroupEffect,
+    checks::{check_group_name, unknown_group, unknown_member},
     classic::{ClassicMembership, illegal_generation},
     context::Context,
     record::Change,
     request::{CommittedOffset, DeleteOffsets, FetchOffsets, FetchedOffset},
     state::{Committed, Group},
-    unknown_group, unknown_member,
 };
 
 /// Commits, fetches, resets and expires the offsets of groups of either protocol.

@@ -15,33 +15,12 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition};
 
-use super::record::{Current, MemberState};
-
-/// What a member has now. The fields are those of [`Current`], which has only partitions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress<T: Ord> {
-    pub(super) epoch: i32,
-    pub(super) previous_epoch: i32,
-    pub(super) state: MemberState,
-    pub(super) assigned: BTreeSet<T>,
-    pub(super) revoking: BTreeSet<T>,
-}
-
-impl<T: Ord> Progress<T> {
-    /// A member that has nothing.
-    pub(super) fn at(epoch: i32) -> Self {
-        let (assigned, revoking) = Default::default();
-        Self { epoch, previous_epoch: 0, state: MemberState::Stable, assigned, revoking }
-    }
-
-    /// Everything that the member may be using.
-    pub(super) fn held(&self) -> impl Iterator<Item = &T> {
-        self.assigned.iter().chain(&self.revoking)
-    }
-}
+use super::{
+    member_progress::{MemberState, Progress},
+    record::Current,
+};
 
 impl From<Current> for Progress<TopicPartition> {
     fn from(Current { epoch, previous_epoch, state, assigned, revoking }: Current) -> Self {

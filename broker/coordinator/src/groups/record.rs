@@ -10,11 +10,12 @@ use tidemark_protocol::{
     LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
 };
 
+pub use super::member_progress::MemberState;
 use super::{share::record::ShareChange, streams::record::StreamsChange};
 use crate::{
     ProducerEpoch, ProducerId,
     groups::assignor::Assignor,
-    record::{Record, RecordError, decode_key, decode_value, encode, encode_key},
+    record::{Record, RecordError, decode_key, decode_value, encode, encode_key, optional},
     topics::Reader,
 };
 
@@ -156,17 +157,6 @@ impl ClassicProtocols {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     pub partitions: BTreeSet<TopicPartition>,
-}
-
-/// How far a member is on the way to its target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MemberState {
-    /// It has all partitions of its target at its epoch.
-    Stable,
-    /// It was asked to revoke partitions and has not confirmed it.
-    Unrevoked,
-    /// It waits for partitions that other members still hold.
-    Unreleased,
 }
 
 /// The partitions that a member has now.
@@ -408,12 +398,6 @@ impl Change {
             Self::Share(..) | Self::Streams(..) => unreachable!("these encode their own keys"),
         }
     }
-}
-
-pub(super) fn optional<T: serde::de::DeserializeOwned>(
-    value: Option<&[u8]>,
-) -> Result<Option<T>, RecordError> {
-    value.map(decode_value).transpose()
 }
 
 #[cfg(test)]

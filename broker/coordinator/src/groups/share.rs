@@ -20,7 +20,7 @@ pub use self::{
     restore::{SavedQueue, SavedQueues},
     state::ShareGroup,
 };
-use super::{check_group_name, context::Context, record::Change};
+use super::{checks::check_group_name, context::Context, record::Change};
 use crate::decision::Now;
 
 /// The share groups of a coordinator, for the length of one decision.

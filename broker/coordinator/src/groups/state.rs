@@ -11,9 +11,17 @@ use tidemark_protocol::{Offset, TimestampMs, TopicId, TopicPartition};
 
 use super::record::{
     Change, ClassicGeneration, Current, Epochs, Member, OffsetValue, ProducerFence, Seek,
-    SubscribedTopics, Target,
+    SeekChange, SubscribedTopics, Target,
 };
-use super::{footprint, share::ShareGroup, streams::StreamsGroup};
+use super::{
+    footprint::{
+        ELEMENT_BYTES, Footprint, GROUP_BYTES, MEMBER_BYTES, MEMBER_MAPS_BYTES, OFFSET_BYTES,
+        names_bytes, replaced,
+    },
+    maps::{put, take},
+    share::state::ShareGroup,
+    streams::state::StreamsGroup,
+};
 use crate::{ProducerId, record::LoadError};
 
 /// A committed offset and its place in the log.
@@ -231,17 +239,17 @@ impl State {
 
     /// Replaces the key's last value. Nothing else changes the state.
     pub(super) fn apply(&mut self, offset: Offset, change: Change) {
-        let (old_bytes, new_bytes) = footprint::of_change(self, &change);
+        let (old_bytes, new_bytes) = footprint_of(self, &change);
         self.bytes = self.bytes + new_bytes - old_bytes;
         let name = match change {
             Change::Share(name, change) => {
-                let group_bytes = 3 * footprint::GROUP_BYTES + name.len();
-                self.bytes += usize::from(!self.shares.contains_key(&name)) * group_bytes;
+                let share_bytes = 3 * GROUP_BYTES + name.len();
+                self.bytes += usize::from(!self.shares.contains_key(&name)) * share_bytes;
                 let group = self.shares.entry(name.clone()).or_default();
                 group.apply(change);
                 if *group == ShareGroup::default() {
                     self.shares.remove(&name);
-                    self.bytes -= group_bytes;
+                    self.bytes -= share_bytes;
                 }
                 return;
             }
@@ -283,7 +291,7 @@ impl State {
             }
         };
         if let Some(group) = self.groups.get(&name).filter(|group| group.is_empty()) {
-            self.bytes -= footprint::group_bytes(&name, group);
+            self.bytes -= group_bytes(&name, group);
             self.groups.remove(&name);
         }
     }
@@ -312,12 +320,12 @@ impl State {
     fn edit(&mut self, name: String, edit: impl FnOnce(&mut Group)) -> String {
         if !self.groups.contains_key(&name) {
             self.groups.insert(name.clone(), Box::default());
-            self.bytes += footprint::group_bytes(&name, &Group::default());
+            self.bytes += group_bytes(&name, &Group::default());
         }
         let group = self.groups.get_mut(&name).expect("inserted above");
-        self.bytes -= footprint::group_bytes(&name, group);
+        self.bytes -= group_bytes(&name, group);
         edit(group);
-        self.bytes += footprint::group_bytes(&name, group);
+        self.bytes += group_bytes(&name, group);
         name
     }
 
@@ -348,19 +356,115 @@ fn committed(offset: Offset, value: OffsetValue) -> Committed {
     Committed { position: value.position.unwrap_or(offset), value }
 }
 
-pub(super) fn put<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
-    match value {
-        Some(value) => drop(map.insert(key, value)),
-        None => drop(take(map, &key)),
+/// The memory of a group without the values in its maps.
+fn group_bytes(name: &str, group: &Group) -> usize {
+    let has_had_members = group.epochs.is_some() || group.classic.is_some();
+    (GROUP_BYTES + name.len())
+        + usize::from(has_had_members) * (GROUP_BYTES + 2 * name.len())
+        + usize::from(!group.members.is_empty()) * MEMBER_MAPS_BYTES
+        + usize::from(group.streams().is_some()) * MEMBER_MAPS_BYTES
+        + usize::from(!group.seeks.is_empty()) * GROUP_BYTES
+}
+
+/// See [`replaced`].
+fn footprint_of(state: &State, change: &Change) -> (usize, usize) {
+    let group = |name: &str| state.group(name);
+    match change {
+        Change::Epochs(..) => (0, 0),
+        Change::Topics(name, new) => {
+            replaced(group(name).and_then(|it| it.topics.as_ref()), new.as_ref())
+        }
+        Change::Member(name, id, new) => {
+            replaced(group(name).and_then(|it| it.members.get(id)), new.as_ref())
+        }
+        Change::Target(name, id, new) => {
+            replaced(group(name).and_then(|it| it.targets.get(id)), new.as_ref())
+        }
+        Change::Current(name, id, new) => {
+            replaced(group(name).and_then(|it| it.currents.get(id)), new.as_ref())
+        }
+        Change::Classic(name, new) => {
+            replaced(group(name).and_then(|it| it.classic.as_ref()), new.as_ref())
+        }
+        Change::Offset(name, partition, new) => {
+            let old = group(name).and_then(|it| it.offsets.get(partition));
+            replaced(old.map(|it| &it.value), new.as_ref())
+        }
+        Change::Pending(name, producer_id, partition, new) => {
+            let old = group(name).and_then(|it| it.pending.get(partition)?.get(producer_id));
+            // Each partition has a map of its own.
+            let bytes = |value: &OffsetValue| GROUP_BYTES + name.len() + value.bytes();
+            (old.map_or(0, |it| bytes(&it.value)), new.as_ref().map_or(0, bytes))
+        }
+        Change::Seek(name, id, new) => {
+            replaced(group(name).and_then(|it| it.seeks.get(id)), new.as_ref())
+        }
+        Change::Producer(producer_id, new) => replaced(state.producer(*producer_id), new.as_ref()),
+        Change::Streams(name, change) => group(name).and_then(Group::streams).map_or_else(
+            || StreamsGroup::default().footprint_of(change),
+            |group| group.footprint_of(change),
+        ),
+        Change::Share(name, change) => state.stored_share(name).map_or_else(
+            || ShareGroup::default().footprint_of(change),
+            |group| group.footprint_of(change),
+        ),
     }
 }
 
-/// Removes the key. An emptied map keeps room for eleven entries, which is kilobytes for each group
-/// that came and went; so this gives it back.
-fn take<K: Ord, V>(map: &mut BTreeMap<K, V>, key: &K) -> Option<V> {
-    let value = map.remove(key);
-    if map.is_empty() {
-        *map = BTreeMap::new();
+impl Footprint for SubscribedTopics {
+    fn bytes(&self) -> usize {
+        ELEMENT_BYTES * self.partitions.len()
     }
-    value
+}
+
+impl Footprint for Member {
+    fn bytes(&self) -> usize {
+        let texts = [&self.instance, &self.rack, &self.regex, &self.user];
+        let protocols = self.classic.iter().flat_map(|classic| &classic.protocols);
+        (MEMBER_BYTES + self.client_id.len() + names_bytes(&self.topics))
+            + texts.into_iter().flatten().map(String::len).sum::<usize>()
+            + protocols.map(|it| it.name.len() + it.metadata.len()).sum::<usize>()
+    }
+}
+
+impl Footprint for Target {
+    fn bytes(&self) -> usize {
+        ELEMENT_BYTES * self.partitions.len()
+    }
+}
+
+impl Footprint for Current {
+    /// The index of holders has the member's id for each partition.
+    fn bytes(&self) -> usize {
+        4 * ELEMENT_BYTES * (self.assigned.len() + self.revoking.len())
+    }
+}
+
+impl Footprint for ClassicGeneration {
+    /// The soft state has a copy of each member.
+    fn bytes(&self) -> usize {
+        let members = self.members.values();
+        let bytes = members.map(|it| MEMBER_BYTES + 2 * (it.metadata.len() + it.assignment.len()));
+        usize::from(!self.members.is_empty()) * MEMBER_MAPS_BYTES + bytes.sum::<usize>()
+    }
+}
+
+impl Footprint for OffsetValue {
+    fn bytes(&self) -> usize {
+        OFFSET_BYTES + self.metadata.len()
+    }
+}
+
+impl Footprint for Seek {
+    fn bytes(&self) -> usize {
+        let changes = self.changes.iter();
+        let bytes = changes.map(|it| size_of::<SeekChange>() + it.before_metadata.len());
+        self.by.len() + bytes.sum::<usize>()
+    }
+}
+
+impl Footprint for ProducerFence {
+    fn bytes(&self) -> usize {
+        2 * ELEMENT_BYTES
+    }
 }

@@ -20,17 +20,17 @@ mod membership;
 mod progress;
 pub(super) mod record;
 mod response;
-mod state;
+pub(super) mod soft_state;
+pub(super) mod state;
 mod target;
 mod topology;
 
-use std::collections::BTreeMap;
-
 use tidemark_protocol::{
     Failure,
-    kafka::streams::{DescribedGroup, HeartbeatRequest, HeartbeatResponse, Status, TopicInfo},
+    kafka::streams::{DescribedGroup, HeartbeatRequest, HeartbeatResponse, TopicInfo},
 };
 
+use self::soft_state::StreamsSoftState;
 pub use self::{
     response::{ASSIGNOR, state_name},
     state::StreamsGroup,
@@ -77,20 +77,6 @@ pub struct StreamsOutcome {
     pub missing_topics: Vec<TopicInfo>,
 }
 
-/// What the coordinator knows of a Streams group beyond its log.
-#[derive(Clone, Debug, Default)]
-pub(super) struct SoftState {
-    /// Why the group is not ready, and some of its missing internal topics.
-    problem: Option<(Status, Vec<TopicInfo>)>,
-    /// Identifies the members' endpoints with their partitions. `None` after a change.
-    endpoints_epoch: Option<i32>,
-    /// The group's settings as of the last heartbeat, for assignments that a timer starts.
-    standby_replicas: Option<u32>,
-    assignment_interval_ms: Option<u64>,
-    /// When each member that has not confirmed its assignment is asked to report its tasks.
-    pub(super) reports_due_ms: BTreeMap<String, u64>,
-}
-
 /// Serves Streams groups.
 pub(super) struct StreamsMembership<'a> {
     context: &'a mut Context,
@@ -105,7 +91,7 @@ impl<'a> StreamsMembership<'a> {
         self.context.streams(name).expect("the caller found the group")
     }
 
-    fn soft_state(&mut self, name: &str) -> &mut SoftState {
+    fn soft_state(&mut self, name: &str) -> &mut StreamsSoftState {
         &mut self.context.soft_state_mut(name).streams
     }
 }

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::{ErrorCode, Failure, TopicId};
 
-use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase, rebalance_in_progress};
+use super::{
+    ClassicMembership, rebalance_in_progress,
+    state::{ActiveMember, ClassicGroup, Phase},
+};
 use crate::{
     decision::{Now, Token},
     groups::{

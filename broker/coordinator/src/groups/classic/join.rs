@@ -2,13 +2,16 @@
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase};
+use super::{
+    ClassicMembership,
+    state::{ActiveMember, ClassicGroup, Phase},
+};
 use crate::{
     decision::{Now, Token},
     groups::{
-        Outcome, Timer, check_group_name, check_instance, check_name,
+        Outcome, Timer,
+        checks::{check_group_name, check_instance, check_name, unknown_member},
         request::{GroupResponse, JoinGroup, JoinedGroup, JoinedMember},
-        unknown_member,
     },
     limits::{CLASSIC_MEMBER_BYTES_MAX, CLASSIC_PROTOCOLS_MAX},
 };

@@ -7,8 +7,8 @@ use crate::{
     decision::Now,
     groups::{
         Timer,
+        checks::{unknown_group, unknown_member},
         request::{ClassicHeartbeat, LeaveGroup, LeavingMember, MemberName},
-        unknown_group, unknown_member,
     },
 };
 

@@ -2,14 +2,17 @@
 
 use tidemark_protocol::messages::RemovalReason;
 
-use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase, rebalance_in_progress};
+use super::{
+    ClassicMembership, rebalance_in_progress,
+    state::{ActiveMember, ClassicGroup, Phase},
+};
 use crate::{
     decision::Now,
     groups::{
         Timer,
+        checks::unknown_member,
         record::Change,
         request::{GroupResponse, Removal},
-        unknown_member,
     },
 };
 

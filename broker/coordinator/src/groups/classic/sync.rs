@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase, rebalance_in_progress};
+use super::{
+    ClassicMembership, rebalance_in_progress,
+    state::{ActiveMember, ClassicGroup, Phase},
+};
 use crate::{
     decision::{Now, Token},
     groups::{
         Outcome, Timer,
+        checks::unknown_member,
         request::{GroupResponse, SyncGroup, SyncedGroup},
-        unknown_member,
     },
     limits::CLASSIC_GROUP_BYTES_MAX,
 };

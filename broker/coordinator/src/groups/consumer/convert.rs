@@ -8,7 +8,7 @@ use super::ConsumerMembership;
 use crate::{
     decision::{Now, Token},
     groups::{
-        classic::{ClassicGroup, ClassicMembership},
+        classic::{ClassicMembership, state::ClassicGroup},
         record::Change,
         state::Group,
     },

@@ -7,10 +7,10 @@ use super::ConsumerMembership;
 use crate::{
     decision::Now,
     groups::{
+        checks::{unknown_group, unknown_member},
         context::Cause,
         record::{Change, Current, Member, MemberState},
         request::{LEAVE_STATIC_EPOCH, MemberName, Removal},
-        unknown_group, unknown_member,
     },
 };
 

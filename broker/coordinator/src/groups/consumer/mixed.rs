@@ -18,6 +18,7 @@ use crate::{
     decision::{Now, Token},
     groups::{
         Outcome,
+        checks::unknown_member,
         classic::{illegal_generation, rebalance_in_progress},
         embedded::{Subscribed, read_subscription, write_assignment},
         record::{Change, ClassicProtocol, ClassicProtocols, Current, Member, MemberState},
@@ -26,7 +27,6 @@ use crate::{
             LeavingMember, SyncGroup, SyncedGroup,
         },
         state::Group,
-        unknown_member,
     },
 };
 

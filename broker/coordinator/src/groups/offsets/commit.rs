@@ -8,14 +8,13 @@ use super::OffsetManager;
 use crate::{
     decision::Now,
     groups::{
-        check_group_name,
+        checks::{check_group_name, unknown_member},
         classic::{illegal_generation, rebalance_in_progress},
         footprint::OFFSET_BYTES,
         record::{Change, Current, OffsetValue},
         request::{CommitOffsets, Committer, NO_OFFSET},
         state::Group,
         streams::StreamsGroup,
-        unknown_member,
     },
     limits::{GROUP_OFFSETS_MAX, OFFSET_METADATA_BYTES_MAX},
 };

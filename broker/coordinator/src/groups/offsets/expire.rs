@@ -12,7 +12,7 @@ use crate::{
     decision::Now,
     groups::{
         GroupEffect, Timer,
-        classic::{ClassicGroup, ClassicMembership},
+        classic::{ClassicMembership, state::ClassicGroup},
         record::{Change, Epochs},
         state::Group,
     },

@@ -11,7 +11,8 @@ use super::OffsetManager;
 use crate::{
     decision::Now,
     groups::{
-        State, check_group_name,
+        State,
+        checks::check_group_name,
         record::{Change, OffsetValue},
         state::Group,
     },

@@ -8,11 +8,10 @@ use super::OffsetManager;
 use crate::{
     decision::Now,
     groups::{
-        check_group_name, check_name,
+        checks::{check_group_name, check_name, unknown_group},
         footprint::{Footprint, OFFSET_BYTES},
         record::{Change, OffsetValue, Seek, SeekChange},
         request::{CommitOffsets, NO_OFFSET, SeekOffsets, UndoSeek},
-        unknown_group,
     },
     limits::{GROUP_OFFSETS_MAX, METADATA_BYTES_MAX, SEEKS_KEPT},
 };

@@ -16,9 +16,9 @@ use super::{
 use crate::groups::{
     CommittedOffset, FetchOffsets, FetchedOffset, GroupDescription, GroupListing, GroupRequest,
     GroupResponse, MemberDescription, MemberName, RemoveMember, SeekOffsets, Subscription,
+    checks::unknown_member,
     context::Timer,
     record::{MemberState, Seek, SeekChange},
-    unknown_member,
 };
 
 impl ShareGroup {

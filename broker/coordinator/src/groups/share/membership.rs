@@ -12,7 +12,11 @@ use super::{
     record::{Member, ShareChange},
 };
 use crate::{
-    groups::{JOIN_EPOCH, LEAVE_EPOCH, Removal, check_name, context::Timer, unknown_member},
+    groups::{
+        JOIN_EPOCH, LEAVE_EPOCH, Removal,
+        checks::{check_name, unknown_member},
+        context::Timer,
+    },
     limits::{NAME_BYTES_MAX, SUBSCRIPTION_TOPICS_MAX},
     topics::Topics,
 };

@@ -10,7 +10,7 @@ use tidemark_protocol::{
 use super::record::{Head, Member, Page, ShareChange};
 use crate::groups::{
     footprint::{Footprint, MEMBER_BYTES, OFFSET_BYTES, names_bytes, replaced},
-    state::put,
+    maps::put,
 };
 
 /// The memory of a partition's progress, without its pages.

@@ -18,9 +18,13 @@ use super::{
 use crate::{
     decision::Now,
     groups::{
-        GroupConfig, JOIN_EPOCH, LEAVE_STATIC_EPOCH, check_group_name, check_instance, check_name,
-        classic::ClassicMembership, context::Timer, footprint::Footprint, reconcile::check_epoch,
-        record::Change, unknown_member,
+        GroupConfig, JOIN_EPOCH, LEAVE_STATIC_EPOCH,
+        checks::{check_group_name, check_instance, check_name, unknown_member},
+        classic::ClassicMembership,
+        context::Timer,
+        footprint::Footprint,
+        reconcile::check_epoch,
+        record::Change,
     },
     limits::{CLIENT_TAGS_MAX, ENDPOINT_HOST_BYTES_MAX, NAME_BYTES_MAX, TASKS_MAX},
 };

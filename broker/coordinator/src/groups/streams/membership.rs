@@ -3,16 +3,17 @@
 use tidemark_protocol::{ErrorCode, Failure, messages::RemovalReason};
 
 use super::{
-    SoftState, StreamsMembership,
+    StreamsMembership,
     record::{Current, StreamsChange},
+    soft_state::StreamsSoftState,
 };
 use crate::{
     decision::Now,
     groups::{
         LEAVE_STATIC_EPOCH, LeaveGroup, LeavingMember, MemberName, Removal,
+        checks::unknown_member,
         context::{Context, Timer},
         record::Change,
-        unknown_member,
     },
 };
 
@@ -158,6 +159,6 @@ impl Context {
         }
         self.write(Change::Streams(name.to_owned(), StreamsChange::Topology(None)));
         self.forget_targets(name);
-        self.soft_state_mut(name).streams = SoftState::default();
+        self.soft_state_mut(name).streams = StreamsSoftState::default();
     }
 }

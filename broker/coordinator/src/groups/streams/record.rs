@@ -8,14 +8,12 @@ use tidemark_protocol::{
     kafka::streams::{Endpoint, KeyValue, Topology},
 };
 
-use super::StreamsGroup;
 use crate::{
     groups::{
-        footprint::{ELEMENT_BYTES, Footprint, MEMBER_BYTES, replaced},
-        reconcile::Progress,
-        record::optional,
+        footprint::{ELEMENT_BYTES, Footprint, MEMBER_BYTES},
+        member_progress::Progress,
     },
-    record::{Record, RecordError, decode_key, encode, encode_key},
+    record::{Record, RecordError, decode_key, encode, encode_key, optional},
 };
 
 /// A task in a member's target and in its current assignment, and in the index of holders.
@@ -159,21 +157,6 @@ impl StreamsChange {
                 (group, Self::Offsets(member, optional(value)?))
             }
         })
-    }
-
-    /// The bytes of the value that it replaces in the group, and of its new value.
-    pub(in crate::groups) fn footprint(&self, old: Option<&StreamsGroup>) -> (usize, usize) {
-        match self {
-            Self::Topology(new) => replaced(old.and_then(|it| it.topology.as_ref()), new.as_ref()),
-            Self::Plan(new) => replaced(old.and_then(|it| it.plan.as_ref()), new.as_ref()),
-            Self::Shutdown(_) => (0, 0),
-            Self::Member(id, new) => replaced(old.and_then(|it| it.members.get(id)), new.as_ref()),
-            Self::Target(id, new) => replaced(old.and_then(|it| it.targets.get(id)), new.as_ref()),
-            Self::Current(id, new) => {
-                replaced(old.and_then(|it| it.currents.get(id)), new.as_ref())
-            }
-            Self::Offsets(id, new) => replaced(old.and_then(|it| it.offsets.get(id)), new.as_ref()),
-        }
     }
 }
 

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     groups::{
-        JOIN_EPOCH, MemberDescription, Subscription, check_group_name, context::Context,
+        JOIN_EPOCH, MemberDescription, Subscription, checks::check_group_name, context::Context,
         record::MemberState,
     },
     topics::Topics,

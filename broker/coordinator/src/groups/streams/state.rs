@@ -13,7 +13,11 @@ use tidemark_protocol::{
 use super::record::{Current, Member, Offsets, Plan, Role, StreamsChange, Task, Tasks};
 use crate::{
     groups::{
-        LEAVE_STATIC_EPOCH, context::check_holder, record::Epochs, state::put, unknown_member,
+        checks::{check_holder, unknown_member},
+        footprint::replaced,
+        maps::put,
+        record::Epochs,
+        request::LEAVE_STATIC_EPOCH,
     },
     topics::Topics,
 };
@@ -57,6 +61,19 @@ impl StreamsGroup {
                 self.holders.extend(value.iter().flat_map(|it| it.progress.held()).map(entry));
                 put(&mut self.currents, id, value);
             }
+        }
+    }
+
+    /// See [`replaced`].
+    pub(in crate::groups) fn footprint_of(&self, change: &StreamsChange) -> (usize, usize) {
+        match change {
+            StreamsChange::Topology(new) => replaced(self.topology.as_ref(), new.as_ref()),
+            StreamsChange::Plan(new) => replaced(self.plan.as_ref(), new.as_ref()),
+            StreamsChange::Shutdown(_) => (0, 0),
+            StreamsChange::Member(id, new) => replaced(self.members.get(id), new.as_ref()),
+            StreamsChange::Target(id, new) => replaced(self.targets.get(id), new.as_ref()),
+            StreamsChange::Current(id, new) => replaced(self.currents.get(id), new.as_ref()),
+            StreamsChange::Offsets(id, new) => replaced(self.offsets.get(id), new.as_ref()),
         }
     }
 
