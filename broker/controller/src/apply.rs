@@ -27,9 +27,9 @@ pub enum ApplyError {
     Settings { index: u64, failure: Failure },
 }
 
+#[doc(hidden)]
 impl Image {
     /// [`Image::apply`] for an entry as the log stores it.
-    #[doc(hidden)]
     pub fn apply_entry(&mut self, index: u64, entry: &LogEntry) -> Result<(), ApplyError> {
         self.apply_records(index, &entry.records)
     }

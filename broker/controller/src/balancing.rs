@@ -159,14 +159,13 @@ fn first_reversed(moves: &[Move], now_ms: TimestampMs) -> Option<usize> {
     })
 }
 
+#[doc(hidden)]
 impl Image {
-    #[doc(hidden)]
     pub fn balancing(&self) -> &Balancing {
         &self.balancing
     }
 
     /// The balancer's move, if that is the reassignment which the partition is undergoing.
-    #[doc(hidden)]
     pub fn running_move(&self, id: TopicPartition) -> Option<&Move> {
         let (last, state) = (self.balancing.moves.get(&id)?.last()?, self.partition(id)?);
         let is_running = state.adding == [last.step.to]
@@ -176,7 +175,6 @@ impl Image {
         is_running.then_some(last)
     }
 
-    #[doc(hidden)]
     pub fn running_moves(&self) -> impl Iterator<Item = &Move> {
         self.balancing.moves.iter().filter_map(|(id, _)| self.running_move(*id))
     }
@@ -189,7 +187,6 @@ impl Image {
     }
 
     /// `moving`, `moved`, `cancelled`, or `replaced` if an operator or a drain has interfered.
-    #[doc(hidden)]
     pub fn status_of_move(&self, one: &Move) -> &'static str {
         let Step { partition: id, kind, to, .. } = one.step;
         let is_last = self.balancing.moves.get(&id).and_then(|moves| moves.last()) == Some(one);

@@ -26,12 +26,6 @@ impl Image {
         Ok((records.into_iter().map(Record::into_released).collect(), answer))
     }
 
-    /// Like [`Self::decide`], for the leaders that comparisons of logs have chosen.
-    #[doc(hidden)]
-    pub fn decide_compared(&self, command: &ElectCompared) -> Result<Vec<MetadataRecord>, Failure> {
-        Ok(elect_compared::decide(self, command)?.into_iter().map(Record::into_released).collect())
-    }
-
     /// Applies the entry at `index`, which must equal [`Image::metadata_index`]. The entry may have
     /// no records. After an error the image is incomplete: drop it.
     pub fn apply(&mut self, index: u64, records: &[MetadataRecord]) -> Result<(), ApplyError> {
@@ -39,17 +33,22 @@ impl Image {
     }
 }
 
+#[doc(hidden)]
 impl Command {
     /// [`Self::mark_repeated`].
-    #[doc(hidden)]
     pub fn repeat(&mut self) {
         self.mark_repeated();
     }
 }
 
+#[doc(hidden)]
 impl Image {
+    /// Like [`Self::decide`], for the leaders that comparisons of logs have chosen.
+    pub fn decide_compared(&self, command: &ElectCompared) -> Result<Vec<MetadataRecord>, Failure> {
+        Ok(elect_compared::decide(self, command)?.into_iter().map(Record::into_released).collect())
+    }
+
     /// [`Self::restrictions`] for a promotion that names no users.
-    #[doc(hidden)]
     pub fn fences(
         &self,
         mirror: &str,
@@ -59,39 +58,34 @@ impl Image {
     ) -> Fences {
         self.restrictions(mirror, topics, Reverted::by_default(is_forced), now_ms)
     }
-}
 
-impl DeleteTopic {
-    /// [`Self::by_name`].
-    #[doc(hidden)]
-    pub fn named(name: &str) -> Self {
-        Self::by_name(name)
-    }
-}
-
-impl Image {
     /// [`Self::eligible_brokers`].
-    #[doc(hidden)]
     pub fn live_brokers(&self) -> impl Iterator<Item = &Broker> {
         self.eligible_brokers()
     }
 
     /// [`Self::assignable_brokers`].
-    #[doc(hidden)]
     pub fn open_brokers(&self) -> impl Iterator<Item = &Broker> {
         self.assignable_brokers()
     }
 
     /// [`Self::has_writable_leader`].
-    #[doc(hidden)]
     pub fn takes_records(&self, partition: &Partition) -> bool {
         self.has_writable_leader(partition)
     }
 }
 
+#[doc(hidden)]
+impl DeleteTopic {
+    /// [`Self::by_name`].
+    pub fn named(name: &str) -> Self {
+        Self::by_name(name)
+    }
+}
+
+#[doc(hidden)]
 impl TopicConfig {
     /// [`Self::new`], without the settings of later releases.
-    #[doc(hidden)]
     pub fn from_settings(settings: &TopicSettings) -> Result<Self, Failure> {
         Self::new(settings, &TopicSettings::new())
     }

@@ -40,9 +40,9 @@ use crate::{
 
 pub use crate::compat::Decision;
 
+#[doc(hidden)]
 impl Image {
     /// The response that the command would get on this image.
-    #[doc(hidden)]
     pub fn validate(&self, command: &Command) -> Result<Answer, Failure> {
         self.decide_records(command).map(|(_records, answer)| answer)
     }

@@ -95,9 +95,9 @@ fn live_replicas(image: &Image, partition: &Partition) -> u64 {
     live.map(|(position, _)| 1 << position).sum()
 }
 
+#[doc(hidden)]
 impl Partition {
     /// The replicas that had every committed record, in order of preference.
-    #[doc(hidden)]
     pub fn candidates(&self) -> Vec<BrokerId> {
         let is_candidate = |id: &BrokerId| {
             self.isr.contains(id) || self.elr.contains(id) || self.last_known_leader == Some(*id)
@@ -106,9 +106,9 @@ impl Partition {
     }
 }
 
+#[doc(hidden)]
 impl Image {
     /// Whether the partition lacks a leader that accepts records, and a comparison may find one.
-    #[doc(hidden)]
     pub fn needs_comparison(&self, id: TopicPartition) -> bool {
         let Ok((topic, partition)) = self.require_partition(id) else { return false };
         self.may_elect(&topic.config, partition)
@@ -116,7 +116,6 @@ impl Image {
 
     /// The partitions that [need a comparison](Self::needs_comparison), except for some that were the
     /// same in `before`.
-    #[doc(hidden)]
     pub fn new_comparisons(&self, before: &Self) -> Vec<TopicPartition> {
         let topics = if Arc::ptr_eq(&self.brokers, &before.brokers) {
             self.topics_unshared(before)
@@ -144,7 +143,6 @@ impl Image {
     }
 
     /// Whether a broker is registered, and neither fenced nor stopping.
-    #[doc(hidden)]
     pub fn is_readable(&self, id: BrokerId) -> bool {
         self.broker(id).is_some_and(Broker::is_readable)
     }

@@ -17,7 +17,6 @@ use crate::{
 /// Share groups have records of their own, in the metadata and in `__groups`.
 pub const SHARE_GROUPS: Feature = Feature::new(FeatureLevel::V3, "share groups");
 /// Streams groups have records of their own in `__groups`.
-#[doc(hidden)]
 pub const STREAMS_GROUPS: Feature = Feature::new(FeatureLevel::V4, "Streams groups");
 /// Most groups with settings.
 const GROUPS_MAX: usize = 10_000;

@@ -152,13 +152,6 @@ pub struct Image {
 }
 
 impl Image {
-    /// The level at which the cluster started, if that was 4 or later. Defaults that would surprise the
-    /// operator of an upgraded cluster depend on it.
-    #[doc(hidden)]
-    pub fn founding_level(&self) -> Option<FeatureLevel> {
-        self.founding_level
-    }
-
     /// Number of entries applied, which is the index of the next one.
     pub fn metadata_index(&self) -> u64 {
         self.metadata_index
@@ -231,12 +224,6 @@ impl Image {
         self.topics.get(self.names.get(name)?)
     }
 
-    /// The topic that `name` stands for: itself, unless it is the audit topic's alias.
-    #[doc(hidden)]
-    pub fn real_name<'a>(&self, name: &'a str) -> &'a str {
-        if name == AUDIT_TOPIC_ALIAS && self.topic(name).is_none() { AUDIT_TOPIC } else { name }
-    }
-
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.get(&id)
     }
@@ -270,13 +257,6 @@ impl Image {
         ids.map(|id| self.topics.get(id).expect("every name has its topic"))
     }
 
-    /// Topics that may differ from those of `other`, sorted by id. Takes no longer than there are changes between the
-    /// two, as long as one was made from the other.
-    #[doc(hidden)]
-    pub fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {
-        self.topics.unshared(&other.topics).map(|(_, it)| it).collect()
-    }
-
     pub fn partition(&self, partition: TopicPartition) -> Option<&Arc<Partition>> {
         self.topic_by_id(partition.topic_id)?.partition(partition.partition)
     }
@@ -288,6 +268,26 @@ impl Image {
     /// Number of partitions in all topics.
     pub fn partition_count(&self) -> u32 {
         self.partition_count
+    }
+}
+
+#[doc(hidden)]
+impl Image {
+    /// The level at which the cluster started, if that was 4 or later. Defaults that would surprise the
+    /// operator of an upgraded cluster depend on it.
+    pub fn founding_level(&self) -> Option<FeatureLevel> {
+        self.founding_level
+    }
+
+    /// The topic that `name` stands for: itself, unless it is the audit topic's alias.
+    pub fn real_name<'a>(&self, name: &'a str) -> &'a str {
+        if name == AUDIT_TOPIC_ALIAS && self.topic(name).is_none() { AUDIT_TOPIC } else { name }
+    }
+
+    /// Topics that may differ from those of `other`, sorted by id. Takes no longer than there are changes between the
+    /// two, as long as one was made from the other.
+    pub fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {
+        self.topics.unshared(&other.topics).map(|(_, it)| it).collect()
     }
 }
 

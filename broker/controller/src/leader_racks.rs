@@ -66,9 +66,9 @@ impl<'a> LeaderRacks<'a> {
     }
 }
 
+#[doc(hidden)]
 impl Image {
     /// The topic's own value of `leader_racks`, or else the one that it inherits.
-    #[doc(hidden)]
     pub fn leader_racks<'a>(&'a self, topic: &'a Topic) -> LeaderRacks<'a> {
         let inherited = || {
             let default = self.topic_defaults.get(LEADER_RACKS);
@@ -77,13 +77,11 @@ impl Image {
         LeaderRacks::new(topic.given.get(LEADER_RACKS).map(String::as_str).or_else(inherited))
     }
 
-    #[doc(hidden)]
     pub fn rack_of(&self, id: BrokerId) -> Option<&str> {
         self.broker(id)?.rack.as_deref()
     }
 
     /// Whether a registered broker is in this rack.
-    #[doc(hidden)]
     pub fn has_rack(&self, rack: &str) -> bool {
         self.brokers().any(|broker| broker.rack.as_deref() == Some(rack))
     }
@@ -98,7 +96,6 @@ impl Image {
     }
 
     /// Names the racks in the cluster's default that no broker has.
-    #[doc(hidden)]
     pub fn default_rack_warnings(&self) -> Vec<String> {
         let racks = LeaderRacks::new(self.topic_defaults.get(LEADER_RACKS)).names();
         let unknown = racks.filter(|rack| !self.has_rack(rack));
@@ -107,7 +104,6 @@ impl Image {
 
     /// Names the racks that topics set themselves and no broker has, and counts the partitions that lack
     /// a replica in the rack that should lead. It covers the topics that `may_see` accepts.
-    #[doc(hidden)]
     pub fn topic_rack_warnings(&self, may_see: impl Fn(&Topic) -> bool) -> Vec<String> {
         let known: BTreeSet<_> = self.brokers().filter_map(|it| it.rack.as_deref()).collect();
         let (mut unknown, mut misplaced) = (BTreeMap::new(), 0);

@@ -52,16 +52,12 @@ pub use command::{
 pub use decide::Decision;
 pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, Listeners, REPLICAS_MAX};
 pub use feature_level::{Feature, FeatureLevel};
-pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS, STREAMS_GROUPS};
-#[doc(hidden)]
-pub use image::topic_defaults::TopicDefaults;
+pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS};
 pub use image::{
     Broker, Image, Partition, Topic,
     mirrors::{CopiedAccess, Mirror, MirrorPhase, MirroredTopic},
     tiering::Tiering,
 };
-#[doc(hidden)]
-pub use leader_racks::{LeaderRacks, RACK_PREFERENCE};
 pub use listeners::{LISTENERS_MAX, SetListeners};
 pub use machine::{
     ControllerMachine, NodeSupport,
@@ -71,30 +67,33 @@ pub use machine::{
     },
     refusal::{leader_hint, not_controller},
 };
-#[doc(hidden)]
-pub use mirror::{
-    AccessPlan, Fences, Reverted, SourceSetting, defaults_of_source, facts as mirror_facts,
-    settings_of_copy,
-};
-pub use mirror::{COPIED_USERS, ChangeMirror, FollowTopic, is_mirrored_setting};
-#[doc(hidden)]
-pub use quorum::Diverged;
+pub use mirror::{ChangeMirror, FollowTopic, is_mirrored_setting};
 pub use quorum::{
     Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumConfig,
     QuorumError, QuorumEvent, QuorumStatus, RaftQuorum, RecoveryPlan, Superseded, VoterChange,
     VoterStatus,
 };
-#[doc(hidden)]
-pub use record::LogEntry;
 pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, encode_entry};
-pub use recovery::{Survival, is_recovery_between};
+pub use recovery::Survival;
 pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
 pub use tiering::ChangeTiering;
-#[doc(hidden)]
-pub use topic_defaults::{
-    ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, TOPIC_DEFAULTS,
-};
 
+#[doc(hidden)]
+pub use self::{
+    group_settings::STREAMS_GROUPS,
+    image::topic_defaults::TopicDefaults,
+    leader_racks::{LeaderRacks, RACK_PREFERENCE},
+    mirror::{
+        AccessPlan, COPIED_USERS, Fences, Reverted, SourceSetting, defaults_of_source,
+        facts as mirror_facts, settings_of_copy,
+    },
+    quorum::Diverged,
+    record::LogEntry,
+    recovery::is_recovery_between,
+    topic_defaults::{
+        ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, TOPIC_DEFAULTS,
+    },
+};
 #[doc(hidden)]
 pub use crate::compat::Answered;

@@ -8,10 +8,10 @@ use crate::{
     record::PartitionChange,
 };
 
+#[doc(hidden)]
 impl Image {
     /// The leader epoch that began with the partition's latest unclean election. Elections below
     /// feature level 4 do not count: older snapshots cannot store them, so nodes would disagree.
-    #[doc(hidden)]
     pub fn loss_epoch(&self, partition: TopicPartition) -> Option<LeaderEpoch> {
         self.loss_epochs.get(&partition).copied()
     }

@@ -66,13 +66,6 @@ impl Image {
         self.mirrors.by_name.iter().map(|(name, mirror)| (name.as_str(), mirror))
     }
 
-    /// Whether a mirrored topic was ever promoted at feature level 4, so that applications may come
-    /// with the state of another cluster.
-    #[doc(hidden)]
-    pub fn has_promoted(&self) -> bool {
-        self.has_promoted
-    }
-
     pub fn mirror(&self, name: &str) -> Option<&Mirror> {
         self.mirrors.by_name.get(name)
     }
@@ -87,18 +80,6 @@ impl Image {
 
     pub fn copied_access(&self, mirror: &str) -> Option<&CopiedAccess> {
         self.mirrors.access.get(mirror)
-    }
-
-    /// Whether mirrors record restrictions of writes, and accept group patterns.
-    #[doc(hidden)]
-    pub fn has_mirror_history(&self) -> bool {
-        self.feature_level() >= HISTORY_LEVEL
-    }
-
-    /// Whether a topic of this name was deleted here after the mirror had promoted it.
-    #[doc(hidden)]
-    pub fn is_deleted_after_promotion(&self, mirror: &str, topic: &str) -> bool {
-        self.mirrors.history.get(mirror).is_some_and(|it| it.deleted.contains(topic))
     }
 
     /// The state of a topic that an existing mirror has created or adopted, promoted or not.
@@ -124,14 +105,6 @@ impl Image {
     /// Why a partition is no longer copied.
     pub fn halted(&self, partition: TopicPartition) -> Option<&str> {
         self.mirrors.halted.get(&partition).map(String::as_str)
-    }
-
-    /// Whether a copy may have records that its source lacks, because it has stopped, or was adopted and has
-    /// yet to catch up. It has the source's settings, which must not remove those records.
-    #[doc(hidden)]
-    pub fn may_have_own_records(&self, partition: TopicPartition) -> bool {
-        let state = self.mirrored(partition.topic_id);
-        state.is_some_and(|it| it.complete_ms.is_none() || self.halted(partition).is_some())
     }
 
     /// Refuses a change that only the topic's mirror may make. `verb` completes "cannot be ...".
@@ -254,6 +227,32 @@ impl Image {
             self.mirrors.halted.insert(partition, reason);
         }
         Ok(())
+    }
+}
+
+#[doc(hidden)]
+impl Image {
+    /// Whether a mirrored topic was ever promoted at feature level 4, so that applications may come
+    /// with the state of another cluster.
+    pub fn has_promoted(&self) -> bool {
+        self.has_promoted
+    }
+
+    /// Whether mirrors record restrictions of writes, and accept group patterns.
+    pub fn has_mirror_history(&self) -> bool {
+        self.feature_level() >= HISTORY_LEVEL
+    }
+
+    /// Whether a topic of this name was deleted here after the mirror had promoted it.
+    pub fn is_deleted_after_promotion(&self, mirror: &str, topic: &str) -> bool {
+        self.mirrors.history.get(mirror).is_some_and(|it| it.deleted.contains(topic))
+    }
+
+    /// Whether a copy may have records that its source lacks, because it has stopped, or was adopted and has
+    /// yet to catch up. It has the source's settings, which must not remove those records.
+    pub fn may_have_own_records(&self, partition: TopicPartition) -> bool {
+        let state = self.mirrored(partition.topic_id);
+        state.is_some_and(|it| it.complete_ms.is_none() || self.halted(partition).is_some())
     }
 }
 

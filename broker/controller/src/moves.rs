@@ -42,17 +42,17 @@ impl Reduction {
     }
 }
 
+#[doc(hidden)]
 impl Partition {
     /// Whether a reassignment removes replicas without adding any.
-    #[doc(hidden)]
     pub fn is_reducing(&self) -> bool {
         self.adding.is_empty() && !self.removing.is_empty()
     }
 }
 
+#[doc(hidden)]
 impl Image {
     /// The partition's move, if it only removes replicas and all others are in sync.
-    #[doc(hidden)]
     pub fn reduction(&self, id: TopicPartition) -> Option<Reduction> {
         let partition = self.partition(id).filter(|it| it.is_reducing())?;
         let in_sync = |broker_id| {
@@ -65,7 +65,6 @@ impl Image {
 
     /// The partitions that [are reducing](Partition::is_reducing), except for some that were the same
     /// in `before`.
-    #[doc(hidden)]
     pub fn new_reductions(&self, before: &Self) -> Vec<TopicPartition> {
         let reducing = self.topics_unshared(before).into_iter().flat_map(|topic| {
             let all = (0..).zip(&topic.partitions).filter(|(_, it)| it.is_reducing());

@@ -20,7 +20,6 @@ const EPOCH_JUMP: u32 = 100_000;
 const PRODUCER_ID_JUMP: u64 = 1 << 40;
 
 /// Whether a forced recovery lies between two leader epochs of a partition.
-#[doc(hidden)]
 pub fn is_recovery_between(earlier: LeaderEpoch, later: LeaderEpoch) -> bool {
     // The lost quorum may have raised the earlier one beyond what the survivor knew.
     later.saturating_sub(earlier) >= EPOCH_JUMP / 2

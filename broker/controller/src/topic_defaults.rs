@@ -237,21 +237,19 @@ impl EffectiveSettings {
     }
 }
 
+#[doc(hidden)]
 impl Image {
-    #[doc(hidden)]
     pub fn topic_defaults(&self) -> &TopicDefaults {
         &self.topic_defaults
     }
 
     /// Whether a topic takes the cluster's default of a setting that it does not set. Internal topics
     /// never do, and a mirror's copy has the effective values of its source instead.
-    #[doc(hidden)]
     pub fn inherits(&self, (id, topic): (TopicId, &str), setting: &str) -> bool {
         let follows_source = self.mirrored(id).is_some() && is_mirrored_setting(setting);
         !is_internal_topic(topic) && !follows_source
     }
 
-    #[doc(hidden)]
     pub fn effective_settings(&self, topic: &Topic) -> EffectiveSettings {
         self.with_inherited(topic.id, &topic.name, &topic.settings, &topic.given)
     }

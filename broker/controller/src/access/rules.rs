@@ -102,22 +102,6 @@ impl Access {
             || (reads_audit && self.allows(asker, Operation::Alter, ResourceKind::Cluster, CLUSTER))
     }
 
-    /// Like [`Access::allows`], for a request as a whole. As in Kafka, the right to create or delete on the cluster
-    /// covers any topic, whatever the topic's ACLs say.
-    #[doc(hidden)]
-    pub fn allows_request(
-        &self,
-        asker: Asker<'_>,
-        operation: Operation,
-        resource: ResourceKind,
-        name: &str,
-    ) -> bool {
-        let is_covered = resource == ResourceKind::Topic
-            && matches!(operation, Operation::Create | Operation::Delete);
-        is_covered && self.allows(asker, operation, ResourceKind::Cluster, CLUSTER)
-            || self.allows(asker, operation, resource, name)
-    }
-
     /// Whether there can be a resource of the kind for which [`Access::allows`] says yes.
     pub fn allows_some(
         &self,
@@ -146,10 +130,25 @@ impl Access {
     }
 }
 
+#[doc(hidden)]
 impl Access {
+    /// Like [`Access::allows`], for a request as a whole. As in Kafka, the right to create or delete on the cluster
+    /// covers any topic, whatever the topic's ACLs say.
+    pub fn allows_request(
+        &self,
+        asker: Asker<'_>,
+        operation: Operation,
+        resource: ResourceKind,
+        name: &str,
+    ) -> bool {
+        let is_covered = resource == ResourceKind::Topic
+            && matches!(operation, Operation::Create | Operation::Delete);
+        is_covered && self.allows(asker, operation, ResourceKind::Cluster, CLUSTER)
+            || self.allows(asker, operation, resource, name)
+    }
+
     /// Whether every client that may read `topic` may also read `other`. It compares the ACLs one by one,
     /// so it may say no where only a combination of them makes it true.
-    #[doc(hidden)]
     pub fn readers_also_read(&self, topic: &str, other: &str) -> bool {
         let reads = |name, permission| -> Vec<&Grant> {
             let all = self.rules.about(ResourceKind::Topic, name).flat_map(|(pattern, grants)| {

@@ -77,9 +77,9 @@ impl Settings {
     }
 }
 
+#[doc(hidden)]
 impl Image {
     /// Whether the change is in effect. Fails if the controller would refuse it.
-    #[doc(hidden)]
     pub fn has_balancing_change(&self, change: &ChangeBalancing) -> Result<bool, Failure> {
         match change {
             ChangeBalancing::Configure(_) => Ok(self.decide_balancing(change)?.is_empty()),

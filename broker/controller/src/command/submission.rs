@@ -105,10 +105,10 @@ impl Submission {
     }
 }
 
+#[doc(hidden)]
 impl<Q: Quorum> ControllerMachine<Q> {
     /// Proposes a submission whose outcome its sender reads from the metadata. A [`Command`] has a
     /// response, so it is passed to [`Self::step`] instead.
-    #[doc(hidden)]
     pub fn submit(&mut self, now_ms: u64, submission: &Submission) -> Result<(), Failure> {
         match submission {
             Submission::RaiseFeatureLevel(feature) => self.raise_feature_level(now_ms, feature),

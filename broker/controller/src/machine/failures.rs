@@ -16,10 +16,10 @@ use crate::{
     quorum::Quorum,
 };
 
+#[doc(hidden)]
 impl<Q: Quorum> ControllerMachine<Q> {
     /// Proposes the leaders that comparisons of logs have chosen. They lead once a committed
     /// [`Image`](crate::Image) says so; if leadership of the quorum changes before that, ask again.
-    #[doc(hidden)]
     pub fn elect_compared(&mut self, now_ms: u64, command: &ElectCompared) -> Result<(), Failure> {
         self.extend_sessions_after_stall(now_ms);
         let records = elect_compared::decide(&self.require_active()?.image, command)?;

@@ -17,9 +17,9 @@ pub(super) struct Founding {
     deadline_ms: u64,
 }
 
+#[doc(hidden)]
 impl<Q: Quorum> ControllerMachine<Q> {
     /// Starts a new cluster at the highest level that all controllers support, up to `level`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_initial_level(self, level: FeatureLevel) -> Self {
         Self { initial_level: level, ..self }

@@ -179,26 +179,6 @@ impl<Q: Quorum> ControllerMachine<Q> {
         })
     }
 
-    /// Like [`Self::set_listeners`], for the cluster-wide topic defaults. It never raises the level.
-    #[doc(hidden)]
-    pub fn change_topic_defaults(
-        &mut self,
-        now_ms: u64,
-        change: &ChangeTopicDefaults,
-    ) -> Result<(), Failure> {
-        self.propose_decided(now_ms, None, |image| image.decide_topic_defaults(change))
-    }
-
-    /// Like [`Self::set_listeners`], for the continuous balancer. It never raises the level.
-    #[doc(hidden)]
-    pub fn change_balancing(
-        &mut self,
-        now_ms: u64,
-        change: &ChangeBalancing,
-    ) -> Result<(), Failure> {
-        self.propose_decided(now_ms, None, |image| image.decide_balancing(change))
-    }
-
     /// Proposes the records of `decide`, if there are any and all nodes support their feature.
     pub(super) fn propose_decided(
         &mut self,
@@ -244,6 +224,27 @@ impl<Q: Quorum> ControllerMachine<Q> {
             tracing::warn!("{}", refusal.message);
         }
         is_admitted
+    }
+}
+
+#[doc(hidden)]
+impl<Q: Quorum> ControllerMachine<Q> {
+    /// Like [`Self::set_listeners`], for the cluster-wide topic defaults. It never raises the level.
+    pub fn change_topic_defaults(
+        &mut self,
+        now_ms: u64,
+        change: &ChangeTopicDefaults,
+    ) -> Result<(), Failure> {
+        self.propose_decided(now_ms, None, |image| image.decide_topic_defaults(change))
+    }
+
+    /// Like [`Self::set_listeners`], for the continuous balancer. It never raises the level.
+    pub fn change_balancing(
+        &mut self,
+        now_ms: u64,
+        change: &ChangeBalancing,
+    ) -> Result<(), Failure> {
+        self.propose_decided(now_ms, None, |image| image.decide_balancing(change))
     }
 }
 

@@ -5,9 +5,9 @@ use tidemark_protocol::Failure;
 use super::ControllerMachine;
 use crate::{decide::complete_moves, moves::CompleteMoves, quorum::Quorum};
 
+#[doc(hidden)]
 impl<Q: Quorum> ControllerMachine<Q> {
     /// Makes such moves wait for [`Self::complete_moves`], which the owner must then call.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_verified_moves(self) -> Self {
         Self { verifies_moves: true, ..self }
@@ -15,8 +15,11 @@ impl<Q: Quorum> ControllerMachine<Q> {
 
     /// Proposes to complete verified moves. If leadership of the quorum changes before a committed
     /// [`Image`](crate::Image) shows that, ask again.
-    #[doc(hidden)]
-    pub fn complete_moves(&mut self, now_ms: u64, command: &CompleteMoves) -> Result<(), Failure> {
+    pub(crate) fn complete_moves(
+        &mut self,
+        now_ms: u64,
+        command: &CompleteMoves,
+    ) -> Result<(), Failure> {
         self.propose_decided(now_ms, None, |image| complete_moves::decide(image, command))
     }
 }

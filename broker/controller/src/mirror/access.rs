@@ -107,9 +107,9 @@ pub fn covers(rule: &Rule, topics: &BTreeSet<&str>) -> bool {
         }
 }
 
+#[doc(hidden)]
 impl AccessChange {
     /// The rule of a change that takes a permission away.
-    #[doc(hidden)]
     pub fn restricted_rule(&self) -> Option<&Rule> {
         match self {
             Self::AddRule(rule) if rule.permission == Permission::Deny => Some(rule),
@@ -147,9 +147,9 @@ fn rule_of(change: &AccessChange) -> Option<&Rule> {
     }
 }
 
+#[doc(hidden)]
 impl Image {
     /// Compares with the source's ACLs and quotas. `has_topic` tells whether the source has a topic.
-    #[doc(hidden)]
     pub fn plan_access(
         &self,
         mirror: &str,
@@ -200,7 +200,6 @@ impl Image {
     }
 
     /// Plans to remove what a mirror has copied, except what its promoted topics may need.
-    #[doc(hidden)]
     pub fn plan_access_removal(&self, mirror: &str) -> AccessPlan {
         let mut plan = self.plan_access(mirror, (&BTreeSet::new(), &BTreeMap::new()), |_| false);
         if !plan.skipped.is_empty() {
@@ -214,7 +213,6 @@ impl Image {
     }
 
     /// The restrictions that concern a promotion of these topics.
-    #[doc(hidden)]
     pub fn restrictions(
         &self,
         mirror: &str,

@@ -20,6 +20,7 @@ pub(super) const CLEANUP: [&str; 5] = [
     "delete_retention_ms",
 ];
 
+#[doc(hidden)]
 impl Image {
     /// The record that keeps the settings of a topic which is about to be adopted.
     pub(super) fn keep_cleanup(&self, topic: &Topic) -> Option<Record> {
@@ -29,7 +30,6 @@ impl Image {
     }
 
     /// The changes of its settings that a promotion of this copy would make now.
-    #[doc(hidden)]
     pub fn cleanup_to_restore(&self, topic: &Topic) -> SettingChanges {
         let is_behind = self.mirrored(topic.id).is_some_and(|it| it.complete_ms.is_none());
         let earlier = self.mirrors.facts.earlier_cleanup.get(&topic.id).filter(|_| is_behind);

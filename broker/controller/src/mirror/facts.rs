@@ -106,14 +106,13 @@ impl Facts {
     }
 }
 
+#[doc(hidden)]
 impl Image {
-    #[doc(hidden)]
     pub fn findings(&self, partition: TopicPartition) -> Findings {
         self.mirrors.facts.findings.get(&partition).copied().unwrap_or_default()
     }
 
     /// The partitions of a mirror that have findings.
-    #[doc(hidden)]
     pub fn findings_of_mirror<'a>(
         &'a self,
         mirror: &'a str,
@@ -122,7 +121,6 @@ impl Image {
         all.filter(move |(id, _)| self.mirrored(id.topic_id).is_some_and(|it| it.mirror == mirror))
     }
 
-    #[doc(hidden)]
     pub fn unread_schemas(&self, mirror: &str) -> Option<UnreadSchemas> {
         self.mirrors.facts.unread_schemas.get(mirror).copied()
     }
@@ -160,7 +158,6 @@ impl Image {
     }
 
     /// Refuses what a cluster below the level of [`FACTS`] cannot do.
-    #[doc(hidden)]
     pub fn require_mirror_facts(&self) -> Result<(), Failure> {
         if self.has_feature(&FACTS) {
             return Ok(());

@@ -41,13 +41,12 @@ pub(super) fn epoch_bound(epoch: LeaderEpoch) -> LeaderEpoch {
     epoch.clamp(1, SOURCE_EPOCH_MAX).next_multiple_of(EPOCH_MARGIN)
 }
 
+#[doc(hidden)]
 impl Image {
-    #[doc(hidden)]
     pub fn promotion(&self, topic: TopicId) -> Option<&Promotion> {
         self.mirrors.facts.promotions.get(&topic).map(|it| &**it)
     }
 
-    #[doc(hidden)]
     pub fn promoted_at(&self, id: TopicPartition) -> Option<PromotedAt> {
         let promotion = self.promotion(id.topic_id)?;
         let offset = promotion.partitions.get(id.partition as usize)?.offset;
@@ -55,7 +54,6 @@ impl Image {
     }
 
     /// See [`PromotedPartition::skipped_epochs`].
-    #[doc(hidden)]
     pub fn skipped_epochs(&self, id: TopicPartition) -> LeaderEpoch {
         let promotion = self.promotion(id.topic_id);
         let partition = promotion.and_then(|it| it.partitions.get(id.partition as usize));

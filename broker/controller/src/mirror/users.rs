@@ -16,19 +16,17 @@ use crate::{
 };
 
 /// An older node would forget which users are copies, and revoked passwords would then stay valid.
-#[doc(hidden)]
 pub const COPIED_USERS: Feature = Feature::new(FeatureLevel::V4, "copying users");
 
+#[doc(hidden)]
 impl Image {
     /// Whether a topic of this mirror is promoted, or being promoted. Applications may then use this
     /// cluster, and the source may have dropped what they needed there.
-    #[doc(hidden)]
     pub fn is_partly_promoted(&self, mirror: &str) -> bool {
         !self.promoted_topics(mirror).is_empty()
     }
 
     /// The users that this mirror has created. Some may have been changed here since.
-    #[doc(hidden)]
     pub fn copied_users<'a>(&'a self, mirror: &'a str) -> impl Iterator<Item = &'a str> {
         let own = self.mirrors.users.iter().filter(move |(_, (its, _))| its == mirror);
         own.map(|(user, _)| user.as_str())
@@ -36,7 +34,6 @@ impl Image {
 
     /// Whether a mirror may set or remove a user's credentials. Once it [has promoted](Self::is_partly_promoted)
     /// a topic, it only adds users.
-    #[doc(hidden)]
     pub fn may_copy_user(&self, (mirror, has_promoted): (&str, bool), user: &str) -> bool {
         let copied = self.mirrors.users.get(user).filter(|(its, _)| its == mirror);
         match self.access().users.get(user) {
@@ -50,7 +47,6 @@ impl Image {
 
     /// Whether a user with the source's credentials has yet to be marked as a copy. Equal salts show that
     /// one cluster has copied them from the other, as before a fail-back.
-    #[doc(hidden)]
     pub fn may_adopt_user(&self, (mirror, has_promoted): (&str, bool), user: &str) -> bool {
         let is_free = self.mirrors.users.get(user).is_none_or(|(its, _)| its == mirror);
         is_free && !has_promoted && !self.may_copy_user((mirror, false), user)

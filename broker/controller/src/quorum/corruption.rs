@@ -16,9 +16,9 @@ pub(super) fn corrupt(reason: impl Into<String>) -> Boxed {
     Box::new(Corrupt(reason.into()))
 }
 
+#[doc(hidden)]
 impl QuorumError {
     /// Whether metadata that was stored durably is missing, corrupt or unreadable.
-    #[doc(hidden)]
     pub fn is_corruption(&self) -> bool {
         let error = &self.source;
         error.is::<Corrupt>()
@@ -37,7 +37,6 @@ impl QuorumError {
     }
 
     /// Whether the device failed to read a file. Another attempt may succeed.
-    #[doc(hidden)]
     pub fn is_read_error(&self) -> bool {
         disk_error(&self.source).is_some_and(DiskError::is_unreadable)
     }

@@ -382,9 +382,9 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
     }
 }
 
+#[doc(hidden)]
 impl<D: Disk> RaftQuorum<D> {
     /// Like [`Quorum::committed_entries`], with the records as the log stores them.
-    #[doc(hidden)]
     pub fn encoded_entries(
         &self,
         from_index: u64,

@@ -65,10 +65,10 @@ impl TopicDefaults {
     }
 }
 
+#[doc(hidden)]
 impl Image {
     /// Whether the metadata has this configuration of a broker, and every value on which the brokers
     /// agree. It does not look at topics.
-    #[doc(hidden)]
     pub fn has_configured_defaults(&self, broker: BrokerId, configured: &TopicSettings) -> bool {
         let defaults = self.topic_defaults();
         defaults.by_broker.get(&broker).map_or(configured.is_empty(), |known| known == configured)
@@ -77,7 +77,6 @@ impl Image {
 
     /// The values that only some brokers have configured, as names and values. One takes effect
     /// when the other brokers get it too, or are removed.
-    #[doc(hidden)]
     pub fn disputed_defaults(&self) -> Vec<(&String, &String)> {
         let (defaults, mut disputed) = (self.topic_defaults(), Vec::new());
         for name in defaults.configured_names() {
@@ -90,7 +89,6 @@ impl Image {
     }
 
     /// Why the configured defaults in effect are not those of every broker, in one sentence each.
-    #[doc(hidden)]
     pub fn configured_defaults_warnings(&self) -> Vec<String> {
         let (defaults, mut warnings) = (self.topic_defaults(), Vec::new());
         for name in defaults.configured_names() {

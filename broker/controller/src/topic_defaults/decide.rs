@@ -34,17 +34,16 @@ pub enum ChangeTopicDefaults {
     Copy { mirror: String, defaults: TopicSettings },
 }
 
+#[doc(hidden)]
 impl Image {
     /// The mirror whose source's defaults this cluster follows. There is one only while the cluster is
     /// nothing but its standby, so that a source never changes the settings of other topics.
-    #[doc(hidden)]
     pub fn mirror_of_defaults(&self) -> Option<&str> {
         let (name, mirror) = self.mirrors().next()?;
         self.would_copy_defaults(name, &mirror.config).then_some(name)
     }
 
     /// Whether a mirror with this name and configuration would be that mirror, once it is started.
-    #[doc(hidden)]
     pub fn would_copy_defaults(&self, name: &str, config: &MirrorConfig) -> bool {
         let is_own = |it: &Topic| !is_internal_topic(&it.name) && self.mirrored(it.id).is_none();
         self.has_feature(&TOPIC_DEFAULTS)
@@ -62,14 +61,12 @@ impl Image {
     }
 
     /// Whether the change is in effect.
-    #[doc(hidden)]
     pub fn has_defaults_change(&self, change: &ChangeTopicDefaults) -> bool {
         self.next_defaults(change).is_ok_and(|next| next == *self.topic_defaults)
     }
 
     /// This image as it would be after the change, apart from the states of partitions. Fails if the
     /// controller would refuse the change at feature level 4.
-    #[doc(hidden)]
     pub fn after_defaults_change(&self, change: &ChangeTopicDefaults) -> Result<Self, Failure> {
         let after = self.with_topic_defaults(self.next_defaults(change)?)?;
         if matches!(change, ChangeTopicDefaults::Alter { may_delete: false, .. })
@@ -86,7 +83,6 @@ impl Image {
     }
 
     /// Applications change defaults too, so a change must not end the possibility of a downgrade.
-    #[doc(hidden)]
     pub fn require_topic_defaults(&self) -> Result<(), Failure> {
         if self.has_feature(&TOPIC_DEFAULTS) {
             return Ok(());

@@ -55,9 +55,9 @@ impl DataRisk {
     }
 }
 
+#[doc(hidden)]
 impl Image {
     /// The topics, sorted by name, that can lose records with their settings in `after`.
-    #[doc(hidden)]
     pub fn topics_at_risk<'a>(
         &'a self,
         after: &'a Self,

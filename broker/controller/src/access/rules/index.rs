@@ -48,36 +48,6 @@ impl Rules {
         self.entries().flat_map(Entry::rules)
     }
 
-    /// The rules for this canonical principal, in any spelling.
-    #[doc(hidden)]
-    pub fn of_principal<'a>(&'a self, principal: &'a str) -> impl Iterator<Item = Rule> {
-        self.entries().flat_map(move |entry| {
-            of_principal(entry.grants, principal).map(move |grant| entry.rule(grant))
-        })
-    }
-
-    /// The rules that have exactly this name or prefix.
-    #[doc(hidden)]
-    pub fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Rule> {
-        self.grants.keys().filter_map(move |kind| self.entry(*kind, name)).flat_map(Entry::rules)
-    }
-
-    /// The rules that `other` lacks. If one set is a changed clone of the other, it looks at few more.
-    #[doc(hidden)]
-    pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Rule> {
-        self.grants.iter().flat_map(move |(kind, names)| {
-            let none = Names::default();
-            let others = other.grants.get(kind).unwrap_or(&none);
-            let mut rules = Vec::new();
-            for (name, grants) in names.difference(others) {
-                let entry = Entry { kind: *kind, name, grants };
-                let others = others.get(name).cloned().unwrap_or_default();
-                rules.extend(grants.difference(&others).map(|(grant, ())| entry.rule(grant)));
-            }
-            rules
-        })
-    }
-
     pub fn contains(&self, rule: &Rule) -> bool {
         let entry = self.entry((rule.resource, rule.pattern), &rule.name);
         entry.is_some_and(|entry| entry.grants.contains_key(&Grant::of(rule)))
@@ -143,6 +113,36 @@ impl Rules {
     fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.grants.iter().flat_map(|(kind, names)| {
             names.iter().map(|(name, grants)| Entry { kind: *kind, name, grants })
+        })
+    }
+}
+
+#[doc(hidden)]
+impl Rules {
+    /// The rules for this canonical principal, in any spelling.
+    pub fn of_principal<'a>(&'a self, principal: &'a str) -> impl Iterator<Item = Rule> {
+        self.entries().flat_map(move |entry| {
+            of_principal(entry.grants, principal).map(move |grant| entry.rule(grant))
+        })
+    }
+
+    /// The rules that have exactly this name or prefix.
+    pub fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Rule> {
+        self.grants.keys().filter_map(move |kind| self.entry(*kind, name)).flat_map(Entry::rules)
+    }
+
+    /// The rules that `other` lacks. If one set is a changed clone of the other, it looks at few more.
+    pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Rule> {
+        self.grants.iter().flat_map(move |(kind, names)| {
+            let none = Names::default();
+            let others = other.grants.get(kind).unwrap_or(&none);
+            let mut rules = Vec::new();
+            for (name, grants) in names.difference(others) {
+                let entry = Entry { kind: *kind, name, grants };
+                let others = others.get(name).cloned().unwrap_or_default();
+                rules.extend(grants.difference(&others).map(|(grant, ())| entry.rule(grant)));
+            }
+            rules
         })
     }
 }

@@ -27,9 +27,9 @@ pub enum Verdict {
     NotGranted,
 }
 
+#[doc(hidden)]
 impl Access {
     /// `user` is written as in a rule. [`ANY`] stands for a user whom no rule names.
-    #[doc(hidden)]
     pub fn verdict(
         &self,
         user: &str,

@@ -22,28 +22,25 @@ use crate::quorum::{
 #[non_exhaustive]
 pub struct Diverged;
 
+#[doc(hidden)]
 impl<D: Disk> RaftQuorum<D> {
     /// Whether this controller has failed because its log has [`Diverged`] from the leader's.
-    #[doc(hidden)]
     pub fn has_diverged(&self) -> bool {
         self.has_diverged
     }
 
     /// Whether a leader has shown that this voter has lost entries or a term that it had
     /// acknowledged. It then ignores all events, and needs [`RaftQuorum::replace_voter`].
-    #[doc(hidden)]
     pub fn has_lost_entries(&self) -> bool {
         matches!(self.disk_state, DiskState::Outdated)
     }
 
     /// Whether the directory has the file that every controller has from its first start on.
-    #[doc(hidden)]
     pub fn has_vote_file(disk: &D, dir: &Path) -> Result<bool, DiskError> {
         VoteFile::exists(disk, dir)
     }
 
     /// The node that has written the metadata in `dir`, if its vote file can be read.
-    #[doc(hidden)]
     pub fn owner(disk: &D, dir: &Path) -> Option<NodeId> {
         VoteFile::peek_owner(disk, dir).map(|voter| voter.node)
     }
@@ -52,7 +49,6 @@ impl<D: Disk> RaftQuorum<D> {
     /// waits to be added to the quorum. Returns where the metadata is now.
     ///
     /// An interruption leaves `dir` unchanged, or without a vote file.
-    #[doc(hidden)]
     pub fn replace_voter(
         disk: &D,
         dir: &Path,
