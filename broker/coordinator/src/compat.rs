@@ -8,27 +8,27 @@ use crate::{
     transactions::TransactionDecision,
 };
 
+#[doc(hidden)]
 impl TransactionCoordinator {
     /// [`Self::on_start`].
-    #[doc(hidden)]
     pub fn settle(&mut self) -> TransactionDecision {
         self.on_start()
     }
 }
 
+#[doc(hidden)]
 impl Group {
     /// [`Self::member_of_instance`].
-    #[doc(hidden)]
     pub fn instance(&self, instance: &str) -> Option<&str> {
         self.member_of_instance(instance)
     }
 }
 
 #[expect(non_upper_case_globals, reason = "they were variants")]
+#[doc(hidden)]
 impl Committer {
-    #[doc(hidden)]
     pub const Outside: Self = Self::NonMember;
-    #[doc(hidden)]
+
     pub const Unnamed: Self = Self::LegacyProducer;
 }
 

@@ -42,12 +42,14 @@ use std::sync::Arc;
 
 use tidemark_protocol::{ErrorCode, Failure, Offset};
 
+#[doc(hidden)]
+pub use self::share::{SavedQueue, SavedQueues};
 pub use self::{
     assignor::Assignor,
     config::GroupConfig,
     offsets::MirrorOffsets,
     request::*,
-    share::{SavedQueue, SavedQueues, ShareGroup, ShareGroups, ShareHeartbeat, ShareMembership},
+    share::{ShareGroup, ShareGroups, ShareHeartbeat, ShareMembership},
     state::State,
 };
 use self::{
@@ -147,37 +149,6 @@ impl GroupCoordinator {
 
     pub fn config(&self) -> &GroupConfig {
         &self.context.config
-    }
-
-    /// Whether one of its records gets the [`record::TOPIC_EXISTS_HEADER`].
-    #[doc(hidden)]
-    pub fn deletes_in_existing_topic(&self, record: &Record) -> bool {
-        let exists = |topic_id| self.context.topics.get(topic_id).is_some();
-        record.value.is_none() && record::topic_of_progress(record).is_some_and(exists)
-    }
-
-    /// Nothing expires by a wall time that is not trusted. It is trusted by default.
-    #[doc(hidden)]
-    pub fn trust_time(&mut self, is_trusted: bool) {
-        self.context.is_time_trusted = is_trusted;
-    }
-
-    /// Refuses new groups and offsets while the state has this many bytes. There is no limit by default.
-    #[doc(hidden)]
-    pub fn limit_memory(&mut self, bytes: usize) {
-        self.context.limit_bytes = bytes;
-    }
-
-    /// Lets small consumer groups batch their changes too. For tests.
-    #[doc(hidden)]
-    pub fn set_assignment_interval(&mut self, least_ms: u64) {
-        self.context.assignment_interval_ms = least_ms;
-    }
-
-    #[doc(hidden)]
-    pub fn take_memory_use(&mut self) -> MemoryUse {
-        let refusals = std::mem::take(&mut self.refusals);
-        MemoryUse { bytes: self.context.state.bytes(), refusals, evictions: 0 }
     }
 
     /// All groups in the order of their names, including uncommitted changes.
@@ -501,6 +472,35 @@ impl GroupCoordinator {
 
     fn inspector(&self) -> Inspector<'_> {
         Inspector::new(&self.context)
+    }
+}
+
+#[doc(hidden)]
+impl GroupCoordinator {
+    /// Whether one of its records gets the [`record::TOPIC_EXISTS_HEADER`].
+    pub fn deletes_in_existing_topic(&self, record: &Record) -> bool {
+        let exists = |topic_id| self.context.topics.get(topic_id).is_some();
+        record.value.is_none() && record::topic_of_progress(record).is_some_and(exists)
+    }
+
+    /// Nothing expires by a wall time that is not trusted. It is trusted by default.
+    pub fn trust_time(&mut self, is_trusted: bool) {
+        self.context.is_time_trusted = is_trusted;
+    }
+
+    /// Refuses new groups and offsets while the state has this many bytes. There is no limit by default.
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.context.limit_bytes = bytes;
+    }
+
+    /// Lets small consumer groups batch their changes too. For tests.
+    pub fn set_assignment_interval(&mut self, least_ms: u64) {
+        self.context.assignment_interval_ms = least_ms;
+    }
+
+    pub fn take_memory_use(&mut self) -> MemoryUse {
+        let refusals = std::mem::take(&mut self.refusals);
+        MemoryUse { bytes: self.context.state.bytes(), refusals, evictions: 0 }
     }
 }
 

@@ -1,7 +1,6 @@
 //! What a coordinator reports about the memory of its state.
 
 /// The estimated size of a coordinator's state, and what its limit has caused since the last report.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemoryUse {
@@ -12,5 +11,4 @@ pub struct MemoryUse {
 }
 
 /// The estimate for a transactional id with the partitions of a small transaction.
-#[doc(hidden)]
 pub const TRANSACTIONAL_ID_BYTES: usize = 1024;

@@ -180,21 +180,6 @@ impl ProducerStates {
         self.verifications = Verifications::default();
     }
 
-    /// Like [`Self::forget_producers`], but keeps the idempotent producers whose ids are at least
-    /// `kept_from`, so that a retry of a copied batch is recognized. Their next batch may have any
-    /// sequence number, because the source may have acknowledged batches that were never copied.
-    #[doc(hidden)]
-    pub fn carry_producers_over(&mut self, kept_from: ProducerId) {
-        let kept = self.log.producers.split_off(&kept_from);
-        self.forget_producers();
-        let barrier = self.log.next_offset.saturating_sub(1);
-        for (id, producer) in kept {
-            if producer.coordinator_epoch < 0 && producer.transaction_start.is_none() {
-                self.log.insert(id, Producer { last_offset: barrier, ..producer });
-            }
-        }
-    }
-
     /// Whether there is no producer and no ended transaction.
     pub fn is_empty(&self) -> bool {
         let LogState { producers, ended, aborted, .. } = &self.log;
@@ -222,32 +207,6 @@ impl ProducerStates {
         }
     }
 
-    /// Changes the limit of [`Self::with_producers_max`].
-    #[doc(hidden)]
-    pub fn set_producers_max(&mut self, producers_max: usize) {
-        self.producers_max = producers_max;
-    }
-
-    /// How many of the producers are keyed writes.
-    #[doc(hidden)]
-    pub fn keyed_count(&self) -> usize {
-        self.log.keyed.len()
-    }
-
-    /// Removes up to `count_max` producers without an open transaction, in the order of their last
-    /// offsets, and stops at the first that is not idle. Returns their number.
-    #[doc(hidden)]
-    pub fn evict_oldest(&mut self, count_max: usize, is_idle: impl Fn(&Producer) -> bool) -> usize {
-        for evicted in 0..count_max {
-            let oldest = self.log.idle.first().into_iter().chain(self.log.keyed.first()).min();
-            let Some(&(_, id)) = oldest.filter(|(_, id)| is_idle(&self.log.producers[id])) else {
-                return evicted;
-            };
-            self.log.remove(id);
-        }
-        count_max
-    }
-
     fn remove_surplus(&mut self) {
         while self.log.keyed.len() > self.producers_max
             && let Some((_, producer_id)) = self.log.keyed.first().copied()
@@ -258,6 +217,46 @@ impl ProducerStates {
             let Some((_, producer_id)) = self.log.idle.first().copied() else { return };
             self.log.remove(producer_id);
         }
+    }
+}
+
+#[doc(hidden)]
+impl ProducerStates {
+    /// Like [`Self::forget_producers`], but keeps the idempotent producers whose ids are at least
+    /// `kept_from`, so that a retry of a copied batch is recognized. Their next batch may have any
+    /// sequence number, because the source may have acknowledged batches that were never copied.
+    pub fn carry_producers_over(&mut self, kept_from: ProducerId) {
+        let kept = self.log.producers.split_off(&kept_from);
+        self.forget_producers();
+        let barrier = self.log.next_offset.saturating_sub(1);
+        for (id, producer) in kept {
+            if producer.coordinator_epoch < 0 && producer.transaction_start.is_none() {
+                self.log.insert(id, Producer { last_offset: barrier, ..producer });
+            }
+        }
+    }
+
+    /// Changes the limit of [`Self::with_producers_max`].
+    pub fn set_producers_max(&mut self, producers_max: usize) {
+        self.producers_max = producers_max;
+    }
+
+    /// How many of the producers are keyed writes.
+    pub fn keyed_count(&self) -> usize {
+        self.log.keyed.len()
+    }
+
+    /// Removes up to `count_max` producers without an open transaction, in the order of their last
+    /// offsets, and stops at the first that is not idle. Returns their number.
+    pub fn evict_oldest(&mut self, count_max: usize, is_idle: impl Fn(&Producer) -> bool) -> usize {
+        for evicted in 0..count_max {
+            let oldest = self.log.idle.first().into_iter().chain(self.log.keyed.first()).min();
+            let Some(&(_, id)) = oldest.filter(|(_, id)| is_idle(&self.log.producers[id])) else {
+                return evicted;
+            };
+            self.log.remove(id);
+        }
+        count_max
     }
 }
 

@@ -23,11 +23,12 @@ use tidemark_protocol::{
     subject,
 };
 
+pub use self::state::RegistryState;
 use self::{add::Addition, record::Change};
+#[doc(hidden)]
 pub use self::{
     catalog::Catalog,
     plan::{Plan, Reach},
-    state::RegistryState,
 };
 use crate::{Decision, LoadError, Record, Token, decision::Reply};
 

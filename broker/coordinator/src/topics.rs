@@ -114,32 +114,6 @@ impl Topics {
         Self { has_first_release, ..self }
     }
 
-    /// Whether every broker can take over a consumer group whose assignment is pending.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_batched_assignments(self, batches_assignments: bool) -> Self {
-        Self { batches_assignments, ..self }
-    }
-
-    /// Adds or replaces a topic. A changed clone shares the others.
-    #[doc(hidden)]
-    pub fn insert(&mut self, topic: Topic) {
-        if self.get(topic.id) != Some(&topic) {
-            self.remove(topic.id);
-            self.by_name.insert(topic.name.as_str().into(), topic.id);
-            self.by_id.insert(topic.id, Arc::new(topic));
-        }
-    }
-
-    #[doc(hidden)]
-    pub fn remove(&mut self, id: TopicId) {
-        if let Some(topic) = self.by_id.remove(&id)
-            && self.by_name.get(&*topic.name) == Some(&id)
-        {
-            self.by_name.remove(&*topic.name);
-        }
-    }
-
     pub(crate) fn batches_assignments(&self) -> bool {
         self.batches_assignments
     }
@@ -168,6 +142,32 @@ impl Topics {
     /// In the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.iter().filter_map(|(_, id)| self.get(*id))
+    }
+}
+
+#[doc(hidden)]
+impl Topics {
+    /// Whether every broker can take over a consumer group whose assignment is pending.
+    #[must_use]
+    pub fn with_batched_assignments(self, batches_assignments: bool) -> Self {
+        Self { batches_assignments, ..self }
+    }
+
+    /// Adds or replaces a topic. A changed clone shares the others.
+    pub fn insert(&mut self, topic: Topic) {
+        if self.get(topic.id) != Some(&topic) {
+            self.remove(topic.id);
+            self.by_name.insert(topic.name.as_str().into(), topic.id);
+            self.by_id.insert(topic.id, Arc::new(topic));
+        }
+    }
+
+    pub fn remove(&mut self, id: TopicId) {
+        if let Some(topic) = self.by_id.remove(&id)
+            && self.by_name.get(&*topic.name) == Some(&id)
+        {
+            self.by_name.remove(&*topic.name);
+        }
     }
 }
 

@@ -259,18 +259,6 @@ impl TransactionCoordinator {
         &self.config
     }
 
-    /// Applies [`TransactionConfig::ended_kept_ms`] also to ids that have had no transaction yet.
-    #[doc(hidden)]
-    pub fn keep_new_ids(&mut self) {
-        self.keeps_new_ids = true;
-    }
-
-    #[doc(hidden)]
-    pub fn take_memory_use(&mut self) -> MemoryUse {
-        let bytes = self.transactions.len() * TRANSACTIONAL_ID_BYTES;
-        MemoryUse { bytes, ..std::mem::take(&mut self.memory_use) }
-    }
-
     /// Adds a block of ids that the controller reserved for this broker.
     pub fn add_producer_ids(&mut self, block: std::ops::Range<ProducerId>) {
         self.producer_ids.add(block);
@@ -480,6 +468,19 @@ impl TransactionCoordinator {
             effects: out.effects,
             wake_at_ms: self.deadlines.next_ms(),
         }
+    }
+}
+
+#[doc(hidden)]
+impl TransactionCoordinator {
+    /// Applies [`TransactionConfig::ended_kept_ms`] also to ids that have had no transaction yet.
+    pub fn keep_new_ids(&mut self) {
+        self.keeps_new_ids = true;
+    }
+
+    pub fn take_memory_use(&mut self) -> MemoryUse {
+        let bytes = self.transactions.len() * TRANSACTIONAL_ID_BYTES;
+        MemoryUse { bytes, ..std::mem::take(&mut self.memory_use) }
     }
 }
 

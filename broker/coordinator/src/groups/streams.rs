@@ -96,10 +96,10 @@ impl<'a> StreamsMembership<'a> {
     }
 }
 
+#[doc(hidden)]
 impl GroupCoordinator {
     /// Decides on a heartbeat. The request is answered like an empty commit, once the outcome may be
     /// shown. There is no outcome if it is refused.
-    #[doc(hidden)]
     pub fn streams_heartbeat(
         &mut self,
         now: Now,
@@ -111,7 +111,6 @@ impl GroupCoordinator {
     }
 
     /// Describes a Streams group. It is answered like [`Self::streams_heartbeat`].
-    #[doc(hidden)]
     pub fn describe_streams_group(
         &mut self,
         now: Now,
@@ -123,14 +122,12 @@ impl GroupCoordinator {
     }
 
     /// Why a Streams group is not ready.
-    #[doc(hidden)]
     pub fn streams_problem(&self, group: &str) -> Option<String> {
         let (status, _) = self.context.soft_state.get(group)?.streams.problem.as_ref()?;
         Some(status.detail.clone())
     }
 
     /// Like [`Self::reserve_proof`], and for the same reasons.
-    #[doc(hidden)]
     pub fn reserve_streams_proof(&mut self, beat: &StreamsHeartbeat, age_ms: u64) -> bool {
         let HeartbeatRequest { group_id, member_id, member_epoch, active_tasks, .. } =
             &beat.request;

@@ -44,65 +44,6 @@ impl ProducerStates {
         })
     }
 
-    /// The state from which to replay a log that starts at `offset`: the producers without
-    /// transactions, as far as their remembered batches are below it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn idempotent_below(&self, offset: Offset) -> Self {
-        let mut earlier = self.below(offset);
-        for id in std::mem::take(&mut earlier.log.open).into_values() {
-            earlier.log.producers.remove(&id);
-        }
-        earlier
-    }
-
-    /// Like [`Self::idempotent_below`], with the transactions that began below `offset` and are still
-    /// open. Their batches may be retried too.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn below(&self, offset: Offset) -> Self {
-        let mut earlier = Self::new();
-        for (&id, known) in &self.log.producers {
-            let batches = known.batches.iter().copied().filter(|it| it.last_offset < offset);
-            let batches: VecDeque<_> = batches.collect();
-            let Some(last) = batches.back() else { continue };
-            let is_idempotent = known.coordinator_epoch < 0;
-            if !known.transaction_start.map_or(is_idempotent, |start| start <= last.last_offset) {
-                continue;
-            }
-            // It has skipped sequence numbers after a barrier, which an unknown producer may do too.
-            let next = known.batches.get(batches.len());
-            if next.is_some_and(|next| next.first_sequence != next_sequence(last.last_sequence)) {
-                continue;
-            }
-            // A later batch or barrier is applied again by the replay.
-            let last_offset =
-                if known.last_offset < offset { known.last_offset } else { last.last_offset };
-            earlier.log.next_offset = earlier.log.next_offset.max(last_offset + 1);
-            earlier.log.insert(id, Producer { batches, last_offset, ..*known });
-        }
-        earlier
-    }
-
-    /// The snapshot of a state from [`Self::below`], or `None` if that is empty. If it would
-    /// exceed `bytes_max`, the producers that have been idle the longest are left out.
-    #[doc(hidden)]
-    pub fn into_snapshot_within(mut self, bytes_max: usize) -> Option<Vec<u8>> {
-        while !self.log.producers.is_empty() {
-            let snapshot = self.to_snapshot();
-            if snapshot.len() <= bytes_max {
-                return Some(snapshot);
-            }
-            let evictable = self.log.keyed.len().max(self.log.idle.len());
-            if evictable == 0 {
-                return None;
-            }
-            self.producers_max = evictable * 3 / 4;
-            self.remove_surplus();
-        }
-        None
-    }
-
     /// Reads what [`ProducerStates::to_snapshot`] wrote. The bytes may be anything.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let Snapshot { next_offset, producers, ended, aborted } = decode_snapshot(bytes)?;
@@ -132,5 +73,64 @@ impl ProducerStates {
         }
         log.aborted = aborted;
         Ok(Self { log, ..Self::new() })
+    }
+}
+
+#[doc(hidden)]
+impl ProducerStates {
+    /// The state from which to replay a log that starts at `offset`: the producers without
+    /// transactions, as far as their remembered batches are below it.
+    #[must_use]
+    pub fn idempotent_below(&self, offset: Offset) -> Self {
+        let mut earlier = self.below(offset);
+        for id in std::mem::take(&mut earlier.log.open).into_values() {
+            earlier.log.producers.remove(&id);
+        }
+        earlier
+    }
+
+    /// Like [`Self::idempotent_below`], with the transactions that began below `offset` and are still
+    /// open. Their batches may be retried too.
+    #[must_use]
+    pub fn below(&self, offset: Offset) -> Self {
+        let mut earlier = Self::new();
+        for (&id, known) in &self.log.producers {
+            let batches = known.batches.iter().copied().filter(|it| it.last_offset < offset);
+            let batches: VecDeque<_> = batches.collect();
+            let Some(last) = batches.back() else { continue };
+            let is_idempotent = known.coordinator_epoch < 0;
+            if !known.transaction_start.map_or(is_idempotent, |start| start <= last.last_offset) {
+                continue;
+            }
+            // It has skipped sequence numbers after a barrier, which an unknown producer may do too.
+            let next = known.batches.get(batches.len());
+            if next.is_some_and(|next| next.first_sequence != next_sequence(last.last_sequence)) {
+                continue;
+            }
+            // A later batch or barrier is applied again by the replay.
+            let last_offset =
+                if known.last_offset < offset { known.last_offset } else { last.last_offset };
+            earlier.log.next_offset = earlier.log.next_offset.max(last_offset + 1);
+            earlier.log.insert(id, Producer { batches, last_offset, ..*known });
+        }
+        earlier
+    }
+
+    /// The snapshot of a state from [`Self::below`], or `None` if that is empty. If it would
+    /// exceed `bytes_max`, the producers that have been idle the longest are left out.
+    pub fn into_snapshot_within(mut self, bytes_max: usize) -> Option<Vec<u8>> {
+        while !self.log.producers.is_empty() {
+            let snapshot = self.to_snapshot();
+            if snapshot.len() <= bytes_max {
+                return Some(snapshot);
+            }
+            let evictable = self.log.keyed.len().max(self.log.idle.len());
+            if evictable == 0 {
+                return None;
+            }
+            self.producers_max = evictable * 3 / 4;
+            self.remove_surplus();
+        }
+        None
     }
 }

@@ -13,7 +13,6 @@ use tidemark_protocol::{
 use super::{RegistryState, read::page, record::VersionValue, state::VersionKey};
 
 /// All pages of a registry's listing.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     /// The highest id that is used or reserved in each context.

@@ -22,37 +22,6 @@ impl RegistryState {
         self.stages(self.versions.keys().collect())
     }
 
-    /// The versions of the subjects `TOPIC-key` and `TOPIC-value` in all contexts, as those of topic `name`,
-    /// each with the call that imports it. The versions that they refer to come first, and keep their subjects.
-    #[doc(hidden)]
-    pub fn imports_of_topic(&self, topic: &str, name: &str) -> Vec<(SchemaVersion, StoreCall)> {
-        let mut own = Vec::new();
-        for context in self.max_ids.keys() {
-            for suffix in ["key", "value"] {
-                let [old, new] = [topic, name].map(|it| format!("{context}{it}-{suffix}"));
-                let versions = self.versions_of(&old);
-                own.extend(versions.map(|(version, _)| ((old.clone(), version), new.clone())));
-            }
-        }
-        let mut unvisited: Vec<_> = own.iter().map(|it| &it.0).collect();
-        let mut referenced = BTreeSet::new();
-        while let Some(key) = unvisited.pop() {
-            let id = self.schema_of(key);
-            let keys = references(&id, &self.schemas[&id]);
-            let keys = keys.filter_map(|it| Some(self.versions.get_key_value(&it)?.0));
-            unvisited.extend(keys.filter(|key| referenced.insert(*key)));
-        }
-        let referenced = self.stages(referenced).concat().into_iter().map(|key| (key, &key.0));
-        let all = referenced.chain(own.iter().map(|(key, subject)| (key, subject)));
-        all.map(|(key, subject)| self.import_as(key, subject)).collect()
-    }
-
-    /// All ids with their GUIDs, including those of permanently deleted schemas.
-    #[doc(hidden)]
-    pub fn guids(&self) -> impl Iterator<Item = (&SchemaId, [u8; 16])> {
-        self.schemas.iter().map(|(id, schema)| (id, schema.digests.guid))
-    }
-
     fn stages<'a>(&self, mut left: BTreeSet<&'a VersionKey>) -> Vec<Vec<&'a VersionKey>> {
         let mut stages = Vec::new();
         loop {
@@ -102,5 +71,37 @@ impl RegistryState {
         let basis = AddBasis::Imported(SchemaImport::of(&version));
         let (subject, digests) = (subject.to_owned(), self.schemas[&id].digests);
         (version, StoreCall::Add { subject, definition, digests, dependencies, basis })
+    }
+}
+
+#[doc(hidden)]
+impl RegistryState {
+    /// The versions of the subjects `TOPIC-key` and `TOPIC-value` in all contexts, as those of topic `name`,
+    /// each with the call that imports it. The versions that they refer to come first, and keep their subjects.
+    pub fn imports_of_topic(&self, topic: &str, name: &str) -> Vec<(SchemaVersion, StoreCall)> {
+        let mut own = Vec::new();
+        for context in self.max_ids.keys() {
+            for suffix in ["key", "value"] {
+                let [old, new] = [topic, name].map(|it| format!("{context}{it}-{suffix}"));
+                let versions = self.versions_of(&old);
+                own.extend(versions.map(|(version, _)| ((old.clone(), version), new.clone())));
+            }
+        }
+        let mut unvisited: Vec<_> = own.iter().map(|it| &it.0).collect();
+        let mut referenced = BTreeSet::new();
+        while let Some(key) = unvisited.pop() {
+            let id = self.schema_of(key);
+            let keys = references(&id, &self.schemas[&id]);
+            let keys = keys.filter_map(|it| Some(self.versions.get_key_value(&it)?.0));
+            unvisited.extend(keys.filter(|key| referenced.insert(*key)));
+        }
+        let referenced = self.stages(referenced).concat().into_iter().map(|key| (key, &key.0));
+        let all = referenced.chain(own.iter().map(|(key, subject)| (key, subject)));
+        all.map(|(key, subject)| self.import_as(key, subject)).collect()
+    }
+
+    /// All ids with their GUIDs, including those of permanently deleted schemas.
+    pub fn guids(&self) -> impl Iterator<Item = (&SchemaId, [u8; 16])> {
+        self.schemas.iter().map(|(id, schema)| (id, schema.digests.guid))
     }
 }

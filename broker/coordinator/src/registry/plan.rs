@@ -20,7 +20,6 @@ use super::{
 const MARKS_MAX: usize = 1_000;
 
 /// Which of the source's changes apply to a subject or a context.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reach {
@@ -32,7 +31,6 @@ pub enum Reach {
 }
 
 /// What differs between the two registries, and what to do about it.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Plan {

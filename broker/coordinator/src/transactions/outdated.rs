@@ -41,15 +41,14 @@ impl Transaction {
     }
 }
 
+#[doc(hidden)]
 impl TransactionLoader {
     /// Says that records may be lost which followed those below this offset.
-    #[doc(hidden)]
     pub fn distrust_below(&mut self, end: Offset) {
         self.unconfirmed_end = end;
     }
 
     /// The transactions that will be aborted, although the lost records may have committed them.
-    #[doc(hidden)]
     pub fn outdated_open_transactions(&self) -> impl Iterator<Item = (&String, &Transaction)> {
         let is_open = |it: &Transaction| it.state == TransactionState::Ongoing;
         self.transactions.iter().filter(move |(_, it)| is_open(it) && self.is_outdated(it))
@@ -69,16 +68,15 @@ impl TransactionLoader {
     }
 }
 
+#[doc(hidden)]
 impl TransactionCoordinator {
     /// The producers that are not retired yet, or whose commit could end a later transaction.
-    #[doc(hidden)]
     pub fn outdated_producers(&self) -> impl Iterator<Item = ProducerIdentity> {
         let ids = self.outdated.waiting.iter().chain(&self.outdated.committing);
         ids.filter_map(|id| self.transactions.get(id)).map(Transaction::identity)
     }
 
     /// Whether a partition that has seen a later epoch of this id has had its marker before the loss.
-    #[doc(hidden)]
     pub fn is_retired_commit(&self, id: &str) -> bool {
         self.transactions.get(id).is_some_and(Transaction::is_retired_commit)
     }

@@ -40,10 +40,10 @@ impl MirrorOffsets {
     }
 }
 
+#[doc(hidden)]
 impl State {
     /// The groups and partitions whose offsets a mirror replaces, in order and beyond `after`.
     /// `since_ms` tells when a topic became a copy, if it is one.
-    #[doc(hidden)]
     pub fn replaceable_offsets<'a>(
         &'a self,
         since_ms: &'a impl Fn(TopicId) -> Option<TimestampMs>,

@@ -13,9 +13,9 @@ use super::{ShareGroup, ShareGroups, record::ShareChange};
 /// Most exported pages of a partition. With the longest ranges, they fit the header of a frame.
 const EXPORTED_PAGES_MAX: usize = 2_048;
 
+#[doc(hidden)]
 impl ShareGroup {
     /// Its progress in all partitions, without pages.
-    #[doc(hidden)]
     pub fn export(&self, name: &str) -> GroupQueues {
         let mut exported = GroupQueues::default();
         (exported.group, exported.has_members) = (name.to_owned(), self.has_members());
@@ -43,7 +43,6 @@ impl ShareGroup {
     }
 
     /// Its progress in one partition, with the pages that begin at or after `from`.
-    #[doc(hidden)]
     pub fn export_queue(&self, id: TopicPartition, from: Offset) -> Option<ExportedQueue> {
         let mut queue = ExportedQueue::default();
         queue.summary = Some(self.summary(id)).filter(|it| it.frontier.is_some())?;
@@ -59,10 +58,10 @@ impl ShareGroup {
     }
 }
 
+#[doc(hidden)]
 impl ShareGroups<'_> {
     /// Replaces progress with that of a mirror's source, where it still has the origin that the mirror has
     /// seen. It stops at the first refusal, because a part relies on those before it.
-    #[doc(hidden)]
     pub fn mirror_progress(&mut self, request: MirrorQueuesRequest) -> MirrorQueuesResponse {
         let MirrorQueuesRequest { group, parts, removed, .. } = request;
         let removed =

@@ -11,9 +11,9 @@ use tidemark_protocol::{
 use super::{ShareGroup, ShareGroups, record::ShareChange};
 use crate::limits::SHARE_PARTITIONS_MAX;
 
+#[doc(hidden)]
 impl ShareGroup {
     /// All redriven letters, by partition.
-    #[doc(hidden)]
     pub fn redriven_letters(&self) -> Vec<(TopicPartition, OffsetSet)> {
         self.letter_partitions().into_iter().map(|id| (id, self.redriven_in(id))).collect()
     }

@@ -24,7 +24,6 @@ use crate::{
 };
 
 /// The share groups of a log that is being read from a backup.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct SavedQueues {
     groups: BTreeMap<String, ShareGroup>,
@@ -34,7 +33,6 @@ pub struct SavedQueues {
 }
 
 /// A group's progress in one partition.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct SavedQueue {
@@ -169,10 +167,10 @@ fn is_whole(group: &ShareGroup, id: TopicPartition, head: &Head) -> bool {
     count(group.pages_of(id, 0).flat_map(|(_, ranges)| ranges)) == head.records
 }
 
+#[doc(hidden)]
 impl ShareGroups<'_> {
     /// Stores a part of the progress in a restored partition, unless the group has its own there. It can
     /// be repeated.
-    #[doc(hidden)]
     pub fn restore_progress(
         &mut self,
         part: RestoreQueueRequest,
