@@ -6,17 +6,17 @@ use crate::{FetchId, ReplicaBroker, ReplicaId};
 
 pub use crate::{FetchId as AnswerTo, ReplicaBroker as Member};
 
+#[doc(hidden)]
 impl FetchId {
     /// [`Self::new`].
-    #[doc(hidden)]
     pub fn position(follower: ReplicaId, position: &Position) -> Self {
         Self::new(follower, position)
     }
 }
 
+#[doc(hidden)]
 impl ReplicaBroker {
     /// [`Self::replica_id`].
-    #[doc(hidden)]
     pub fn replica(&self) -> ReplicaId {
         self.replica_id()
     }

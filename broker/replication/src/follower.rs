@@ -48,7 +48,6 @@ pub(crate) struct Follower {
 }
 
 /// What a follower does with damaged records that cannot be repaired in place.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fallback {

@@ -21,17 +21,16 @@ mod parked;
 mod progress;
 pub mod replica;
 
-#[doc(hidden)]
-pub use committed::Committed;
 pub use event::{
     Answer, Assignment, Config, Effect, EpochEnd, Event, FetchId, Fetched, FollowerFetch,
     FollowerStatus, IsrChange, LagOrigin, LogState, ProduceOutcome, Produced, Receipt,
     ReplicaBroker, ReplicaId, Settings, StorageDurability, Token,
 };
-#[doc(hidden)]
-pub use follower::Fallback;
 pub use parked::PARKED_PRODUCES_MAX;
 pub use replica::Replica;
+
+#[doc(hidden)]
+pub use self::{committed::Committed, follower::Fallback};
 
 #[doc(hidden)]
 pub use crate::compat::{AnswerTo, Member};

@@ -111,112 +111,12 @@ impl Replica {
         self.check_invariants(epoch_before, watermark_before);
     }
 
-    /// What this replica knows to be committed. It belongs into the log's checkpoint.
-    #[doc(hidden)]
-    pub fn committed(&self) -> Option<Committed> {
-        self.core.committed.known()
-    }
-
-    /// Restores what [`Self::committed`] returned in an earlier run, before the first event.
-    #[doc(hidden)]
-    pub fn restore_committed(&mut self, committed: Committed) {
-        self.core.committed.restore(committed);
-    }
-
-    /// Makes this replica refuse to truncate records that were committed in `loss_epoch` or later.
-    /// That is the epoch of the partition's last unclean election. Call it before each
-    /// [`Event::Assigned`] whose metadata records such elections.
-    #[doc(hidden)]
-    pub fn protect_committed(&mut self, loss_epoch: Option<LeaderEpoch>) {
-        self.core.committed.enable(loss_epoch);
-    }
-
-    /// The offset to which the leader wants this follower to truncate, if that would remove
-    /// committed records.
-    #[doc(hidden)]
-    pub fn refused_truncation(&self) -> Option<Offset> {
-        match &self.role {
-            Role::Follower(follower) => follower.refused_truncation,
-            _ => None,
-        }
-    }
-
-    /// The lowest log start of all replicas that could be elected, this one included: a deletion
-    /// below it survives a failover. `None` if this replica does not lead.
-    #[doc(hidden)]
-    pub fn replicated_log_start(&self) -> Option<Offset> {
-        self.leader().map(|leader| leader.replicated_log_start(&self.core))
-    }
-
-    /// Whether this replica leads, and the position shows that the follower has stored enough of its
-    /// log to join the ISR.
-    #[doc(hidden)]
-    pub fn is_caught_up(&self, fetch: &FollowerFetch) -> bool {
-        self.leader().is_some_and(|leader| leader.is_caught_up(&self.core, fetch))
-    }
-
     fn note_committed(&mut self) {
         if let Some(assigned) = self.assigned
             && self.core.config.durability == StorageDurability::Disk
         {
             let committed = Committed::new(self.core.high_watermark, assigned.leader_epoch);
             self.core.committed.advance(committed);
-        }
-    }
-
-    /// A replica whose caller repairs damaged records and calls [`Self::repair_tried`]. Any other
-    /// takes its leader's copy for intact.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn repaired_by_caller(mut self) -> Self {
-        self.core.is_repaired_by_caller = true;
-        self
-    }
-
-    /// A replica whose caller can send batches before the follower asks for them. As the leader, it
-    /// repeats the [`Effect::Serve`] of a distant follower's last fetch whenever the log has grown.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn pipelined(mut self) -> Self {
-        self.core.is_pipelined = true;
-        self
-    }
-
-    /// Whether this replica would refuse to truncate its log to `offset`; see
-    /// [`Self::protect_committed`].
-    #[doc(hidden)]
-    pub fn is_protected(&self, offset: Offset) -> bool {
-        self.core.committed.forbids(offset, self.core.log.log_end_offset)
-    }
-
-    /// Whether this is a follower that holds back its position because of damage. Only then can a
-    /// [`Fallback`] have an effect.
-    #[doc(hidden)]
-    pub fn awaits_repair(&self) -> bool {
-        matches!(&self.role, Role::Follower(follower) if follower.awaits_repair(&self.core))
-    }
-
-    /// Whether this is a follower whose log differs from its leader's, so that it gets no batches and
-    /// no log start until it has truncated.
-    #[doc(hidden)]
-    pub fn is_diverging(&self) -> bool {
-        matches!(&self.role, Role::Follower(follower) if follower.is_diverging)
-    }
-
-    /// Like [`Self::step`], after an attempt to repair the log. `fallback` is for damage that cannot
-    /// be repaired, and counts only in the leader epoch that it names.
-    #[doc(hidden)]
-    pub fn repair_tried(
-        &mut self,
-        now_ms: u64,
-        damaged_from: Option<Offset>,
-        fallback: Option<(LeaderEpoch, Fallback)>,
-        effects: &mut Vec<Effect>,
-    ) {
-        (self.core.now_ms, self.core.log.damaged_from) = (now_ms, damaged_from);
-        if let Role::Follower(follower) = &mut self.role {
-            let fallback = fallback.filter(|(epoch, _)| *epoch == follower.epoch);
-            follower.repair_tried(&mut self.core, fallback.map(|(_, it)| it), effects);
         }
     }
 
@@ -234,11 +134,6 @@ impl Replica {
     /// Exclusive end of what is known to be on this broker's stable storage.
     pub fn flushed_offset(&self) -> Offset {
         self.core.log.flushed_offset
-    }
-
-    #[doc(hidden)]
-    pub fn log_start_offset(&self) -> Offset {
-        self.core.log.log_start_offset
     }
 
     pub fn log_end_offset(&self) -> Offset {
@@ -437,6 +332,101 @@ impl Replica {
             !still_leads || *high_watermark >= watermark_before,
             "watermark went back: {self:?}"
         );
+    }
+}
+
+#[doc(hidden)]
+impl Replica {
+    /// What this replica knows to be committed. It belongs into the log's checkpoint.
+    pub fn committed(&self) -> Option<Committed> {
+        self.core.committed.known()
+    }
+
+    /// Restores what [`Self::committed`] returned in an earlier run, before the first event.
+    pub fn restore_committed(&mut self, committed: Committed) {
+        self.core.committed.restore(committed);
+    }
+
+    /// Makes this replica refuse to truncate records that were committed in `loss_epoch` or later.
+    /// That is the epoch of the partition's last unclean election. Call it before each
+    /// [`Event::Assigned`] whose metadata records such elections.
+    pub fn protect_committed(&mut self, loss_epoch: Option<LeaderEpoch>) {
+        self.core.committed.enable(loss_epoch);
+    }
+
+    /// The offset to which the leader wants this follower to truncate, if that would remove
+    /// committed records.
+    pub fn refused_truncation(&self) -> Option<Offset> {
+        match &self.role {
+            Role::Follower(follower) => follower.refused_truncation,
+            _ => None,
+        }
+    }
+
+    /// The lowest log start of all replicas that could be elected, this one included: a deletion
+    /// below it survives a failover. `None` if this replica does not lead.
+    pub fn replicated_log_start(&self) -> Option<Offset> {
+        self.leader().map(|leader| leader.replicated_log_start(&self.core))
+    }
+
+    /// Whether this replica leads, and the position shows that the follower has stored enough of its
+    /// log to join the ISR.
+    pub fn is_caught_up(&self, fetch: &FollowerFetch) -> bool {
+        self.leader().is_some_and(|leader| leader.is_caught_up(&self.core, fetch))
+    }
+
+    /// A replica whose caller repairs damaged records and calls [`Self::repair_tried`]. Any other
+    /// takes its leader's copy for intact.
+    #[must_use]
+    pub fn repaired_by_caller(mut self) -> Self {
+        self.core.is_repaired_by_caller = true;
+        self
+    }
+
+    /// A replica whose caller can send batches before the follower asks for them. As the leader, it
+    /// repeats the [`Effect::Serve`] of a distant follower's last fetch whenever the log has grown.
+    #[must_use]
+    pub fn pipelined(mut self) -> Self {
+        self.core.is_pipelined = true;
+        self
+    }
+
+    /// Whether this replica would refuse to truncate its log to `offset`; see
+    /// [`Self::protect_committed`].
+    pub fn is_protected(&self, offset: Offset) -> bool {
+        self.core.committed.forbids(offset, self.core.log.log_end_offset)
+    }
+
+    /// Whether this is a follower that holds back its position because of damage. Only then can a
+    /// [`Fallback`] have an effect.
+    pub fn awaits_repair(&self) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.awaits_repair(&self.core))
+    }
+
+    /// Whether this is a follower whose log differs from its leader's, so that it gets no batches and
+    /// no log start until it has truncated.
+    pub fn is_diverging(&self) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.is_diverging)
+    }
+
+    /// Like [`Self::step`], after an attempt to repair the log. `fallback` is for damage that cannot
+    /// be repaired, and counts only in the leader epoch that it names.
+    pub fn repair_tried(
+        &mut self,
+        now_ms: u64,
+        damaged_from: Option<Offset>,
+        fallback: Option<(LeaderEpoch, Fallback)>,
+        effects: &mut Vec<Effect>,
+    ) {
+        (self.core.now_ms, self.core.log.damaged_from) = (now_ms, damaged_from);
+        if let Role::Follower(follower) = &mut self.role {
+            let fallback = fallback.filter(|(epoch, _)| *epoch == follower.epoch);
+            follower.repair_tried(&mut self.core, fallback.map(|(_, it)| it), effects);
+        }
+    }
+
+    pub fn log_start_offset(&self) -> Offset {
+        self.core.log.log_start_offset
     }
 }
 
