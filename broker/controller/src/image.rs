@@ -5,6 +5,15 @@
 //! Clones share unchanged data through `Arc`s. Applying a record to a shared image copies the topic
 //! and a few hundred pointers in the enclosing maps. Further records modify that copy in place
 //! until the next clone.
+//!
+//! The submodules hold the data of one feature each. The logic of a feature is in a module of the
+//! crate's root, which imports this one and is not imported by it.
+
+pub(crate) mod balancing;
+pub(crate) mod mirrors;
+pub(crate) mod step;
+pub(crate) mod tiering;
+pub(crate) mod topic_defaults;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,18 +29,16 @@ use tidemark_protocol::{
     shared_map::SharedMap,
 };
 
+use self::{
+    balancing::Balancing, mirrors::Mirrors, tiering::Tiering, topic_defaults::TopicDefaults,
+};
 pub use crate::definitions::REPLICAS_MAX;
 use crate::{
     access::Access,
-    balancing::Balancing,
-    definitions::IncarnationId,
+    definitions::{IncarnationId, Listeners},
     feature_level::{Feature, FeatureLevel},
-    listeners::Listeners,
-    mirror::Mirrors,
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
-    tiering::Tiering,
-    topic_defaults::TopicDefaults,
 };
 
 /// Most brokers that an error message lists.
@@ -145,13 +152,6 @@ pub struct Image {
 }
 
 impl Image {
-    /// The level at which the cluster started, if that was 4 or later. Defaults that would surprise the
-    /// operator of an upgraded cluster depend on it.
-    #[doc(hidden)]
-    pub fn founding_level(&self) -> Option<FeatureLevel> {
-        self.founding_level
-    }
-
     /// Number of entries applied, which is the index of the next one.
     pub fn metadata_index(&self) -> u64 {
         self.metadata_index
@@ -224,12 +224,6 @@ impl Image {
         self.topics.get(self.names.get(name)?)
     }
 
-    /// The topic that `name` stands for: itself, unless it is the audit topic's alias.
-    #[doc(hidden)]
-    pub fn real_name<'a>(&self, name: &'a str) -> &'a str {
-        if name == AUDIT_TOPIC_ALIAS && self.topic(name).is_none() { AUDIT_TOPIC } else { name }
-    }
-
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.get(&id)
     }
@@ -263,13 +257,6 @@ impl Image {
         ids.map(|id| self.topics.get(id).expect("every name has its topic"))
     }
 
-    /// Topics that may differ from those of `other`, sorted by id. Takes no longer than there are changes between the
-    /// two, as long as one was made from the other.
-    #[doc(hidden)]
-    pub fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {
-        self.topics.unshared(&other.topics).map(|(_, it)| it).collect()
-    }
-
     pub fn partition(&self, partition: TopicPartition) -> Option<&Arc<Partition>> {
         self.topic_by_id(partition.topic_id)?.partition(partition.partition)
     }
@@ -281,6 +268,26 @@ impl Image {
     /// Number of partitions in all topics.
     pub fn partition_count(&self) -> u32 {
         self.partition_count
+    }
+}
+
+#[doc(hidden)]
+impl Image {
+    /// The level at which the cluster started, if that was 4 or later. Defaults that would surprise the
+    /// operator of an upgraded cluster depend on it.
+    pub fn founding_level(&self) -> Option<FeatureLevel> {
+        self.founding_level
+    }
+
+    /// The topic that `name` stands for: itself, unless it is the audit topic's alias.
+    pub fn real_name<'a>(&self, name: &'a str) -> &'a str {
+        if name == AUDIT_TOPIC_ALIAS && self.topic(name).is_none() { AUDIT_TOPIC } else { name }
+    }
+
+    /// Topics that may differ from those of `other`, sorted by id. Takes no longer than there are changes between the
+    /// two, as long as one was made from the other.
+    pub fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {
+        self.topics.unshared(&other.topics).map(|(_, it)| it).collect()
     }
 }
 

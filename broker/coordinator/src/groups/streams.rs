@@ -20,17 +20,17 @@ mod membership;
 mod progress;
 pub(super) mod record;
 mod response;
-mod state;
+pub(super) mod soft_state;
+pub(super) mod state;
 mod target;
 mod topology;
 
-use std::collections::BTreeMap;
-
 use tidemark_protocol::{
     Failure,
-    kafka::streams::{DescribedGroup, HeartbeatRequest, HeartbeatResponse, Status, TopicInfo},
+    kafka::streams::{DescribedGroup, HeartbeatRequest, HeartbeatResponse, TopicInfo},
 };
 
+use self::soft_state::StreamsSoftState;
 pub use self::{
     response::{ASSIGNOR, state_name},
     state::StreamsGroup,
@@ -77,20 +77,6 @@ pub struct StreamsOutcome {
     pub missing_topics: Vec<TopicInfo>,
 }
 
-/// What the coordinator knows of a Streams group beyond its log.
-#[derive(Clone, Debug, Default)]
-pub(super) struct SoftState {
-    /// Why the group is not ready, and some of its missing internal topics.
-    problem: Option<(Status, Vec<TopicInfo>)>,
-    /// Identifies the members' endpoints with their partitions. `None` after a change.
-    endpoints_epoch: Option<i32>,
-    /// The group's settings as of the last heartbeat, for assignments that a timer starts.
-    standby_replicas: Option<u32>,
-    assignment_interval_ms: Option<u64>,
-    /// When each member that has not confirmed its assignment is asked to report its tasks.
-    pub(super) reports_due_ms: BTreeMap<String, u64>,
-}
-
 /// Serves Streams groups.
 pub(super) struct StreamsMembership<'a> {
     context: &'a mut Context,
@@ -105,15 +91,15 @@ impl<'a> StreamsMembership<'a> {
         self.context.streams(name).expect("the caller found the group")
     }
 
-    fn soft_state(&mut self, name: &str) -> &mut SoftState {
+    fn soft_state(&mut self, name: &str) -> &mut StreamsSoftState {
         &mut self.context.soft_state_mut(name).streams
     }
 }
 
+#[doc(hidden)]
 impl GroupCoordinator {
     /// Decides on a heartbeat. The request is answered like an empty commit, once the outcome may be
     /// shown. There is no outcome if it is refused.
-    #[doc(hidden)]
     pub fn streams_heartbeat(
         &mut self,
         now: Now,
@@ -125,7 +111,6 @@ impl GroupCoordinator {
     }
 
     /// Describes a Streams group. It is answered like [`Self::streams_heartbeat`].
-    #[doc(hidden)]
     pub fn describe_streams_group(
         &mut self,
         now: Now,
@@ -137,14 +122,12 @@ impl GroupCoordinator {
     }
 
     /// Why a Streams group is not ready.
-    #[doc(hidden)]
     pub fn streams_problem(&self, group: &str) -> Option<String> {
         let (status, _) = self.context.soft_state.get(group)?.streams.problem.as_ref()?;
         Some(status.detail.clone())
     }
 
     /// Like [`Self::reserve_proof`], and for the same reasons.
-    #[doc(hidden)]
     pub fn reserve_streams_proof(&mut self, beat: &StreamsHeartbeat, age_ms: u64) -> bool {
         let HeartbeatRequest { group_id, member_id, member_epoch, active_tasks, .. } =
             &beat.request;

@@ -7,10 +7,10 @@ use super::ConsumerMembership;
 use crate::{
     decision::Now,
     groups::{
+        checks::{unknown_group, unknown_member},
         context::Cause,
         record::{Change, Current, Member, MemberState},
         request::{LEAVE_STATIC_EPOCH, MemberName, Removal},
-        unknown_group, unknown_member,
     },
 };
 
@@ -60,7 +60,8 @@ impl ConsumerMembership<'_> {
         &mut self,
         now: Now,
         group: &str,
-        (old, new): (&str, &str),
+        old: &str,
+        new: &str,
         member: Member,
     ) {
         let found = self.context.state.group(group).expect("the caller found the member in it");
