@@ -405,9 +405,9 @@ impl PushTask {
                 }
                 let max_bytes = self.max_push_bytes;
                 self.state.wait_unpaused().await;
-                let at = self.state.id;
+                let broker = self.state.id;
                 let read = locked(&self.state.shared.topics)
-                    .read(at, None, *partition, *offset, max_bytes);
+                    .read(broker, None, *partition, *offset, max_bytes);
                 let (outcome, payload) = match read {
                     Ok((_, payload, _)) if payload.is_empty() => continue,
                     Ok((fetched, payload, next)) => {

@@ -154,7 +154,7 @@ impl<'a> Fetch<'a> {
 }
 
 #[doc(hidden)]
-impl<'a> Fetch<'a> {
+impl Fetch<'_> {
     /// Whether a response in this version has the log starts.
     pub fn has_log_starts(version: i16) -> bool {
         version >= FETCH_WITH_START

@@ -26,6 +26,8 @@ use crate::{
 /// Every member gets every partition of a topic with at most this many, so that a slow member stalls
 /// none. Of a larger topic, each gets at least about this many.
 const PARTITIONS_PER_MEMBER: usize = 64;
+/// The default session of a shared member. Its workers send no heartbeats between their requests.
+const SHARED_SESSION_MS: u64 = 60_000;
 
 /// The heartbeat of a member of a share group: it joins, stays or leaves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,7 +126,8 @@ impl ShareGroups<'_> {
                 "a member can have {SUBSCRIPTION_TOPICS_MAX} topics, and names of {NAME_BYTES_MAX} bytes"
             ));
         }
-        let default_timeout_ms = self.context.config.session_timeout_ms;
+        let least_timeout_ms = if is_shared_member(&beat.member) { SHARED_SESSION_MS } else { 0 };
+        let default_timeout_ms = self.context.config.session_timeout_ms.max(least_timeout_ms);
         Ok(Member {
             client_id: beat.client_id.clone(),
             host: beat.host.clone(),

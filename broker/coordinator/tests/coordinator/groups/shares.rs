@@ -112,7 +112,9 @@ fn a_shared_member_prevents_a_deletion_after_a_failover_but_no_reset() {
     let delete = |world: &mut World| decide(world, |shares| shares.delete_progress(GROUP, &topics));
     assert_eq!(delete(&mut world), Err(ErrorCode::GroupNotEmpty));
     assert_eq!(decide(&mut world, |shares| shares.reset(GROUP, &[(partition(1, 0), 0)])), Ok(()));
-    world.wait(GroupConfig::default().session_timeout_ms);
+    world.wait(59_000);
+    assert_eq!(delete(&mut world), Err(ErrorCode::GroupNotEmpty));
+    world.wait(1_000);
     assert_eq!(delete(&mut world), Ok(vec![true]));
 }
 

@@ -119,8 +119,8 @@ pub(super) async fn compare(
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
             Err(error) => {
-                let (topic, index) = partition;
-                return Err(explain(error).context(format_args!("cannot verify {topic}/{index}")));
+                let error = explain(error);
+                return Err(error.context(format_args!("cannot verify {topic}/{partition}")));
             }
         }
     }
@@ -145,8 +145,8 @@ pub(super) async fn run(
         chosen.iter().flat_map(|it| (0..it.partitions).map(|index| (&*it.name, index))).collect();
     let (waiting, mut done, mut topics) = (progress::Status::new(), 0, BTreeMap::<_, Topic>::new());
     let mut compared = stream::iter(&partitions)
-        .map(async |partition| {
-            Ok::<_, CliError>((*partition, compare(admin, partition.0, partition.1).await?))
+        .map(async |&(name, index)| {
+            Ok::<_, CliError>(((name, index), compare(admin, name, index).await?))
         })
         .buffered(PARTITIONS_IN_FLIGHT);
     while let Some(((name, partition), (equal, difference))) = compared.try_next().await? {
