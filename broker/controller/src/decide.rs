@@ -28,6 +28,7 @@ use tidemark_protocol::{
 };
 
 use self::change::{Change, ChangedPartition};
+pub use crate::definitions::CLUSTER_PARTITIONS_MAX;
 use crate::{
     command::{Answer, Command},
     image::{Broker, Image, Partition, Topic},
@@ -36,11 +37,12 @@ use crate::{
     record::{self, PartitionChange, Record},
     settings::TopicConfig,
 };
-pub use crate::{definitions::CLUSTER_PARTITIONS_MAX, record::released::Decision};
 
+pub use crate::compat::Decision;
+
+#[doc(hidden)]
 impl Image {
     /// The response that the command would get on this image.
-    #[doc(hidden)]
     pub fn validate(&self, command: &Command) -> Result<Answer, Failure> {
         self.decide_records(command).map(|(_records, answer)| answer)
     }
@@ -171,7 +173,9 @@ impl Changes {
 /// in the same entry.
 fn new_partitions(
     image: &Image,
-    (topic_id, config, racks): (TopicId, &TopicConfig, LeaderRacks<'_>),
+    topic_id: TopicId,
+    config: &TopicConfig,
+    racks: LeaderRacks<'_>,
     first_partition: PartitionIndex,
     mut replicas: Vec<Vec<BrokerId>>,
 ) -> impl Iterator<Item = Record> + use<> {

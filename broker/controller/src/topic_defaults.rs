@@ -10,12 +10,8 @@ mod risk;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
-use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicId, is_internal_topic,
     messages::{SettingValue, TopicSettings},
@@ -24,7 +20,7 @@ use tidemark_protocol::{
 pub use self::{decide::ChangeTopicDefaults, risk::DataRisk};
 use crate::{
     feature_level::{Feature, FeatureLevel},
-    image::{Image, Topic},
+    image::{Image, Topic, topic_defaults::TopicDefaults},
     mirror::is_mirrored_setting,
     names::{did_you_mean, quote},
     record::Record,
@@ -56,17 +52,6 @@ impl DefaultSource {
             Self::Mirror => "mirror",
         }
     }
-}
-
-/// The defaults that the cluster has. All names and values are in canonical form.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicDefaults {
-    dynamic: TopicSettings,
-    /// For each setting, the last value on which the configurations of all brokers agreed.
-    configured: TopicSettings,
-    copied: TopicSettings,
-    /// The `topic_defaults` of each registered broker that has any.
-    by_broker: BTreeMap<BrokerId, TopicSettings>,
 }
 
 impl TopicDefaults {
@@ -252,34 +237,33 @@ impl EffectiveSettings {
     }
 }
 
+#[doc(hidden)]
 impl Image {
-    #[doc(hidden)]
     pub fn topic_defaults(&self) -> &TopicDefaults {
         &self.topic_defaults
     }
 
     /// Whether a topic takes the cluster's default of a setting that it does not set. Internal topics
     /// never do, and a mirror's copy has the effective values of its source instead.
-    #[doc(hidden)]
     pub fn inherits(&self, (id, topic): (TopicId, &str), setting: &str) -> bool {
         let follows_source = self.mirrored(id).is_some() && is_mirrored_setting(setting);
         !is_internal_topic(topic) && !follows_source
     }
 
-    #[doc(hidden)]
     pub fn effective_settings(&self, topic: &Topic) -> EffectiveSettings {
-        self.with_inherited((topic.id, &topic.name), &topic.settings, &topic.given)
+        self.with_inherited(topic.id, &topic.name, &topic.settings, &topic.given)
     }
 
     /// The effective settings of a topic that has, or would have, these two maps.
     pub(crate) fn with_inherited(
         &self,
-        topic: (TopicId, &str),
+        id: TopicId,
+        topic: &str,
         settings: &TopicSettings,
         own: &TopicSettings,
     ) -> EffectiveSettings {
         let mut given = self.topic_defaults.effective();
-        given.retain(|name, _| !own.contains_key(name) && self.inherits(topic, name));
+        given.retain(|name, _| !own.contains_key(name) && self.inherits((id, topic), name));
         let inherited: BTreeSet<_> = given.keys().cloned().collect();
         given.extend(own.clone());
         let settings = if inherited.is_empty() {

@@ -175,18 +175,6 @@ impl<D: Disk> LogReader<D> {
         self.shared.damaged_from()
     }
 
-    /// All ranges that are known to be corrupt on disk, including those that memory still has.
-    #[doc(hidden)]
-    pub fn ranges_to_repair(&self) -> Vec<Range<Offset>> {
-        quarantine::all(&self.shared)
-    }
-
-    /// Deletes the temporary files of a [`super::RepairJob`] that was not installed.
-    #[doc(hidden)]
-    pub fn discard_repair(&self) {
-        super::repair::discard(&self.shared);
-    }
-
     /// Reads whole batches, beginning with the one that contains `offset`, or that follows it after
     /// compaction. All of them end at or below `upper_bound`, and they have at most `max_bytes`,
     /// except that a single batch may be larger.
@@ -379,6 +367,19 @@ impl<D: Disk> LogReader<D> {
     }
 }
 
+#[doc(hidden)]
+impl<D: Disk> LogReader<D> {
+    /// All ranges that are known to be corrupt on disk, including those that memory still has.
+    pub fn ranges_to_repair(&self) -> Vec<Range<Offset>> {
+        quarantine::all(&self.shared)
+    }
+
+    /// Deletes the temporary files of a [`super::RepairJob`] that was not installed.
+    pub fn discard_repair(&self) {
+        super::repair::discard(&self.shared);
+    }
+}
+
 /// The result if there is nothing to serve at the requested offset.
 fn nothing(request: ReadRequest) -> ReadOutcome<FileSlice> {
     ReadOutcome::Batches { bytes: FileSlice::default(), next_offset: request.offset }
@@ -406,7 +407,8 @@ fn has_record(bytes: &Bytes, offset: Offset) -> bool {
 fn answer<D: Disk>(
     segment: &Segment<D>,
     file: &Arc<OpenFile<D>>,
-    (start, end): (Option<BatchStart>, u64),
+    start: Option<BatchStart>,
+    end: u64,
     next_offset: Offset,
     tally: Option<Tally>,
 ) -> Option<ReadOutcome<FileSlice>> {

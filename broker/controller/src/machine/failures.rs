@@ -16,10 +16,10 @@ use crate::{
     quorum::Quorum,
 };
 
+#[doc(hidden)]
 impl<Q: Quorum> ControllerMachine<Q> {
     /// Proposes the leaders that comparisons of logs have chosen. They lead once a committed
     /// [`Image`](crate::Image) says so; if leadership of the quorum changes before that, ask again.
-    #[doc(hidden)]
     pub fn elect_compared(&mut self, now_ms: u64, command: &ElectCompared) -> Result<(), Failure> {
         self.extend_sessions_after_stall(now_ms);
         let records = elect_compared::decide(&self.require_active()?.image, command)?;
@@ -63,9 +63,9 @@ impl<Q: Quorum> ControllerMachine<Q> {
             }
         }
         let describes_logs = level >= FeatureLevel::V4;
-        let decision =
+        let (records, answer) =
             register_broker::decide(&self.require_active()?.image, command, describes_logs)?;
-        self.propose_decision(decision)
+        self.propose_decision(records, answer)
     }
 
     fn fence_failed(&mut self, now_ms: u64) -> Result<(), Failure> {

@@ -11,7 +11,8 @@ use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::RemovalRea
 
 pub(super) use self::target::assignor_of;
 use super::{
-    Assignor, check_group_name, check_instance, check_name,
+    Assignor,
+    checks::{check_group_name, check_instance, check_name},
     classic::ClassicMembership,
     context::Context,
     reconcile::{MemberTarget, check_epoch, reconcile},
@@ -155,7 +156,7 @@ impl<'a> ConsumerMembership<'a> {
         let same = before.is_some_and(|before| has_same_assignor_input(before, &member));
         match kind {
             JoinKind::Rejoin if is_unchanged => {}
-            JoinKind::Replace(old) => self.replace_member(now, name, (&old, id), member),
+            JoinKind::Replace(old) => self.replace_member(now, name, &old, id, member),
             JoinKind::Rejoin | JoinKind::New => {
                 self.context.write(Change::Member(name.to_owned(), id.to_owned(), Some(member)));
             }
@@ -194,8 +195,8 @@ impl<'a> ConsumerMembership<'a> {
                 return Ok(JoinKind::Replace(holder.to_owned()));
             }
             Some(holder) => {
-                let holder = (holder, group.members[holder].host.as_str());
-                return Err(self.context.unreleased_instance(now, name, holder));
+                let host = &group.members[holder].host;
+                return Err(self.context.unreleased_instance(now, name, holder, host));
             }
             None => {}
         }
@@ -210,7 +211,7 @@ impl<'a> ConsumerMembership<'a> {
         let (group, member) =
             self.context.require_member(name, id, heartbeat.instance.as_deref())?;
         let current = &group.currents[id];
-        check_epoch(id, heartbeat.epoch, (current.epoch, current.previous_epoch), || {
+        check_epoch(id, heartbeat.epoch, current.epoch, current.previous_epoch, || {
             heartbeat.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned))
         })?;
         let changed = updated_member(Some(member), heartbeat)?;

@@ -12,7 +12,8 @@ const FETCH_WITH_START: i16 = 5;
 pub(super) const FETCH_WITH_SESSIONS: i16 = 7;
 pub(super) const FETCH_BY_ID: i16 = 13;
 /// The session id and the epoch of a fetch that neither has nor opens a session.
-pub(super) const SESSIONLESS: (i32, i32) = (0, -1);
+const NO_SESSION: i32 = 0;
+const FINAL_EPOCH: i32 = -1;
 const CONSUMER: i32 = -1;
 
 /// A partition of the source in a request.
@@ -58,23 +59,12 @@ impl<'a> Fetch<'a> {
         Self { partitions, max_bytes, max_wait_ms }
     }
 
-    /// Whether a response in this version has the log starts.
-    #[doc(hidden)]
-    pub fn has_log_starts(version: i16) -> bool {
-        version >= FETCH_WITH_START
-    }
-
-    /// Whether a request in this version fails for a topic that was deleted and created again.
-    #[doc(hidden)]
-    pub fn is_by_id(version: i16) -> bool {
-        version >= FETCH_BY_ID
-    }
-
     /// Writes these partitions, each with its limit in bytes, and those that the session forgets.
     pub(super) fn write_parts(
         &self,
         out: &mut Writer,
-        (session, epoch): (i32, i32),
+        session: i32,
+        epoch: i32,
         listed: &[(&Wanted, u32)],
         forgotten: &[Wanted],
     ) {
@@ -163,6 +153,19 @@ impl<'a> Fetch<'a> {
     }
 }
 
+#[doc(hidden)]
+impl Fetch<'_> {
+    /// Whether a response in this version has the log starts.
+    pub fn has_log_starts(version: i16) -> bool {
+        version >= FETCH_WITH_START
+    }
+
+    /// Whether a request in this version fails for a topic that was deleted and created again.
+    pub fn is_by_id(version: i16) -> bool {
+        version >= FETCH_BY_ID
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FetchResponse {
@@ -200,7 +203,7 @@ impl Call for Fetch<'_> {
 
     fn write(&self, out: &mut Writer) {
         let listed: Vec<_> = self.partitions.iter().map(|it| (it, self.max_bytes)).collect();
-        self.write_parts(out, SESSIONLESS, &listed, &[]);
+        self.write_parts(out, NO_SESSION, FINAL_EPOCH, &listed, &[]);
     }
 
     fn read(&self, response: &mut Reader) -> Result<FetchResponse, ResponseError> {
@@ -228,7 +231,7 @@ impl Call for FetchEach<'_> {
 
     fn write(&self, out: &mut Writer) {
         let listed: Vec<_> = self.0.partitions.iter().zip(self.1.iter().copied()).collect();
-        self.0.write_parts(out, SESSIONLESS, &listed, &[]);
+        self.0.write_parts(out, NO_SESSION, FINAL_EPOCH, &listed, &[]);
     }
 
     fn read(&self, response: &mut Reader) -> Result<FetchResponse, ResponseError> {

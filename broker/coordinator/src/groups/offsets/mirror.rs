@@ -11,7 +11,8 @@ use super::OffsetManager;
 use crate::{
     decision::Now,
     groups::{
-        State, check_group_name,
+        State,
+        checks::check_group_name,
         record::{Change, OffsetValue},
         state::Group,
     },
@@ -39,10 +40,10 @@ impl MirrorOffsets {
     }
 }
 
+#[doc(hidden)]
 impl State {
     /// The groups and partitions whose offsets a mirror replaces, in order and beyond `after`.
     /// `since_ms` tells when a topic became a copy, if it is one.
-    #[doc(hidden)]
     pub fn replaceable_offsets<'a>(
         &'a self,
         since_ms: &'a impl Fn(TopicId) -> Option<TimestampMs>,
