@@ -39,6 +39,8 @@ const CONTROLLER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const ADVERTISED_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this much silence a read request also goes to the next broker (a hedged request).
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
+/// While a chosen broker is silent, the others are asked this often whether it was replaced.
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Which broker a request goes to.
 #[derive(Clone, Debug)]
@@ -354,12 +356,60 @@ impl Cluster {
         };
         let mut last = ConnectError::NoBootstrap;
         for address in self.candidates(target)? {
-            match self.control.get(&address, deadline).await {
-                Ok(connection) => return connection.ask_held(request, broker_wait, deadline).await,
-                Err(error) => last = error,
-            }
+            let began = Instant::now();
+            let mut replaced = Box::pin(self.replaced(target, &address));
+            let connected = tokio::select! {
+                biased;
+                connected = self.control.get(&address, deadline) => connected,
+                () = &mut replaced => {
+                    Err(ConnectError::TimedOut { address: address.clone(), after: began.elapsed() })
+                }
+            };
+            let connection = match connected {
+                Ok(connection) => connection,
+                Err(error) => {
+                    last = error;
+                    continue;
+                }
+            };
+            // Only the broker that has got a change can tell its outcome.
+            return tokio::select! {
+                biased;
+                answer = connection.ask_held(request, broker_wait, deadline) => answer,
+                () = &mut replaced, if retry == Retry::Read => Err(RequestError::TimedOut {
+                    address: address.clone(),
+                    api: R::API.name(),
+                    after: began.elapsed(),
+                    sent: true,
+                }),
+            };
         }
         Err(last.into())
+    }
+
+    /// Returns when the broker at `address` has been fenced, or has stopped being the controller that
+    /// `target` asks for. A hung broker cannot say so itself, and would use up the whole deadline.
+    fn replaced(&self, target: &Target, address: &Arc<str>) -> impl Future<Output = ()> {
+        let is_chosen = move || {
+            let metadata = self.metadata();
+            match metadata.controller.and_then(|id| metadata.broker(id)) {
+                Some(controller) if matches!(target, Target::Controller) => controller == address,
+                _ => metadata.addresses().any(|it| it == address),
+            }
+        };
+        let was_chosen = is_chosen();
+        async move {
+            if !was_chosen {
+                return std::future::pending().await;
+            }
+            while is_chosen() {
+                sleep(SILENCE_CHECK_INTERVAL).await;
+                let deadline = Instant::now() + CONTROLLER_CHECK_TIMEOUT;
+                if let Ok(answer) = self.ask_any(&MetadataRequest::NO_TOPICS, deadline).await {
+                    self.update_metadata(answer, &[]);
+                }
+            }
+        }
     }
 
     /// Asks one broker after the other until one answers. A silent broker does not hold this up:

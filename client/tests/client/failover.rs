@@ -354,6 +354,17 @@ async fn a_silent_broker_does_not_hold_up_the_search_for_a_coordinator() {
 }
 
 #[tokio::test]
+async fn a_read_does_not_wait_for_a_hung_leader_that_was_fenced() {
+    let (first, second, client) = cluster().await;
+    let (admin, latest) = (client.admin(), [("t", 0, OffsetSpec::Latest)]);
+    assert!(admin.list_offsets(&latest).await.unwrap()[0].is_ok());
+    first.pause(true);
+    first.fence(true);
+    second.lead("t", 0);
+    assert!(timeout(SOON, admin.list_offsets(&latest)).await.unwrap().unwrap()[0].is_ok());
+}
+
+#[tokio::test]
 async fn offset_requests_go_to_the_new_leader() {
     let (mut first, second, client) = cluster().await;
     let admin = client.admin();
