@@ -166,7 +166,12 @@ fn a_queue_is_not_deleted_under_an_idle_worker_even_after_a_crash() -> Result<()
     let cli = Cli::new(&broker);
     cli.run(&["group", "delete", "idle", "--yes"]).exits(4).says(&["HTTP or gRPC workers"]);
     cli.done(&["group", "seek", "idle", "jobs", "--to", "start", "--yes"]);
-    cli.done(&["group", "kick", "idle", "http:jobs", "--yes"]);
+    cli.run(&["group", "delete", "idle", "--dry-run"]).exits(4).says(&["has members"]);
+    let group = cli.done(&["group", "describe", "idle", "-o", "json"]).json();
+    // Kafka's tool resets only an empty group.
+    assert_eq!(group["state"], "empty");
+    let member = group["members"][0]["id"].as_str().unwrap_or_default();
+    cli.done(&["group", "kick", "idle", member, "--yes"]);
     cli.done(&["group", "delete", "idle", "stopped", "--yes"]);
     Ok(())
 }

@@ -149,14 +149,16 @@ export function Group({ name, cluster }) {
   if (!group) return html`${title}<${Problem} text=${error} />`;
   const { records, age_ms: age } = group.lag;
   const topics = [...new Set(group.partitions.map((it) => it.topic))];
+  // The member that stands for HTTP workers leaves a share group empty.
+  const isActive = group.members.length > 0 && group.state !== 'empty';
   const member = (id) => group.members.find((one) => one.id === id)?.client_id ?? id;
   return html`
     <div class="title">
       <div>${title}
-        <p class="about"><${State} of=${group.state} /> ${group.is_streams_group && 'Kafka Streams, '}${group.members.length > 0 && `${counted(group.members.length, 'member')}, `}lag ${group.lag.is_partial && 'at least '}${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
+        <p class="about"><${State} of=${group.state} /> ${group.is_streams_group && 'Kafka Streams, '}${isActive && `${counted(group.members.length, 'member')}, `}lag ${group.lag.is_partial && 'at least '}${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
       </div>
-      ${canWrite && html`<span>${group.members.length > 0 && html`<small>stop the group's consumers to reset offsets</small> `}
-        <button type="button" disabled=${group.members.length > 0 || topics.length === 0} onClick=${() => setSeeking(true)}>Reset offsets…</button></span>`}
+      ${canWrite && html`<span>${isActive && html`<small>stop the group's consumers to reset offsets</small> `}
+        <button type="button" disabled=${isActive || topics.length === 0} onClick=${() => setSeeking(true)}>Reset offsets…</button></span>`}
     </div>
     <${Problem} text=${error} />
     ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group consumed them.</p>`}

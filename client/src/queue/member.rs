@@ -7,6 +7,7 @@ use std::{
 
 use tidemark_protocol::{
     ErrorCode,
+    batch::crc32c,
     messages::{QueueHeartbeatRequest, QueueHeartbeatResponse},
     queue::SHARED_MEMBER_PREFIX,
 };
@@ -23,10 +24,10 @@ const JOIN_EPOCH: i32 = 0;
 const LEAVE_EPOCH: i32 = -1;
 /// Longest wait of a call for the heartbeat of the shared member, which then goes on in the background.
 const RENEWAL_WAIT: Duration = Duration::from_secs(1);
-/// When that heartbeat is repeated if the coordinator has not named an interval.
-const RENEWAL_RETRY: Duration = Duration::from_secs(5);
-/// The limit of coordinators.
-const MEMBER_ID_CHARS_MAX: usize = 249;
+/// For how long it is repeated there. It must outlast a failover, since the worker may not call again soon.
+const RENEWAL_TIMEOUT: Duration = Duration::from_mins(1);
+/// The pause after it has failed.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(2);
 
 /// A member of a share group. Made by [`Queue::join`](super::Queue::join). Dropping it leaves the group
 /// in the background.
@@ -90,8 +91,8 @@ impl Renewal {
 }
 
 impl Shared {
-    /// Renews the shared member if that is due, and returns when it is due again. A failure does not
-    /// stop the delivery, because a coordinator that cannot be reached cannot delete the group either.
+    /// Renews the shared member if that is due, and returns when it is due again. The delivery does not
+    /// depend on it, as it does not on the heartbeats of other members.
     pub(super) async fn renew_shared_member(self: &Arc<Self>) -> Option<Instant> {
         if !self.config.is_shared_member {
             return None;
@@ -102,18 +103,17 @@ impl Shared {
             if due_at.is_some_and(|at| at > began) {
                 return *due_at;
             }
-            *due_at = Some(began + RENEWAL_RETRY);
+            *due_at = Some(began + RENEWAL_TIMEOUT);
         }
         let queue = Arc::clone(self);
         let heartbeat = tasks::spawn("queue-member", &self.config.group, async move {
             let request = queue.starting_heartbeat();
-            match queue.coordinator.ask_idempotent(&request, began + RENEWAL_RETRY).await {
-                Ok(response) => {
-                    let interval = Duration::from_millis(response.heartbeat_interval_ms.into());
-                    *queue.renewal.due_at() = Some(began + interval);
-                }
-                Err(error) => tracing::debug!(%error, "a heartbeat has failed"),
-            }
+            let asked = queue.coordinator.ask_idempotent(&request, began + RENEWAL_TIMEOUT).await;
+            let asked =
+                asked.inspect_err(|error| tracing::debug!(%error, "a heartbeat has failed"));
+            let pause = asked
+                .map_or(RENEWAL_PAUSE, |it| Duration::from_millis(it.heartbeat_interval_ms.into()));
+            *queue.renewal.due_at() = Some(Instant::now() + pause);
         });
         let _ended = timeout(RENEWAL_WAIT, heartbeat).await;
         *self.renewal.due_at()
@@ -123,8 +123,9 @@ impl Shared {
     pub(super) fn starting_heartbeat(&self) -> QueueHeartbeatRequest {
         let mut request = self.heartbeat(None);
         if self.config.is_shared_member {
-            let id = format!("{SHARED_MEMBER_PREFIX}{}", self.config.topics.join(","));
-            request.member = Some(id.chars().take(MEMBER_ID_CHARS_MAX).collect());
+            // Users who may not see the topic can see the id.
+            let topics = crc32c(self.config.topics.join(",").as_bytes());
+            request.member = Some(format!("{SHARED_MEMBER_PREFIX}{topics:08x}"));
             request.epoch = JOIN_EPOCH;
         }
         request

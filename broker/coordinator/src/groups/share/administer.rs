@@ -10,8 +10,9 @@ use tidemark_protocol::{
 
 use super::{
     ShareGroup, ShareGroups,
-    membership::{assignment, is_shared_member},
+    membership::assignment,
     record::{Member, ShareChange},
+    state::is_shared_member,
 };
 use crate::groups::{
     CommittedOffset, FetchOffsets, FetchedOffset, GroupDescription, GroupListing, GroupRequest,

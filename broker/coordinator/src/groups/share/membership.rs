@@ -5,13 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{
-    ErrorCode, Failure, TopicPartition, messages::RemovalReason, queue::SHARED_MEMBER_PREFIX,
-};
+use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::RemovalReason};
 
 use super::{
     ShareGroup, ShareGroups,
     record::{Member, ShareChange},
+    state::is_shared_member,
 };
 use crate::{
     groups::{
@@ -100,12 +99,15 @@ impl ShareGroups<'_> {
         let group = self.group(&beat.group).ok();
         let known = group.and_then(|group| group.members.get(&beat.member));
         let members_max = self.context.config.members_max;
+        // Each kind has the limit to itself, so that gateways lock out no consumer.
+        let is_alike = |id: &&String| is_shared_member(id) == is_shared_member(&beat.member);
+        let is_full = |it: &ShareGroup| it.members.keys().filter(is_alike).count() >= members_max;
         match (beat.epoch, known) {
             (..JOIN_EPOCH, _) => return invalid(format!("{} is not a member epoch", beat.epoch)),
             (JOIN_EPOCH, _) if beat.topics.as_ref().is_none_or(BTreeSet::is_empty) => {
                 return invalid("a member that joins must subscribe to a topic".to_owned());
             }
-            (JOIN_EPOCH, None) if group.is_some_and(|it| it.members.len() >= members_max) => {
+            (JOIN_EPOCH, None) if group.is_some_and(is_full) => {
                 let message = format!("the group has {members_max} members; see group_members_max");
                 return Err(Failure::new(ErrorCode::GroupFull, message));
             }
@@ -172,11 +174,6 @@ impl ShareGroups<'_> {
         self.context.push_removal(name, removal);
         Ok(())
     }
-}
-
-/// Whether the member stands for workers without a session. They read all partitions, but may be absent.
-pub(super) fn is_shared_member(id: &str) -> bool {
-    id.starts_with(SHARED_MEMBER_PREFIX)
 }
 
 /// The partitions of a member. Those of a large topic are dealt out in turn, each to at least two of its

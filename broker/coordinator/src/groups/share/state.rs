@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tidemark_protocol::{
     Offset, TopicId, TopicPartition,
     messages::{OffsetSet, QueuePartition, RecordCounts, StoredRange},
+    queue::SHARED_MEMBER_PREFIX,
 };
 
 use super::record::{Head, Member, Page, ShareChange};
@@ -15,6 +16,11 @@ use crate::groups::{
 
 /// The memory of a partition's progress, without its pages.
 pub(super) const HEAD_BYTES: usize = 2 * OFFSET_BYTES;
+
+/// Whether the member stands for workers without a session. They read all partitions, but may be absent.
+pub(super) fn is_shared_member(id: &str) -> bool {
+    id.starts_with(SHARED_MEMBER_PREFIX)
+}
 
 /// One share group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,8 +40,9 @@ impl ShareGroup {
         self.epoch.unwrap_or_default()
     }
 
+    /// Shared members do not count, because Kafka's tools reset only a group that is empty.
     pub fn has_members(&self) -> bool {
-        !self.members.is_empty()
+        !self.members.keys().all(|id| is_shared_member(id))
     }
 
     /// The fence and the stored state of each partition in which the group has started. Acquired and
@@ -131,7 +138,8 @@ impl ShareGroup {
 
     /// Refuses what no coordinator writes.
     pub(in crate::groups) fn check(&self) -> Result<(), String> {
-        if !self.exists() && (self.has_members() || !self.heads.is_empty()) {
+        let is_bare = self.members.is_empty() && self.heads.is_empty();
+        if !self.exists() && !is_bare {
             return Err("it has members or progress but no epoch".to_owned());
         }
         for (id, head) in &self.heads {

@@ -76,6 +76,11 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     let mut report = Deleted { dry_run: args.consent.dry_run, groups: Vec::new() };
     for name in &args.groups {
         match admin.describe_group(name).await.map_err(CliError::from) {
+            Ok(group) if args.consent.dry_run && !group.members.is_empty() => {
+                let message = format!("group {name} would not be deleted, because it has members");
+                let hint = format!("`tidemark group describe {name}` shows them; stop them first");
+                errors.push(CliError::new(Exit::Conflict, message).with_hint(hint));
+            }
             Ok(_) => {
                 let offsets = admin.fetch_offsets(name, None).await?.len();
                 report.groups.push(DeletedGroup { name: name.clone(), offsets, deleted: false });
