@@ -166,6 +166,14 @@ fn refusals_are_those_of_the_command_line() -> Result<()> {
         ("alter orders -s segment_ms=1d -u segment_ms", alter(&["segment_ms=1d"], &["segment_ms"])),
         ("add-partitions orders --total 2", json!({"topic": orders, "total": 2})),
         ("add-partitions __groups --total 999", json!({"topic": groups, "total": 999})),
+        (
+            "alter __groups --set cleanup_policy=delete",
+            json!({"topic": groups, "set": ["cleanup_policy=delete"], "unset": []}),
+        ),
+        (
+            "alter __groups --unset cleanup_policy",
+            json!({"topic": groups, "set": [], "unset": ["cleanup_policy"]}),
+        ),
         ("delete __groups --yes", json!({"topic": groups, "typed_name": "__groups"})),
     ];
     for (line, request) in cases {

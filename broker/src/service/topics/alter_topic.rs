@@ -4,6 +4,7 @@ use tidemark_controller::{AlterTopic, Answer, Command, settings};
 use tidemark_protocol::{
     ErrorCode, Failure,
     ids::AUDIT_TOPIC,
+    is_internal_topic,
     messages::{AlterTopicRequest, AlterTopicResponse, Operation},
 };
 
@@ -25,6 +26,16 @@ async fn alter(broker: Guarded, request: AlterTopicRequest) -> Result<AlterTopic
         return Err(Failure::new(ErrorCode::InvalidConfig, message));
     }
     let given = settings::changes(&request.set, &request.unset)?;
+    let ends_compaction =
+        given.get("cleanup_policy").is_some_and(|policy| policy.as_deref() != Some("compact"));
+    if ends_compaction && is_internal_topic(&request.name) {
+        let message = format!(
+            "{} must keep `cleanup_policy=compact`, because retention would delete the state that \
+             it holds",
+            request.name
+        );
+        return Err(Failure::new(ErrorCode::InvalidConfig, message));
+    }
     let set = given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
     let set = set.collect();
     require_bucket_for(&broker, &set)?;
