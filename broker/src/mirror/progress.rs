@@ -78,7 +78,8 @@ fn add_findings(state: &State, response: &mut MirrorProgressResponse) {
         response.warnings.extend_from_slice(&findings.warnings);
     }
     response.warnings.extend(report.offsets_wait.warning.clone());
-    let age = report.offsets_read_at.map(|at| at.elapsed().as_millis());
+    // It stands for all groups, so the older reading counts, and `None` is the oldest.
+    let age = report.offsets_read_at.min(report.queues_read_at).map(|at| at.elapsed().as_millis());
     response.offsets_age_ms = age.map(|ms| ms.try_into().unwrap_or(u64::MAX));
     let problems = by_problem.into_iter().map(|(why, names)| format!("{}: {why}", some_of(names)));
     response.problems.extend(problems);

@@ -28,10 +28,12 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{MirrorConfig, StateRequest, StateResponse, state_digest},
 };
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::Instant};
 
 pub(super) use self::schemas::reserve_ids;
-use super::{Mirrors, client::Client, inventory::label, source::Source, supervisor::Findings};
+use super::{
+    Mirrors, client::Client, inventory::label, lock, source::Source, supervisor::Findings,
+};
 use crate::inventory::State;
 
 /// How often Kafka is asked about share groups. It cannot say that nothing has changed.
@@ -243,7 +245,7 @@ pub(super) async fn follow(
     client: &mut Client,
     part: Part,
 ) -> Result<Findings, String> {
-    let (image, state) = (mirrors.node.image(), mirrors.state(name));
+    let (image, state, began) = (mirrors.node.image(), mirrors.state(name), Instant::now());
     let config = image.require_mirror(name).map_err(|failure| failure.message)?.config.clone();
     let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let topics = copying.map(|(topic, _)| Arc::clone(&topic.name)).collect();
@@ -252,7 +254,12 @@ pub(super) async fn follow(
         Part::Definitions => {
             round.copy_definitions(&mut *state.standby.definitions.lock().await).await;
         }
-        Part::Queues => round.copy_queues(&mut *state.standby.queues.lock().await).await,
+        Part::Queues => {
+            round.copy_queues(&mut *state.standby.queues.lock().await).await;
+            if round.failures.is_empty() {
+                lock(&state.report).queues_read_at = Some(began);
+            }
+        }
     }
     if round.failures.is_empty() { Ok(round.findings) } else { Err(round.failures.join("; ")) }
 }

@@ -54,6 +54,8 @@ pub(super) struct Report {
     pub(super) findings: BTreeMap<&'static str, Findings>,
     /// When the stored group offsets were read.
     pub(super) offsets_read_at: Option<Instant>,
+    /// The same for the progress of share groups.
+    pub(super) queues_read_at: Option<Instant>,
     pub(super) offsets_wait: offsets::Wait,
 }
 

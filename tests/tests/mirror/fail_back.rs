@@ -54,6 +54,35 @@ fn a_fail_back_saves_the_diverged_tail_and_cannot_be_run_the_wrong_way() -> Resu
 }
 
 #[test]
+fn a_fail_back_that_has_caught_up_has_the_progress_of_a_replaced_topic() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
+        let take_job = |cli: &Cli| {
+            cli.done(&["consume", "jobs", "--queue", "mailer", "-n", "1"]).text().to_owned()
+        };
+        old.done(&["topic", "create", "jobs", "--partitions", "1"]);
+        produce(&old, "jobs", 0..10);
+        new.done(&["mirror", "start", "east", "--access"]);
+        new.done(&["mirror", "promote", "east"]);
+        produce(&old, "jobs", 10..12);
+        produce(&new, "jobs", 20..25);
+        assert_eq!(take_job(&new), records(0..1));
+        new.done(&["group", "seek", "billing", "jobs", "--to", "7", "--yes"]);
+
+        let lost = dir.path().display().to_string();
+        old.done(&["mirror", "failback", "west", "--yes", "--export-dir", &lost, "--no-promote"]);
+        west.kill(1)?;
+        old.done(&["mirror", "promote", "west", "--force", "--yes"]);
+        assert_eq!(take_job(&old), records(1..2));
+        let next = old.done(&["consume", "jobs", "--group", "billing", "-n", "1"]);
+        assert_eq!(next.text(), records(7..8));
+        let audited = old.done(&["audit", "--action", "mirror.start"]);
+        assert!(audited.text().contains("copies_access: false -> true"), "{}", audited.text());
+        Ok(())
+    })
+}
+
+#[test]
 fn only_named_writes_are_restored_and_a_fail_back_revives_no_user() -> Result<()> {
     with_pair(1, |east, west| {
         let (old, new) = (east.cli(), west.cli());
@@ -130,6 +159,7 @@ fn naming_a_writer_in_a_fail_back_keeps_none_of_its_other_revoked_rights() -> Re
 
         let command =
             ["mirror", "failback", "west", "--yes", "--timeout", "10s", "--restore-writes", "shop"];
+        old.run(&["mirror", "failback", "west", "--dry-run"]).exits(4);
         old.run(&command).exits(4).says(&["the source lacks these ACLs"]);
         old.done(&["user", "revoke", "shop", "--token", "--admin"]);
         old.done(&command);

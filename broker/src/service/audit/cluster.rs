@@ -192,7 +192,7 @@ where
 {
     let (image, name) = (broker.image(), &request.name);
     let before = image.mirror(name).map(|mirror| &mirror.config);
-    let mut has_credentials = false;
+    let (mut has_credentials, mut may_begin_access) = (false, false);
     let patterns =
         |topics: &[String]| if topics.is_empty() { "*".to_owned() } else { list(topics) };
     let mut attempt = match &request.action {
@@ -203,7 +203,11 @@ where
         }
         MirrorAction::FailBack { config, dry_run: false } => {
             has_credentials = config.source.contains('@');
-            let attempt = configure(broker.audit(Action::MirrorStart, name), before, Some(config));
+            // A fail-back may turn it on, and never off.
+            let mut config = config.clone();
+            config.copies_access |= before.is_some_and(|it| it.copies_access);
+            may_begin_access = !config.copies_access;
+            let attempt = configure(broker.audit(Action::MirrorStart, name), before, Some(&config));
             attempt.with("fail_back", NONE, Some(true))
         }
         MirrorAction::Promote { topics, force }
@@ -235,6 +239,10 @@ where
         Ok(response) => Some(Failure::new(ErrorCode::InvalidRequest, response.blockers.join("; "))),
         Err(failure) => Some(failure.clone()),
     };
+    if may_begin_access && broker.image().mirror(&mirror).is_some_and(|it| it.config.copies_access)
+    {
+        attempt.note("copies_access", Some(false), Some(true));
+    }
     if let Some(failure) = failure.as_mut().filter(|_| has_credentials) {
         failure.code.name().clone_into(&mut failure.message);
     }

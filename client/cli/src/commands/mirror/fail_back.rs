@@ -34,6 +34,8 @@ use crate::{
 
 /// How long the copy may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+/// Offsets can wait a minute for an open transaction.
+const GROUPS_TIMEOUT: Duration = Duration::from_mins(2);
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
 /// With less lag the promotion is tried, which says what is still missing.
 const CAUGHT_UP_MS: u64 = 5_000;
@@ -45,7 +47,8 @@ const CAUGHT_UP_MS: u64 = 5_000;
 /// their own settings. ACLs, quotas and users are copied if the standby's mirror copied them.
 ///
 /// A topic with records that the source never got has diverged. With --export-dir, those records are
-/// saved there, and the topic is copied again as by `tidemark mirror resync`.
+/// saved there, and the topic is copied again as by `tidemark mirror resync`. Of a compacted topic, or a
+/// partition whose diverged part has transactions, all records are saved, so check before you replay them.
 ///
 /// It exits with 4 if a step is blocked. Run the same command to resume.
 #[derive(Debug, Args)]
@@ -156,6 +159,11 @@ impl Run<'_> {
         if report.blockers.is_empty() && !report.diverged.is_empty() && args.export_dir.is_none() {
             report.blockers.push(NEEDS_EXPORT_DIR.to_owned());
         }
+        if report.dry_run && !args.no_promote && !args.keep_local_access {
+            // The broker only warns of these, because they do not keep the copy from starting.
+            let blocking = report.warnings.extract_if(.., |it| it.contains("--keep-local-access"));
+            report.blockers.extend(blocking);
+        }
         if report.dry_run || !report.blockers.is_empty() {
             return Ok(());
         }
@@ -218,6 +226,27 @@ impl Run<'_> {
         }
     }
 
+    /// Waits for a copy of the groups' offsets and queue progress that begins now. An earlier one lacks the
+    /// topics that were replaced, and a forced promotion would leave their groups without progress.
+    async fn await_groups(&mut self) -> Result<(), CliError> {
+        let (waiting, began) = (progress::Status::new(), Instant::now());
+        loop {
+            let waited = began.elapsed();
+            let status = find(self.admin, &self.report.mirror).await?;
+            if status.offsets_age_ms.is_some_and(|ms| Duration::from_millis(ms) < waited) {
+                return Ok(());
+            }
+            if waited > self.session.timeout.unwrap_or(GROUPS_TIMEOUT) {
+                let blocker =
+                    "the groups' offsets are not copied yet; see `tidemark mirror status`";
+                self.report.blockers = [&status.problems[..], &[blocker.to_owned()]].concat();
+                return Ok(());
+            }
+            waiting.show("copying the groups' offsets".to_owned());
+            tokio::time::sleep(STATUS_PAUSE).await;
+        }
+    }
+
     /// Returns whether it has replaced them all. Otherwise the report has a blocker.
     async fn replace_diverged(&mut self, status: &MirrorStatus) -> Result<bool, CliError> {
         let report = &mut self.report;
@@ -274,6 +303,10 @@ pub(super) async fn run(
         run.begin(known).await?;
         if !dry_run && run.report.blockers.is_empty() {
             run.catch_up().await?;
+        }
+        // A promotion copies them itself.
+        if !dry_run && args.no_promote && run.report.blockers.is_empty() {
+            run.await_groups().await?;
         }
     }
     let exit = match run.report.blockers[..] {
