@@ -262,7 +262,13 @@ fn old_records_expire_only_by_a_retention_that_was_set() -> Result<()> {
         let record = br#"{"value": "old", "timestamp_ms": 1672531200000}"#;
         cli.pipe(&["produce", topic, "--json", "--quiet"], record).exits(0);
     };
-    let is_empty = |topic| Ok(cli.done(&["consume", topic, "-e"]).text().is_empty());
+    // `consume` would fail if retention overtook it.
+    let is_empty = |topic| {
+        let described = cli.done(&["topic", "describe", topic, "-o", "json"]).json();
+        let log = &described["topics"][0]["partitions"][0]["log"];
+        let start = log["log_start_offset"].as_u64().with_context(|| format!("{described}"))?;
+        Ok(log["log_end_offset"] == start)
+    };
     cli.done(&["topic", "create", "default"]);
     cli.done(&["topic", "create", "week", "--set", "retention_ms=7d"]);
     produce("default");

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_controller::TopicDefaults;
+use tidemark_controller::{TopicDefaults, settings::understood};
 use tidemark_local::dev::IgnoredSetting;
 use tidemark_protocol::{
     messages::TopicSettings,
@@ -35,7 +35,7 @@ use Conversion::{Limit, Same, Time};
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 
-/// Kafka's name and Tidemark's. Of two rows for one setting, the first takes precedence.
+/// Kafka's name and Tidemark's.
 const BROKER: &[(&str, &str, Conversion)] = &[
     ("num.partitions", "default_partitions", Same),
     ("default.replication.factor", "default_replication_factor", Same),
@@ -46,13 +46,11 @@ const BROKER: &[(&str, &str, Conversion)] = &[
     ("replica.lag.time.max.ms", "replica_lag_timeout", Time(1)),
     ("leader.imbalance.check.interval.seconds", "leader_balance_interval", Time(1000)),
     ("log.retention.check.interval.ms", "retention_interval", Time(1)),
-    ("log.cleaner.backoff.ms", "retention_interval", Time(1)),
     ("group.consumer.session.timeout.ms", "group_session_timeout", Time(1)),
     ("group.consumer.heartbeat.interval.ms", "group_heartbeat_interval", Time(1)),
     ("group.min.session.timeout.ms", "group_session_timeout_min", Time(1)),
     ("group.initial.rebalance.delay.ms", "group_initial_rebalance_delay", Time(1)),
     ("group.max.size", "group_members_max", Limit),
-    ("group.consumer.max.size", "group_members_max", Limit),
     ("offsets.retention.minutes", "group_offset_retention", Time(MINUTE_MS)),
     ("transaction.max.timeout.ms", "transaction_timeout_max", Time(1)),
     ("max.connections", "max_connections", Limit),
@@ -108,6 +106,11 @@ const REASONS: &[(&[&str], &str)] = &[
         &["advertised."],
         "nodes advertise their loopback address; a single one takes --advertised-address",
     ),
+    (
+        &["log.cleaner.backoff.ms"],
+        "compaction runs with retention; set `log.retention.check.interval.ms`",
+    ),
+    (&["group.consumer.max.size"], "`group.max.size` limits groups of every protocol"),
     (&["group.max.session.timeout.ms"], "the maximum is always 30 minutes"),
     (
         &["group.share.min.", "group.share.max.", "group.consumer.min.", "group.consumer.max."],
@@ -161,6 +164,7 @@ pub(super) fn translate(
             }
         }
     }
+    translation.report_raised_segment_size();
     let Translation { topic_defaults, share_defaults, .. } = translation;
     if own_defaults.is_some_and(|own| own != topic_defaults) {
         written.set(known("topic_defaults"), TopicValues::render(&topic_defaults), Source::Flag);
@@ -181,11 +185,7 @@ impl<'a> Translation<'a> {
     fn apply(&mut self, name: &str, value: &str) -> Outcome {
         check_supported(name, value)?;
         if let Some((_, ours, conversion)) = BROKER.iter().find(|row| row.0 == name) {
-            let rivals = BROKER.iter().filter(|row| row.1 == *ours).map(|row| row.0);
-            return match self.stronger(name, rivals) {
-                Some(stronger) => Ok(overridden(stronger)),
-                None => self.broker_setting(known(ours), value, *conversion),
-            };
+            return self.broker_setting(known(ours), value, *conversion);
         }
         if let Some((_, in_ms, unit_ms)) = IN_OTHER_UNITS.iter().find(|row| row.0 == name) {
             let units: i64 = value.parse().map_err(|_| not_a_number(value))?;
@@ -248,6 +248,10 @@ impl<'a> Translation<'a> {
                 "it is outside the bounds of `{}`, so {text} is used",
                 ours.name
             ))
+        } else if ours.name == "default_replication_factor"
+            && text.parse().is_ok_and(|replicas: u16| replicas > self.cluster.nodes)
+        {
+            Effect::Ignored(format!("topics get one replica per node, so {}", self.cluster.nodes))
         } else {
             Effect::Applied
         };
@@ -266,6 +270,19 @@ impl<'a> Translation<'a> {
         }
         self.topic_defaults.extend(canonical);
         Ok(Effect::Applied)
+    }
+
+    /// It depends on the size of batches, so it is known only after all settings.
+    fn report_raised_segment_size(&mut self) {
+        let name = "log.segment.bytes";
+        let in_force = understood(&self.topic_defaults);
+        if let (Some(given), Some(used)) = (self.given.get(name), in_force.get("segment_bytes"))
+            && given != used
+            && self.cluster.ignored_settings.iter().all(|it| it.name != name)
+        {
+            let reason = format!("a segment has at least 64 KiB and one batch, so {used} is used");
+            self.cluster.ignored_settings.push(IgnoredSetting { name: name.to_owned(), reason });
+        }
     }
 
     fn share_default(&mut self, name: &str, value: &str) -> Outcome {
@@ -344,7 +361,9 @@ fn convert(ours: &Setting, value: &str, conversion: Conversion) -> Result<Conver
         Time(unit_ms) => (unit_ms, "ms", parse_duration_ms),
         Limit => (1, "", parse_bytes),
     };
-    let wanted = value.parse::<u64>().map_err(|_| not_a_number(value))?.saturating_mul(scale);
+    // Kafka takes -1 for unlimited.
+    let wanted = if value == "-1" { Ok(u64::MAX) } else { value.parse::<u64>() };
+    let wanted = wanted.map_err(|_| not_a_number(value))?.saturating_mul(scale);
     let bound = |text| parse(text).expect("the bounds of settings are tested");
     // The one setting without bounds takes 0 as unlimited.
     let (low, high) = ours.bounds.map_or((1, u64::MAX), |(low, high)| (bound(low), bound(high)));

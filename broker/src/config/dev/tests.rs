@@ -68,6 +68,9 @@ fn what_has_no_effect_is_listed_without_its_value() {
         ("default_partitions=3", "--default-partitions"),
         ("group.min.session.timeout.ms=0", "so 1ms is used"),
         ("group.max.size=2147483647", "so 100000 is used"),
+        ("connections.max.idle.ms=-1", "is used"),
+        ("log.segment.bytes=1024", "so 1048576 is used"),
+        ("default.replication.factor=3", "one replica per node"),
         ("listeners=A://0.0.0.0:0", "on 127.0.0.1"),
         ("listener.security.protocol.map=SSL:SSL,EXTERNAL:PLAINTEXT", "one port"),
     ] {

@@ -7,6 +7,8 @@ import org.springframework.beans.factory.support.DefaultSingletonBeanRegistry;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.env.ConfigurableEnvironment;
 import org.springframework.core.env.MapPropertySource;
+import org.springframework.core.env.MutablePropertySources;
+import org.springframework.core.env.StandardEnvironment;
 import org.springframework.test.context.ContextConfigurationAttributes;
 import org.springframework.test.context.ContextCustomizer;
 import org.springframework.test.context.ContextCustomizerFactory;
@@ -45,7 +47,14 @@ final class SpringCustomizerFactory implements ContextCustomizerFactory {
             properties.put(named.isBlank() ? TidemarkKafkaBroker.BOOT_PROPERTY : named, cluster.bootstrapServers());
             properties.put("tidemark.schema-registry-url", cluster.schemaRegistryUrl());
             cluster.caFile().ifPresent(file -> properties.put("tidemark.ca-file", file.toString()));
-            environment.getPropertySources().addFirst(new MapPropertySource("tidemark", properties));
+            // Embedded Kafka sets system properties, which the test's own override, as for a proxy in front of the cluster.
+            MutablePropertySources sources = environment.getPropertySources();
+            MapPropertySource source = new MapPropertySource("tidemark", properties);
+            if (sources.contains(StandardEnvironment.SYSTEM_PROPERTIES_PROPERTY_SOURCE_NAME)) {
+                sources.addBefore(StandardEnvironment.SYSTEM_PROPERTIES_PROPERTY_SOURCE_NAME, source);
+            } else {
+                sources.addFirst(source);
+            }
         }
     }
 }
