@@ -13,10 +13,13 @@ export function useLoadedId(name, cluster) {
   return id;
 }
 
+/** For a broker that hangs. One that works reports its own timeout before this. */
+const RESPONSE_TIMEOUT_MS = 30_000;
+
 /** Posts a change. Returns `{ isDone }`, `{ error }` if it was refused, or `{ unknown }` if it may have been made. */
 async function apply(path, request) {
   try {
-    await api(path, request);
+    await api(path, request, AbortSignal.timeout(RESPONSE_TIMEOUT_MS));
     return { isDone: true };
   } catch (error) {
     return error.isRefusal ? { error: error.message } : { unknown: error.message };

@@ -14,11 +14,12 @@ export const mayWrite = (cluster) => ['write', 'admin'].includes(cluster?.access
 export const withCode = (text) => text.split('`').map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
 
 /** Asks the broker. `change`: a body to post. An error has `isRefusal` only if the change certainly was not made. */
-export async function api(path, change) {
+export async function api(path, change, signal) {
   const options = change && {
     method: 'POST',
     headers: { 'content-type': 'application/json', 'x-tidemark-console': '1' },
     body: JSON.stringify(change),
+    signal,
   };
   let response;
   try {
