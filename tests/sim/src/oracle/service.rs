@@ -6,7 +6,7 @@
 //! - S53, stability: a fault changes a partition's leader only a few times, and none if all share it.
 //! - S54, retention: no replica deletes a record before its time.
 
-use tidemark_protocol::{LeaderEpoch, messages::Verdict as Health};
+use tidemark_protocol::{LeaderEpoch, NodeId, messages::Verdict as Health};
 
 use super::{Verdict, require, violation};
 use crate::sim::{
@@ -58,9 +58,17 @@ pub fn leader_epochs(world: &World) -> Vec<LeaderEpoch> {
     topics.flat_map(|topic| &topic.partitions).map(|it| it.leader_epoch).collect()
 }
 
-pub fn check_stable(world: &World, before: &[LeaderEpoch], changes_max: LeaderEpoch) -> Verdict {
+/// `changes_max` gets the replicas of a partition.
+pub fn check_stable(
+    world: &World,
+    before: &[LeaderEpoch],
+    changes_max: impl Fn(&[NodeId]) -> LeaderEpoch,
+) -> Verdict {
     let after = leader_epochs(world);
-    let is_stable = before.iter().zip(&after).all(|(before, after)| after - before <= changes_max);
+    let partitions = world.model.metadata.image.topics().flat_map(|topic| &topic.partitions);
+    let is_stable = partitions
+        .zip(before)
+        .all(|(it, before)| it.leader_epoch - before <= changes_max(&it.replicas));
     require(is_stable, "S53", || format!("the leader epochs went from {before:?} to {after:?}"))
 }
 

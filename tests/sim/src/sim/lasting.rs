@@ -86,9 +86,13 @@ impl World {
         let until_us = began_us + (seconds * SECOND).max(service::OUTAGE_US + SECOND);
         let (fault, name) = *self.core.random.pick(&FAULTS);
         self.core.figures.fault(name);
+        let mut split_controller = Vec::new();
         for id in self.victims(fault) {
             self.core.note(Who::Node(id), "fault", [id.into(), 0], || name.to_owned());
-            self.begin_lasting(fault, id, until_us);
+            let cut = self.begin_lasting(fault, id, until_us);
+            if fault != Fault::Isolation && self.leading_controller().is_some_and(|it| it.0 == id) {
+                split_controller = cut;
+            }
         }
         self.wait(RAISE_AFTER_US)?;
         self.raise_retention();
@@ -103,11 +107,18 @@ impl World {
         let may_move = !matches!(fault, Fault::AllDisks | Fault::WrongClock);
         self.end_faults()?;
         if may_move {
-            service::check_stable(self, &epochs, LEADER_CHANGES_MAX)?;
+            // An active controller fences the nodes that it cannot reach before it hands over, and its
+            // successor then fences it. A partition with only these replicas loses each of the three as
+            // its leader, and then gets one back.
+            let is_fenced =
+                |id: &NodeId| split_controller.iter().any(|it| it.0 == *id || it.1 == *id);
+            service::check_stable(self, &epochs, |replicas| {
+                LEADER_CHANGES_MAX + LeaderEpoch::from(replicas.iter().all(is_fenced))
+            })?;
         }
         self.await_service()?;
         if !may_move {
-            service::check_stable(self, &epochs, 0)?;
+            service::check_stable(self, &epochs, |_| 0)?;
         }
         for prober in self.probers.values_mut() {
             prober.is_done = true;
@@ -145,7 +156,13 @@ impl World {
         }
     }
 
-    fn begin_lasting(&mut self, fault: Fault, id: NodeId, until_us: Micros) {
+    /// Returns the links that it has cut.
+    fn begin_lasting(
+        &mut self,
+        fault: Fault,
+        id: NodeId,
+        until_us: Micros,
+    ) -> Vec<(NodeId, NodeId)> {
         match fault {
             Fault::HungDisk | Fault::SlowDisk | Fault::AllDisks => {
                 let is_slow = fault == Fault::SlowDisk;
@@ -158,12 +175,14 @@ impl World {
                 let pairs = self.draw_cut(fault, id);
                 self.core.note(Who::World, "cut", [pairs.len() as u64, 0], || format!("{pairs:?}"));
                 self.net.block(&pairs);
+                return pairs;
             }
             Fault::WrongClock => {
                 let skew_ms = *self.core.random.pick(&[8 * DAY_MS, -8 * DAY_MS, 25_000]);
                 self.with_process(id, |process, _| process.wall_skew_ms = skew_ms);
             }
         }
+        Vec::new()
     }
 
     fn draw_cut(&mut self, fault: Fault, id: NodeId) -> Vec<(NodeId, NodeId)> {
