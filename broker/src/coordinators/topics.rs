@@ -1,7 +1,7 @@
 //! The internal topics: their names, their creation on first use, and the mapping of groups and
 //! transactional ids to their partitions.
 
-use tidemark_controller::{Command, CreateTopic, Image, Topic};
+use tidemark_controller::{Command, CreateTopic, Image, Topic, settings::BucketConfig};
 use tidemark_protocol::{
     ErrorCode, Failure, PartitionIndex, TopicId,
     ids::{AUDIT_TOPIC, REGISTRY_TOPIC},
@@ -97,6 +97,34 @@ pub(crate) fn replicas(image: &Image) -> u16 {
     possible_replicas(image, REPLICAS.into())
 }
 
+/// The value that a setting of an internal topic must keep, if `value` is another. Retention would delete
+/// the topic's state, a backup would lack it, or its larger writes would fail. `None` resets the setting.
+pub(crate) fn required_instead(setting: &str, value: Option<&str>) -> Option<String> {
+    let required = match setting {
+        "cleanup_policy" => "compact".to_owned(),
+        "max_batch_bytes" => BATCH_BYTES_MAX.to_string(),
+        "copy_to_bucket" if value.is_some() => "true".to_owned(),
+        _ => return None,
+    };
+    (value != Some(&required)).then_some(required)
+}
+
+/// The commands that correct such settings, which releases up to 0.4.0 have accepted.
+pub(crate) fn corrections(image: &Image) -> Vec<String> {
+    let mut commands = Vec::new();
+    for topic in [GROUPS, TRANSACTIONS, REGISTRY_TOPIC].into_iter().filter_map(|it| image.topic(it))
+    {
+        let wrong = [
+            ("cleanup_policy=compact", topic.config.cleanup_policy.delete),
+            ("copy_to_bucket=true", !BucketConfig::of(&topic.given).is_copied),
+        ];
+        for (setting, _) in wrong.into_iter().filter(|(_, is_wrong)| *is_wrong) {
+            commands.push(format!("tidemark topic alter {} --set {setting}", topic.name));
+        }
+    }
+    commands
+}
+
 fn settings(replicas: u16) -> TopicSettings {
     let in_sync_min = if replicas < REPLICAS { 1 } else { IN_SYNC_MIN };
     let settings = [
@@ -107,4 +135,38 @@ fn settings(replicas: u16) -> TopicSettings {
         ("segment_bytes", SEGMENT_BYTES.to_string()),
     ];
     settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_controller::{MetadataRecord, settings::understood};
+
+    use super::*;
+
+    fn corrections_with(name: &str, value: &str) -> Vec<String> {
+        let mut given = settings(REPLICAS);
+        given.insert(name.to_owned(), value.to_owned());
+        let created = MetadataRecord::TopicCreated {
+            id: TopicId([1; 16]),
+            name: GROUPS.to_owned(),
+            settings: understood(&given),
+            given: Some(given),
+        };
+        let mut image = Image::default();
+        image.apply(0, &[created]).unwrap();
+        corrections(&image)
+    }
+
+    #[test]
+    fn a_stored_setting_that_loses_state_has_a_correction_that_is_accepted() {
+        assert_eq!(corrections_with("segment_ms", "1000"), [""; 0]);
+        for (name, wrong, right) in
+            [("cleanup_policy", "delete", "compact"), ("copy_to_bucket", "false", "true")]
+        {
+            let command = format!("tidemark topic alter {GROUPS} --set {name}={right}");
+            assert_eq!(corrections_with(name, wrong), [command]);
+            assert_eq!(required_instead(name, Some(wrong)).as_deref(), Some(right));
+            assert_eq!(required_instead(name, Some(right)), None);
+        }
+    }
 }

@@ -174,6 +174,14 @@ fn refusals_are_those_of_the_command_line() -> Result<()> {
             "alter __groups --unset cleanup_policy",
             json!({"topic": groups, "set": [], "unset": ["cleanup_policy"]}),
         ),
+        (
+            "alter __groups --set copy_to_bucket=false",
+            json!({"topic": groups, "set": ["copy_to_bucket=false"], "unset": []}),
+        ),
+        (
+            "alter __groups --set max_batch_bytes=1KiB",
+            json!({"topic": groups, "set": ["max_batch_bytes=1KiB"], "unset": []}),
+        ),
         ("delete __groups --yes", json!({"topic": groups, "typed_name": "__groups"})),
     ];
     for (line, request) in cases {

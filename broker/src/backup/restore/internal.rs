@@ -63,6 +63,10 @@ impl<'a> Reader<'a> {
             AsOf::Time(at_ms) => (wanted.at_ms, wanted.cut_ms) = (Some(at_ms), Some(at_ms)),
             AsOf::Cut(cut) => wanted.consistent = Some((cut, cut.position(id).unwrap_or(&empty))),
         }
+        let at_ms = wanted.at_ms.unwrap_or(TimestampMs::MAX - 1);
+        if topic.pauses().any(|pause| pause.contains(&at_ms)) {
+            report.doubt(format!("{consequence}: {} had `copy_to_bucket=false`", topic.name));
+        }
         wanted.number_min = topic.expected_manifest(cut, partition);
         let Plan { state, damage, history_ms, .. } = Box::pin(plan(bucket, &dir, wanted)).await?;
         if history_ms.is_some() && wanted.consistent.is_some() {

@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use crate::{
     access::CLUSTER,
     broker::Broker,
+    coordinators::topics::corrections,
     process::{clock::OFFSET_MS_MAX, long_scan::long_scan},
     service::{Guarded, metadata::is_listed},
 };
@@ -89,6 +90,10 @@ fn witnesses(broker: &Broker, image: &Image) -> BTreeSet<NodeId> {
 pub(crate) fn findings(broker: &Broker) -> Vec<HealthFinding> {
     let (image, now_ms) = (broker.image(), broker.clock.monotonic_ms());
     let mut findings = long_scan(image.partition_count() as usize, || in_metadata(&image));
+    findings.extend(corrections(&image).into_iter().map(|command| {
+        let message = format!("an internal topic can lose its state; run `{command}`");
+        HealthFinding::new(Verdict::Bad, message)
+    }));
     let controller = broker.control.leader();
     if controller.is_none() {
         findings.push(HealthFinding::summary("no controller is active".to_owned()));

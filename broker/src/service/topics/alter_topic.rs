@@ -8,7 +8,10 @@ use tidemark_protocol::{
     messages::{AlterTopicRequest, AlterTopicResponse, Operation},
 };
 
-use crate::service::{Guarded, audit, require_bucket_for, topic, wrong_answer};
+use crate::{
+    coordinators::topics::required_instead,
+    service::{Guarded, audit, require_bucket_for, topic, wrong_answer},
+};
 
 pub(crate) async fn alter_topic(
     broker: Guarded,
@@ -26,15 +29,14 @@ async fn alter(broker: Guarded, request: AlterTopicRequest) -> Result<AlterTopic
         return Err(Failure::new(ErrorCode::InvalidConfig, message));
     }
     let given = settings::changes(&request.set, &request.unset)?;
-    let ends_compaction =
-        given.get("cleanup_policy").is_some_and(|policy| policy.as_deref() != Some("compact"));
-    if ends_compaction && is_internal_topic(&request.name) {
-        let message = format!(
-            "{} must keep `cleanup_policy=compact`, because retention would delete the state that \
-             it holds",
-            request.name
-        );
-        return Err(Failure::new(ErrorCode::InvalidConfig, message));
+    for (name, value) in given.iter().filter(|_| is_internal_topic(&request.name)) {
+        if let Some(required) = required_instead(name, value.as_deref()) {
+            let message = format!(
+                "{} must keep `{name}={required}`, or the cluster could lose the state in it",
+                request.name
+            );
+            return Err(Failure::new(ErrorCode::InvalidConfig, message));
+        }
     }
     let set = given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
     let set = set.collect();
