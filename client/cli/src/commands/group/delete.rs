@@ -47,6 +47,8 @@ struct DeletedGroup {
     name: String,
     offsets: usize,
     deleted: bool,
+    /// Whether it may have been deleted although no response has said so.
+    is_unknown: bool,
 }
 
 impl Report for Deleted {
@@ -57,6 +59,7 @@ impl Report for Deleted {
         for group in &self.groups {
             let status = match (group.deleted, self.dry_run) {
                 (true, _) => "deleted",
+                _ if group.is_unknown => "unknown; check with `tidemark group list`",
                 (false, true) => "would be deleted",
                 (false, false) => "not deleted",
             };
@@ -83,7 +86,12 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
             }
             Ok(_) => {
                 let offsets = admin.fetch_offsets(name, None).await?.len();
-                report.groups.push(DeletedGroup { name: name.clone(), offsets, deleted: false });
+                report.groups.push(DeletedGroup {
+                    name: name.clone(),
+                    offsets,
+                    deleted: false,
+                    is_unknown: false,
+                });
             }
             Err(error) if args.if_exists && error.exit == Exit::NotFound => {}
             Err(error) => errors.push(error),
@@ -103,7 +111,10 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         for group in &mut report.groups {
             match admin.delete_group(&group.name).await {
                 Ok(()) => group.deleted = true,
-                Err(error) => errors.push(error.into()),
+                Err(error) => {
+                    group.is_unknown = error.is_indeterminate();
+                    errors.push(error.into());
+                }
             }
         }
     }

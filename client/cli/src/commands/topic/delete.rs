@@ -60,6 +60,8 @@ struct DeletedTopic {
     records: u64,
     size_bytes: u64,
     deleted: bool,
+    /// Whether it may have been deleted although no response has said so.
+    is_unknown: bool,
 }
 
 fn as_text<S: serde::Serializer>(id: &TopicId, serializer: S) -> Result<S::Ok, S::Error> {
@@ -74,6 +76,7 @@ impl Report for Deleted {
         for topic in &self.topics {
             let status = match (topic.deleted, self.dry_run) {
                 (true, _) => "deleted",
+                _ if topic.is_unknown => "unknown; check with `tidemark topic list`",
                 (false, true) => "would be deleted",
                 (false, false) => "not deleted",
             };
@@ -102,6 +105,7 @@ impl DeletedTopic {
             records: topic.record_count(),
             size_bytes: topic.size_bytes(),
             deleted: false,
+            is_unknown: false,
         }
     }
 
@@ -149,7 +153,10 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         for topic in &mut report.topics {
             match admin.delete_topic(&topic.name, Some(topic.id)).await {
                 Ok(_) => topic.deleted = true,
-                Err(error) => errors.push(error.into()),
+                Err(error) => {
+                    topic.is_unknown = error.is_indeterminate();
+                    errors.push(error.into());
+                }
             }
         }
     }
