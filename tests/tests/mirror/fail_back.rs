@@ -77,7 +77,8 @@ fn a_fail_back_that_has_caught_up_has_the_progress_of_a_replaced_topic() -> Resu
         let next = old.done(&["consume", "jobs", "--group", "billing", "-n", "1"]);
         assert_eq!(next.text(), records(7..8));
         let audited = old.done(&["audit", "--action", "mirror.start"]);
-        assert!(audited.text().contains("copies_access: false -> true"), "{}", audited.text());
+        let text = audited.text();
+        assert!(text.contains("copies_access: true") && !text.contains("access: false"), "{text}");
         Ok(())
     })
 }

@@ -192,7 +192,7 @@ where
 {
     let (image, name) = (broker.image(), &request.name);
     let before = image.mirror(name).map(|mirror| &mirror.config);
-    let (mut has_credentials, mut may_begin_access) = (false, false);
+    let (mut has_credentials, mut is_fail_back) = (false, false);
     let patterns =
         |topics: &[String]| if topics.is_empty() { "*".to_owned() } else { list(topics) };
     let mut attempt = match &request.action {
@@ -206,9 +206,8 @@ where
             // A fail-back may turn it on, and never off.
             let mut config = config.clone();
             config.copies_access |= before.is_some_and(|it| it.copies_access);
-            may_begin_access = !config.copies_access;
-            let attempt = configure(broker.audit(Action::MirrorStart, name), before, Some(&config));
-            attempt.with("fail_back", NONE, Some(true))
+            is_fail_back = true;
+            fail_back(broker.audit(Action::MirrorStart, name), before, &config)
         }
         MirrorAction::Promote { topics, force }
         | MirrorAction::PromoteWith(PromotionOptions { topics, force, dry_run: false, .. }) => {
@@ -230,6 +229,10 @@ where
     let outcome = Box::pin(serve(attempt.broker(), request)).await;
     let mut failure = match &outcome {
         Ok(response) if response.blockers.is_empty() => {
+            if let Some(stored) = broker.image().mirror(&mirror).filter(|_| is_fail_back) {
+                attempt.clear();
+                attempt = fail_back(attempt, before, &stored.config);
+            }
             if !response.topics.is_empty() {
                 let topics = list(response.topics.iter().map(|topic| &topic.name));
                 attempt.note("matched_topics", NONE, Some(topics));
@@ -239,10 +242,6 @@ where
         Ok(response) => Some(Failure::new(ErrorCode::InvalidRequest, response.blockers.join("; "))),
         Err(failure) => Some(failure.clone()),
     };
-    if may_begin_access && broker.image().mirror(&mirror).is_some_and(|it| it.config.copies_access)
-    {
-        attempt.note("copies_access", Some(false), Some(true));
-    }
     if let Some(failure) = failure.as_mut().filter(|_| has_credentials) {
         failure.code.name().clone_into(&mut failure.message);
     }
@@ -256,6 +255,10 @@ where
         }
     }
     outcome
+}
+
+fn fail_back(attempt: Attempt, old: Option<&MirrorConfig>, new: &MirrorConfig) -> Attempt {
+    configure(attempt, old, Some(new)).with("fail_back", NONE, Some(true))
 }
 
 fn configure(

@@ -18,7 +18,7 @@ impl ShareGroup {
     /// Its progress in all partitions, without pages.
     pub fn export(&self, name: &str) -> GroupQueues {
         let mut exported = GroupQueues::default();
-        (exported.group, exported.has_members) = (name.to_owned(), self.has_members());
+        (exported.group, exported.has_members) = (name.to_owned(), !self.members.is_empty());
         exported.redriven_later = self.redriven_later.clone().into_iter().collect();
         let mut ids = self.letter_partitions();
         ids.extend(self.heads.keys());
