@@ -76,7 +76,7 @@ def run_readme(programs: str) -> None:
 
 
 def unpack_archive(packages: Path) -> None:
-    command = documented("installing.md", "tar -xzf").replace("x86_64", platform.machine())
+    command = documented("installing.md", "sudo tar -xzf").replace("x86_64", platform.machine())
     run("env", "--chdir", packages, "sh", "-c", command)
 
 

@@ -361,8 +361,9 @@ fn convert(ours: &Setting, value: &str, conversion: Conversion) -> Result<Conver
         Time(unit_ms) => (unit_ms, "ms", parse_duration_ms),
         Limit => (1, "", parse_bytes),
     };
-    // Kafka takes -1 for unlimited.
-    let wanted = if value == "-1" { Ok(u64::MAX) } else { value.parse::<u64>() };
+    // Kafka then never closes an idle connection.
+    let is_unlimited = value == "-1" && ours.name == "idle_timeout";
+    let wanted = if is_unlimited { Ok(u64::MAX) } else { value.parse::<u64>() };
     let wanted = wanted.map_err(|_| not_a_number(value))?.saturating_mul(scale);
     let bound = |text| parse(text).expect("the bounds of settings are tested");
     // The one setting without bounds takes 0 as unlimited.
