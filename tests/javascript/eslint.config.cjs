@@ -1,7 +1,7 @@
 const { configs } = require("@eslint/js");
 
 const readOnly = (names) => Object.fromEntries(names.split(/\s+/).map((name) => [name, false]));
-const BROWSER = `Blob FormData URL URLSearchParams addEventListener clearTimeout document fetch location navigator
+const BROWSER = `AbortSignal Blob FormData URL URLSearchParams addEventListener clearTimeout document fetch location navigator
   removeEventListener scrollTo setTimeout`;
 
 module.exports = [

@@ -35,7 +35,7 @@ ADMINISTRATIVE = {
     ),
     *names("grpc", "Topics.Create Topics.Alter Topics.Delete Groups.Seek Groups.Delete Records.Commit"),
     *names("registry", "register delete config mode"),
-    *names("console", "/group/seek /group/undo /group/redrive"),
+    *names("console", "/group/seek /group/undo /group/redrive /topic/create /topic/alter /topic/add-partitions /topic/delete"),
 }
 
 # Reads, the work of producers and consumers, logins, requests between nodes, and requests that never change anything.

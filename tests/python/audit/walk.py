@@ -67,7 +67,7 @@ def walk(site: Site) -> None:
     assert apis.declared() == classified, f"classify these in apis.py: {sorted(apis.declared() ^ classified)}"
     port, bucket = reserve_port(), site.directory / "bucket"
     bucket.mkdir()
-    flags = {"console": "write", "http_listen": f"{HOST}:{port}", "auto_create_topics": "true"}
+    flags = {"console": "admin", "http_listen": f"{HOST}:{port}", "auto_create_topics": "true"}
     flags["sources_dir"] = str(site.directory)
     with site.nodes("walk", 1, False, **flags, bucket_url=f"file://{bucket}", bucket_lag="1s") as nodes:
         steps = Walk(nodes)
@@ -82,6 +82,7 @@ def walk(site: Site) -> None:
         gateway(steps)
         registry(steps)
         console_groups(steps, port)
+        console_topics(steps, port)
         with site.nodes("source") as source:
             mirrors(steps, source)
         assert steps.sent >= apis.ADMINISTRATIVE, sorted(apis.ADMINISTRATIVE - steps.sent)
@@ -314,11 +315,26 @@ def registry(steps: Walk) -> None:
         http("DELETE", "/subjects/s")
 
 
-def console(port: int, path: str, body: dict[str, Any]) -> None:
+def console(port: int, path: str, body: dict[str, Any]) -> object:
     with contextlib.closing(http.client.HTTPConnection(HOST, port, timeout=PATIENCE_S)) as connection:
         connection.request("POST", f"/console/api{path}", json.dumps(body), {"x-tidemark-console": "1"})
         response = connection.getresponse()
         assert response.status == 200, response.read()
+        return json.load(response)
+
+
+def console_topics(steps: Walk, port: int) -> None:
+    def confirm(path: str, body: dict[str, Any], action: str, values: Values) -> None:
+        with steps.expect(f"console {path}", action, "ct", values):
+            console(port, path, {**body, "confirmed": console(port, path, body)})
+
+    confirm("/topic/create", {"name": "ct", "partitions": 1, "set": []}, "topic.create", {"partitions": (None, "1")})
+    described = json.loads(steps.nodes.cli("topic", "describe", "ct", "-o", "json"))
+    topic = {"name": "ct", "id": described["topics"][0]["id"]}
+    confirm("/topic/alter", {"topic": topic, "set": ["retention_ms=1h"], "unset": []}, "topic.configure", {})
+    confirm("/topic/add-partitions", {"topic": topic, "total": 2}, "topic.add-partitions", {"partitions": ("1", "2")})
+    with steps.expect("console /topic/delete", "topic.delete", "ct"):
+        console(port, "/topic/delete", {"topic": topic, "typed_name": "ct"})
 
 
 def console_groups(steps: Walk, port: int) -> None:
