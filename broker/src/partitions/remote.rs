@@ -263,6 +263,18 @@ impl PartitionView {
         end > 0 && is_needed()
     }
 
+    /// Whether a snapshot of its producers could lack some, and so must not be stored. Unlike a leader, a
+    /// follower may have an outdated floor, by which a start without a record looks like a deletion.
+    pub(crate) fn may_lack_producers(&self) -> bool {
+        let is_unexplained = || {
+            let (local_start, state) = (self.reader.log_start_offset(), self.remote.lock());
+            state.has_bucket && state.boundary.explain(local_start).deleted_below.is_none()
+        };
+        let has_unknown = self.remote.unknown_producers_end.load(Ordering::Acquire) > 0;
+        self.lacks_producers()
+            || (has_unknown && self.leader_epoch(None).is_err() && is_unexplained())
+    }
+
     /// The first offset that consumers can read. It is too low while the manifest is not known, so that
     /// no consumer is told that its offset is out of range.
     pub(crate) fn log_start_offset(&self) -> Offset {

@@ -59,3 +59,15 @@ fn without_a_recovery_or_a_bucket_the_local_start_is_the_log_start() {
     assert_eq!(leader(3, true).known_log_start_offset(), Ok(LOCAL_START));
     assert_eq!(leader(RECOVERED_EPOCH, false).known_log_start_offset(), Ok(LOCAL_START));
 }
+
+/// Its start may be an offload that it has not recorded, and that its metadata does not show yet.
+#[test]
+fn a_follower_without_a_summary_stores_none_until_its_start_is_explained() {
+    let view = leader(3, true);
+    view.remote.set_unknown_producers_end(LOCAL_START);
+    assert!(!view.may_lack_producers(), "a leader's floor is current");
+    view.set_leader_epoch(None);
+    assert!(view.may_lack_producers() && !view.lacks_producers());
+    view.remote.set_boundary(Boundary::new(LOCAL_START..LOCAL_START));
+    assert!(!view.may_lack_producers(), "the records are deleted");
+}

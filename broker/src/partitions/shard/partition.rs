@@ -169,14 +169,14 @@ impl Partition {
     pub(super) fn checkpoint(&self, is_last: bool) -> Checkpoint {
         let mut checkpoint = self.log.checkpoint();
         let summary = self.producers.checkpoint_summary(&self.log, is_last);
-        checkpoint.summary = summary.filter(|_| !self.view.lacks_producers());
+        checkpoint.summary = summary.filter(|_| !self.view.may_lack_producers());
         checkpoint.committed = self.replica.committed().map(|it| (it.offset, it.epoch));
         checkpoint
     }
 
     /// See [`Producers::summary_job`].
     pub(super) fn summary_job(&mut self, may_be_early: bool) -> Option<SummaryJob> {
-        if self.view.lacks_producers() {
+        if self.view.may_lack_producers() {
             return None;
         }
         let committed = self.replica.high_watermark().min(self.log.flushed_offset());

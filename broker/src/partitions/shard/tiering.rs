@@ -130,7 +130,7 @@ impl Partition {
     /// refuse a producer's next batch, which is worth the risk only if records may be offloaded.
     fn keeps_producers(&self) -> bool {
         (self.producers.gaps().is_empty() || self.view.remote.has_bucket())
-            && !self.view.lacks_producers()
+            && !self.view.may_lack_producers()
     }
 
     /// Stores the producers below a log start.
