@@ -69,10 +69,18 @@ async fn scrub_all(node: &Node, interval: Duration) {
             }
             unverified.continue_at(following);
             if read_bytes > 0 {
-                sleep(pause).await;
+                sleep(pause_after(read_bytes, pause)).await;
             }
         }
     }
+}
+
+/// A step ends with its segment, so it may be short. With the full pause after each, a round over many
+/// small segments would take far longer than the interval.
+fn pause_after(read_bytes: u64, full: Duration) -> Duration {
+    let step = u32::try_from(STEP_BYTES).expect("a step is small");
+    let read = u32::try_from(read_bytes).map_or(step, |read| read.min(step));
+    (full * read / step).max(PAUSE_MIN)
 }
 
 /// The offsets of one log that this round has yet to verify.
@@ -128,6 +136,14 @@ mod tests {
             unverified.continue_at(following(offset));
         }
         steps
+    }
+
+    #[test]
+    fn the_pause_is_in_proportion_to_what_was_read() {
+        let step = STEP_BYTES as u64;
+        assert_eq!(pause_after(3 * step, PAUSE_MAX), PAUSE_MAX);
+        assert_eq!(pause_after(step / 4, PAUSE_MAX), PAUSE_MAX / 4);
+        assert_eq!(pause_after(100, PAUSE_MAX), PAUSE_MIN);
     }
 
     #[test]
