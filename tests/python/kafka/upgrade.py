@@ -5,6 +5,7 @@ when both groups do. They go on until standard input ends. Prints `ok` when ever
 and before that how often the worker had to begin again.
 """
 
+import atexit
 import json
 import subprocess
 import sys
@@ -14,8 +15,9 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
-# Brokers that are gone are no news here.
-BOOTSTRAP = {"bootstrap.servers": sys.argv[1], "log_level": 2}
+# Brokers that are gone are no news here. If it bootstraps again, librdkafka can hang in `send_offsets_to_transaction`, or
+# deadlock: see librdkafka#5511 and librdkafka#5476 in `docs/kafka.md`.
+BOOTSTRAP = {"bootstrap.servers": sys.argv[1], "log_level": 2, "metadata.recovery.strategy": "none"}
 PARTITIONS = 3
 # Seconds in which the readers have to reach the end, once nothing more is written.
 PATIENCE = 60
@@ -50,6 +52,8 @@ class Member:
         config = json.dumps({**BOOTSTRAP, **PROTOCOLS[group]})
         command = [sys.executable, "-B", str(Path(__file__).with_name("member.py")), group, "numbers", config]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        # A member that hangs would keep this script's standard error open, and so its caller waiting.
+        atexit.register(self.process.kill)
         threading.Thread(target=self.listen, daemon=True).start()
 
     def listen(self) -> None:
@@ -66,8 +70,7 @@ def copy() -> int:
         consumer = Consumer({**READER, "group.id": "copy", "isolation.level": "read_committed"})
         try:
             consumer.subscribe(["numbers"])
-            # Otherwise it can hang in `send_offsets_to_transaction`: see librdkafka#5511 in `docs/kafka.md`.
-            producer = Producer({**BOOTSTRAP, "transactional.id": "copy", "metadata.recovery.strategy": "none"})
+            producer = Producer({**BOOTSTRAP, "transactional.id": "copy"})
             producer.init_transactions(PATIENCE)
             while not (written.is_set() and committed("copy") == sent):
                 copy_some(consumer, producer)
