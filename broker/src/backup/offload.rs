@@ -3,10 +3,13 @@
 //! The order is manifest, objects, producers, floor, disk. The controller accepts a floor only from the current
 //! leader, so every later leader knows of each record that a replica may have dropped.
 
-use std::time::Duration;
+use std::{future::ready, ops::Range, time::Duration};
 
-use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_bucket::{Entry, Retention};
+use futures_util::{
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use tidemark_bucket::{BucketError, Entry, Retention};
 use tidemark_controller::{ChangeTiering, Image};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, messages::BackupProgressRequest};
 use tidemark_tiering::boundary::Settlement;
@@ -21,8 +24,7 @@ use crate::partitions::shard::{Command, Trim};
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two drops for a nearly full disk, so that the first can show in its free space.
 const PRESSURE_INTERVAL: Duration = Duration::from_secs(2);
-/// Most objects that one offload reads back, and how many at the same time.
-const OBJECTS_MAX: usize = 1_024;
+/// Objects that are read back at the same time.
 const READS_IN_FLIGHT: usize = 4;
 
 impl Step<'_> {
@@ -119,24 +121,31 @@ impl Step<'_> {
         self.view().reader.log_start_offset().max(self.view().remote.tiering().floor)
     }
 
+    /// The entries of the manifest pages that hold these offsets. A page is downloaded only when it is reached,
+    /// so that the time of a step does not grow with the number of objects that wait to be offloaded.
+    fn entries(&self, offsets: Range<Offset>) -> BoxStream<'_, Result<Entry, BucketError>> {
+        let (bucket, manifest) = (&self.context.handle.bucket, self.writer.manifest());
+        let page = move |from| async move {
+            if from >= offsets.end {
+                return Ok::<_, BucketError>(None);
+            }
+            let entries = bucket.entries_from(manifest, from).await?;
+            let end = entries.last().map(|last| last.end);
+            Ok(end.map(|end| (stream::iter(entries).map(Ok), end)))
+        };
+        stream::try_unfold(offsets.start, page).try_flatten().boxed()
+    }
+
     /// The last entry up to `end` whose object can be read back intact, like all before it.
     async fn last_intact(&mut self, end: Offset) -> Result<Option<Entry>, Stop> {
-        let (bucket, mut entries) = (&self.context.handle.bucket, Vec::<Entry>::new());
-        let first = self.first_kept();
-        while let from = entries.last().map_or(first, |last| last.end)
-            && from < end
-            && entries.len() < OBJECTS_MAX
-        {
-            entries.extend(bucket.entries_from(self.writer.manifest(), from).await?);
-        }
-        let is_damaged = |it: &Entry| self.copier.lead(|led| led.damaged.contains_key(&it.base));
-        let count = entries.iter().take_while(|it| it.end <= end && is_damaged(it) == Some(false));
-        entries.truncate(count.count());
         let this = &*self;
-        let read = |entry: Entry| async move { (this.read(&entry).await, entry) }.boxed();
-        let mut reading = stream::iter(entries).map(read).buffered(READS_IN_FLIGHT).boxed();
+        let is_damaged = |it: &Entry| this.copier.lead(|led| led.damaged.contains_key(&it.base));
+        let is_wanted = |it: &Entry| ready(Ok(it.end <= end && is_damaged(it) == Some(false)));
+        let entries = this.entries(this.first_kept()..end).try_take_while(is_wanted);
+        let read = |entry: Entry| async move { Ok((this.read(&entry).await, entry)) }.boxed();
+        let mut reading = entries.map_ok(read).try_buffered(READS_IN_FLIGHT).boxed();
         let (mut last, mut damage, mut is_late) = (None, None, false);
-        while let Some((outcome, entry)) = reading.next().await.filter(|_| !is_late) {
+        while let Some((outcome, entry)) = reading.try_next().await?.filter(|_| !is_late) {
             match outcome {
                 Ok(()) => last = Some(entry),
                 Err(error) if error.is_damage() => {

@@ -8,6 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    stream::{self, BoxStream},
+};
 use tidemark_protocol::Offset;
 
 use crate::{
@@ -17,6 +21,7 @@ use crate::{
 /// Small enough for one request and for a cache in memory, large enough that requests cost little.
 const OBJECT_BYTES: u64 = 8 << 20;
 const PAGE_ENTRIES: usize = 128;
+const PAGES_IN_FLIGHT: usize = 8;
 /// Attempts to create an object that the store calls existing, but does not have (S3's status 409).
 const CREATE_ATTEMPTS: usize = 3;
 
@@ -142,6 +147,16 @@ impl Bucket {
         manifest::decode_page(page, &self.get(&page.object, document::BYTES_MAX).await?)
     }
 
+    /// Like [`Self::chapter`] for each of these pages, in order. Several are downloaded at a time, because a
+    /// large partition has thousands.
+    pub(crate) fn chapters<'a>(
+        &'a self,
+        pages: &'a [Entry],
+    ) -> BoxStream<'a, (&'a Entry, Result<Vec<Entry>, BucketError>)> {
+        let read = move |page| async move { (page, self.chapter(page).await) }.boxed();
+        stream::iter(pages).map(read).buffered(PAGES_IN_FLIGHT).boxed()
+    }
+
     /// The entries from the one that holds `offset` to the end of its page, or of the manifest.
     pub async fn entries_from(
         &self,
@@ -158,9 +173,9 @@ impl Bucket {
 
     /// All entries of data objects, in order.
     pub async fn entries(&self, manifest: &Manifest) -> Result<Vec<Entry>, BucketError> {
-        let mut entries = Vec::new();
-        for page in &manifest.chapters {
-            entries.extend(self.chapter(page).await?);
+        let (mut entries, mut pages) = (Vec::new(), self.chapters(&manifest.chapters));
+        while let Some((_, page)) = pages.next().await {
+            entries.extend(page?);
         }
         entries.extend_from_slice(&manifest.entries);
         Ok(entries)
@@ -221,10 +236,11 @@ impl Bucket {
     ) -> Result<(), BucketError> {
         names.insert(layout::numbered(&layout::manifests(dir), manifest.number));
         names.extend(manifest.entries.iter().map(|entry| entry.object.clone()));
-        for page in &manifest.chapters {
-            if names.insert(page.object.clone()) {
-                names.extend(self.chapter(page).await?.into_iter().map(|entry| entry.object));
-            }
+        let unread = manifest.chapters.iter().filter(|page| names.insert(page.object.clone()));
+        let unread: Vec<Entry> = unread.cloned().collect();
+        let mut pages = self.chapters(&unread);
+        while let Some((_, page)) = pages.next().await {
+            names.extend(page?.into_iter().map(|entry| entry.object));
         }
         Ok(())
     }

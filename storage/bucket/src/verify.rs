@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::StreamExt as _;
+
 use crate::{Bucket, BucketError, Entry, Intact, Listed, Manifest, layout};
 
 /// What [`partition`] has found.
@@ -92,8 +94,9 @@ pub async fn inspect(
     let sizes: BTreeMap<_, _> =
         listed.iter().chain(&inherited).map(|it| (it.name.as_str(), it.bytes)).collect();
     let (mut inspected, mut entries) = (Inspected::default(), Vec::new());
-    for page in &manifest.chapters {
-        match bucket.chapter(page).await {
+    let mut pages = bucket.chapters(&manifest.chapters);
+    while let Some((page, outcome)) = pages.next().await {
+        match outcome {
             Ok(some) => entries.extend(some),
             Err(error) if error.is_damage() => inspected.damaged.push((page.clone(), error)),
             Err(error) => return Err(error),

@@ -57,6 +57,7 @@ struct State {
     late: Vec<(String, Bytes)>,
     /// A name cannot be written again for this long.
     write_interval_ms: TimestampMs,
+    read_latency_ms: u64,
 }
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
@@ -82,6 +83,10 @@ impl Memory {
     /// Refuses a second write to a name within a second, as Google Cloud Storage and R2 do.
     pub(crate) fn limit_writes(&self) {
         self.state().write_interval_ms = 1_000;
+    }
+
+    pub(crate) fn delay_reads(&self, latency_ms: u64) {
+        self.state().read_latency_ms = latency_ms;
     }
 
     fn admit(&self, name: &str) -> Result<(), BucketError> {
@@ -153,7 +158,14 @@ impl Store for Memory {
     }
 
     fn get(&self, name: String, _: u64) -> Reply<'_, Option<Bytes>> {
-        async move { Ok(self.state().objects.get(&name).map(|it| it.0.clone())) }.boxed()
+        let latency_ms = self.state().read_latency_ms;
+        async move {
+            if latency_ms > 0 {
+                tokio::time::sleep(Duration::from_millis(latency_ms)).await;
+            }
+            Ok(self.state().objects.get(&name).map(|it| it.0.clone()))
+        }
+        .boxed()
     }
 
     fn list(&self, dir: String) -> Reply<'_, Vec<Listed>> {

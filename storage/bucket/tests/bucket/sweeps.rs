@@ -165,3 +165,22 @@ async fn a_sweep_deletes_nothing_while_a_page_is_unreadable() {
     }
     assert_eq!(store.names(DIR), before);
 }
+
+/// The uploads of a partition wait for its sweep.
+#[tokio::test(start_paused = true)]
+async fn reading_all_pages_takes_far_fewer_round_trips_than_there_are_pages() {
+    const LATENCY_MS: u64 = 100;
+    let (bucket, store) = bucket();
+    let mut writer = lead(&bucket, DIR, 1).await;
+    append(&bucket, &mut writer, 200).await;
+    let (manifest, listed) = (writer.manifest(), bucket.list(DIR).await.unwrap());
+    store.delay_reads(LATENCY_MS);
+    let began_ms = store.now_ms();
+    let entries = bucket.entries(manifest).await.unwrap();
+    assert!(entries.len() == 200 && entries.is_sorted_by_key(|entry| entry.base));
+    assert_eq!(verify::inspect(&bucket, manifest, &listed).await.unwrap().present, entries);
+    let referenced = bucket.referenced(DIR, manifest).await.unwrap();
+    assert!(entries.iter().all(|entry| referenced.contains(&entry.object)));
+    let round_trips = (store.now_ms() - began_ms).cast_unsigned() / LATENCY_MS;
+    assert!(round_trips < manifest.chapters.len() as u64, "{round_trips} for three passes");
+}
