@@ -3,7 +3,7 @@
 # for each architecture an archive, a Debian package, a wheel and an npm package; and the Maven artifact with the programs of
 # all architectures, the Helm chart and the client's crates.
 #
-#   sudo apt-get install debhelper default-jdk-headless maven npm python3-venv qemu-user libc6-arm64-cross
+#   sudo apt-get install debhelper default-jdk-headless maven npm python3-venv qemu-user libc6-arm64-cross binutils-aarch64-linux-gnu
 #   DEBFULLNAME='Your Name' DEBEMAIL=you@example.com deploy/packages.sh [--programs DIR] [ARCH...]
 #
 # ARCH is x86_64 or aarch64. The default is both, or only this machine's if qemu-user is not installed to check the other.
@@ -52,9 +52,10 @@ libraries_of() {
   echo "$libraries"
 }
 
-# Copies the program $1 to $2 without debug information. Backtraces need its symbols. Rust's objcopy knows every architecture.
+# Copies the program $1 of architecture $3 to $2 without debug information. Backtraces need its symbols. Rust's objcopy would
+# reorder their names, which makes each package almost 1 MB larger.
 strip_debug() {
-  LD_LIBRARY_PATH=$(rustc --print sysroot)/lib "$(rustc --print target-libdir)/../bin/rust-objcopy" --strip-debug "$1" "$2"
+  "$3-linux-gnu-objcopy" --strip-debug "$1" "$2"
   chmod 0755 "$2"
   [[ $(readelf --section-headers "$2") == *.symtab* ]] || warnings+=("$1 has no symbols, so its backtraces name no functions")
 }
@@ -100,7 +101,7 @@ package_programs() {
   # What the packages hold, as it lies below /usr or /usr/local.
   mkdir -p "$contents/bin"
   for program in tidemarkd tidemark; do
-    strip_debug "$programs/$program" "$contents/bin/$program"
+    strip_debug "$programs/$program" "$contents/bin/$program" "$arch"
   done
   deploy/check-programs.sh "$contents/bin" "$arch" "$version ($commit)" "${run[@]}"
   glibc=$(glibc_of "$contents"/bin/*)
@@ -160,6 +161,7 @@ fi
 # A missing tool should not be discovered after the build.
 for arch in "${architectures[@]}"; do
   can_run "$arch" || refuse "cannot check programs for $arch; install qemu-user and libc6-${DEBIAN_ARCH[$arch]}-cross"
+  command -v "$arch-linux-gnu-objcopy" > /dev/null || refuse "cannot strip programs for $arch; install binutils-${arch/_/-}-linux-gnu"
 done
 for tool in dh javac mvn npm python3 readelf; do
   command -v "$tool" > /dev/null || refuse "$tool is not installed; see --help"

@@ -29,8 +29,8 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update -qq
-          apt-get install -qq --no-install-recommends debhelper default-jdk-headless iproute2 libc6-arm64-cross maven npm procps \
-            python3-pip python3-venv qemu-user socat systemd-standalone-sysusers
+          apt-get install -qq --no-install-recommends binutils-aarch64-linux-gnu debhelper default-jdk-headless iproute2 libc6-arm64-cross \
+            maven npm procps python3-pip python3-venv qemu-user socat systemd-standalone-sysusers
           rustup toolchain install
       - run: deploy/packages.sh x86_64 aarch64
       - run: python3 -B tests/python/deploy/installation.py target/packages files debian archive container
