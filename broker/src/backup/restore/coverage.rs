@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidemark_bucket::CatalogTopic;
+use tidemark_bucket::{CatalogTopic, consistent::ConsistentCut};
 use tidemark_controller::names::quote;
 use tidemark_protocol::{TimestampMs, messages::RestoredState};
 
@@ -87,7 +87,7 @@ pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic, outli
 pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) {
     let (at_ms, name) = (restore.request.at_ms, quote(&topic.name));
     if let Some(cut) = restore.consistent {
-        if cut.topic(topic.id).is_some_and(<[_]>::is_empty) {
+        if is_left_out_of(cut, topic) {
             let text = format!("topic {name} is empty, because it was not being copied at the cut");
             restore.report.doubt(text);
         }
@@ -143,13 +143,28 @@ fn last_cut_ms(restore: &Restore<'_>, topic: &CatalogTopic) -> Option<TimestampM
     }
 }
 
-/// Copying begins again at the log start after a pause, so even the oldest records can be missing.
-fn check_pauses(restore: &Restore<'_>, topic: &CatalogTopic) {
+/// Whether the topic was not copied at some time between its last cut and `at_ms`, or now. Copying begins
+/// again at the log start after a pause, so even the oldest records can then be missing.
+pub(super) fn was_paused(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    at_ms: Option<TimestampMs>,
+) -> bool {
     let cut_ms = last_cut_ms(restore, topic).unwrap_or(0);
-    let wanted_ms = restore.request.at_ms.unwrap_or(TimestampMs::MAX);
+    let wanted_ms = at_ms.unwrap_or(TimestampMs::MAX);
     let (from_ms, until_ms) = (cut_ms.min(wanted_ms), cut_ms.max(wanted_ms));
-    if topic.pauses().any(|pause| from_ms < pause.end && pause.start <= until_ms) {
-        let when = if cut_ms < wanted_ms { "until after its last cut" } else { "after that time" };
+    topic.pauses().any(|pause| from_ms < pause.end && pause.start <= until_ms)
+}
+
+pub(super) fn is_left_out_of(cut: &ConsistentCut, topic: &CatalogTopic) -> bool {
+    cut.topic(topic.id).is_some_and(<[_]>::is_empty)
+}
+
+fn check_pauses(restore: &Restore<'_>, topic: &CatalogTopic) {
+    let at_ms = restore.request.at_ms;
+    if was_paused(restore, topic, at_ms) {
+        let is_later = at_ms.is_none_or(|at_ms| last_cut_ms(restore, topic).unwrap_or(0) < at_ms);
+        let when = if is_later { "until after its last cut" } else { "after that time" };
         restore.report.doubt(format!(
             "topic {} may lack any of its records: it had `copy_to_bucket=false` {when}, so no cut shows \
              that they were copied",

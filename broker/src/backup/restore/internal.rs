@@ -12,7 +12,7 @@ use tidemark_protocol::{
     Failure, Offset, PartitionIndex, TimestampMs, TopicPartition, messages::CutPosition,
 };
 
-use super::Restore;
+use super::{Restore, coverage};
 use crate::memory::Lease;
 
 /// Which state of a partition is read.
@@ -63,8 +63,11 @@ impl<'a> Reader<'a> {
             AsOf::Time(at_ms) => (wanted.at_ms, wanted.cut_ms) = (Some(at_ms), Some(at_ms)),
             AsOf::Cut(cut) => wanted.consistent = Some((cut, cut.position(id).unwrap_or(&empty))),
         }
-        let at_ms = wanted.at_ms.unwrap_or(TimestampMs::MAX - 1);
-        if topic.pauses().any(|pause| pause.contains(&at_ms)) {
+        let is_uncopied = match as_of {
+            AsOf::Cut(cut) => coverage::is_left_out_of(cut, topic),
+            AsOf::Newest | AsOf::Time(_) => coverage::was_paused(restore, topic, wanted.at_ms),
+        };
+        if is_uncopied {
             report.doubt(format!("{consequence}: {} had `copy_to_bucket=false`", topic.name));
         }
         wanted.number_min = topic.expected_manifest(cut, partition);
