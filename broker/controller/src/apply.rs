@@ -227,10 +227,7 @@ impl Image {
         };
         self.topics.insert(id, Arc::new(topic));
         self.names.insert(name, id);
-        if !self.topic_defaults.is_empty() {
-            self.update_config(id).map_err(rejected(index))?;
-        }
-        Ok(())
+        self.configure_new_topic(id).map_err(rejected(index))
     }
 
     fn apply_settings(

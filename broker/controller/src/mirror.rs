@@ -30,7 +30,6 @@ use crate::{
         mirrors::{CopiedAccess, History, Mirror, MirrorPhase, MirroredTopic, Mirrors},
     },
     record::MirrorRecord,
-    settings::TopicConfig,
 };
 
 pub(crate) const MIRRORS: Feature = Feature::new(FeatureLevel::V3, "mirrors");
@@ -116,14 +115,6 @@ impl Image {
             topic.name
         );
         Err(Failure::new(ErrorCode::InvalidRequest, message))
-    }
-
-    /// A copy follows the log start of its source instead of applying retention.
-    pub(crate) fn config_in_force(&self, topic: TopicId, config: TopicConfig) -> TopicConfig {
-        if self.mirrored(topic).is_none() {
-            return config;
-        }
-        TopicConfig { retention_ms: None, retention_bytes: None, ..config }
     }
 
     /// `None`: the record names something that does not exist.

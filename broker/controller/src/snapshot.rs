@@ -266,7 +266,8 @@ impl Image {
         if self.topics.insert(id, Arc::new(topic)).is_some() {
             return Err(refuse("appears twice"));
         }
-        Ok(())
+        self.configure_new_topic(id)
+            .map_err(|failure| SnapshotError::Settings { topic: id, failure })
     }
 }
 

@@ -13,7 +13,9 @@ mod tests;
 use std::{collections::BTreeSet, sync::Arc};
 
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TopicId, is_internal_topic,
+    BrokerId, ErrorCode, Failure, TopicId,
+    ids::AUDIT_TOPIC,
+    is_internal_topic,
     messages::{SettingValue, TopicSettings},
 };
 
@@ -274,10 +276,28 @@ impl Image {
         EffectiveSettings { settings, given, inherited }
     }
 
+    fn config_in_force(&self, topic: &Topic) -> Result<TopicConfig, Failure> {
+        let config = self.effective_settings(topic).config()?;
+        // Releases up to 0.4.0 have accepted such a policy, under which offsets and schemas would expire.
+        let holds_state = is_internal_topic(&topic.name) && &*topic.name != AUDIT_TOPIC;
+        let would_lose_state = holds_state && config.cleanup_policy.delete;
+        // A mirror's copy follows the log start of its source instead.
+        if would_lose_state || self.mirrored(topic.id).is_some() {
+            return Ok(TopicConfig { retention_ms: None, retention_bytes: None, ..config });
+        }
+        Ok(config)
+    }
+
+    /// Completes the configuration of a topic that was parsed from its own settings alone.
+    pub(crate) fn configure_new_topic(&mut self, id: TopicId) -> Result<(), Failure> {
+        let is_internal = self.topic_by_id(id).is_some_and(|it| is_internal_topic(&it.name));
+        if is_internal || !self.topic_defaults.is_empty() { self.update_config(id) } else { Ok(()) }
+    }
+
     /// Derives a topic's configuration again. It copies the topic only if the result differs.
     pub(crate) fn update_config(&mut self, id: TopicId) -> Result<(), Failure> {
         let Some(topic) = self.topic_by_id(id) else { return Ok(()) };
-        let config = self.config_in_force(id, self.effective_settings(topic).config()?);
+        let config = self.config_in_force(topic)?;
         if config != topic.config {
             Arc::make_mut(self.topics.get_mut(&id).expect("found above")).config = config;
         }

@@ -1,7 +1,7 @@
 //! The internal topics: their names, their creation on first use, and the mapping of groups and
 //! transactional ids to their partitions.
 
-use tidemark_controller::{Command, CreateTopic, Image, Topic, settings::BucketConfig};
+use tidemark_controller::{Command, CreateTopic, Image, Topic};
 use tidemark_protocol::{
     ErrorCode, Failure, PartitionIndex, TopicId,
     ids::{AUDIT_TOPIC, REGISTRY_TOPIC},
@@ -114,12 +114,11 @@ pub(crate) fn corrections(image: &Image) -> Vec<String> {
     let mut commands = Vec::new();
     for topic in [GROUPS, TRANSACTIONS, REGISTRY_TOPIC].into_iter().filter_map(|it| image.topic(it))
     {
-        let wrong = [
-            ("cleanup_policy=compact", topic.config.cleanup_policy.delete),
-            ("copy_to_bucket=true", !BucketConfig::of(&topic.given).is_copied),
-        ];
-        for (setting, _) in wrong.into_iter().filter(|(_, is_wrong)| *is_wrong) {
-            commands.push(format!("tidemark topic alter {} --set {setting}", topic.name));
+        for name in ["cleanup_policy", "copy_to_bucket", "max_batch_bytes"] {
+            let stored = topic.given.get(name).or(topic.settings.get(name));
+            if let Some(value) = required_instead(name, stored.map(String::as_str)) {
+                commands.push(format!("tidemark topic alter {} --set {name}={value}", topic.name));
+            }
         }
     }
     commands
@@ -143,7 +142,7 @@ mod tests {
 
     use super::*;
 
-    fn corrections_with(name: &str, value: &str) -> Vec<String> {
+    fn image_with(name: &str, value: &str) -> Image {
         let mut given = settings(REPLICAS);
         given.insert(name.to_owned(), value.to_owned());
         let created = MetadataRecord::TopicCreated {
@@ -154,15 +153,31 @@ mod tests {
         };
         let mut image = Image::default();
         image.apply(0, &[created]).unwrap();
-        corrections(&image)
+        image
+    }
+
+    fn corrections_with(name: &str, value: &str) -> Vec<String> {
+        corrections(&image_with(name, value))
+    }
+
+    #[test]
+    fn retention_deletes_no_state_whatever_policy_is_stored() {
+        for policy in ["delete", "compact,delete"] {
+            let image = image_with("cleanup_policy", policy);
+            let config = &image.topic(GROUPS).unwrap().config;
+            assert_eq!((config.retention_ms, config.retention_bytes), (None, None));
+            assert_eq!(Image::from_snapshot(&image.to_snapshot()).unwrap(), image);
+        }
     }
 
     #[test]
     fn a_stored_setting_that_loses_state_has_a_correction_that_is_accepted() {
         assert_eq!(corrections_with("segment_ms", "1000"), [""; 0]);
-        for (name, wrong, right) in
-            [("cleanup_policy", "delete", "compact"), ("copy_to_bucket", "false", "true")]
-        {
+        for (name, wrong, right) in [
+            ("cleanup_policy", "delete", "compact"),
+            ("copy_to_bucket", "false", "true"),
+            ("max_batch_bytes", "1024", "33554432"),
+        ] {
             let command = format!("tidemark topic alter {GROUPS} --set {name}={right}");
             assert_eq!(corrections_with(name, wrong), [command]);
             assert_eq!(required_instead(name, Some(wrong)).as_deref(), Some(right));

@@ -91,7 +91,7 @@ pub(crate) fn findings(broker: &Broker) -> Vec<HealthFinding> {
     let (image, now_ms) = (broker.image(), broker.clock.monotonic_ms());
     let mut findings = long_scan(image.partition_count() as usize, || in_metadata(&image));
     findings.extend(corrections(&image).into_iter().map(|command| {
-        let message = format!("an internal topic can lose its state; run `{command}`");
+        let message = format!("an internal topic has an unsafe setting; run `{command}`");
         HealthFinding::new(Verdict::Bad, message)
     }));
     let controller = broker.control.leader();
