@@ -4,8 +4,9 @@
 //! A [`Coordinator`] is a state machine. [`host`] holds all coordinators of one kind and is itself
 //! a state machine, driven by [`task`]. A coordinator's decisions are appended to its partition,
 //! and responses are sent only once they are committed. When an append fails or leadership ends,
-//! the coordinator is dropped and all waiting requests get `NotCoordinator`; its successor replays
-//! the log. Only [`groups`], [`transactions`] and [`registry`] know about their kinds.
+//! the coordinator is dropped and its successor replays the log. Waiting requests get `NotCoordinator`,
+//! on which clients retry, or `NotLeaderAfterAppend` if a retry could apply a change twice.
+//! Only [`groups`], [`transactions`] and [`registry`] know about their kinds.
 
 pub(crate) mod active;
 pub(crate) mod group_settings;
@@ -106,6 +107,11 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
     /// Whether the request waits for a coordinator that is loading, instead of being refused at once.
     fn waits_until_ready(_request: &Self::Request) -> bool {
         false
+    }
+
+    /// Whether a client may send the request again although it has taken effect.
+    fn is_repeatable(_request: &Self::Request) -> bool {
+        true
     }
 
     /// Whether `metadata_view` has everything that such a request names. If not, the coordinator gets

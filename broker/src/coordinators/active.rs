@@ -88,12 +88,18 @@ pub(crate) struct ActiveCoordinator<C: Coordinator> {
     held: VecDeque<Held<C>>,
     /// Those that wait for the commit of the decisions below an offset.
     watchers: Vec<(Offset, oneshot::Sender<()>)>,
-    waiting: HashMap<Token, Reply<C>>,
+    waiting: HashMap<Token, Waiting<C>>,
     next_token: Token,
     /// When the last records were sent.
     written_ms: u64,
     backlog: VecDeque<(C::Request, Reply<C>)>,
     pub(crate) wake_at_ms: Option<u64>,
+}
+
+/// A request that the machine has been given, and whose answer is not committed yet.
+struct Waiting<C: Coordinator> {
+    reply: Reply<C>,
+    is_repeatable: bool,
 }
 
 /// Answers and effects that wait for a commit.
@@ -167,7 +173,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         }
         let token = self.next_token;
         self.next_token += 1;
-        self.waiting.insert(token, reply);
+        self.waiting.insert(token, Waiting { reply, is_repeatable: C::is_repeatable(&request) });
         let age_ms = now.mono_ms.saturating_sub(self.written_ms);
         // What is gathered already is written later than this, and is proof enough.
         if self.records.is_empty() && self.machine.reserve_proof(&request, age_ms) {
@@ -287,7 +293,7 @@ impl<C: Coordinator> ActiveCoordinator<C> {
             && let Some(held) = self.held.pop_front()
         {
             for decision::Reply { token, outcome } in held.replies {
-                if let Some(reply) = self.waiting.remove(&token) {
+                if let Some(Waiting { reply, .. }) = self.waiting.remove(&token) {
                     // An error: the caller has given up.
                     drop(reply.send(outcome));
                 }
@@ -297,10 +303,14 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         effects
     }
 
-    /// Ends it: all requests that wait get `why`.
+    /// Ends it. The requests that wait get `why`, except those that must not be sent again.
     pub(crate) fn end(self, why: &Failure) {
-        let waiting = self.waiting.into_values();
-        for reply in waiting.chain(self.backlog.into_iter().map(|(_, reply)| reply)) {
+        let message = format!("{}; the change may have taken effect", why.message);
+        let in_doubt = Failure::new(ErrorCode::NotLeaderAfterAppend, message);
+        for Waiting { reply, is_repeatable } in self.waiting.into_values() {
+            drop(reply.send(Err(if is_repeatable { why } else { &in_doubt }.clone())));
+        }
+        for (_, reply) in self.backlog {
             drop(reply.send(Err(why.clone())));
         }
     }

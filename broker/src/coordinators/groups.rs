@@ -207,6 +207,18 @@ impl Coordinator for GroupCoordinator {
     }
 
     /// Sarama repeats a failed commit only with its next one, and a program that exits has none.
+    fn is_repeatable(call: &GroupCall) -> bool {
+        !matches!(
+            call,
+            GroupCall::Request(
+                GroupRequest::DeleteGroup { .. }
+                    | GroupRequest::RemoveMember(_)
+                    | GroupRequest::SeekOffsets(_)
+                    | GroupRequest::UndoSeek(_)
+            )
+        )
+    }
+
     /// librdkafka repeats a failed join after 3 s.
     fn waits_until_ready(call: &GroupCall) -> bool {
         let GroupCall::Request(request) = call else { return true };

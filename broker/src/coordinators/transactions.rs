@@ -90,6 +90,11 @@ impl Coordinator for TransactionCoordinator {
         self.take_memory_use()
     }
 
+    /// A second abort could end the producer's next transaction.
+    fn is_repeatable(request: &TransactionRequest) -> bool {
+        !matches!(request, TransactionRequest::Abort { .. })
+    }
+
     fn handle(&mut self, now: Now, token: Token, request: TransactionRequest) -> DecisionOf<Self> {
         self.handle(now, token, request)
     }

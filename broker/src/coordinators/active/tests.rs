@@ -11,7 +11,7 @@ use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TopicId, TopicP
 use tidemark_storage::{LogIdentity, disk::SimDisk};
 use tokio::sync::oneshot;
 
-use super::{ActiveCoordinator, BACKLOG_MAX, WAITING_MAX, first_offset};
+use super::{ActiveCoordinator, BACKLOG_MAX, WAITING_MAX, Waiting, first_offset};
 use crate::{
     coordinators::testing::Counter,
     disk::{Disk, Log, SegmentFiles, watch::DiskWatch},
@@ -102,7 +102,7 @@ fn an_answer_without_a_record_waits_for_the_opening() {
     let view = view();
     let mut led = led(&view);
     let (reply, mut answer) = oneshot::channel();
-    led.waiting.insert(7, reply);
+    led.waiting.insert(7, Waiting { reply, is_repeatable: true });
     let mut decision = led.machine.decide(None);
     decision.replies.push(decision::Reply { token: 7, outcome: Ok(0) });
     led.take(decision);
@@ -111,6 +111,28 @@ fn an_answer_without_a_record_waits_for_the_opening() {
     view.set_high_watermark(first_offset(0), 0);
     assert!(led.release().is_empty());
     assert_eq!(answer.try_recv().unwrap().unwrap(), 0);
+}
+
+/// Clients retry after `NotCoordinator`, and would then be told that there is no such group.
+#[test]
+fn a_change_that_must_not_be_repeated_is_in_doubt_if_its_coordinator_ends() {
+    let finished =
+        GroupLoader::new().finish(first_offset(0), GroupConfig::default(), Arc::default(), NOW);
+    let (machine, first) = finished.unwrap();
+    let mut led = ActiveCoordinator::new(machine, first, view(), EPOCH);
+    let group = || "g".to_owned();
+    let answers = [
+        GroupRequest::DeleteGroup { group: group() },
+        GroupRequest::SeekHistory { group: group() },
+    ]
+    .map(|request| {
+        let (reply, answer) = oneshot::channel();
+        led.request(NOW, request.into(), reply);
+        answer
+    });
+    led.end(&Failure::new(ErrorCode::NotCoordinator, "another one leads"));
+    let codes = answers.map(|mut answer| answer.try_recv().unwrap().unwrap_err().code);
+    assert_eq!(codes, [ErrorCode::NotLeaderAfterAppend, ErrorCode::NotCoordinator]);
 }
 
 /// Another coordinator may have taken over, and offsets for the group, while this one was cut off (simulator seed 6378).

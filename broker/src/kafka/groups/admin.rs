@@ -292,7 +292,13 @@ pub(in crate::kafka) async fn delete_groups(
     for group in request.groups_names {
         let delete = DeleteGroupRequest { group: group.to_string(), timeout_ms: TIMEOUT_MS };
         let deleted = administer::delete_group(context.broker.clone(), delete).await;
-        let code = deleted.map_err(|error| refused(&context, ApiKey::DeleteGroups, &error));
+        let code = deleted.map_err(|mut error| {
+            // Kafka's clients expect this, and retry.
+            if error.code == ErrorCode::NotLeaderAfterAppend {
+                error.code = ErrorCode::NotCoordinator;
+            }
+            refused(&context, ApiKey::DeleteGroups, &error)
+        });
         results.push(
             DeletableGroupResult::default()
                 .with_group_id(group)
