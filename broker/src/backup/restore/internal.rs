@@ -29,6 +29,16 @@ impl From<Option<TimestampMs>> for AsOf<'_> {
     }
 }
 
+impl AsOf<'_> {
+    fn time_ms(self) -> TimestampMs {
+        match self {
+            Self::Newest => TimestampMs::MAX,
+            Self::Time(at_ms) => at_ms,
+            Self::Cut(cut) => cut.at_ms,
+        }
+    }
+}
+
 /// The objects of a partition, oldest first.
 pub(super) struct Reader<'a> {
     restore: &'a Restore<'a>,
@@ -74,6 +84,11 @@ impl<'a> Reader<'a> {
         let Plan { state, damage, history_ms, .. } = Box::pin(plan(bucket, &dir, wanted)).await?;
         if history_ms.is_some() && wanted.consistent.is_some() {
             report.shortfall(consequence, "the cut is older than `bucket_keep_deleted`")?;
+        }
+        // Releases up to 0.4.0 have applied retention to such a topic, while its state lived on in memory.
+        let settings = topic.settings_at(as_of.time_ms());
+        if state.start > 0 && settings.get("cleanup_policy").is_none_or(|it| it != "compact") {
+            report.doubt(format!("{consequence}: retention has deleted records of {}", topic.name));
         }
         let mut has_damaged_manifest = damage.is_some();
         if let Some(damage) = damage {
