@@ -46,6 +46,10 @@ impl Failure {
         Self { is_indeterminate: true, ..Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()) }
     }
 
+    pub(crate) fn of_change_unless(is_dry_run: bool, error: AdminError) -> Self {
+        if is_dry_run { error.into() } else { Self::of_change(error) }
+    }
+
     pub(crate) fn starting() -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the broker is starting; see /health/ready")
     }

@@ -156,7 +156,8 @@ pub(crate) async fn seek(session: Session, body: Bytes) -> Outcome {
         Target::TimestampMs(ms) => OffsetSpec::Timestamp(ms),
     };
     let offsets = offsets(&admin, seek.topics, spec).await?;
-    let done = admin.seek_group(&seek.group, &session.author(), offsets, seek.dry_run).await?;
+    let done = admin.seek_group(&seek.group, &session.author(), offsets, seek.dry_run).await;
+    let done = done.map_err(|error| Failure::of_change_unless(seek.dry_run, error))?;
     let names = Names::of(&admin, done.changes.iter().map(|change| change.partition)).await?;
     respond(&names.seek(done))
 }
@@ -190,7 +191,8 @@ struct Undo {
 pub(crate) async fn undo(session: Session, body: Bytes) -> Outcome {
     let undo: Undo = parse(&body)?;
     let admin = session.admin().await?;
-    let done = admin.undo_seek(&undo.group, &session.author(), undo.id, undo.dry_run).await?;
+    let done = admin.undo_seek(&undo.group, &session.author(), undo.id, undo.dry_run).await;
+    let done = done.map_err(|error| Failure::of_change_unless(undo.dry_run, error))?;
     let names = Names::of(&admin, done.changes.iter().map(|change| change.partition)).await?;
     respond(&names.seek(done))
 }

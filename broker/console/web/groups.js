@@ -78,6 +78,9 @@ function Changes({ changes }) {
 }
 
 /** Shows what would change before it changes anything. */
+const explainFailedReset = (error) =>
+  (error.isRefusal ? error.message : `${error.message}. The outcome is unknown: reload the page, and look under “Offset resets”.`);
+
 function SeekDialog({ group, topics, onClose }) {
   const [chosen, setChosen] = useState(topics);
   const [to, setTo] = useState('earliest');
@@ -93,7 +96,7 @@ function SeekDialog({ group, topics, onClose }) {
       const done = await api('group/seek', { group, topics: chosen, to: target, dry_run: isDry });
       setState(isDry ? { planned: done } : { done });
     } catch (error) {
-      setState({ error: error.message });
+      setState({ error: isDry ? error.message : explainFailedReset(error) });
     }
   };
   const toggle = (topic) => edit(setChosen)(chosen.includes(topic) ? chosen.filter((one) => one !== topic) : [...chosen, topic]);
@@ -122,7 +125,7 @@ function History({ group, seeks, canWrite, reload }) {
       setError(null);
       reload();
     } catch (problem) {
-      setError(problem.message);
+      setError(explainFailedReset(problem));
     }
   };
   if (seeks.length === 0) return null;

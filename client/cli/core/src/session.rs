@@ -165,15 +165,26 @@ impl From<RequestError> for CliError {
         match error {
             RequestError::Connect(error) => error.into(),
             RequestError::Refused(failure) => Self::from_failure(&failure),
-            RequestError::TimedOut { .. } => Self::new(Exit::Timeout, error.to_string()).with_hint(
+            RequestError::TimedOut { .. } => unanswered(
+                Exit::Timeout,
+                &error,
                 "the broker accepts connections but may be busy; raise --timeout, or see `tidemark cluster health`",
             ),
-            RequestError::ConnectionLost { .. } => Self::error(error.to_string()).with_hint(
+            RequestError::ConnectionLost { .. } => unanswered(
+                Exit::Error,
+                &error,
                 "the broker has stopped or restarted; `tidemark cluster health --wait 30s` waits for it",
             ),
             _ => Self::error(error.to_string()),
         }
     }
+}
+
+fn unanswered(exit: Exit, error: &RequestError, hint: &str) -> CliError {
+    let doubt =
+        "; if the request was a change, it may have taken effect, so check before you retry";
+    let doubt = if error.is_indeterminate() { doubt } else { "" };
+    CliError::new(exit, error.to_string()).with_hint(format!("{hint}{doubt}"))
 }
 
 impl From<AdminError> for CliError {
@@ -248,6 +259,15 @@ impl From<GroupError> for CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_that_was_sent_may_have_taken_effect() {
+        for sent in [false, true] {
+            let (address, after) = ("a:1".into(), Duration::ZERO);
+            let error = RequestError::TimedOut { address, api: "seek_group", after, sent };
+            assert_eq!(CliError::from(error).hint.unwrap().contains("may have taken effect"), sent);
+        }
+    }
 
     #[test]
     fn a_misspelt_topic_finds_similar_names() {
