@@ -1,11 +1,15 @@
 //! S41, topic defaults: a topic has its own value of a setting, or else the cluster's, and a node that
 //! starts from a snapshot derives the same. With S14, all nodes therefore agree on effective settings.
+//! Retention never applies to the state of coordinators.
 
 use tidemark_controller::{DefaultSource, Image};
 use tidemark_protocol::is_internal_topic;
 
 use super::{Verdict, require};
-use crate::sim::figures::Figures;
+use crate::sim::{
+    figures::Figures,
+    shape::{GROUPS, TRANSACTIONS},
+};
 
 /// Checks one committed entry, given the images before and after it.
 pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) -> Verdict {
@@ -35,6 +39,9 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
             let expected = topic.given.get(name).or(default).or(topic.settings.get(name));
             let built_in = tidemark_controller::settings::find(name).map_or("", |it| it.default);
             let expected = expected.map_or(built_in, String::as_str);
+            let holds_state = [GROUPS, TRANSACTIONS].contains(&&*topic.name);
+            let is_spared = name == "retention_ms" && holds_state && config.cleanup_policy.delete;
+            let expected = if is_spared { "unlimited" } else { expected };
             require(expected.parse().ok() == effective, "S41", || {
                 format!("{name} of topic {} is {effective:?} instead of {expected}", topic.name)
             })?;
