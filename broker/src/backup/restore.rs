@@ -145,6 +145,7 @@ impl Restore<'_> {
                 topic_defaults::announce(self);
                 if after.is_empty() {
                     Box::pin(schemas::survey(self)).await?;
+                    Box::pin(groups::survey(self)).await?;
                 }
                 response.topics = Box::pin(topics::page(self, after)).await?;
             }

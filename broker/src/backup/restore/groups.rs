@@ -19,7 +19,7 @@ use tidemark_protocol::{
 
 use super::{
     Restore,
-    internal::{AsOf, Reader},
+    internal::{self, AsOf, Reader},
     positions::{self, Starts},
     queues,
     receipts::Items,
@@ -42,6 +42,8 @@ const GROUPS_IN_FLIGHT: usize = 30;
 pub(super) const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
 /// Most groups with members that a response names.
 const NAMED_MAX: usize = 100;
+const CONSEQUENCE: &str =
+    "some groups may lack their offsets or queue progress, or have older ones";
 
 /// What a topic of the source was restored as.
 #[derive(Clone, Copy)]
@@ -59,6 +61,16 @@ pub(super) fn item(topic_id: TopicId, group: &str) -> String {
 
 /// By the id in the source.
 pub(super) type Targets = BTreeMap<TopicId, Target>;
+
+/// Reports what [`restore`] would find, and changes nothing.
+pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
+    let Some(topic) = restore.groups_topic() else { return Ok(()) };
+    let at_cut = restore.consistent.map_or(restore.latest_cut_ms().into(), AsOf::Cut);
+    for as_of in [at_cut, restore.request.at_ms.into()] {
+        internal::survey(restore, topic, as_of, CONSEQUENCE).await?;
+    }
+    Ok(())
+}
 
 pub(super) async fn restore(
     restore: &Restore<'_>,
@@ -153,8 +165,7 @@ async fn read(
     let Some(topic) = restore.groups_topic().filter(|_| !targets.is_empty()) else {
         return Ok(saved);
     };
-    let consequence = "some groups may lack their offsets or queue progress, or have older ones";
-    let mut reader = Reader::open(restore, topic, partition, as_of, consequence).await?;
+    let mut reader = Reader::open(restore, topic, partition, as_of, CONSEQUENCE).await?;
     while let Some((object, offsets)) = reader.next().await? {
         if reader.has_skipped {
             saved.queues.distrust();
@@ -164,7 +175,7 @@ async fn read(
         let outcome;
         (outcome, saved) = broker.memory.decompress(&broker.tasks, replaying).await?;
         if let Err(why) = outcome {
-            report.shortfall(consequence, why)?;
+            report.shortfall(CONSEQUENCE, why)?;
             reader.has_skipped = true;
         }
     }

@@ -7,6 +7,7 @@ use tidemark_bucket::{
     consistent::ConsistentCut,
     layout,
     restore::{Plan, Wanted, plan},
+    verify,
 };
 use tidemark_protocol::{
     Failure, Offset, PartitionIndex, TimestampMs, TopicPartition, messages::CutPosition,
@@ -29,14 +30,22 @@ impl From<Option<TimestampMs>> for AsOf<'_> {
     }
 }
 
-impl AsOf<'_> {
-    fn time_ms(self) -> TimestampMs {
-        match self {
-            Self::Newest => TimestampMs::MAX,
-            Self::Time(at_ms) => at_ms,
-            Self::Cut(cut) => cut.at_ms,
+/// Reports what reading this topic as of a time or cut would find, except corrupt content.
+pub(super) async fn survey(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    as_of: AsOf<'_>,
+    consequence: &str,
+) -> Result<(), Failure> {
+    for partition in 0..topic.partitions {
+        for entry in Reader::open(restore, topic, partition, as_of, consequence).await?.entries {
+            match verify::probe(restore.bucket, &entry).await {
+                Err(error) if error.is_damage() => restore.report.shortfall(consequence, error)?,
+                outcome => outcome?,
+            }
         }
     }
+    Ok(())
 }
 
 /// The objects of a partition, oldest first.
@@ -85,10 +94,11 @@ impl<'a> Reader<'a> {
         if history_ms.is_some() && wanted.consistent.is_some() {
             report.shortfall(consequence, "the cut is older than `bucket_keep_deleted`")?;
         }
-        // Releases up to 0.4.0 have applied retention to such a topic, while its state lived on in memory.
-        let settings = topic.settings_at(as_of.time_ms());
-        if state.start > 0 && settings.get("cleanup_policy").is_none_or(|it| it != "compact") {
-            report.doubt(format!("{consequence}: retention has deleted records of {}", topic.name));
+        // Compaction never moves the log start, so state was deleted: by the retention of a release up to
+        // 0.4.0, or by a trim of corrupt records.
+        if state.start > 0 {
+            report
+                .doubt(format!("{consequence}: the oldest records of {} were deleted", topic.name));
         }
         let mut has_damaged_manifest = damage.is_some();
         if let Some(damage) = damage {

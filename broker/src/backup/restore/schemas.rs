@@ -38,7 +38,16 @@ pub(super) struct Backup {
 /// Reports what [`restore`] would find, and changes nothing.
 pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
     let (newest, ids) = (read(restore, AsOf::Newest).await?, SourceIds::load(restore).await?);
-    ids.reservation(newest.as_ref()).await.map(drop)
+    ids.reservation(newest.as_ref()).await?;
+    drop(newest);
+    if let Some(as_of) = earlier_state(restore) {
+        read(restore, as_of).await?;
+    }
+    Ok(())
+}
+
+fn earlier_state<'a>(restore: &Restore<'a>) -> Option<AsOf<'a>> {
+    restore.consistent.map(AsOf::Cut).or(restore.request.at_ms.map(AsOf::Time))
 }
 
 /// Returns the number of versions. A schema of this cluster is never replaced.
@@ -51,8 +60,7 @@ pub(super) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
         call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
         tracing::info!("schemas that are registered here now get ids above {max_id}");
     }
-    if let Some(as_of) = restore.consistent.map(AsOf::Cut).or(restore.request.at_ms.map(AsOf::Time))
-    {
+    if let Some(as_of) = earlier_state(restore) {
         drop(backup);
         backup = read(restore, as_of).await?;
     }
