@@ -3,7 +3,7 @@
 //! Retention never applies to the state of coordinators.
 
 use tidemark_controller::{DefaultSource, Image};
-use tidemark_protocol::is_internal_topic;
+use tidemark_protocol::{ids::REGISTRY_TOPIC, is_internal_topic};
 
 use super::{Verdict, require};
 use crate::sim::{
@@ -39,7 +39,7 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
             let expected = topic.given.get(name).or(default).or(topic.settings.get(name));
             let built_in = tidemark_controller::settings::find(name).map_or("", |it| it.default);
             let expected = expected.map_or(built_in, String::as_str);
-            let holds_state = [GROUPS, TRANSACTIONS].contains(&&*topic.name);
+            let holds_state = [GROUPS, TRANSACTIONS, REGISTRY_TOPIC].contains(&&*topic.name);
             let is_spared = name == "retention_ms" && holds_state && config.cleanup_policy.delete;
             let expected = if is_spared { "unlimited" } else { expected };
             require(expected.parse().ok() == effective, "S41", || {
