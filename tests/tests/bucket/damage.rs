@@ -152,6 +152,29 @@ fn a_restore_lists_all_that_is_damaged_and_restores_the_rest() -> Result<()> {
 }
 
 #[test]
+fn a_dry_run_reports_missing_objects_of_groups() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        produce(&cli, "orders", 0..10);
+        done(&cli, "consume orders --group billing -n 4");
+        sync(&cli);
+        let objects = store.objects(&cli, "__groups")?;
+        cluster.kill(1)?;
+        Ok(objects.iter().try_for_each(fs::remove_file)?)
+    })?;
+    store.with(1, |cluster| {
+        let [planned, restored] = ["--dry-run", "--yes"].map(|mode| {
+            run(&cluster.cli(), &format!("cluster restore {mode} -o json")).exits(PARTIAL).json()
+        });
+        assert!(planned["shortfalls"].to_string().contains("groups may lack"), "{planned}");
+        assert_eq!(planned["shortfalls"], restored["shortfalls"]);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_restore_waits_for_its_downloads_and_reports_one_that_meets_a_corrupt_object() -> Result<()> {
     let store = Store::new()?;
     let corrupt = store.with(1, |cluster| {
