@@ -41,6 +41,8 @@ pub struct Plan {
     /// Records that were committed from this time on may be left out. `None`: the plan has all that
     /// the partition had at the cluster's cut.
     pub complete_ms: Option<TimestampMs>,
+    /// In a restore by time that leaves out copied records: a time before the commit of the first.
+    pub left_out_since_ms: Option<TimestampMs>,
     /// The start after the trims that it undoes.
     pub undone_to: Option<Offset>,
     /// Whether its end was found by the records' own timestamps.
@@ -84,6 +86,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         // A partition of which nothing is left cannot hold back the others.
         complete_ms: damage.as_ref().and(Some(state.complete_ms)).filter(|_| state.number > 0),
         state,
+        left_out_since_ms: None,
         undone_to: None,
         is_approximate: false,
         history_ms: None,
@@ -140,6 +143,7 @@ impl Plan {
         // If compaction has moved the end back by an unknown time, `history_ms` reports that instead.
         let of_manifest = self.complete_ms.filter(|_| end.compacted_until_ms.is_none());
         self.complete_ms = end.next_since_ms.or(of_manifest);
+        self.left_out_since_ms = end.next_since_ms.filter(|since_ms| *since_ms > 0);
         self.history_ms = self.history_ms.max(end.compacted_until_ms);
         self.state.truncate(bucket, end.offset).await
     }

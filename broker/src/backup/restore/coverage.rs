@@ -2,7 +2,7 @@
 //!
 //! Invariant: a restore is called complete only if a stored time shows that the backup had the topic's
 //! records until about that time, or until the topic's deletion. A cut shows that only if the topic was
-//! copied all the while between the cut and that time.
+//! copied all the while between the cut and that time. The same holds for what a restore by time selects.
 
 use std::time::Duration;
 
@@ -94,6 +94,7 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
         return;
     }
     check_pauses(restore, topic);
+    check_left_out(restore, topic, outlines);
     if at_ms.is_some_and(|at_ms| topic.version_at(at_ms).is_none())
         && outlines.iter().any(|it| it.was_restored)
     {
@@ -131,6 +132,26 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
             "{text}: the backup has no later cut, because the cluster was idle, lost or unable to copy"
         )),
         Verdict::Behind => restore.report.doubt(format!("{text}: the backup had not caught up")),
+    }
+}
+
+/// A new leader knows of the records that are not copied yet only that they were committed before it began.
+/// A restore to an earlier time leaves them all out, however far the backup was behind.
+fn check_left_out(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) {
+    let since_ms = outlines.iter().filter_map(|it| it.left_out_since_ms).min();
+    let (Some(copied_ms), Some(wanted_ms), Some(lag_ms)) =
+        (since_ms, restore.request.at_ms, restore.catalog.lag_ms)
+    else {
+        return;
+    };
+    let lag_ms = lag_ms.try_into().unwrap_or(i64::MAX);
+    if (Times { copied_ms, wanted_ms, lag_ms, idle_ms: 0 }).verdict() == Verdict::Behind {
+        let behind = Duration::from_secs(wanted_ms.abs_diff(copied_ms) / 1_000);
+        restore.report.doubt(format!(
+            "topic {} may lack the records of the last {behind:?} before that time: the backup cannot tell \
+             them from later ones, so restore a later time to get them",
+            quote(&topic.name)
+        ));
     }
 }
 

@@ -23,6 +23,8 @@ pub(super) struct Outline {
     pub(super) left_out: u64,
     /// See [`Plan::complete_ms`].
     pub(super) complete_ms: Option<TimestampMs>,
+    /// See [`Plan::left_out_since_ms`].
+    pub(super) left_out_since_ms: Option<TimestampMs>,
     /// If the backup has no later records: the time until which its manifest is complete, or 0.
     pub(super) exhausted_ms: Option<TimestampMs>,
     /// A time by which all its records were committed.
@@ -69,6 +71,7 @@ pub(super) async fn outline(
         max_timestamp: plan.state.max_timestamp().min(until_ms.unwrap_or(TimestampMs::MAX)),
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
         complete_ms: plan.complete_ms,
+        left_out_since_ms: plan.left_out_since_ms,
         exhausted_ms: plan.complete_ms.is_none().then_some(plan.state.complete_ms),
         newest_ms: plan.state.entries.last().and_then(|it| Some(it.marks.last()?.until_ms)),
         was_restored: plan.state.restored.is_some(),

@@ -73,6 +73,7 @@ async fn a_restore_ends_by_the_leaders_time_however_the_records_are_dated() {
             let plan = at(&bucket, since_ms + later_ms).await;
             assert_reads(&bucket, DIR, &plan.state, 0..end).await;
             assert_eq!(plan.complete_ms, (end < 42).then_some(since_ms));
+            assert_eq!(plan.left_out_since_ms, plan.complete_ms);
             assert_eq!((plan.is_approximate, plan.history_ms), (false, None));
         }
     }
