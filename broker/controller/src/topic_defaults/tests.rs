@@ -163,7 +163,7 @@ fn existing_and_new_topics_inherit_what_they_do_not_set_and_internal_ones_nothin
     let mut cluster = Cluster::new();
     cluster.create("old", &[]);
     cluster.create("own", &[("retention.ms", "7d")]);
-    cluster.create("__groups", &[]);
+    cluster.create("__groups", &[("cleanup_policy", "compact")]);
     cluster.set("log.retention.ms", Some("3d"));
     cluster.create("new", &[]);
     let days = |it: &Cluster| ["old", "new", "own", "__groups"].map(|name| it.days(name).unwrap());
