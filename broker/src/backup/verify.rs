@@ -18,7 +18,7 @@ use super::{
     copier::{Step, Stop},
     upload::Upload,
 };
-use crate::bucket::millis;
+use crate::{bucket::millis, partitions::remote::Extract};
 
 /// The rate at which a node reads objects back.
 const READ_BYTES_PER_SECOND: u64 = 8 << 20;
@@ -170,8 +170,9 @@ impl Step<'_> {
             Err(error) => return Err(error.into()),
         }
         let is_deleted = entry.end <= next.start;
-        let is_compacted =
-            self.topic.config.cleanup_policy.compact || entry.base < view.reader.removals_end();
+        let is_compacted = self.topic.config.cleanup_policy.compact
+            || entry.base < view.reader.removals_end()
+            || (self.copier.jobs.wants_rewrite && !view.is_offloaded());
         if is_compacted && !is_deleted {
             self.copier.jobs.wants_rewrite = true;
             return Ok(false);
@@ -185,7 +186,13 @@ impl Step<'_> {
         {
             let (offsets, may_skip) = (from..entry.end, entry.base..entry.end.min(next.start));
             let upload = Upload { offsets, extract: None, may_skip, since_ms: entry.since_ms };
-            self.copy(&upload, &mut entries).await?;
+            match self.copy(&upload, &mut entries).await {
+                Err(Stop::Outdated) if self.is_inside_batch(entry.end).await? => {
+                    self.copier.jobs.wants_rewrite = true;
+                    return Ok(false);
+                }
+                outcome => outcome?,
+            }
         }
         if entries.last().is_none_or(|last| last.end != entry.end) {
             return Ok(false);
@@ -204,6 +211,17 @@ impl Step<'_> {
         self.context.node.metrics.bucket().repaired(1);
         tracing::info!(partition = %view.name(), object = entry.object, "replaced a damaged object");
         Ok(true)
+    }
+
+    /// Whether no batch of the log ends here any more, because a compaction under an earlier cleanup policy
+    /// has merged them. An object that ends here cannot be replaced alone.
+    async fn is_inside_batch(&self, offset: Offset) -> Result<bool, Stop> {
+        let (node, view) = (self.context.node, Arc::clone(self.view()));
+        let metrics = node.metrics.clone();
+        let reading = move || Extract::read(&view, offset - 1..offset, 1, |_, _| false, &metrics);
+        let extract = node.tasks.blocking().run("read for the bucket", reading).await;
+        let is_absent = extract.ok_or(Stop::Outdated)??.end().is_none();
+        Ok(is_absent && self.view().reader.log_start_offset() < offset)
     }
 
     /// Downloads the object that a consumer could not get, so that the problem is reported until it ends.
