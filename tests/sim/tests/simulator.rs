@@ -37,8 +37,9 @@ fn a_short_run_with_queues_is_clean() {
 }
 
 #[test]
-fn a_run_with_a_lasting_fault_is_clean() {
-    assert_clean(1, Options { lasting: true, ..OPTIONS });
+fn runs_with_a_lasting_fault_are_clean() {
+    // The second has groups and transactions.
+    assert_clean(2, Options { lasting: true, ..OPTIONS });
 }
 
 fn assert_clean(seeds: u64, options: Options) {

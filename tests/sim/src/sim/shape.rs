@@ -51,6 +51,8 @@ pub struct TopicShape {
     pub min_insync_replicas: u16,
     /// Whether the topic has `durability=disk`.
     pub durable: bool,
+    /// The size limit of a batch, and the size at which a segment is rolled.
+    pub max_bytes: usize,
     /// The age at which a segment is rolled.
     pub segment_ms: u64,
     /// The age at which a record may be deleted, or `None` for longer than any run.
@@ -408,6 +410,7 @@ impl Shape {
             replication_factor,
             min_insync_replicas: if replication_factor < 3 { 1 } else { 2 },
             durable: true,
+            max_bytes: TopicShape::SMALL_BYTES,
             segment_ms: 20_000,
             retention_ms: None,
             retention_bytes: None,

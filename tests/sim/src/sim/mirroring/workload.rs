@@ -236,6 +236,7 @@ fn create(pair: &mut Pair, name: &str) -> Result<(), RunError> {
         replication_factor,
         min_insync_replicas: replication_factor - 1,
         durable: true,
+        max_bytes: TopicShape::SMALL_BYTES,
         segment_ms: pair.core.draw(300, 3_000),
         retention_ms: None,
         retention_bytes: None,

@@ -86,6 +86,7 @@ pub(super) fn create_topic(pair: &mut Pair, name: &str) -> Result<(), RunError> 
         replication_factor: 3,
         min_insync_replicas: 2,
         durable: true,
+        max_bytes: TopicShape::SMALL_BYTES,
         segment_ms: pair.core.draw(300, 3_000),
         retention_ms: None,
         retention_bytes: None,

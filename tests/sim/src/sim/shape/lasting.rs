@@ -1,6 +1,7 @@
 //! The shape of a run with a lasting fault. It has no other faults, and all of it survives one node.
 
 use tidemark_controller::FeatureLevel;
+use tidemark_protocol::{is_internal_topic, limits::BATCH_BYTES_MAX};
 
 use super::{Shape, TopicShape};
 use crate::{
@@ -29,6 +30,12 @@ impl Shape {
         let single =
             TopicShape { replication_factor: 1, min_insync_replicas: 1, ..replicated.clone() };
         shape.topics.clone_from(random.pick(&[vec![], vec![replicated], vec![single]]));
+        // The cluster must be healthy without the fault, so its internal topics have the settings that
+        // brokers require.
+        for topic in shape.coordinated.iter_mut().filter(|it| is_internal_topic(&it.name)) {
+            topic.max_bytes = BATCH_BYTES_MAX;
+            topic.delete_retention_ms.get_or_insert(20_000);
+        }
         let clients = u32::from(!shape.topics.is_empty());
         shape.delays.spike_us = shape.delays.spike_us.min(50 * MS);
         Self {

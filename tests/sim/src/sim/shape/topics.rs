@@ -24,6 +24,7 @@ pub(super) fn draw_topic(random: &mut Random, at: u64, nodes: usize) -> TopicSha
         replication_factor: u16::try_from(replication_factor).expect("the number is small"),
         min_insync_replicas: u16::try_from(min_insync_replicas).expect("the number is small"),
         durable: !random.one_in(5),
+        max_bytes: TopicShape::SMALL_BYTES,
         segment_ms: random.between(1_000, 20_000),
         retention_ms: None,
         retention_bytes: None,
@@ -33,6 +34,9 @@ pub(super) fn draw_topic(random: &mut Random, at: u64, nodes: usize) -> TopicSha
 }
 
 impl TopicShape {
+    /// This limit lets even a short run fill segments.
+    pub const SMALL_BYTES: usize = 64 << 10;
+
     /// Builds the command that creates the topic, with a new random id.
     pub fn command(&self, core: &mut Core) -> CreateTopic {
         let mut settings = TopicSettings::default();
@@ -41,8 +45,8 @@ impl TopicShape {
         };
         set("min_insync_replicas", self.min_insync_replicas.to_string());
         set("durability", if self.durable { "disk" } else { "memory" }.to_owned());
-        set("max_batch_bytes", "65536".to_owned());
-        set("segment_bytes", "65536".to_owned());
+        set("max_batch_bytes", self.max_bytes.to_string());
+        set("segment_bytes", self.max_bytes.to_string());
         set("segment_ms", self.segment_ms.to_string());
         if let Some(delete_retention_ms) = self.delete_retention_ms {
             set("cleanup_policy", "compact".to_owned());
