@@ -170,10 +170,9 @@ impl Step<'_> {
             Err(error) => return Err(error.into()),
         }
         let is_deleted = entry.end <= next.start;
-        let is_compacted = self.topic.config.cleanup_policy.compact
-            || entry.base < view.reader.removals_end()
-            || (self.copier.jobs.wants_rewrite && !view.is_offloaded());
-        if is_compacted && !is_deleted {
+        // A copy that finds other holes fails, so this is current once the entry has been copied.
+        let holes_end = self.copier.lead(|it| it.holes_end).ok_or(Stop::Outdated)?;
+        if self.needs_rewrite(&entry, holes_end) && !is_deleted {
             self.copier.jobs.wants_rewrite = true;
             return Ok(false);
         }
@@ -206,11 +205,25 @@ impl Step<'_> {
             new.set_marks(&entry.marks);
             // Retention goes by it if the records have no timestamps.
             new.copied_ms = entry.copied_ms;
+            // The marks date the records as they were first copied, and the log may have fewer by now.
+            if new.base < holes_end {
+                new.compacted_to = view.last_stable_offset();
+            }
         }
         next.replace(bucket, self.writer.dir(), entries).await?;
         self.context.node.metrics.bucket().repaired(1);
         tracing::info!(partition = %view.name(), object = entry.object, "replaced a damaged object");
         Ok(true)
+    }
+
+    /// Whether the whole backup has to be replaced, because compaction may have changed the log's records of
+    /// this entry. A log that lacks its offloaded records cannot do that, so it tolerates mere holes.
+    fn needs_rewrite(&self, entry: &Entry, holes_end: Offset) -> bool {
+        let view = self.view();
+        let is_preferred = entry.base < holes_end || self.copier.jobs.wants_rewrite;
+        self.topic.config.cleanup_policy.compact
+            || entry.base < view.reader.removals_end()
+            || (is_preferred && !view.is_offloaded())
     }
 
     /// Whether no batch of the log ends here any more, because a compaction under an earlier cleanup policy

@@ -12,12 +12,16 @@ use tidemark_tests::{
     wait::eventually,
 };
 
+const COMPACTED: &str =
+    "-s cleanup_policy=compact -s segment_ms=1s -s min_cleanable_dirty_ratio=0.01";
+
 #[test]
 fn a_topic_is_restored_with_the_records_and_the_settings_of_its_time() -> Result<()> {
     let store = Store::new()?;
     cluster::with(store.nodes(1).flag("retention-interval", "100ms"), |cluster| {
         let cli = cluster.cli();
         after_keys_were_overwritten(&cli)?;
+        after_a_repair_from_a_compacted_log(&cli, &store)?;
         after_a_wrong_retention(&cli)?;
         with_false_timestamps(cluster)
     })
@@ -51,11 +55,29 @@ fn a_restore_reports_the_records_that_were_trimmed_before_their_backup_began() -
     })
 }
 
+/// The disk has fewer records than the object had, so it cannot stand for the time before the compaction.
+fn after_a_repair_from_a_compacted_log(cli: &Cli, store: &Store) -> Result<()> {
+    done(cli, &format!("topic create carts {COMPACTED}"));
+    let write = |text: &str| {
+        cli.pipe(&["produce", "carts", "-K", "="], text.as_bytes()).exits(0);
+    };
+    // Its size keeps later uploads from including it again.
+    write(&format!("a=old\nb={}\n", "x".repeat(100_000)));
+    let (at_ms, first) = (moment(cli)?, store.objects(cli, "carts")?);
+    eventually("a compaction", || {
+        write("a=new\n");
+        Ok(!run(cli, "consume carts -e").text().contains("old"))
+    })?;
+    done(cli, "topic alter carts -s cleanup_policy=delete --yes");
+    sync(cli);
+    first.iter().try_for_each(fs::remove_file)?;
+    eventually("the repair", || Ok(run(cli, "bucket status --sync").is_done()))?;
+    run(cli, &format!("topic restore carts --at {at_ms} --as carts-before")).exits(PARTIAL);
+    Ok(())
+}
+
 fn after_keys_were_overwritten(cli: &Cli) -> Result<()> {
-    done(
-        cli,
-        "topic create users -s cleanup_policy=compact -s segment_ms=1s -s min_cleanable_dirty_ratio=0.01",
-    );
+    done(cli, &format!("topic create users {COMPACTED}"));
     let values =
         |value: &str| (0..20).map(|key| format!("{key}={value}\n")).collect::<Vec<_>>().concat();
     let write = |text: &str| {
