@@ -31,6 +31,16 @@ pub struct Wanted<'a> {
     pub consistent: Option<(&'a ConsistentCut, &'a CutPosition)>,
 }
 
+/// Until when a plan has every committed record. A time is 0 if none is known.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// As far as the partition was copied: until this time, or until a later cut.
+    Copied(TimestampMs),
+    /// Until this time. It leaves out records that were copied, so a later cut says nothing about it.
+    Before(TimestampMs),
+}
+
 /// A partition as it would be restored.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -41,8 +51,7 @@ pub struct Plan {
     /// Records that were committed from this time on may be left out. `None`: the plan has all that
     /// the partition had at the cluster's cut.
     pub complete_ms: Option<TimestampMs>,
-    /// In a restore by time that leaves out copied records: a time before the commit of the first.
-    pub left_out_since_ms: Option<TimestampMs>,
+    pub reach: Reach,
     /// The start after the trims that it undoes.
     pub undone_to: Option<Offset>,
     /// Whether its end was found by the records' own timestamps.
@@ -85,8 +94,8 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
     let mut plan = Plan {
         // A partition of which nothing is left cannot hold back the others.
         complete_ms: damage.as_ref().and(Some(state.complete_ms)).filter(|_| state.number > 0),
+        reach: Reach::Copied(state.complete_ms),
         state,
-        left_out_since_ms: None,
         undone_to: None,
         is_approximate: false,
         history_ms: None,
@@ -132,7 +141,8 @@ impl Plan {
         };
         self.history_ms = Some(self.state.history_ms).filter(|history_ms| at_ms < *history_ms);
         let mut replaced = self.state.superseded.iter().copied();
-        if let Some(superseded) = replaced.find(|it| is_later(it.wall_ms, it.at_ms, at_ms)) {
+        let superseded = replaced.find(|it| is_later(it.wall_ms, it.at_ms, at_ms));
+        if let Some(superseded) = superseded {
             self.state = bucket.manifest_numbered(dir, superseded.number).await?;
             self.complete_ms = Some(superseded.complete_ms).filter(|ms| *ms > 0);
         }
@@ -143,7 +153,10 @@ impl Plan {
         // If compaction has moved the end back by an unknown time, `history_ms` reports that instead.
         let of_manifest = self.complete_ms.filter(|_| end.compacted_until_ms.is_none());
         self.complete_ms = end.next_since_ms.or(of_manifest);
-        self.left_out_since_ms = end.next_since_ms.filter(|since_ms| *since_ms > 0);
+        // What a replaced manifest lacks is only in its successor. Earlier releases stored no time for that.
+        let superseded = superseded.filter(|it| it.wall_ms > 0 && end.offset == self.state.end);
+        let since_ms = end.left_out_since_ms().or(superseded.map(|it| it.complete_ms));
+        self.reach = since_ms.map_or(self.reach, Reach::Before);
         self.history_ms = self.history_ms.max(end.compacted_until_ms);
         self.state.truncate(bucket, end.offset).await
     }

@@ -2,11 +2,12 @@
 //!
 //! Invariant: a restore is called complete only if a stored time shows that the backup had the topic's
 //! records until about that time, or until the topic's deletion. A cut shows that only if the topic was
-//! copied all the while between the cut and that time. The same holds for what a restore by time selects.
+//! copied all the while between the cut and that time. Every partition that is read as of a time
+//! gets the same verdict from its [`Reach`], whether it has records, group offsets or schemas.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
-use tidemark_bucket::{CatalogTopic, consistent::ConsistentCut};
+use tidemark_bucket::{CatalogTopic, consistent::ConsistentCut, restore::Reach};
 use tidemark_controller::names::quote;
 use tidemark_protocol::{TimestampMs, messages::RestoredState};
 
@@ -15,7 +16,7 @@ use super::{Restore, partition::Outline};
 /// Beyond a quarter of `bucket_lag`, this is left for a cut that is late, as during an election.
 const SLACK_MS: i64 = 10_000;
 
-/// The times of one topic's restore, by the brokers' clocks.
+/// The times of one partition's restore, by the brokers' clocks.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 struct Times {
@@ -27,7 +28,7 @@ struct Times {
     idle_ms: i64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Complete,
     /// The source was idle, or else its backup was behind.
@@ -44,6 +45,12 @@ impl Times {
             _ => Verdict::Behind,
         }
     }
+}
+
+/// What a partition may lack.
+struct Lack {
+    verdict: Verdict,
+    text: String,
 }
 
 /// Reports a topic without records that the backup did not know at the cut or at the wanted time.
@@ -73,7 +80,7 @@ pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic, outli
         "topic {} had `copy_to_bucket=false`, so the backup lacks some or all of its records",
         quote(&topic.name)
     );
-    if times(restore, topic, outlines).is_some_and(|times| times.verdict() == Verdict::Behind) {
+    if worst_lack(restore, topic, outlines).is_some_and(|it| it.verdict == Verdict::Behind) {
         restore
             .report
             .doubt(format!("{text}; the backup was behind, so that may have been changed since"));
@@ -94,7 +101,6 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
         return;
     }
     check_pauses(restore, topic);
-    check_left_out(restore, topic, outlines);
     if at_ms.is_some_and(|at_ms| topic.version_at(at_ms).is_none())
         && outlines.iter().any(|it| it.was_restored)
     {
@@ -119,40 +125,59 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
              Kafka Streams can skip input or count it twice; `cluster restore --consistent` prevents that"
         ));
     }
-    let Some(times) = times(restore, topic, outlines) else { return };
-    let event = if Some(times.wanted_ms) == at_ms { "that time" } else { "its deletion" };
-    let behind = Duration::from_secs(times.wanted_ms.abs_diff(times.copied_ms) / 1_000);
-    let text = match times.copied_ms {
-        0 => format!("topic {name} may lack any of the records from before {event}"),
-        _ => format!("topic {name} may lack the records of the last {behind:?} before {event}"),
-    };
-    match times.verdict() {
-        Verdict::Complete => {}
-        Verdict::Unknown => restore.report.warn(format!(
-            "{text}: the backup has no later cut, because the cluster was idle, lost or unable to copy"
-        )),
-        Verdict::Behind => restore.report.doubt(format!("{text}: the backup had not caught up")),
+    match worst_lack(restore, topic, outlines) {
+        Some(Lack { verdict: Verdict::Behind, text }) => restore.report.doubt(text),
+        Some(Lack { verdict: Verdict::Unknown, text }) => restore.report.warn(text),
+        Some(Lack { verdict: Verdict::Complete, .. }) | None => {}
     }
 }
 
-/// A new leader knows of the records that are not copied yet only that they were committed before it began.
-/// A restore to an earlier time leaves them all out, however far the backup was behind.
-fn check_left_out(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) {
-    let since_ms = outlines.iter().filter_map(|it| it.left_out_since_ms).min();
-    let (Some(copied_ms), Some(wanted_ms), Some(lag_ms)) =
-        (since_ms, restore.request.at_ms, restore.catalog.lag_ms)
-    else {
-        return;
-    };
-    let lag_ms = lag_ms.try_into().unwrap_or(i64::MAX);
-    if (Times { copied_ms, wanted_ms, lag_ms, idle_ms: 0 }).verdict() == Verdict::Behind {
-        let behind = Duration::from_secs(wanted_ms.abs_diff(copied_ms) / 1_000);
-        restore.report.doubt(format!(
-            "topic {} may lack the records of the last {behind:?} before that time: the backup cannot tell \
-             them from later ones, so restore a later time to get them",
-            quote(&topic.name)
-        ));
+/// Checks a partition of an internal topic that a restore by time reads as of `at_ms`.
+pub(super) fn check_internal(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    at_ms: TimestampMs,
+    reach: Reach,
+    consequence: &str,
+) {
+    let lack = lack(restore, topic, Some(at_ms), [reach].into_iter());
+    // The other topics warn of a source that may only have been idle.
+    if let Some(Lack { verdict: Verdict::Behind, text }) = lack {
+        restore.report.doubt(format!("{consequence}: {text}"));
     }
+}
+
+fn worst_lack(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) -> Option<Lack> {
+    lack(restore, topic, restore.request.at_ms, outlines.iter().map(|it| it.reach))
+}
+
+/// The most that one of these partitions may lack as of `at_ms`, or of the topic's deletion.
+fn lack(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    at_ms: Option<TimestampMs>,
+    reaches: impl Iterator<Item = Reach>,
+) -> Option<Lack> {
+    let all = reaches.filter_map(|reach| Some((reach, times(restore, topic, at_ms, reach)?)));
+    let (reach, times) = all.max_by_key(|(_, it)| (it.verdict(), Reverse(it.copied_ms)))?;
+    let event = if Some(times.wanted_ms) == at_ms { "that time" } else { "its deletion" };
+    let behind = Duration::from_secs(times.wanted_ms.abs_diff(times.copied_ms) / 1_000);
+    let records = match times.copied_ms {
+        0 => format!("any of the records from before {event}"),
+        _ => format!("the records of the last {behind:?} before {event}"),
+    };
+    let verdict = times.verdict();
+    let why = match (reach, verdict) {
+        (Reach::Before(_), _) => {
+            "a transaction was open, or the backup cannot tell them from later ones; restore a later \
+             time to get them"
+        }
+        (Reach::Copied(_), Verdict::Behind) => "the backup had not caught up",
+        (Reach::Copied(_), _) => {
+            "the backup has no later cut, because the cluster was idle, lost or unable to copy"
+        }
+    };
+    Some(Lack { verdict, text: format!("topic {} may lack {records}: {why}", quote(&topic.name)) })
 }
 
 /// The last cut that can have covered the topic. `None`: there is none.
@@ -194,20 +219,28 @@ fn check_pauses(restore: &Restore<'_>, topic: &CatalogTopic) {
     }
 }
 
-/// `None`: no time is asked for, the backup has later records of all partitions, or an earlier release
-/// has written the catalog.
-fn times(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) -> Option<Times> {
-    let Restore { catalog, request, .. } = restore;
-    let lag_ms = catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
+/// `None`: no time is asked for, or an earlier release has written the catalog.
+fn times(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    at_ms: Option<TimestampMs>,
+    reach: Reach,
+) -> Option<Times> {
+    let lag_ms = restore.catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
     let (wanted_ms, idle_ms) = match topic.deletion {
-        Some(deletion) => (deletion.seen_ms.min(request.at_ms.unwrap_or(i64::MAX)), 0),
-        None if topic.deleted_ms.is_some_and(|it| Some(it) <= request.at_ms) => return None,
-        None if restore.is_own_backup() => (request.at_ms?, 0),
-        None => (request.at_ms?, catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
+        Some(deletion) => (deletion.seen_ms.min(at_ms.unwrap_or(i64::MAX)), 0),
+        None if topic.deleted_ms.is_some_and(|it| Some(it) <= at_ms) => return None,
+        None if restore.is_own_backup() => (at_ms?, 0),
+        None => (at_ms?, restore.catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
+    };
+    let of_manifest = match reach {
+        Reach::Before(copied_ms) => {
+            return Some(Times { copied_ms, wanted_ms, lag_ms, idle_ms: 0 });
+        }
+        Reach::Copied(ms) => ms,
     };
     let cut_ms = last_cut_ms(restore, topic);
-    let of_manifests = outlines.iter().filter_map(|it| it.exhausted_ms).min()?;
-    let copied_ms = cut_ms.unwrap_or(0).max(of_manifests);
+    let copied_ms = cut_ms.unwrap_or(0).max(of_manifest);
     // Without a cut, as while a broker of an earlier release runs, an idle partition looks like a late one.
     let is_dated = cut_ms.is_some() || (topic.deletion.is_some() && copied_ms > 0);
     let idle_ms = if is_dated { idle_ms } else { i64::MAX };

@@ -90,9 +90,20 @@ impl<'a> Reader<'a> {
             report.doubt(format!("{consequence}: {} had `copy_to_bucket=false`", topic.name));
         }
         wanted.number_min = topic.expected_manifest(cut, partition);
-        let Plan { state, damage, history_ms, .. } = Box::pin(plan(bucket, &dir, wanted)).await?;
-        if history_ms.is_some() && wanted.consistent.is_some() {
-            report.shortfall(consequence, "the cut is older than `bucket_keep_deleted`")?;
+        let Plan { state, damage, history_ms, reach, .. } =
+            Box::pin(plan(bucket, &dir, wanted)).await?;
+        match (as_of, history_ms) {
+            (AsOf::Cut(_), Some(_)) => {
+                report.shortfall(consequence, "the cut is older than `bucket_keep_deleted`")?;
+            }
+            (AsOf::Time(_), Some(_)) => report.doubt(format!(
+                "{consequence}: the backup's history does not reach that far; see `bucket_keep_deleted`"
+            )),
+            // Otherwise the time is that of a cut, or of a topic's deletion.
+            (AsOf::Time(at_ms), None) if restore.request.at_ms.is_some() => {
+                coverage::check_internal(restore, topic, at_ms, reach, consequence);
+            }
+            _ => {}
         }
         // Compaction never moves the log start, so state was deleted: by the retention of a release up to
         // 0.4.0, or by a trim of corrupt records.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tidemark_bucket::{
     BucketError, CatalogTopic, Entry, Manifest, layout,
-    restore::{Plan, Wanted, plan},
+    restore::{Plan, Reach, Wanted, plan},
     verify::{self, Inspected},
 };
 use tidemark_protocol::{
@@ -23,10 +23,7 @@ pub(super) struct Outline {
     pub(super) left_out: u64,
     /// See [`Plan::complete_ms`].
     pub(super) complete_ms: Option<TimestampMs>,
-    /// See [`Plan::left_out_since_ms`].
-    pub(super) left_out_since_ms: Option<TimestampMs>,
-    /// If the backup has no later records: the time until which its manifest is complete, or 0.
-    pub(super) exhausted_ms: Option<TimestampMs>,
+    pub(super) reach: Reach,
     /// A time by which all its records were committed.
     pub(super) newest_ms: Option<TimestampMs>,
     /// Whether the source is itself the result of a restore.
@@ -71,8 +68,7 @@ pub(super) async fn outline(
         max_timestamp: plan.state.max_timestamp().min(until_ms.unwrap_or(TimestampMs::MAX)),
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
         complete_ms: plan.complete_ms,
-        left_out_since_ms: plan.left_out_since_ms,
-        exhausted_ms: plan.complete_ms.is_none().then_some(plan.state.complete_ms),
+        reach: plan.reach,
         newest_ms: plan.state.entries.last().and_then(|it| Some(it.marks.last()?.until_ms)),
         was_restored: plan.state.restored.is_some(),
     };
@@ -104,7 +100,8 @@ async fn check(
     if plan.is_approximate {
         report.warn(
             "the time is approximate: for some records the backup has only the producers' timestamps, \
-             because an earlier release copied them, or they were written before it began",
+             because an earlier release copied them, or they were written before their partition's \
+             backup began",
         );
     }
     if plan.history_ms.is_some() {

@@ -13,6 +13,17 @@ pub(super) struct End {
     pub(super) is_approximate: bool,
     /// The backup began with a compacted log, so it has no state from before this time.
     pub(super) compacted_until_ms: Option<TimestampMs>,
+    /// The end was found by a timestamp that is later than the commit of its record.
+    is_misdated: bool,
+}
+
+impl End {
+    /// A time before the commit of the first record that is left out, or 0 if it may have any time. `None`:
+    /// none is left out, or their timestamps date them.
+    pub(super) fn left_out_since_ms(&self) -> Option<TimestampMs> {
+        let is_undated = self.is_misdated || self.compacted_until_ms.is_some();
+        self.next_since_ms.or(is_undated.then_some(0))
+    }
 }
 
 /// The end of the records that were decided at `at_ms`, as far as the backup has their state.
@@ -75,9 +86,11 @@ async fn first_later(
             end.is_approximate = true;
             if entry.max_timestamp > at_ms {
                 let object = bucket.object(dir, entry).await?;
-                let mut batches = object.batches(undated.start, undated.end);
-                if let Some(later) = batches.find(|batch| batch.header.max_timestamp > at_ms) {
-                    return Ok(End { offset: later.header.base_offset.max(base), ..end });
+                let mut headers = object.batches(undated.start, undated.end).map(|it| it.header);
+                if let Some(header) = headers.find(|header| header.max_timestamp > at_ms) {
+                    let dated_ms = header.max_timestamp.saturating_sub(CLOCK_SLACK_MS);
+                    let is_misdated = later.is_some_and(|mark| dated_ms > mark.until_ms);
+                    return Ok(End { offset: header.base_offset.max(base), is_misdated, ..end });
                 }
             }
             if let Some(next) = entry.marks.iter().find(|mark| mark.end > undated.end) {

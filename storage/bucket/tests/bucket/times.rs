@@ -1,7 +1,10 @@
 //! Restores by the leader's time: where they end, which state of a compacted log they get, and which
 //! trims they undo.
 
-use tidemark_bucket::{Bucket, Entry, Manifest, Mark, Moment, Writer, restore::Plan};
+use tidemark_bucket::{
+    Bucket, Entry, Manifest, Mark, Moment, Writer,
+    restore::{Plan, Reach},
+};
 use tidemark_protocol::{Offset, TimestampMs};
 
 use crate::rig::{
@@ -73,7 +76,8 @@ async fn a_restore_ends_by_the_leaders_time_however_the_records_are_dated() {
             let plan = at(&bucket, since_ms + later_ms).await;
             assert_reads(&bucket, DIR, &plan.state, 0..end).await;
             assert_eq!(plan.complete_ms, (end < 42).then_some(since_ms));
-            assert_eq!(plan.left_out_since_ms, plan.complete_ms);
+            let reach = if end < 42 { Reach::Before } else { Reach::Copied };
+            assert_eq!(plan.reach, reach(since_ms));
             assert_eq!((plan.is_approximate, plan.history_ms), (false, None));
         }
     }
@@ -90,6 +94,19 @@ async fn a_restore_from_entries_without_marks_is_approximate() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_timestamp_after_the_commit_does_not_date_a_record() {
+    for (dated_ms, reach) in [(19_000, Reach::Copied(0)), (600_000, Reach::Before(0))] {
+        let (bucket, _) = bucket();
+        let mut writer = lead(&bucket, DIR, 1).await;
+        let mut next = upload(&bucket, &writer, &[dated_ms; 3]).await;
+        next.entries[0].set_marks(&[Mark::new(0, 20_000, 3)]);
+        writer.commit(next).await.unwrap();
+        let plan = at(&bucket, 18_000).await;
+        assert_eq!((plan.state.end, plan.is_approximate, plan.reach), (0, true, reach));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_compacted_log_is_restored_as_it_was_until_that_state_expires() {
     let (bucket, _) = bucket();
     let mut writer = lead(&bucket, DIR, 1).await;
@@ -99,7 +116,7 @@ async fn a_compacted_log_is_restored_as_it_was_until_that_state_expires() {
     for (at_ms, end) in [(6_000, 5), (19_999, 12)] {
         let plan = at(&bucket, at_ms).await;
         assert_reads(&bucket, DIR, &plan.state, 0..end).await;
-        assert_eq!(plan.history_ms, None);
+        assert_eq!((plan.history_ms, plan.reach), (None, Reach::Before(mark(end).since_ms)));
     }
     assert_eq!(at(&bucket, 20_000).await.state.entries, writer.manifest().entries);
 

@@ -13,6 +13,7 @@ mod recovery;
 mod restore;
 mod settle;
 pub mod store;
+mod survey;
 mod sync;
 
 use std::sync::{Arc, Mutex};

@@ -71,7 +71,10 @@ impl World {
         let plan = step(self, None, RestoreStep::Plan { after: String::new() })?;
         let topics: Vec<_> = plan.topics.iter().map(|it| (it.id, it.name.clone())).collect();
         let survey = step(self, None, RestoreStep::Survey { topics: topics.clone() })?;
-        at_ms.map_or(Ok(()), |at_ms| self.check_survey(&source, at_ms, &survey))?;
+        if let Some(at_ms) = at_ms {
+            self.check_survey(&source, at_ms, &survey).map_err(RunError::Safety)?;
+            self.check_internal_survey(&source, at_ms, &plan).map_err(RunError::Safety)?;
+        }
         let cut_ms = survey.cut_ms;
         self.core.note(Who::World, "restore", [0, 0], || format!("at {at_ms:?}, cut {cut_ms:?}"));
         step(self, cut_ms, RestoreStep::Schemas)?;
@@ -114,32 +117,6 @@ impl World {
         self.check_new_cluster(&restored)?;
         self.core.figures.check("restored clusters");
         if awaits_sweeps { self.outlive_source(&restored) } else { Ok(()) }
-    }
-
-    /// B25: compares the findings of a survey with the records that the bucket lacks.
-    fn check_survey(
-        &mut self,
-        source: &Source,
-        at_ms: TimestampMs,
-        survey: &RestoreResponse,
-    ) -> Result<(), RunError> {
-        let Self { backup: Some(backup), model, core, .. } = self else { return Ok(()) };
-        let allowed_us = backup.shape.lag_ms * MS * 5 / 4 + 10 * SECOND;
-        for topic in &survey.topics {
-            let is_about_it =
-                |it: &&String| it.contains(&topic.name) || it.contains("partitions may");
-            let findings = survey.shortfalls.iter().chain(&survey.warnings);
-            let findings: Vec<_> = findings.filter(is_about_it).cloned().collect();
-            for partition in 0..topic.partitions {
-                let id = TopicPartition { topic_id: topic.id, partition };
-                let end = source.chains.newest(id).map_or(0, |link| link.manifest.end);
-                core.figures.check("surveyed partitions");
-                let checked =
-                    backup.tiers.admits_lack(model, (id, end), (at_ms, allowed_us), &findings);
-                checked.map_err(RunError::Safety)?;
-            }
-        }
-        Ok(())
     }
 
     /// Destroys all disks and starts a new cluster on empty ones. Returns the manifests of the old

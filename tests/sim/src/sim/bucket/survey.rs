@@ -1,0 +1,92 @@
+//! B25: compares what a restore by time reports with the records that it leaves out.
+
+use tidemark_protocol::{
+    Offset, TimestampMs, TopicPartition, ids::REGISTRY_TOPIC, messages::RestoreResponse,
+};
+
+use super::{Backup, Source};
+use crate::{
+    oracle::{Verdict, Violation},
+    sim::{
+        core::{MS, Micros, SECOND},
+        shape::GROUPS,
+        world::World,
+    },
+};
+
+impl Backup {
+    /// How long before its time a restore may end without a report.
+    fn allowed_us(&self) -> Micros {
+        self.shape.lag_ms * MS * 5 / 4 + 10 * SECOND
+    }
+
+    /// Where a restore to this time ends, if it leaves out copied records and claims to know their times.
+    fn early_end(
+        &self,
+        source: &Source,
+        id: TopicPartition,
+        at_ms: TimestampMs,
+    ) -> Result<Option<Offset>, Violation> {
+        let plan = self.plan(id, (Some(at_ms), Some(at_ms)), source.chains.cut())?;
+        Ok(Some(plan.state.end).filter(|end| *end < source.copied_end(id) && !plan.is_approximate))
+    }
+}
+
+impl Source {
+    fn copied_end(&self, id: TopicPartition) -> Offset {
+        self.chains.newest(id).map_or(0, |link| link.manifest.end)
+    }
+}
+
+impl World {
+    pub(super) fn check_survey(
+        &mut self,
+        source: &Source,
+        at_ms: TimestampMs,
+        survey: &RestoreResponse,
+    ) -> Verdict {
+        let Self { backup: Some(backup), model, core, .. } = self else { return Ok(()) };
+        for topic in &survey.topics {
+            let is_about_it =
+                |it: &&String| it.contains(&topic.name) || it.contains("partitions may");
+            let findings = survey.shortfalls.iter().chain(&survey.warnings);
+            let findings: Vec<_> = findings.filter(is_about_it).cloned().collect();
+            for partition in 0..topic.partitions {
+                let id = TopicPartition { topic_id: topic.id, partition };
+                let end = backup.early_end(source, id, at_ms)?.unwrap_or(source.copied_end(id));
+                core.figures.check("surveyed partitions");
+                let times = (at_ms, backup.allowed_us());
+                backup.tiers.admits_lack(model, (id, end), times, &findings)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The first step of a restore reports on group offsets and schemas.
+    pub(super) fn check_internal_survey(
+        &self,
+        source: &Source,
+        at_ms: TimestampMs,
+        plan: &RestoreResponse,
+    ) -> Verdict {
+        let Self { backup: Some(backup), model, .. } = self else { return Ok(()) };
+        for (name, subject) in [(GROUPS, "some groups may"), (REGISTRY_TOPIC, "schemas may")] {
+            let Some(topic) = model.metadata.image.topic(name) else { continue };
+            if plan.shortfalls.iter().any(|it| it.starts_with(subject)) {
+                continue;
+            }
+            for partition in 0..topic.partition_count() {
+                let id = TopicPartition { topic_id: topic.id, partition };
+                if let Some(end) = backup.early_end(source, id, at_ms)? {
+                    backup.tiers.admits_lack(
+                        model,
+                        (id, end),
+                        (at_ms, backup.allowed_us()),
+                        &[],
+                    )?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
