@@ -3,7 +3,7 @@
 use tidemark_protocol::{Offset, TimestampMs};
 
 use super::CLOCK_SLACK_MS;
-use crate::{Bucket, BucketError, Entry, Manifest};
+use crate::{Bucket, BucketError, Entry, Manifest, Mark};
 
 #[derive(Debug, Default)]
 pub(super) struct End {
@@ -13,7 +13,7 @@ pub(super) struct End {
     pub(super) is_approximate: bool,
     /// The backup began with a compacted log, so it has no state from before this time.
     pub(super) compacted_until_ms: Option<TimestampMs>,
-    /// The end was found by a timestamp that is later than the commit of its record.
+    /// The end was found by a timestamp that does not date the records from there on.
     is_misdated: bool,
 }
 
@@ -88,8 +88,7 @@ async fn first_later(
                 let object = bucket.object(dir, entry).await?;
                 let mut headers = object.batches(undated.start, undated.end).map(|it| it.header);
                 if let Some(header) = headers.find(|header| header.max_timestamp > at_ms) {
-                    let dated_ms = header.max_timestamp.saturating_sub(CLOCK_SLACK_MS);
-                    let is_misdated = later.is_some_and(|mark| dated_ms > mark.until_ms);
+                    let is_misdated = !dates_records(header.max_timestamp, entry, later);
                     return Ok(End { offset: header.base_offset.max(base), is_misdated, ..end });
                 }
             }
@@ -100,4 +99,11 @@ async fn first_later(
         from = entries.last().map_or(state.end, |last| last.end);
     }
     Ok(end)
+}
+
+/// Whether a batch's timestamp can stand for the commit of its offsets. It cannot if it is later than their
+/// mark, or if compaction may have merged earlier batches into that one.
+fn dates_records(timestamp_ms: TimestampMs, entry: &Entry, mark: Option<&Mark>) -> bool {
+    entry.compacted_to == 0
+        && mark.is_none_or(|mark| timestamp_ms.saturating_sub(CLOCK_SLACK_MS) <= mark.until_ms)
 }

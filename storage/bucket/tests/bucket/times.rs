@@ -94,12 +94,16 @@ async fn a_restore_from_entries_without_marks_is_approximate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timestamp_after_the_commit_does_not_date_a_record() {
-    for (dated_ms, reach) in [(19_000, Reach::Copied(0)), (600_000, Reach::Before(0))] {
+async fn a_timestamp_dates_no_records_after_their_commit_or_a_compaction() {
+    let (dated, undated) = (Reach::Copied(0), Reach::Before(0));
+    for (dated_ms, compacted_to, reach) in
+        [(19_000, 0, dated), (600_000, 0, undated), (19_000, 3, undated)]
+    {
         let (bucket, _) = bucket();
         let mut writer = lead(&bucket, DIR, 1).await;
         let mut next = upload(&bucket, &writer, &[dated_ms; 3]).await;
         next.entries[0].set_marks(&[Mark::new(0, 20_000, 3)]);
+        next.entries[0].compacted_to = compacted_to;
         writer.commit(next).await.unwrap();
         let plan = at(&bucket, 18_000).await;
         assert_eq!((plan.state.end, plan.is_approximate, plan.reach), (0, true, reach));
