@@ -88,10 +88,10 @@ impl Status {
             if image.topic_by_id(view.id.topic_id).is_some_and(|topic| is_copied(topic)) {
                 handle.observe(view, clock);
                 // Read first, because they take the same lock.
-                let (local_start, import_end) =
-                    (view.remote_end().unwrap_or(0), view.remote.import_end());
+                let (replaceable, import_end) =
+                    (view.replaceable_start(), view.remote.import_end());
                 view.remote
-                    .lead(None, |it| status.add(view, local_start, import_end, it, clock.now()));
+                    .lead(None, |it| status.add(view, replaceable, import_end, it, clock.now()));
             }
         }
         status
@@ -100,7 +100,7 @@ impl Status {
     fn add(
         &mut self,
         view: &PartitionView,
-        local_start: Offset,
+        replaceable_start: Offset,
         import_end: Offset,
         led: &Leadership,
         now: Instant,
@@ -123,7 +123,7 @@ impl Status {
             };
             let cure = if *base < import_end {
                 DOWNLOAD_CURE
-            } else if *base < local_start {
+            } else if *base < replaceable_start {
                 "no disk has these records: put the objects back, or give them up with `tidemark \
                  topic trim`"
             } else {

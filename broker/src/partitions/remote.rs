@@ -202,6 +202,13 @@ impl PartitionView {
         matches!(self.below().1, Below::Offloaded { .. })
     }
 
+    /// The offset from which the disk can replace an object. A log that has dropped a tombstone cannot,
+    /// because an offloaded record may have the value that it deleted.
+    pub(crate) fn replaceable_start(&self) -> Offset {
+        let removals_end = if self.is_offloaded() { self.reader.removals_end() } else { 0 };
+        self.remote_end().unwrap_or(0).max(removals_end)
+    }
+
     /// Whether the record at `offset`, if it exists, is only in the bucket.
     pub(crate) fn is_remote(&self, offset: Offset) -> bool {
         self.remote_end().is_some_and(|end| offset < end)
@@ -238,15 +245,16 @@ impl PartitionView {
 
     /// Why this replica, as the leader, does not serve all offloaded records.
     pub(crate) fn remote_trouble(&self) -> Option<String> {
-        let local_start = self.remote_end().filter(|end| self.log_start_offset() < *end)?;
+        self.remote_end().filter(|end| self.log_start_offset() < *end)?;
         if !self.remote.has_bucket() {
             return Some(
                 "its oldest records are in the bucket, but the broker has no `bucket_url`".into(),
             );
         }
         let is_unserved = self.source().and_then(|it| self.junction(&it.manifest)).is_err();
+        let replaceable_start = self.replaceable_start();
         self.remote.lead(None, |it| {
-            let damage = it.damaged.range(..local_start).next().map(|(_, problem)| problem);
+            let damage = it.damaged.range(..replaceable_start).next().map(|(_, problem)| problem);
             damage.or(it.problem.as_ref().filter(|_| is_unserved || it.refused.is_some())).cloned()
         })?
     }
