@@ -232,6 +232,8 @@ fn scan(
         {
             if image.topic_by_id(view.id.topic_id).is_none_or(|topic| is_copied(topic)) {
                 handle.observe(&view, &node.clock);
+            } else {
+                view.remote.lead(Some(epoch), |it| it.progress.skip());
             }
             copiers.entry(view.id).or_insert_with(|| Some(Copier::new(context, view, epoch)));
         }

@@ -102,7 +102,7 @@ pub(crate) struct NodeState {
     pub(crate) trims: Vec<(RecordTrimsRequest, oneshot::Sender<()>)>,
     /// Partitions led here with trims that their manifests lack.
     pub(crate) trimmed_partitions: usize,
-    /// A time before the last check of all partitions.
+    /// A time before the last scan, which has sampled or skipped every partition that was led here.
     pub(crate) scanned_ms: TimestampMs,
     /// On the active controller's node: the metadata index that the catalog has, and when that was the
     /// newest.

@@ -34,7 +34,7 @@ struct Committed {
 
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// Whether the log was empty when this leader began.
+    /// Whether the log was empty when this leader began, and no scan has skipped it since.
     began_empty: bool,
     committed: Vec<Committed>,
     /// They begin at `decided_base`.
@@ -82,6 +82,11 @@ impl Progress {
             self.changed_ms = sample.after_ms;
             self.thin_out_decided(precision_ms);
         }
+    }
+
+    /// Notes a scan that takes no sample, so the first one may find records of any age.
+    pub(crate) fn skip(&mut self) {
+        self.began_empty = false;
     }
 
     fn thin_out_decided(&mut self, precision_ms: i64) {
@@ -188,6 +193,15 @@ mod tests {
             base = end.cast_signed();
         }
         assert_eq!(base, 1_000);
+    }
+
+    #[test]
+    fn records_from_before_a_skipped_scan_have_no_known_age() {
+        let mut progress = Progress::new(true);
+        progress.skip();
+        progress.observe(sample(Instant::now(), 30, (5, 5)), 29_000, 0);
+        assert_eq!(progress.marks_from(0), [Mark::new(0, 30_000, 5)]);
+        assert!(progress.lacks_inherited());
     }
 
     #[test]
