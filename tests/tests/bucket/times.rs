@@ -210,11 +210,13 @@ fn a_restore_reports_a_period_without_copying_and_topics_that_have_expired() -> 
 
         done(&cli, "topic create paused --set copy_to_bucket=false");
         produce(&cli, "paused", 0..10);
-        let restore = format!("topic restore paused --at {} --as then", moment(&cli)?);
-        done(&cli, &restore);
+        let restore = format!("topic restore paused --at {} --as", moment(&cli)?);
+        done(&cli, &format!("{restore} empty"));
         done(&cli, "topic alter paused --unset copy_to_bucket --yes");
         sync(&cli);
-        lacks(&run(&cli, &restore), "copy_to_bucket=false");
+        lacks(&run(&cli, &format!("{restore} then")), "copy_to_bucket=false");
+        // They were copied after that time, but written before it.
+        assert_holds(&cli, "then", 0..10);
         Ok(())
     })
 }
