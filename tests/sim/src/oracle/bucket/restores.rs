@@ -1,6 +1,7 @@
 //! Checks what a restore would produce. B9: acknowledged trims hold. B14: the bucket has everything
 //! from before its cut. B15, B16: a restore by time has the state of that time. B17: no group skips
-//! input. B25: a restore says so if the backup was far behind.
+//! input. B25: a restore says so if the backup was far behind. B27: it has the topics of its time, or
+//! says that it may not.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +10,10 @@ use std::{
 
 use tidemark_bucket::{Cut, Entry, restore::Plan};
 use tidemark_coordinator::groups::record::{Key, OffsetValue};
-use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::Isolation};
+use tidemark_protocol::{
+    Offset, TimestampMs, TopicPartition, is_internal_topic,
+    messages::{Isolation, RestoreResponse},
+};
 
 use super::{Chains, Tiers, has_retention, stored};
 use crate::{
@@ -114,6 +118,26 @@ impl Tiers {
         // Compaction may have replaced records before their upload, so compacted topics are exempt.
         let dated_end = || timeline.dated_end((first_us, copied_us), lag_us);
         check(archive.is_compacted || end >= dated_end(), "ends too early")
+    }
+
+    /// Checks the topics that a restore to `at_ms` plans.
+    pub fn has_topics(
+        &self,
+        plan: &RestoreResponse,
+        at_ms: TimestampMs,
+        allowed_us: Micros,
+    ) -> Verdict {
+        if plan.shortfalls.iter().any(|it| it.contains("may lack whole topics")) {
+            return Ok(());
+        }
+        let (first_us, last_us) = (self.clocks.first_us(at_ms), self.clocks.last_us(at_ms));
+        self.lives.iter().try_for_each(|(id, (name, life))| {
+            let is_due = life.start + allowed_us < first_us && last_us < life.end;
+            let is_planned = plan.topics.iter().any(|it| it.id == *id);
+            require(is_planned || !is_due || is_internal_topic(name), "B27", || {
+                format!("a restore to {at_ms} lacks topic {name} ({id}) of {life:?} us")
+            })
+        })
     }
 
     /// Checks what a restore to `at_ms` reports of a partition whose backup ends at `end`.

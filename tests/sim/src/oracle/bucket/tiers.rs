@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -46,6 +47,8 @@ pub struct Tiers {
     floors: BTreeSet<(TopicPartition, Offset)>,
     /// Partitions whose floor has risen since the world last took this list.
     pub offloading: Vec<TopicPartition>,
+    /// The name of each topic, and when it existed.
+    pub(super) lives: BTreeMap<TopicId, (Arc<str>, Range<Micros>)>,
     /// Topics for which copying was off at some time.
     uncopied: BTreeSet<TopicId>,
     /// The visible records of the entries that have been checked, by their object and end.
@@ -124,7 +127,14 @@ impl Tiers {
         figures: &mut Figures,
     ) -> Verdict {
         let offloads_all = self.offloads_when_full.unwrap_or(image.founding_level().is_none());
+        for (_, (_, life)) in
+            self.lives.iter_mut().filter(|(id, _)| image.topic_by_id(**id).is_none())
+        {
+            life.end = life.end.min(self.now_us);
+        }
         for topic in image.topics() {
+            let new = || (Arc::clone(&topic.name), self.now_us..Micros::MAX);
+            self.lives.entry(topic.id).or_insert_with(new);
             let config = BucketConfig::of(&topic.given);
             if !config.is_copied {
                 self.uncopied.insert(topic.id);

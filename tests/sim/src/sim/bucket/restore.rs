@@ -73,7 +73,7 @@ impl World {
         let survey = step(self, None, RestoreStep::Survey { topics: topics.clone() })?;
         if let Some(at_ms) = at_ms {
             self.check_survey(&source, at_ms, &survey).map_err(RunError::Safety)?;
-            self.check_internal_survey(&source, at_ms, &plan).map_err(RunError::Safety)?;
+            self.check_plan(&source, at_ms, &plan).map_err(RunError::Safety)?;
         }
         let cut_ms = survey.cut_ms;
         self.core.note(Who::World, "restore", [0, 0], || format!("at {at_ms:?}, cut {cut_ms:?}"));

@@ -1,4 +1,4 @@
-//! B25: compares what a restore by time reports with the records that it leaves out.
+//! B25, B27: compares what a restore by time reports with the records and topics that it leaves out.
 
 use tidemark_protocol::{
     Offset, TimestampMs, TopicPartition, ids::REGISTRY_TOPIC, messages::RestoreResponse,
@@ -6,7 +6,7 @@ use tidemark_protocol::{
 
 use super::{Backup, Source};
 use crate::{
-    oracle::{Verdict, Violation},
+    oracle::{Verdict, Violation, require},
     sim::{
         core::{MS, Micros, SECOND},
         shape::GROUPS,
@@ -49,10 +49,13 @@ impl World {
         for topic in &survey.topics {
             let is_about_it =
                 |it: &&String| it.contains(&topic.name) || it.contains("partitions may");
-            let findings = survey.shortfalls.iter().chain(&survey.warnings);
-            let findings: Vec<_> = findings.filter(is_about_it).cloned().collect();
+            let findings: Vec<_> = survey.shortfalls.iter().filter(is_about_it).cloned().collect();
             for partition in 0..topic.partitions {
                 let id = TopicPartition { topic_id: topic.id, partition };
+                let plan = backup.plan(id, (Some(at_ms), Some(at_ms)), source.chains.cut())?;
+                require(!plan.is_approximate || !findings.is_empty(), "B25", || {
+                    format!("{id} as of {at_ms} is approximate, and that is no shortfall")
+                })?;
                 let end = backup.early_end(source, id, at_ms)?.unwrap_or(source.copied_end(id));
                 core.figures.check("surveyed partitions");
                 let times = (at_ms, backup.allowed_us());
@@ -62,14 +65,15 @@ impl World {
         Ok(())
     }
 
-    /// The first step of a restore reports on group offsets and schemas.
-    pub(super) fn check_internal_survey(
+    /// The first step of a restore reports on whole topics, group offsets and schemas.
+    pub(super) fn check_plan(
         &self,
         source: &Source,
         at_ms: TimestampMs,
         plan: &RestoreResponse,
     ) -> Verdict {
         let Self { backup: Some(backup), model, .. } = self else { return Ok(()) };
+        backup.tiers.has_topics(plan, at_ms, backup.allowed_us())?;
         for (name, subject) in [(GROUPS, "some groups may"), (REGISTRY_TOPIC, "schemas may")] {
             let Some(topic) = model.metadata.image.topic(name) else { continue };
             if plan.shortfalls.iter().any(|it| it.starts_with(subject)) {
