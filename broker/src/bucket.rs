@@ -142,6 +142,8 @@ pub(crate) struct Timing {
     pub(crate) upload: Duration,
     /// Between a partition's regular commits.
     pub(crate) commit: Duration,
+    /// Between the cuts of an idle cluster, which a restore could otherwise not tell from a stalled one.
+    pub(crate) idle_cut: Duration,
     /// Between sweeps, and so for how long an unreferenced object is kept at least.
     pub(crate) grace: Duration,
     pub(crate) keep_deleted: Duration,
@@ -150,12 +152,14 @@ pub(crate) struct Timing {
 impl Timing {
     fn of(config: &NodeConfig) -> Self {
         let lag = config.bucket_lag;
+        let grace = (lag * 12).clamp(Duration::from_secs(10), Duration::from_hours(1));
         Self {
             lag,
             tick: (lag / 16).clamp(Duration::from_millis(20), Duration::from_secs(1)),
             upload: lag.saturating_sub((lag / 4).min(Duration::from_secs(50).max(lag / 6))),
             commit: (lag / 8).min(Duration::from_secs(10)),
-            grace: (lag * 12).clamp(Duration::from_secs(10), Duration::from_hours(1)),
+            idle_cut: lag.clamp(Duration::from_secs(5), grace),
+            grace,
             keep_deleted: config.bucket_keep_deleted,
         }
     }

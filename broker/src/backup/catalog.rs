@@ -1,4 +1,7 @@
 //! On the active controller's node: copies the metadata to the catalog, and then advances the cut.
+//!
+//! Invariant: the catalog has every state of the metadata that has lasted longer than a restore may be behind,
+//! or else an interruption that covers it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter};
+use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter, Cut};
 use tidemark_controller::{DefaultSource, Image, Topic};
 use tidemark_protocol::{TimestampMs, ids::REGISTRY_TOPIC, messagepack};
 use tokio::{
@@ -19,6 +22,7 @@ use super::{
     consistent::Round,
     cut::{self, Cutter},
     purge::{self, Expired},
+    restore::tolerance_ms,
     wrong_store,
 };
 use crate::{
@@ -50,14 +54,14 @@ async fn keep_current(
     rounds: &watch::Sender<Option<Round>>,
 ) {
     let Context { node, handle } = context;
-    let (mut keeper, mut warnings) = (None, Warnings::default());
+    let (mut keeper, mut warnings, mut followed) = (None, Warnings::default(), Followed::default());
     let (trim_pause, mut trims_at) = (handle.timing.commit.min(TRIM_PAUSE_MAX), Instant::now());
     loop {
         let (began, had_registry) = (node.clock.now(), has_registry(&node.image()));
         let outcome = if is_in_charge(node) {
             handle.state().cataloged.get_or_insert((0, began));
             handle.state().cut.get_or_insert(CutStatus { current_at: began, is_known: false });
-            Box::pin(Keeper::round(&mut keeper, context, expired)).await
+            Box::pin(Keeper::round(&mut keeper, &mut followed, context, expired)).await
         } else {
             let mut state = handle.state();
             (keeper, state.cataloged, state.cut, state.key_problem) = (None, None, None, None);
@@ -110,6 +114,27 @@ pub(super) async fn committed_image(node: &Node) -> Option<Arc<Image>> {
     Some(Arc::clone(&image))
 }
 
+/// The last time at which a catalog is known to have matched the metadata. It outlives a [`Keeper`], which
+/// ends at every failure of the store.
+#[derive(Clone, Copy, Debug, Default)]
+struct Followed {
+    /// No broker's clock was earlier. 0 if there is no such time.
+    at_ms: TimestampMs,
+    metadata_index: u64,
+    /// The [`Catalog::metadata_index`] of that catalog.
+    catalog_index: u64,
+}
+
+impl Followed {
+    /// The later of this and the cut, as far as they hold for this catalog: the store may have lost a newer one.
+    fn of(self, catalog: &Catalog, cut: &Cut) -> Self {
+        let (at_ms, catalog_index) = (cut.at_ms.unwrap_or(0), cut.catalog_index);
+        let known = [Self { at_ms, metadata_index: catalog_index, catalog_index }, self];
+        let valid = known.into_iter().filter(|it| it.catalog_index <= catalog.metadata_index);
+        valid.max_by_key(|it| it.at_ms).unwrap_or_default()
+    }
+}
+
 struct Keeper {
     writer: CatalogWriter,
     cutter: Cutter,
@@ -122,6 +147,7 @@ struct Keeper {
 impl Keeper {
     async fn round(
         keeper: &mut Option<Self>,
+        followed: &mut Followed,
         context: Context<'_>,
         expired: &Expired,
     ) -> Result<(), BucketError> {
@@ -142,9 +168,15 @@ impl Keeper {
         for is_last in [false, true] {
             let (began, began_ms) = (node.clock.now(), node.clock.wall_ms());
             let Some(image) = committed_image(node).await else { return Ok(()) };
-            keeper.update(context, &image, expired).await?;
+            let last = followed.of(keeper.writer.catalog(), keeper.cutter.stored());
+            keeper.update(context, &image, last, expired).await?;
             handle.state().cataloged = Some((keeper.compared_index, began));
             let catalog = keeper.writer.catalog();
+            *followed = Followed {
+                at_ms: began_ms - keeper.cutter.stored().skew_ms,
+                metadata_index: image.metadata_index(),
+                catalog_index: catalog.metadata_index,
+            };
             let round = cut::Round { image: &image, catalog, began, began_ms };
             match keeper.cutter.advance(context, round, &trims, is_last).await? {
                 Some(pause) => sleep(pause).await,
@@ -184,6 +216,7 @@ impl Keeper {
         &mut self,
         context: Context<'_>,
         image: &Image,
+        last: Followed,
         expired: &Expired,
     ) -> Result<(), BucketError> {
         let is_stale = self.written_at.is_none_or(|at| at.elapsed() >= context.handle.timing.grace);
@@ -196,10 +229,19 @@ impl Keeper {
         let live = before.topics.iter().filter(|it| it.deleted_ms.is_none());
         let live: BTreeSet<_> = live.map(|it| it.id).collect();
         let cut_ms = self.cutter.effective_ms().max(context.handle.state().cut_ms);
-        for topic in
-            next.topics.iter_mut().filter(|it| it.deleted_ms.is_some() && live.contains(&it.id))
-        {
-            topic.set_deletion(cut_ms, context.node.clock.wall_ms());
+        let wall_ms = context.node.clock.wall_ms();
+        for topic in &mut next.topics {
+            match (live.contains(&topic.id), topic.deleted_ms) {
+                (true, Some(_)) => topic.set_deletion(cut_ms, wall_ms),
+                (false, None) => topic.absent_ms = last.at_ms,
+                (true, None) | (false, Some(_)) => {}
+            }
+        }
+        // Release 0.3.0 has not recorded until when it followed the metadata.
+        let is_dated = before.lag_ms.is_some() || before.metadata_index == 0;
+        let is_late = wall_ms - last.at_ms > tolerance_ms(millis(context.handle.timing.lag));
+        if is_dated && is_late && image.metadata_index() > last.metadata_index {
+            next.add_interruption(last.at_ms..wall_ms);
         }
         let is_purged = |id| expired.borrow().as_ref().and_then(|it| it.get(&id).copied());
         next.forget_expired(|id| is_purged(id) == Some(true));

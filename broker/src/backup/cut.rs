@@ -113,6 +113,11 @@ impl Cutter {
         self.effective_ms
     }
 
+    /// The cut that is in the bucket.
+    pub(super) fn stored(&self) -> &Cut {
+        self.writer.cut()
+    }
+
     /// Makes the next round write a cut, even if nothing has changed.
     pub(super) fn renew(&mut self) {
         self.written_at = None;
@@ -171,7 +176,8 @@ impl Cutter {
             next.add_trims(id, trims);
         }
         let is_covered = Some(changed_ms) <= before.at_ms;
-        let is_stale = self.written_at.is_none_or(|at| node.clock.since(at) >= handle.timing.grace);
+        let is_stale =
+            self.written_at.is_none_or(|at| node.clock.since(at) >= handle.timing.idle_cut);
         let differs = (&next.topics, next.not_before_ms) != (&before.topics, before.not_before_ms)
             || (next.at_ms != before.at_ms && !(is_covered && advances));
         if differs || next.catalog_index != before.catalog_index || is_stale || self.was_lost {

@@ -33,6 +33,7 @@ use tidemark_protocol::{
 };
 use tokio::sync::Semaphore;
 
+pub(super) use self::coverage::tolerance_ms;
 use self::{receipts::Items, report::Report, source::Source};
 use crate::{
     access::CLUSTER,

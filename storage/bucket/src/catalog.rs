@@ -23,6 +23,8 @@ use crate::{
 const KEPT: usize = 10;
 /// Most earlier versions of a topic.
 const VERSIONS_MAX: usize = 32;
+/// Beyond this many interruptions, the two oldest are joined.
+const INTERRUPTIONS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -70,9 +72,13 @@ pub struct Catalog {
     /// broker's clock.
     #[serde(default, skip_serializing_if = "is_default")]
     earlier_topic_defaults: Vec<(TimestampMs, TopicSettings)>,
-    /// The latest `deleted_ms` of the expired topics that are no longer listed, or 0.
+    /// The latest deletion of the expired topics that are no longer listed, or 0.
     #[serde(default, skip_serializing_if = "is_default")]
     forgotten_ms: TimestampMs,
+    /// The periods in which the metadata changed and no catalog followed it, oldest first, by a broker's
+    /// clock. Topics may have come and gone in them. The first one ends when the backup began.
+    #[serde(default, skip_serializing_if = "is_default")]
+    interruptions: Vec<Range<TimestampMs>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +103,10 @@ pub struct CatalogTopic {
     pub deletion: Option<Deletion>,
     /// Whether it has been deleted for so long that its objects are being deleted.
     pub is_expired: bool,
+    /// It was created after this time, by a broker's clock; 0 if unknown.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub absent_ms: TimestampMs,
     /// When it was first seen with these partitions and settings, by a broker's clock; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     since_ms: TimestampMs,
@@ -143,9 +153,16 @@ impl CatalogTopic {
             deleted_ms: None,
             deletion: None,
             is_expired: false,
+            absent_ms: 0,
             since_ms: 0,
             earlier: Vec::new(),
         }
+    }
+
+    /// When it was seen deleted: by a broker's clock, as the time of a restore is, unless an earlier release
+    /// has stored only the store's.
+    fn gone_ms(&self) -> Option<TimestampMs> {
+        self.deleted_ms.map(|store_ms| self.deletion.map_or(store_ms, |it| it.seen_ms))
     }
 
     /// The earlier versions, each with the time at which it was seen replaced.
@@ -172,6 +189,7 @@ impl CatalogTopic {
     ) -> Self {
         self.since_ms = now_ms;
         let Some(before) = before else { return self };
+        self.absent_ms = before.absent_ms;
         self.earlier.clone_from(&before.earlier);
         if (before.partitions, &before.settings) == (self.partitions, &self.settings) {
             self.since_ms = before.since_ms;
@@ -214,6 +232,13 @@ impl CatalogTopic {
         Some((version.partitions, &version.settings))
     }
 
+    /// Whether it had the same partitions and settings before and after this period, and was not deleted.
+    pub fn outlasted(&self, period: &Range<TimestampMs>) -> bool {
+        let is_kept = self.gone_ms().is_none_or(|gone_ms| gone_ms > period.end);
+        let before = self.version_at(period.start);
+        is_kept && before.is_some() && before == self.version_at(period.end)
+    }
+
     /// Its settings at a time, or the oldest ones that are known.
     pub fn settings_at(&self, at_ms: TimestampMs) -> &TopicSettings {
         let oldest = self.earlier.first().map_or(&self.settings, |first| &first.settings);
@@ -248,16 +273,18 @@ impl Catalog {
     }
 
     /// The topics by name as of a time, or else as of the catalog. With `or_deleted`, a name that no
-    /// topic had then stands for the last topic that had it before.
+    /// topic had then stands for the last topic that had it before. Later topics count unless they are deleted.
     pub fn topics_at(
         &self,
         at_ms: Option<TimestampMs>,
         or_deleted: bool,
     ) -> BTreeMap<&str, &CatalogTopic> {
         // Those that were not deleted yet come first, and among them the one that went next.
-        let rank = |topic: &CatalogTopic| match (topic.deleted_ms, at_ms) {
+        let rank = |topic: &CatalogTopic| match (topic.gone_ms(), at_ms) {
             (None, _) => (false, TimestampMs::MAX),
-            (Some(deleted_ms), Some(at_ms)) if deleted_ms > at_ms => (false, deleted_ms),
+            (Some(deleted_ms), Some(at_ms)) if deleted_ms > at_ms => {
+                (topic.absent_ms > at_ms.max(0), deleted_ms)
+            }
             (Some(deleted_ms), _) => (true, deleted_ms.saturating_neg()),
         };
         let mut found = BTreeMap::new();
@@ -332,17 +359,32 @@ impl Catalog {
         Ok((cut, damage))
     }
 
+    /// Records a period in which the metadata has changed unseen. It ends now.
+    pub fn add_interruption(&mut self, mut period: Range<TimestampMs>) {
+        while let Some(last) = self.interruptions.pop_if(|last| last.end >= period.start) {
+            period = period.start.min(last.start)..period.end.max(last.end);
+        }
+        self.interruptions.push(period);
+        if self.interruptions.len() > INTERRUPTIONS_MAX {
+            self.interruptions[0].end = self.interruptions.remove(1).end;
+        }
+    }
+
+    pub fn interruption_at(&self, at_ms: TimestampMs) -> Option<&Range<TimestampMs>> {
+        self.interruptions.iter().find(|period| period.contains(&at_ms))
+    }
+
     /// Stops listing the expired topics whose objects are gone.
     pub fn forget_expired(&mut self, mut is_purged: impl FnMut(TopicId) -> bool) {
         for topic in self.topics.extract_if(.., |it| it.is_expired && is_purged(it.id)) {
-            self.forgotten_ms = self.forgotten_ms.max(topic.deleted_ms.unwrap_or(0));
+            self.forgotten_ms = self.forgotten_ms.max(topic.gone_ms().unwrap_or(0));
         }
     }
 
     /// Whether a topic that was deleted after that time can no longer be restored.
     pub fn has_expired_since(&self, at_ms: TimestampMs) -> bool {
         self.forgotten_ms > at_ms.max(0)
-            || self.topics.iter().any(|it| it.is_expired && it.deleted_ms > Some(at_ms))
+            || self.topics.iter().any(|it| it.is_expired && it.gone_ms() > Some(at_ms))
     }
 }
 

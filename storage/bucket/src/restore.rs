@@ -39,6 +39,9 @@ pub enum Reach {
     Copied(TimestampMs),
     /// Until this time. It leaves out records that were copied, so a later cut says nothing about it.
     Before(TimestampMs),
+    /// The leader did not see when the records around its end were committed, so it may lack earlier ones or
+    /// have later ones.
+    Unknown,
 }
 
 /// A partition as it would be restored.
@@ -156,7 +159,8 @@ impl Plan {
         // What a replaced manifest lacks is only in its successor. Earlier releases stored no time for that.
         let superseded = superseded.filter(|it| it.wall_ms > 0 && end.offset == self.state.end);
         let since_ms = end.left_out_since_ms().or(superseded.map(|it| it.complete_ms));
-        self.reach = since_ms.map_or(self.reach, Reach::Before);
+        let dated = since_ms.map_or(self.reach, Reach::Before);
+        self.reach = if end.is_guessed { Reach::Unknown } else { dated };
         self.history_ms = self.history_ms.max(end.compacted_until_ms);
         self.state.truncate(bucket, end.offset).await
     }

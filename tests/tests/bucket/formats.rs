@@ -61,6 +61,8 @@ fn a_bucket_with_marks_and_a_cut_is_verified_and_restored() -> Result<()> {
     let store = Store::new()?;
     let key = store.dir.path().join("bucket.key").display().to_string();
     let (cli, _broker) = start_on("bucket-2.tar.gz", &store, &[("bucket-key-file", &key)])?;
+    let later = run(&cli, &format!("cluster restore --at {} --dry-run", EARLIER_MS + 7_200_000));
+    assert!(later.exits(PARTIAL).text().contains("whole topics"), "{}", later.describe());
     let report = done(&cli, "cluster restore --yes --timeout 50s -o json").json();
     assert!(report["cut_ms"] == 1_798_573_719_464_i64 && report["users"] == 1, "{report}");
     assert_eq!(read(&cli, "orders"), "2c,3d,4e,5f,");

@@ -2,13 +2,16 @@
 
 use std::{fs, time::UNIX_EPOCH};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde_json::json;
+use tidemark_bucket::Cut;
 use tidemark_client::OffsetSpec;
 use tidemark_tests::{
     cli::{Cli, CommandResult},
-    cluster::{self, Cluster},
-    rigs::bucket::{PARTIAL, Store, assert_holds, cluster_id, done, moment, produce, run, sync},
+    cluster::{self, Cluster, ClusterConfig},
+    rigs::bucket::{
+        PARTIAL, Store, assert_holds, cluster_id, done, files, moment, produce, refuse, run, sync,
+    },
     wait::eventually,
 };
 
@@ -61,16 +64,22 @@ fn after_a_repair_from_a_compacted_log(cli: &Cli, store: &Store) -> Result<()> {
     let write = |text: &str| {
         cli.pipe(&["produce", "carts", "-K", "="], text.as_bytes()).exits(0);
     };
-    // Its size keeps later uploads from including it again.
+    // Its size keeps the backup from being replaced as twice as large as the log.
     write(&format!("a=old\nb={}\n", "x".repeat(100_000)));
-    let (at_ms, first) = (moment(cli)?, store.objects(cli, "carts")?);
+    let at_ms = moment(cli)?;
     eventually("a compaction", || {
         write("a=new\n");
         Ok(!run(cli, "consume carts -e").text().contains("old"))
     })?;
     done(cli, "topic alter carts -s cleanup_policy=delete --yes");
     sync(cli);
-    first.iter().try_for_each(fs::remove_file)?;
+    // A later upload may have included the first records again, so several objects can have them.
+    let mut first = store.objects(cli, "carts")?;
+    first.retain(|path| path.to_string_lossy().contains(&format!("/{:020}-", 0)));
+    for path in first {
+        // A sweep deletes those that were replaced.
+        fs::remove_file(&path).or_else(|error| if path.exists() { Err(error) } else { Ok(()) })?;
+    }
     eventually("the repair", || Ok(run(cli, "bucket status --sync").is_done()))?;
     run(cli, &format!("topic restore carts --at {at_ms} --as carts-before")).exits(PARTIAL);
     Ok(())
@@ -256,6 +265,93 @@ fn a_cut_does_not_vouch_for_a_topic_that_was_not_copied_at_its_time() -> Result<
         lacks(&restore(&format!("later --at {at_ms}")), "after that time");
         restore("caught-up").exits(0);
         assert_holds(&cli, "caught-up", 0..10);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> {
+    let store = Store::new()?;
+    let (source, [before_ms, during_ms, after_ms]) = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create kept changed");
+        let (before_ms, source) = (moment(&cli)?, cluster_id(&cli)?);
+        let end_outage = refuse(&store.dir.path().join(&source).join("catalog"), cluster)?;
+        done(&cli, "topic create unseen");
+        done(&cli, "topic alter changed -s segment_bytes=3MiB --yes");
+        let age = || cluster.broker(1)?.metric("tidemark_bucket_cut_lag_seconds");
+        eventually("an old cut", || Ok(age()? > Some(11.0)))?;
+        let during_ms = UNIX_EPOCH.elapsed()?.as_millis();
+        done(&cli, "topic delete unseen --yes");
+        cluster.pause(1)?;
+        end_outage()?;
+        cluster.resume(1)?;
+        let after_ms = moment(&cli)?;
+        // The catalog notes that the next topic was absent at a later time.
+        moment(&cli)?;
+        done(&cli, "topic create later");
+        sync(&cli);
+        done(&cli, "topic delete later --yes");
+        sync(&cli);
+        Ok((source, [before_ms, during_ms, after_ms]))
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        let all = |at_ms| run(&cli, &format!("cluster restore {source} --at {at_ms} --dry-run"));
+        lacks(&all(during_ms), "whole topics of that time: the backup was interrupted");
+        lacks(&all(before_ms - 3_600_000), "whole topics of that time: the backup's history");
+        all(before_ms).exits(0);
+        assert!(!all(after_ms).exits(0).text().contains("later"));
+        let one =
+            |name| run(&cli, &format!("topic restore {name} --from {source} --at {during_ms}"));
+        lacks(&one("changed"), "other settings");
+        one("kept").exits(0);
+        Ok(())
+    })
+}
+
+/// Otherwise a restore to a later time could not tell it from one whose backup has stalled.
+#[test]
+fn an_idle_cluster_stores_cuts() -> Result<()> {
+    let store = Store::new()?;
+    // With this lag, the cut that accompanies a sweep would come too late.
+    let config = ClusterConfig::nodes(1).flag("bucket-url", &store.url).flag("bucket-lag", "7s");
+    cluster::with(config, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        let (at_ms, source) = (i64::try_from(moment(&cli)?)?, cluster_id(&cli)?);
+        eventually("a cut without a change", || {
+            let newest = files(&store.dir.path().join(&source).join("cuts"), Some("json"))?.pop();
+            let cut = Cut::decode("cut", &fs::read(newest.context("no cut")?)?)?;
+            Ok(cut.at_ms > Some(at_ms + 5_000))
+        })
+    })
+}
+
+#[test]
+fn a_restore_reports_an_end_among_records_from_before_their_backup() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create other");
+        done(&cli, "topic create orders --set copy_to_bucket=false");
+        produce(&cli, "orders", 0..10);
+        let (at_ms, end_outage) = (moment(&cli)?, store.refuse_partitions(cluster)?);
+        done(&cli, "topic alter orders --unset copy_to_bucket --yes");
+        let resumed = || Ok(store.topic(&cli, "orders")?.pauses().all(|it| it.end < i64::MAX));
+        eventually("the catalog to have the setting", resumed)?;
+        let copied_ms = UNIX_EPOCH.elapsed()?.as_millis();
+        let backdated = json!({"value": "", "timestamp_ms": at_ms}).to_string();
+        cli.pipe(&["produce", "orders", "--json"], backdated.as_bytes()).exits(0);
+        // The next leader cannot tell that record from the first ten.
+        cluster.kill(1)?;
+        end_outage()?;
+        cluster.start_all()?;
+        let later_ms = moment(&cli)?;
+        let restore =
+            |at_ms| run(&cli, &format!("topic restore orders --at {at_ms} --as t{at_ms}"));
+        lacks(&restore(copied_ms), "or have later ones");
+        restore(later_ms).exits(0);
         Ok(())
     })
 }

@@ -1,11 +1,12 @@
 //! Reports a backup that does not reach the time that a restore asks for.
 //!
-//! Invariant: a restore is called complete only if a stored time shows that the backup had the topic's
-//! records until about that time, or until the topic's deletion. A cut shows that only if the topic was
-//! copied all the while between the cut and that time. Every partition that is read as of a time
-//! gets the same verdict from its [`Reach`], whether it has records, group offsets or schemas.
+//! Invariant: a restore is called complete only if stored times show that the backup had the cluster's topics
+//! and their records until about that time, or until a topic's deletion. Whatever they do not show is a
+//! shortfall, never a mere warning. A cut shows it only for a topic that was copied all the while between the
+//! cut and that time. Every partition that is read as of a time gets the same verdict from its [`Reach`],
+//! whether it has records, group offsets or schemas.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{ops::Range, time::Duration};
 
 use tidemark_bucket::{CatalogTopic, consistent::ConsistentCut, restore::Reach};
 use tidemark_controller::names::quote;
@@ -16,41 +17,45 @@ use super::{Restore, partition::Outline};
 /// Beyond a quarter of `bucket_lag`, this is left for a cut that is late, as during an election.
 const SLACK_MS: i64 = 10_000;
 
-/// The times of one partition's restore, by the brokers' clocks.
-#[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
-struct Times {
-    /// The backup is known to have all records from before this. It is 0 if it was never complete.
-    copied_ms: TimestampMs,
-    wanted_ms: TimestampMs,
-    lag_ms: i64,
-    /// How long the source may have stored no newer time, because nothing had changed.
-    idle_ms: i64,
+/// How long before its time a restore may end without a report, with this `bucket_lag`.
+pub(in crate::backup) fn tolerance_ms(lag_ms: i64) -> i64 {
+    lag_ms.saturating_add(lag_ms / 4).saturating_add(SLACK_MS)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
-    Complete,
-    /// The source was idle, or else its backup was behind.
-    Unknown,
-    Behind,
+/// Whether a backup that is known to be complete until `known_ms` is too old for `wanted_ms`. An earlier
+/// release has stored no such times.
+fn is_behind(restore: &Restore<'_>, known_ms: TimestampMs, wanted_ms: TimestampMs) -> bool {
+    let lag_ms = restore.catalog.lag_ms.map(|ms| ms.try_into().unwrap_or(i64::MAX));
+    lag_ms.is_some_and(|lag_ms| wanted_ms.saturating_sub(known_ms) > tolerance_ms(lag_ms))
 }
 
-impl Times {
-    fn verdict(self) -> Verdict {
-        let allowed_ms = self.lag_ms.saturating_add(self.lag_ms / 4).saturating_add(SLACK_MS);
-        match self.wanted_ms.saturating_sub(self.copied_ms).saturating_sub(allowed_ms) {
-            ..=0 => Verdict::Complete,
-            late_ms if late_ms <= self.idle_ms => Verdict::Unknown,
-            _ => Verdict::Behind,
-        }
+/// The interruption of the catalog that hides the metadata of the wanted time.
+fn interruption<'a>(restore: &Restore<'a>) -> Option<&'a Range<TimestampMs>> {
+    let at_ms = restore.request.at_ms?;
+    restore.catalog.interruption_at(at_ms).filter(|it| is_behind(restore, it.start, at_ms))
+}
+
+fn explain(interruption: &Range<TimestampMs>) -> &'static str {
+    if interruption.start == 0 {
+        "the backup's history of topics begins later"
+    } else {
+        "the backup was interrupted then, because the store or the cluster was down"
     }
 }
 
-/// What a partition may lack.
-struct Lack {
-    verdict: Verdict,
-    text: String,
+/// Reports a time for which the catalog may not have all topics.
+pub(super) fn check_cluster(restore: &Restore<'_>) {
+    let Some(at_ms) = restore.request.at_ms else { return };
+    let why = if restore.catalog.has_expired_since(at_ms) {
+        "the backup no longer has those that were deleted longer ago than `bucket_keep_deleted`"
+    } else if let Some(interruption) = interruption(restore) {
+        explain(interruption)
+    } else if is_behind(restore, cluster_cut_ms(restore).unwrap_or(0), at_ms) {
+        "the backup's last cut is earlier"
+    } else {
+        return;
+    };
+    restore.report.doubt(format!("the restore may lack whole topics of that time: {why}"));
 }
 
 /// Reports a topic without records that the backup did not know at the cut or at the wanted time.
@@ -80,7 +85,7 @@ pub(super) fn report_uncopied(restore: &Restore<'_>, topic: &CatalogTopic, outli
         "topic {} had `copy_to_bucket=false`, so the backup lacks some or all of its records",
         quote(&topic.name)
     );
-    if worst_lack(restore, topic, outlines).is_some_and(|it| it.verdict == Verdict::Behind) {
+    if worst_lack(restore, topic, outlines).is_some() {
         restore
             .report
             .doubt(format!("{text}; the backup was behind, so that may have been changed since"));
@@ -125,10 +130,20 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
              Kafka Streams can skip input or count it twice; `cluster restore --consistent` prevents that"
         ));
     }
-    match worst_lack(restore, topic, outlines) {
-        Some(Lack { verdict: Verdict::Behind, text }) => restore.report.doubt(text),
-        Some(Lack { verdict: Verdict::Unknown, text }) => restore.report.warn(text),
-        Some(Lack { verdict: Verdict::Complete, .. }) | None => {}
+    if let Some(text) = worst_lack(restore, topic, outlines) {
+        restore.report.doubt(text);
+    }
+}
+
+/// Reports a topic that was created, changed or deleted at an unknown time around the wanted one.
+pub(super) fn check_metadata(restore: &Restore<'_>, topic: &CatalogTopic) {
+    let is_unclear = |it: &&Range<_>| topic.absent_ms < it.end && !topic.outlasted(it);
+    if let Some(interruption) = interruption(restore).filter(is_unclear) {
+        restore.report.doubt(format!(
+            "topic {} may have had other settings at that time, or may not have existed: {}",
+            quote(&topic.name),
+            explain(interruption)
+        ));
     }
 }
 
@@ -140,52 +155,68 @@ pub(super) fn check_internal(
     reach: Reach,
     consequence: &str,
 ) {
-    let lack = lack(restore, topic, Some(at_ms), [reach].into_iter());
-    // The other topics warn of a source that may only have been idle.
-    if let Some(Lack { verdict: Verdict::Behind, text }) = lack {
+    if let Some(text) = lack(restore, topic, Some(at_ms), [reach].into_iter()) {
         restore.report.doubt(format!("{consequence}: {text}"));
     }
 }
 
-fn worst_lack(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) -> Option<Lack> {
+fn worst_lack(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Outline]) -> Option<String> {
     lack(restore, topic, restore.request.at_ms, outlines.iter().map(|it| it.reach))
 }
 
-/// The most that one of these partitions may lack as of `at_ms`, or of the topic's deletion.
+/// The most that one of these partitions may lack as of `at_ms`, or of the topic's deletion, if that is too much.
 fn lack(
     restore: &Restore<'_>,
     topic: &CatalogTopic,
     at_ms: Option<TimestampMs>,
     reaches: impl Iterator<Item = Reach>,
-) -> Option<Lack> {
-    let all = reaches.filter_map(|reach| Some((reach, times(restore, topic, at_ms, reach)?)));
-    let (reach, times) = all.max_by_key(|(_, it)| (it.verdict(), Reverse(it.copied_ms)))?;
-    let event = if Some(times.wanted_ms) == at_ms { "that time" } else { "its deletion" };
-    let behind = Duration::from_secs(times.wanted_ms.abs_diff(times.copied_ms) / 1_000);
-    let records = match times.copied_ms {
+) -> Option<String> {
+    let wanted_ms = match topic.deletion {
+        Some(deletion) => deletion.seen_ms.min(at_ms.unwrap_or(i64::MAX)),
+        None if topic.deleted_ms.is_some_and(|it| Some(it) <= at_ms) => return None,
+        None => at_ms?,
+    };
+    let cut_ms = last_cut_ms(restore, topic).unwrap_or(0);
+    // `None` sorts first, so an unknown end is the worst.
+    let copied_ms = |reach: &Reach| match *reach {
+        Reach::Copied(ms) => Some(ms.max(cut_ms)),
+        Reach::Before(ms) => Some(ms),
+        Reach::Unknown => None,
+    };
+    let (reach, name) = (reaches.min_by_key(copied_ms)?, quote(&topic.name));
+    let Some(copied_ms) = copied_ms(&reach) else {
+        return Some(format!(
+            "topic {name} may lack records of that time, or have later ones and transactions that were \
+             still open: they were written before their backup began, so only the producers' timestamps \
+             date them; check its last records"
+        ));
+    };
+    let event = if Some(wanted_ms) == at_ms { "that time" } else { "its deletion" };
+    let behind = Duration::from_secs(wanted_ms.abs_diff(copied_ms) / 1_000);
+    let records = match copied_ms {
         0 => format!("any of the records from before {event}"),
         _ => format!("the records of the last {behind:?} before {event}"),
     };
-    let verdict = times.verdict();
-    let why = match (reach, verdict) {
-        (Reach::Before(_), _) => {
-            "a transaction was open, or the backup cannot tell them from later ones; restore a later \
-             time to get them"
-        }
-        (Reach::Copied(_), Verdict::Behind) => "the backup had not caught up",
-        (Reach::Copied(_), _) => {
-            "the backup has no later cut, because the cluster was idle, lost or unable to copy"
-        }
+    let why = if matches!(reach, Reach::Before(_)) {
+        "a transaction was open, or the backup cannot tell them from later ones; restore a later time to \
+         get them"
+    } else {
+        "the backup had not caught up, or the cluster was down"
     };
-    Some(Lack { verdict, text: format!("topic {} may lack {records}: {why}", quote(&topic.name)) })
+    is_behind(restore, copied_ms, wanted_ms)
+        .then(|| format!("topic {name} may lack {records}: {why}"))
+}
+
+fn cluster_cut_ms(restore: &Restore<'_>) -> Option<TimestampMs> {
+    let own = restore.broker.bucket.as_ref().filter(|_| restore.is_own_backup());
+    restore.cut.at_ms.map(|ms| ms.max(own.map_or(0, |it| it.state().cut_ms)))
 }
 
 /// The last cut that can have covered the topic. `None`: there is none.
 fn last_cut_ms(restore: &Restore<'_>, topic: &CatalogTopic) -> Option<TimestampMs> {
-    let own = restore.broker.bucket.as_ref().filter(|_| restore.is_own_backup());
     match topic.deletion {
         Some(deletion) => Some(deletion.copied_ms).filter(|ms| *ms > 0),
-        None => restore.cut.at_ms.map(|ms| ms.max(own.map_or(0, |it| it.state().cut_ms))),
+        None => cluster_cut_ms(restore),
     }
 }
 
@@ -216,52 +247,5 @@ fn check_pauses(restore: &Restore<'_>, topic: &CatalogTopic) {
              that they were copied",
             quote(&topic.name)
         ));
-    }
-}
-
-/// `None`: no time is asked for, or an earlier release has written the catalog.
-fn times(
-    restore: &Restore<'_>,
-    topic: &CatalogTopic,
-    at_ms: Option<TimestampMs>,
-    reach: Reach,
-) -> Option<Times> {
-    let lag_ms = restore.catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
-    let (wanted_ms, idle_ms) = match topic.deletion {
-        Some(deletion) => (deletion.seen_ms.min(at_ms.unwrap_or(i64::MAX)), 0),
-        None if topic.deleted_ms.is_some_and(|it| Some(it) <= at_ms) => return None,
-        None if restore.is_own_backup() => (at_ms?, 0),
-        None => (at_ms?, restore.catalog.interval_ms.try_into().unwrap_or(i64::MAX)),
-    };
-    let of_manifest = match reach {
-        Reach::Before(copied_ms) => {
-            return Some(Times { copied_ms, wanted_ms, lag_ms, idle_ms: 0 });
-        }
-        Reach::Copied(ms) => ms,
-    };
-    let cut_ms = last_cut_ms(restore, topic);
-    let copied_ms = cut_ms.unwrap_or(0).max(of_manifest);
-    // Without a cut, as while a broker of an earlier release runs, an idle partition looks like a late one.
-    let is_dated = cut_ms.is_some() || (topic.deletion.is_some() && copied_ms > 0);
-    let idle_ms = if is_dated { idle_ms } else { i64::MAX };
-    Some(Times { copied_ms, wanted_ms, lag_ms, idle_ms })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_is_behind_once_neither_its_lag_nor_an_idle_source_explains_its_age() {
-        let verdict = |age_ms: i64, idle_ms| {
-            Times { copied_ms: 1_000, wanted_ms: 1_000 + age_ms, lag_ms: 4_000, idle_ms }.verdict()
-        };
-        let ages = [-500, 15_000, 15_001, 63_000, 63_001];
-        let (complete, unknown, behind) = (Verdict::Complete, Verdict::Unknown, Verdict::Behind);
-        assert_eq!(ages.map(|it| verdict(it, 0)), [complete, complete, behind, behind, behind]);
-        assert_eq!(
-            ages.map(|it| verdict(it, 48_000)),
-            [complete, complete, unknown, unknown, behind]
-        );
     }
 }

@@ -97,11 +97,10 @@ async fn check(
         };
         report.shortfall(format_args!("{name} {rest}"), damage)?;
     }
-    if plan.is_approximate {
+    if plan.is_approximate && plan.reach != Reach::Unknown {
         report.warn(
             "the time is approximate: for some records the backup has only the producers' timestamps, \
-             because an earlier release copied them, or they were written before their partition's \
-             backup began",
+             because an earlier release copied them",
         );
     }
     if plan.history_ms.is_some() {

@@ -3,7 +3,7 @@
 use tidemark_protocol::{Offset, TimestampMs};
 
 use super::CLOCK_SLACK_MS;
-use crate::{Bucket, BucketError, Entry, Manifest, Mark};
+use crate::{Bucket, BucketError, Entry, Manifest};
 
 #[derive(Debug, Default)]
 pub(super) struct End {
@@ -13,16 +13,15 @@ pub(super) struct End {
     pub(super) is_approximate: bool,
     /// The backup began with a compacted log, so it has no state from before this time.
     pub(super) compacted_until_ms: Option<TimestampMs>,
-    /// The end was found by a timestamp that does not date the records from there on.
-    is_misdated: bool,
+    /// It lies in a mark without a lower bound, so the leader's clock does not confirm it.
+    pub(super) is_guessed: bool,
 }
 
 impl End {
     /// A time before the commit of the first record that is left out, or 0 if it may have any time. `None`:
-    /// none is left out, or their timestamps date them.
+    /// none is left out, or only their timestamps date them.
     pub(super) fn left_out_since_ms(&self) -> Option<TimestampMs> {
-        let is_undated = self.is_misdated || self.compacted_until_ms.is_some();
-        self.next_since_ms.or(is_undated.then_some(0))
+        self.next_since_ms.or(self.compacted_until_ms.map(|_| 0))
     }
 }
 
@@ -84,12 +83,12 @@ async fn first_later(
                 None => base..entry.end,
             };
             end.is_approximate = true;
+            end.is_guessed |= later.is_some();
             if entry.max_timestamp > at_ms {
                 let object = bucket.object(dir, entry).await?;
                 let mut headers = object.batches(undated.start, undated.end).map(|it| it.header);
                 if let Some(header) = headers.find(|header| header.max_timestamp > at_ms) {
-                    let is_misdated = !dates_records(header.max_timestamp, entry, later);
-                    return Ok(End { offset: header.base_offset.max(base), is_misdated, ..end });
+                    return Ok(End { offset: header.base_offset.max(base), ..end });
                 }
             }
             if let Some(next) = entry.marks.iter().find(|mark| mark.end > undated.end) {
@@ -99,11 +98,4 @@ async fn first_later(
         from = entries.last().map_or(state.end, |last| last.end);
     }
     Ok(end)
-}
-
-/// Whether a batch's timestamp can stand for the commit of its offsets. It cannot if it is later than their
-/// mark, or if compaction may have merged earlier batches into that one.
-fn dates_records(timestamp_ms: TimestampMs, entry: &Entry, mark: Option<&Mark>) -> bool {
-    entry.compacted_to == 0
-        && mark.is_none_or(|mark| timestamp_ms.saturating_sub(CLOCK_SLACK_MS) <= mark.until_ms)
 }

@@ -141,3 +141,35 @@ fn the_times_of_a_deletion_keep_their_format() {
     let deletion = Catalog::decode("catalog", fixture).unwrap().topics[0].deletion.unwrap();
     assert_eq!((deletion.copied_ms, deletion.seen_ms), (1_000, 31_000));
 }
+
+#[test]
+fn interruptions_keep_their_format() {
+    let fixture = include_bytes!("../../../../tests/data/catalog-interruptions.json");
+    let catalog = Catalog::decode("catalog", fixture).unwrap();
+    let found = [999, 1_000, 20_000].map(|ms| catalog.interruption_at(ms).cloned());
+    assert_eq!(found, [Some(0..1_000), None, Some(20_000..50_000)]);
+    assert_eq!(catalog.topics[0].absent_ms, 20_000);
+}
+
+#[test]
+fn no_interruption_is_forgotten() {
+    let mut catalog = Catalog::default();
+    (0..1_000).for_each(|at| catalog.add_interruption(10 * at..10 * at + 5));
+    // The same one again, after a commit whose outcome was unknown.
+    catalog.add_interruption(9_990..9_997);
+    assert!((0..1_000).all(|at| catalog.interruption_at(10 * at + 4).is_some()));
+    assert_eq!(catalog.interruption_at(9_990), Some(&(9_990..9_997)));
+    assert_eq!(catalog.interruption_at(9_987), None);
+}
+
+#[test]
+fn a_topic_belongs_to_the_times_of_the_brokers_at_which_it_may_have_existed() {
+    for store_ms in [5, 25, 500] {
+        let (mut catalog, mut deleted) = (Catalog::default(), topic(1, ("retention_ms", "1")));
+        (deleted.absent_ms, deleted.deleted_ms) = (10, Some(store_ms));
+        deleted.set_deletion(20, 30);
+        catalog.topics.push(deleted);
+        let counts = [9, 10, 29, 30].map(|at_ms| catalog.topics_at(Some(at_ms), false).len());
+        assert_eq!(counts, [0, 1, 1, 0]);
+    }
+}

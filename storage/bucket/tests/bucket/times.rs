@@ -94,10 +94,9 @@ async fn a_restore_from_entries_without_marks_is_approximate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timestamp_dates_no_records_after_their_commit_or_a_compaction() {
-    let (dated, undated) = (Reach::Copied(0), Reach::Before(0));
-    for (dated_ms, compacted_to, reach) in
-        [(19_000, 0, dated), (600_000, 0, undated), (19_000, 3, undated)]
+async fn an_end_among_records_of_unknown_age_is_unknown_however_they_are_dated() {
+    for (dated_ms, compacted_to, end) in
+        [(1_000, 0, 3), (19_000, 0, 0), (600_000, 0, 0), (19_000, 3, 0)]
     {
         let (bucket, _) = bucket();
         let mut writer = lead(&bucket, DIR, 1).await;
@@ -106,7 +105,8 @@ async fn a_timestamp_dates_no_records_after_their_commit_or_a_compaction() {
         next.entries[0].compacted_to = compacted_to;
         writer.commit(next).await.unwrap();
         let plan = at(&bucket, 18_000).await;
-        assert_eq!((plan.state.end, plan.is_approximate, plan.reach), (0, true, reach));
+        assert_eq!((plan.state.end, plan.is_approximate, plan.reach), (end, true, Reach::Unknown));
+        assert_eq!(at(&bucket, 20_000).await.reach, Reach::Copied(0));
     }
 }
 
