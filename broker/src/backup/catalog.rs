@@ -1,7 +1,7 @@
 //! On the active controller's node: copies the metadata to the catalog, and then advances the cut.
 //!
-//! Invariant: the catalog has every state of the metadata that has lasted longer than a restore may be behind,
-//! or else an interruption that covers it.
+//! Invariant: for every time, the catalog has the topics of that time or of shortly before, or else an
+//! interruption.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,11 +14,11 @@ use tidemark_controller::{DefaultSource, Image, Topic};
 use tidemark_protocol::{TimestampMs, ids::REGISTRY_TOPIC, messagepack};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
-    Context, Warnings,
+    CONFIRM_INTERVAL, Context, Warnings,
     consistent::Round,
     cut::{self, Cutter},
     purge::{self, Expired},
@@ -26,6 +26,7 @@ use super::{
     wrong_store,
 };
 use crate::{
+    background::readiness::reach_active_controller,
     bucket::{CutStatus, is_copyable, millis},
     inventory::State,
     node::Node,
@@ -37,6 +38,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Rounds for trims are this far apart on average, after a burst of so many.
 const TRIM_PAUSE_MAX: Duration = Duration::from_secs(2);
 const TRIM_BURST: u32 = 10;
+/// A round that is this much later than usual ends an interruption.
+const ROUND_SLACK: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(context: Context<'_>, rounds: &watch::Sender<Option<Round>>) {
     let expired = Expired::default();
@@ -65,6 +68,7 @@ async fn keep_current(
         } else {
             let mut state = handle.state();
             (keeper, state.cataloged, state.cut, state.key_problem) = (None, None, None, None);
+            followed = Followed::default();
             Ok(())
         };
         if outcome.is_ok() {
@@ -114,23 +118,31 @@ pub(super) async fn committed_image(node: &Node) -> Option<Arc<Image>> {
     Some(Arc::clone(&image))
 }
 
-/// The last time at which a catalog is known to have matched the metadata. It outlives a [`Keeper`], which
-/// ends at every failure of the store.
+/// The last time at which a catalog is known to have matched the committed metadata. It outlives a [`Keeper`],
+/// which ends at every failure of the store.
 #[derive(Clone, Copy, Debug, Default)]
 struct Followed {
     /// No broker's clock was earlier. 0 if there is no such time.
     at_ms: TimestampMs,
+    /// Without an interruption, the next such time is known by this one.
+    due_ms: TimestampMs,
     metadata_index: u64,
     /// The [`Catalog::metadata_index`] of that catalog.
     catalog_index: u64,
 }
 
 impl Followed {
+    /// What a controller knows of its predecessors.
+    fn at_cut(cut: &Cut, catalog: &Catalog) -> Option<Self> {
+        let (at_ms, catalog_index) = (cut.at_ms.filter(|ms| *ms > 0)?, cut.catalog_index);
+        let due_ms = at_ms.saturating_add(tolerance_ms(catalog)?);
+        Some(Self { at_ms, due_ms, metadata_index: catalog_index, catalog_index })
+    }
+
     /// The later of this and the cut, as far as they hold for this catalog: the store may have lost a newer one.
-    fn of(self, catalog: &Catalog, cut: &Cut) -> Self {
-        let (at_ms, catalog_index) = (cut.at_ms.unwrap_or(0), cut.catalog_index);
-        let known = [Self { at_ms, metadata_index: catalog_index, catalog_index }, self];
-        let valid = known.into_iter().filter(|it| it.catalog_index <= catalog.metadata_index);
+    fn or_cut(self, cut: &Cut, catalog: &Catalog) -> Self {
+        let known = Self::at_cut(cut, catalog).into_iter().chain([self]);
+        let valid = known.filter(|it| it.catalog_index <= catalog.metadata_index);
         valid.max_by_key(|it| it.at_ms).unwrap_or_default()
     }
 }
@@ -167,16 +179,21 @@ impl Keeper {
         }
         for is_last in [false, true] {
             let (began, began_ms) = (node.clock.now(), node.clock.wall_ms());
+            // A controller that was paused does not know at once that it has been replaced.
+            let is_current = timeout(CONFIRM_INTERVAL, reach_active_controller(node)).await.is_ok();
             let Some(image) = committed_image(node).await else { return Ok(()) };
-            let last = followed.of(keeper.writer.catalog(), keeper.cutter.stored());
+            let last = followed.or_cut(keeper.cutter.stored(), keeper.writer.catalog());
             keeper.update(context, &image, last, expired).await?;
             handle.state().cataloged = Some((keeper.compared_index, began));
             let catalog = keeper.writer.catalog();
-            *followed = Followed {
-                at_ms: began_ms - keeper.cutter.stored().skew_ms,
-                metadata_index: image.metadata_index(),
-                catalog_index: catalog.metadata_index,
-            };
+            if is_current {
+                *followed = Followed {
+                    at_ms: began_ms - keeper.cutter.stored().skew_ms,
+                    due_ms: began_ms + millis(handle.timing.commit + ROUND_SLACK),
+                    metadata_index: image.metadata_index(),
+                    catalog_index: catalog.metadata_index,
+                };
+            }
             let round = cut::Round { image: &image, catalog, began, began_ms };
             match keeper.cutter.advance(context, round, &trims, is_last).await? {
                 Some(pause) => sleep(pause).await,
@@ -237,11 +254,8 @@ impl Keeper {
                 (true, None) | (false, Some(_)) => {}
             }
         }
-        // Release 0.3.0 has not recorded until when it followed the metadata.
-        let is_dated = before.lag_ms.is_some() || before.metadata_index == 0;
-        let is_late = wall_ms - last.at_ms > tolerance_ms(millis(context.handle.timing.lag));
-        if is_dated && is_late && image.metadata_index() > last.metadata_index {
-            next.add_interruption(last.at_ms..wall_ms);
+        if image.metadata_index() > last.metadata_index || before.followed_since_ms.is_none() {
+            next.add_interruption(last.due_ms..wall_ms);
         }
         let is_purged = |id| expired.borrow().as_ref().and_then(|it| it.get(&id).copied());
         next.forget_expired(|id| is_purged(id) == Some(true));

@@ -79,6 +79,10 @@ pub struct Catalog {
     /// clock. Topics may have come and gone in them. The first one ends when the backup began.
     #[serde(default, skip_serializing_if = "is_default")]
     interruptions: Vec<Range<TimestampMs>>,
+    /// From this time on, it has all interruptions. `None`: an earlier release wrote the catalog.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub followed_since_ms: Option<TimestampMs>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -359,8 +363,17 @@ impl Catalog {
         Ok((cut, damage))
     }
 
-    /// Records a period in which the metadata has changed unseen. It ends now.
+    /// Records a period in which the metadata may have changed unseen. It ends now, and may be empty.
     pub fn add_interruption(&mut self, mut period: Range<TimestampMs>) {
+        if self.followed_since_ms.is_none() && self.metadata_index > 0 {
+            // Nothing shows until when an earlier release has followed the metadata.
+            self.followed_since_ms = Some(period.end);
+            return;
+        }
+        self.followed_since_ms.get_or_insert(0);
+        if period.is_empty() {
+            return;
+        }
         while let Some(last) = self.interruptions.pop_if(|last| last.end >= period.start) {
             period = period.start.min(last.start)..period.end.max(last.end);
         }

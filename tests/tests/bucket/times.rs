@@ -289,7 +289,7 @@ fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> 
         let after_ms = moment(&cli)?;
         // The catalog notes that the next topic was absent at a later time.
         moment(&cli)?;
-        done(&cli, "topic create later");
+        done(&cli, "topic create later unseen");
         sync(&cli);
         done(&cli, "topic delete later --yes");
         sync(&cli);
@@ -305,6 +305,7 @@ fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> 
         let one =
             |name| run(&cli, &format!("topic restore {name} --from {source} --at {during_ms}"));
         lacks(&one("changed"), "other settings");
+        lacks(&one("unseen"), "another topic its name");
         one("kept").exits(0);
         Ok(())
     })

@@ -8,7 +8,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use tidemark_bucket::{CatalogTopic, consistent::ConsistentCut, restore::Reach};
+use tidemark_bucket::{Catalog, CatalogTopic, consistent::ConsistentCut, restore::Reach};
 use tidemark_controller::names::quote;
 use tidemark_protocol::{TimestampMs, messages::RestoredState};
 
@@ -17,45 +17,52 @@ use super::{Restore, partition::Outline};
 /// Beyond a quarter of `bucket_lag`, this is left for a cut that is late, as during an election.
 const SLACK_MS: i64 = 10_000;
 
-/// How long before its time a restore may end without a report, with this `bucket_lag`.
-pub(in crate::backup) fn tolerance_ms(lag_ms: i64) -> i64 {
-    lag_ms.saturating_add(lag_ms / 4).saturating_add(SLACK_MS)
+/// How long before its time a restore may end without a report. `None`: an earlier release has stored no times.
+pub(in crate::backup) fn tolerance_ms(catalog: &Catalog) -> Option<i64> {
+    let lag_ms = catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
+    Some(SLACK_MS.saturating_add(lag_ms).saturating_add(lag_ms / 4))
 }
 
-/// Whether a backup that is known to be complete until `known_ms` is too old for `wanted_ms`. An earlier
-/// release has stored no such times.
+/// Whether a backup that is known to be complete until `known_ms` is too old for `wanted_ms`.
 fn is_behind(restore: &Restore<'_>, known_ms: TimestampMs, wanted_ms: TimestampMs) -> bool {
-    let lag_ms = restore.catalog.lag_ms.map(|ms| ms.try_into().unwrap_or(i64::MAX));
-    lag_ms.is_some_and(|lag_ms| wanted_ms.saturating_sub(known_ms) > tolerance_ms(lag_ms))
+    tolerance_ms(restore.catalog).is_some_and(|ms| wanted_ms.saturating_sub(known_ms) > ms)
 }
 
-/// The interruption of the catalog that hides the metadata of the wanted time.
-fn interruption<'a>(restore: &Restore<'a>) -> Option<&'a Range<TimestampMs>> {
+/// A period around the wanted time whose topics the catalog may not know.
+struct Unseen {
+    period: Range<TimestampMs>,
+    why: &'static str,
+}
+
+fn unseen(restore: &Restore<'_>) -> Option<Unseen> {
     let at_ms = restore.request.at_ms?;
-    restore.catalog.interruption_at(at_ms).filter(|it| is_behind(restore, it.start, at_ms))
-}
-
-fn explain(interruption: &Range<TimestampMs>) -> &'static str {
-    if interruption.start == 0 {
-        "the backup's history of topics begins later"
-    } else {
-        "the backup was interrupted then, because the store or the cluster was down"
+    if let Some(period) = restore.catalog.interruption_at(at_ms).cloned() {
+        let why = match period.start {
+            0 => "the backup's history of topics begins later",
+            _ => "the backup was interrupted then, because the store or the cluster was down",
+        };
+        return Some(Unseen { period, why });
     }
+    let cut_ms = cluster_cut_ms(restore).unwrap_or(0);
+    let why = "the backup's last cut is earlier";
+    is_behind(restore, cut_ms, at_ms).then_some(Unseen { period: cut_ms..at_ms, why })
 }
 
 /// Reports a time for which the catalog may not have all topics.
 pub(super) fn check_cluster(restore: &Restore<'_>) {
     let Some(at_ms) = restore.request.at_ms else { return };
-    let why = if restore.catalog.has_expired_since(at_ms) {
-        "the backup no longer has those that were deleted longer ago than `bucket_keep_deleted`"
-    } else if let Some(interruption) = interruption(restore) {
-        explain(interruption)
-    } else if is_behind(restore, cluster_cut_ms(restore).unwrap_or(0), at_ms) {
-        "the backup's last cut is earlier"
-    } else {
-        return;
-    };
-    restore.report.doubt(format!("the restore may lack whole topics of that time: {why}"));
+    if restore.catalog.followed_since_ms.is_none_or(|since_ms| at_ms < since_ms) {
+        restore.report.warn(
+            "an earlier release kept the backup at that time, so a topic that existed only during an \
+             outage of the store is not reported as missing",
+        );
+    }
+    let expired =
+        "the backup no longer has those that were deleted longer ago than `bucket_keep_deleted`";
+    let expired = restore.catalog.has_expired_since(at_ms).then_some(expired);
+    if let Some(why) = expired.or(unseen(restore).map(|it| it.why)) {
+        restore.report.doubt(format!("the restore may lack whole topics of that time: {why}"));
+    }
 }
 
 /// Reports a topic without records that the backup did not know at the cut or at the wanted time.
@@ -135,14 +142,12 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
     }
 }
 
-/// Reports a topic that was created, changed or deleted at an unknown time around the wanted one.
+/// Reports a topic whose name or settings may have been different at the wanted time.
 pub(super) fn check_metadata(restore: &Restore<'_>, topic: &CatalogTopic) {
-    let is_unclear = |it: &&Range<_>| topic.absent_ms < it.end && !topic.outlasted(it);
-    if let Some(interruption) = interruption(restore).filter(is_unclear) {
+    if let Some(Unseen { why, .. }) = unseen(restore).filter(|it| !topic.outlasted(&it.period)) {
         restore.report.doubt(format!(
-            "topic {} may have had other settings at that time, or may not have existed: {}",
-            quote(&topic.name),
-            explain(interruption)
+            "at that time, topic {} may have had other settings, or another topic its name: {why}",
+            quote(&topic.name)
         ));
     }
 }

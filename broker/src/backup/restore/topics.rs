@@ -211,10 +211,11 @@ async fn one(
     if shown.records == 0 {
         coverage::check_empty(restore, source);
     }
-    if not_copied.is_some() {
-        coverage::report_uncopied(restore, source, &outlines);
-    } else {
-        coverage::check(restore, source, &outlines);
+    // A topic that did not exist yet is right if it is empty, unless it continues another one.
+    let is_later = request.at_ms.is_some_and(|at_ms| at_ms.max(0) < source.absent_ms);
+    if !is_later || shown.records > 0 || outlines.iter().any(|it| it.was_restored) {
+        let check = if not_copied.is_some() { coverage::report_uncopied } else { coverage::check };
+        check(restore, source, &outlines);
     }
     // Records from before copying was turned off need the bucket.
     given.extend(not_copied.filter(|_| shown.records == 0));

@@ -148,7 +148,17 @@ fn interruptions_keep_their_format() {
     let catalog = Catalog::decode("catalog", fixture).unwrap();
     let found = [999, 1_000, 20_000].map(|ms| catalog.interruption_at(ms).cloned());
     assert_eq!(found, [Some(0..1_000), None, Some(20_000..50_000)]);
-    assert_eq!(catalog.topics[0].absent_ms, 20_000);
+    assert_eq!((catalog.topics[0].absent_ms, catalog.followed_since_ms), (20_000, Some(0)));
+}
+
+#[test]
+fn interruptions_are_known_only_from_an_upgrade_on() {
+    let fixture = include_bytes!("../../../../tests/data/catalog-deletion.json");
+    let mut catalog = Catalog::decode("catalog", fixture).unwrap();
+    catalog.add_interruption(0..40_000);
+    catalog.add_interruption(50_000..60_000);
+    assert_eq!((catalog.followed_since_ms, catalog.interruption_at(0)), (Some(40_000), None));
+    assert!(catalog.interruption_at(50_000).is_some());
 }
 
 #[test]
