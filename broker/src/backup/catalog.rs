@@ -135,7 +135,7 @@ impl Followed {
     /// What a controller knows of its predecessors.
     fn at_cut(cut: &Cut, catalog: &Catalog) -> Option<Self> {
         let (at_ms, catalog_index) = (cut.at_ms.filter(|ms| *ms > 0)?, cut.catalog_index);
-        let due_ms = at_ms.saturating_add(tolerance_ms(catalog)?);
+        let due_ms = at_ms.saturating_add(tolerance_ms(catalog, at_ms)?);
         Some(Self { at_ms, due_ms, metadata_index: catalog_index, catalog_index })
     }
 
@@ -194,7 +194,7 @@ impl Keeper {
                     catalog_index: catalog.metadata_index,
                 };
             }
-            let round = cut::Round { image: &image, catalog, began, began_ms };
+            let round = cut::Round { image: &image, is_current, catalog, began, began_ms };
             match keeper.cutter.advance(context, round, &trims, is_last).await? {
                 Some(pause) => sleep(pause).await,
                 None => break,
@@ -282,7 +282,7 @@ fn catalog_of(
     let (Context { node, handle }, access) = (context, image.access());
     let mut next = before.clone();
     next.interval_ms = millis(handle.timing.grace).cast_unsigned();
-    next.lag_ms = Some(millis(handle.timing.lag).cast_unsigned());
+    next.set_lag(millis(handle.timing.lag).cast_unsigned(), node.clock.wall_ms());
     for state in State::ALL {
         match state {
             // Leaders copy the first two. The others are the records of internal topics.

@@ -35,6 +35,8 @@ const CATCH_UP_MAX_MS: i64 = 1_000;
 #[derive(Clone, Copy)]
 pub(super) struct Round<'a> {
     pub(super) image: &'a Image,
+    /// Whether a majority has confirmed that no other metadata was committed before the round began.
+    pub(super) is_current: bool,
     pub(super) catalog: &'a Catalog,
     pub(super) began: Instant,
     pub(super) began_ms: TimestampMs,
@@ -66,7 +68,7 @@ pub(super) enum Coverage {
 #[derive(Default)]
 struct Poll {
     responses: Vec<BackupProgressResponse>,
-    /// Whether they cover every partition.
+    /// Whether they cover every partition of the committed metadata.
     is_complete: bool,
     has_earlier_release: bool,
     skew_ms: i64,
@@ -133,12 +135,13 @@ impl Cutter {
     pub(super) async fn advance(
         &mut self,
         context: Context<'_>,
-        Round { image, catalog, began, began_ms }: Round<'_>,
+        Round { image, is_current, catalog, began, began_ms }: Round<'_>,
         trims: &[(RecordTrimsRequest, oneshot::Sender<()>)],
         is_last: bool,
     ) -> Result<Option<Duration>, BucketError> {
         let Context { node, handle } = context;
-        let poll = self.poll(context, image).await?;
+        let mut poll = self.poll(context, image).await?;
+        poll.is_complete &= is_current;
         self.coverage = poll.coverage();
         let most = |of: fn(&BackupProgressResponse) -> i64| poll.responses.iter().map(of).max();
         let lag_ms = most(|it| it.lag_ms.try_into().unwrap_or(i64::MAX)).unwrap_or(0);

@@ -141,6 +141,7 @@ impl Restore<'_> {
         response.group_partitions = self.groups_topic().map_or(0, |topic| topic.partitions);
         (response.cut_ms, response.consistent_cut) =
             (self.cut_ms(), self.consistent.map(|it| it.number));
+        coverage::check_time(self);
         match &self.request.step {
             RestoreStep::Plan { after } => {
                 topic_defaults::announce(self);

@@ -21,7 +21,7 @@ use crate::{
 
 /// Catalogs that are kept, for readers that are in progress and for people.
 const KEPT: usize = 10;
-/// Most earlier versions of a topic.
+/// Most earlier versions of a topic, or of a setting of the cluster.
 const VERSIONS_MAX: usize = 32;
 /// Beyond this many interruptions, the two oldest are joined.
 const INTERRUPTIONS_MAX: usize = 64;
@@ -72,6 +72,9 @@ pub struct Catalog {
     /// broker's clock.
     #[serde(default, skip_serializing_if = "is_default")]
     earlier_topic_defaults: Vec<(TimestampMs, TopicSettings)>,
+    /// The same for `lag_ms`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    earlier_lags: Vec<(TimestampMs, u64)>,
     /// The latest deletion of the expired topics that are no longer listed, or 0.
     #[serde(default, skip_serializing_if = "is_default")]
     forgotten_ms: TimestampMs,
@@ -236,13 +239,6 @@ impl CatalogTopic {
         Some((version.partitions, &version.settings))
     }
 
-    /// Whether it had the same partitions and settings before and after this period, and was not deleted.
-    pub fn outlasted(&self, period: &Range<TimestampMs>) -> bool {
-        let is_kept = self.gone_ms().is_none_or(|gone_ms| gone_ms > period.end);
-        let before = self.version_at(period.start);
-        is_kept && before.is_some() && before == self.version_at(period.end)
-    }
-
     /// Its settings at a time, or the oldest ones that are known.
     pub fn settings_at(&self, at_ms: TimestampMs) -> &TopicSettings {
         let oldest = self.earlier.first().map_or(&self.settings, |first| &first.settings);
@@ -310,16 +306,27 @@ impl Catalog {
             let old = std::mem::replace(&mut self.topic_defaults, defaults);
             // The first catalog has no predecessor.
             self.earlier_topic_defaults.extend((self.metadata_index > 0).then_some((now_ms, old)));
-            let excess = self.earlier_topic_defaults.len().saturating_sub(VERSIONS_MAX);
-            self.earlier_topic_defaults.drain(..excess);
+            thin_out(&mut self.earlier_topic_defaults);
         }
     }
 
     /// The topic defaults at a time, or the oldest ones that are known. `None`: the newest.
     pub fn topic_defaults_at(&self, at_ms: Option<TimestampMs>) -> &TopicSettings {
-        let mut earlier = self.earlier_topic_defaults.iter();
-        let then = earlier.find(|(until_ms, _)| at_ms.is_some_and(|at_ms| at_ms < *until_ms));
-        then.map_or(&self.topic_defaults, |(_, defaults)| defaults)
+        let then = at_ms.and_then(|at_ms| value_at(&self.earlier_topic_defaults, at_ms));
+        then.unwrap_or(&self.topic_defaults)
+    }
+
+    /// Replaces `lag_ms`, and keeps the old one in its history.
+    pub fn set_lag(&mut self, lag_ms: u64, now_ms: TimestampMs) {
+        if let Some(old_ms) = self.lag_ms.replace(lag_ms).filter(|old_ms| *old_ms != lag_ms) {
+            self.earlier_lags.push((now_ms, old_ms));
+            thin_out(&mut self.earlier_lags);
+        }
+    }
+
+    /// The cluster's `bucket_lag` at a time.
+    pub fn lag_at(&self, at_ms: TimestampMs) -> Option<u64> {
+        value_at(&self.earlier_lags, at_ms).copied().or(self.lag_ms)
     }
 
     /// Like [`Self::load`], with an older one if the newest is corrupt.
@@ -398,6 +405,21 @@ impl Catalog {
     pub fn has_expired_since(&self, at_ms: TimestampMs) -> bool {
         self.forgotten_ms > at_ms.max(0)
             || self.topics.iter().any(|it| it.is_expired && it.gone_ms() > Some(at_ms))
+    }
+}
+
+/// The earlier value that was in effect at a time. Each has the time until which it was.
+fn value_at<T>(history: &[(TimestampMs, T)], at_ms: TimestampMs) -> Option<&T> {
+    history.iter().find(|(until_ms, _)| at_ms < *until_ms).map(|(_, value)| value)
+}
+
+/// If there are too many earlier values, the one that was in effect most briefly yields to the one before it.
+fn thin_out<T>(history: &mut Vec<(TimestampMs, T)>) {
+    let length = |at: &usize| history[*at].0.abs_diff(history[at - 1].0);
+    if history.len() > VERSIONS_MAX
+        && let Some(at) = (1..history.len()).min_by_key(length)
+    {
+        history[at - 1].0 = history.remove(at).0;
     }
 }
 

@@ -274,11 +274,10 @@ fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> 
     let store = Store::new()?;
     let (source, [before_ms, during_ms, after_ms]) = store.with(1, |cluster| {
         let cli = cluster.cli();
-        done(&cli, "topic create kept changed");
+        done(&cli, "topic create kept");
         let (before_ms, source) = (moment(&cli)?, cluster_id(&cli)?);
         let end_outage = refuse(&store.dir.path().join(&source).join("catalog"), cluster)?;
         done(&cli, "topic create unseen");
-        done(&cli, "topic alter changed -s segment_bytes=3MiB --yes");
         let age = || cluster.broker(1)?.metric("tidemark_bucket_cut_lag_seconds");
         eventually("an old cut", || Ok(age()? > Some(11.0)))?;
         let during_ms = UNIX_EPOCH.elapsed()?.as_millis();
@@ -298,15 +297,15 @@ fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> 
     store.with(1, |cluster| {
         let cli = cluster.cli();
         let all = |at_ms| run(&cli, &format!("cluster restore {source} --at {at_ms} --dry-run"));
-        lacks(&all(during_ms), "whole topics of that time: the backup was interrupted");
-        lacks(&all(before_ms - 3_600_000), "whole topics of that time: the backup's history");
+        lacks(&all(during_ms), "it was interrupted");
+        lacks(&all(before_ms - 3_600_000), "its history of topics");
         all(before_ms).exits(0);
         assert!(!all(after_ms).exits(0).text().contains("later"));
         let one =
             |name| run(&cli, &format!("topic restore {name} --from {source} --at {during_ms}"));
-        lacks(&one("changed"), "other settings");
-        lacks(&one("unseen"), "another topic its name");
-        one("kept").exits(0);
+        for name in ["kept", "unseen"] {
+            lacks(&one(name), "it was interrupted");
+        }
         Ok(())
     })
 }

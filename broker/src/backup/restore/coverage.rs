@@ -6,7 +6,7 @@
 //! cut and that time. Every partition that is read as of a time gets the same verdict from its [`Reach`],
 //! whether it has records, group offsets or schemas.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
 use tidemark_bucket::{Catalog, CatalogTopic, consistent::ConsistentCut, restore::Reach};
 use tidemark_controller::names::quote;
@@ -17,52 +17,39 @@ use super::{Restore, partition::Outline};
 /// Beyond a quarter of `bucket_lag`, this is left for a cut that is late, as during an election.
 const SLACK_MS: i64 = 10_000;
 
-/// How long before its time a restore may end without a report. `None`: an earlier release has stored no times.
-pub(in crate::backup) fn tolerance_ms(catalog: &Catalog) -> Option<i64> {
-    let lag_ms = catalog.lag_ms?.try_into().unwrap_or(i64::MAX);
+/// How long before this time a restore may end without a report. `None`: an earlier release has stored no times.
+pub(in crate::backup) fn tolerance_ms(catalog: &Catalog, at_ms: TimestampMs) -> Option<i64> {
+    let lag_ms = catalog.lag_at(at_ms)?.try_into().unwrap_or(i64::MAX);
     Some(SLACK_MS.saturating_add(lag_ms).saturating_add(lag_ms / 4))
 }
 
 /// Whether a backup that is known to be complete until `known_ms` is too old for `wanted_ms`.
 fn is_behind(restore: &Restore<'_>, known_ms: TimestampMs, wanted_ms: TimestampMs) -> bool {
-    tolerance_ms(restore.catalog).is_some_and(|ms| wanted_ms.saturating_sub(known_ms) > ms)
+    tolerance_ms(restore.catalog, wanted_ms)
+        .is_some_and(|ms| wanted_ms.saturating_sub(known_ms) > ms)
 }
 
-/// A period around the wanted time whose topics the catalog may not know.
-struct Unseen {
-    period: Range<TimestampMs>,
-    why: &'static str,
-}
-
-fn unseen(restore: &Restore<'_>) -> Option<Unseen> {
-    let at_ms = restore.request.at_ms?;
-    if let Some(period) = restore.catalog.interruption_at(at_ms).cloned() {
-        let why = match period.start {
-            0 => "the backup's history of topics begins later",
-            _ => "the backup was interrupted then, because the store or the cluster was down",
-        };
-        return Some(Unseen { period, why });
-    }
-    let cut_ms = cluster_cut_ms(restore).unwrap_or(0);
-    let why = "the backup's last cut is earlier";
-    is_behind(restore, cut_ms, at_ms).then_some(Unseen { period: cut_ms..at_ms, why })
-}
-
-/// Reports a time for which the catalog may not have all topics.
-pub(super) fn check_cluster(restore: &Restore<'_>) {
+/// Reports a time whose topics and settings the catalog may not have. Even a topic that is the same before and
+/// after an interruption may have been different in it.
+pub(super) fn check_time(restore: &Restore<'_>) {
     let Some(at_ms) = restore.request.at_ms else { return };
     if restore.catalog.followed_since_ms.is_none_or(|since_ms| at_ms < since_ms) {
         restore.report.warn(
-            "an earlier release kept the backup at that time, so a topic that existed only during an \
-             outage of the store is not reported as missing",
+            "an earlier release kept the backup at that time, so topics and settings that existed only \
+             during an outage of the store are not reported as missing",
         );
     }
-    let expired =
-        "the backup no longer has those that were deleted longer ago than `bucket_keep_deleted`";
-    let expired = restore.catalog.has_expired_since(at_ms).then_some(expired);
-    if let Some(why) = expired.or(unseen(restore).map(|it| it.why)) {
-        restore.report.doubt(format!("the restore may lack whole topics of that time: {why}"));
-    }
+    let why = match restore.catalog.interruption_at(at_ms) {
+        Some(period) if period.start == 0 => "its history of topics begins later",
+        Some(_) => "it was interrupted then, because the store or the cluster was down",
+        None if is_behind(restore, cluster_cut_ms(restore).unwrap_or(0), at_ms) => {
+            "its last cut is earlier"
+        }
+        None => return,
+    };
+    restore
+        .report
+        .doubt(format!("the backup may lack whole topics and settings of that time: {why}"));
 }
 
 /// Reports a topic without records that the backup did not know at the cut or at the wanted time.
@@ -139,16 +126,6 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
     }
     if let Some(text) = worst_lack(restore, topic, outlines) {
         restore.report.doubt(text);
-    }
-}
-
-/// Reports a topic whose name or settings may have been different at the wanted time.
-pub(super) fn check_metadata(restore: &Restore<'_>, topic: &CatalogTopic) {
-    if let Some(Unseen { why, .. }) = unseen(restore).filter(|it| !topic.outlasted(&it.period)) {
-        restore.report.doubt(format!(
-            "at that time, topic {} may have had other settings, or another topic its name: {why}",
-            quote(&topic.name)
-        ));
     }
 }
 

@@ -50,7 +50,13 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
         Some(cut) => consistent::topics(restore, cut)?,
         None => restore.catalog.topics_at(restore.request.at_ms, false),
     };
-    coverage::check_cluster(restore);
+    if restore.request.at_ms.is_some_and(|at_ms| restore.catalog.has_expired_since(at_ms)) {
+        restore.report.doubt(
+            "the restore may lack whole topics of that time: the backup no longer has those that were \
+             deleted longer ago than `bucket_keep_deleted`"
+                .to_owned(),
+        );
+    }
     if restore.consistent.is_some() {
         Origins::load(restore).await?.refuse_others(&image)?;
     }
@@ -207,7 +213,6 @@ async fn one(
     shown.untrimmed = outlines.iter().map(|it| it.untrimmed).sum();
     shown.left_out = outlines.iter().map(|it| it.left_out).sum();
     shown.max_timestamp_ms = outlines.iter().map(|it| it.max_timestamp).max().filter(|ms| *ms >= 0);
-    coverage::check_metadata(restore, source);
     if shown.records == 0 {
         coverage::check_empty(restore, source);
     }

@@ -149,6 +149,16 @@ fn interruptions_keep_their_format() {
     let found = [999, 1_000, 20_000].map(|ms| catalog.interruption_at(ms).cloned());
     assert_eq!(found, [Some(0..1_000), None, Some(20_000..50_000)]);
     assert_eq!((catalog.topics[0].absent_ms, catalog.followed_since_ms), (20_000, Some(0)));
+    assert_eq!([999, 1_000].map(|ms| catalog.lag_at(ms)), [Some(5_000), Some(200)]);
+}
+
+#[test]
+fn many_brief_settings_do_not_displace_a_lasting_one() {
+    let mut catalog = Catalog::default();
+    catalog.set_lag(1, 0);
+    catalog.set_lag(2, 1_000);
+    (0..100).for_each(|at| catalog.set_lag(3 + at, 2_000 + at.cast_signed()));
+    assert_eq!([999, 1_999, 3_000].map(|ms| catalog.lag_at(ms)), [1, 2, 102].map(Some));
 }
 
 #[test]
