@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     background::readiness::reach_active_controller,
-    bucket::{CutStatus, is_copyable, millis},
+    bucket::{CutStatus, is_copyable, is_in_future, millis},
     inventory::State,
     node::Node,
     process::long_scan::long_scan,
@@ -237,7 +237,9 @@ impl Keeper {
         expired: &Expired,
     ) -> Result<(), BucketError> {
         let is_stale = self.written_at.is_none_or(|at| at.elapsed() >= context.handle.timing.grace);
-        if image.metadata_index() <= self.compared_index && !is_stale {
+        let wall_ms = context.node.clock.wall_ms();
+        let is_set_back = is_in_future(last.at_ms, wall_ms);
+        if image.metadata_index() <= self.compared_index && !is_stale && !is_set_back {
             return Ok(());
         }
         let (before, now_ms) = (self.writer.catalog(), self.writer.now_ms().unwrap_or(0));
@@ -246,16 +248,18 @@ impl Keeper {
         let live = before.topics.iter().filter(|it| it.deleted_ms.is_none());
         let live: BTreeSet<_> = live.map(|it| it.id).collect();
         let cut_ms = self.cutter.effective_ms().max(context.handle.state().cut_ms);
-        let wall_ms = context.node.clock.wall_ms();
         for topic in &mut next.topics {
             match (live.contains(&topic.id), topic.deleted_ms) {
                 (true, Some(_)) => topic.set_deletion(cut_ms, wall_ms),
-                (false, None) => topic.absent_ms = last.at_ms,
-                (true, None) | (false, Some(_)) => {}
+                (false, None) if !is_set_back => topic.absent_ms = last.at_ms,
+                _ => {}
             }
         }
         if image.metadata_index() > last.metadata_index || before.followed_since_ms.is_none() {
             next.add_interruption(last.due_ms..wall_ms);
+        }
+        if is_set_back {
+            next.add_interruption(wall_ms..last.due_ms);
         }
         let is_purged = |id| expired.borrow().as_ref().and_then(|it| it.get(&id).copied());
         next.forget_expired(|id| is_purged(id) == Some(true));

@@ -78,8 +78,8 @@ pub struct Catalog {
     /// The latest deletion of the expired topics that are no longer listed, or 0.
     #[serde(default, skip_serializing_if = "is_default")]
     forgotten_ms: TimestampMs,
-    /// The periods in which the metadata changed and no catalog followed it, oldest first, by a broker's
-    /// clock. Topics may have come and gone in them. The first one ends when the backup began.
+    /// The periods in which the metadata changed and no catalog followed it, or which the clock has shown twice,
+    /// oldest first. Topics may have come and gone in them. The first one ends when the backup began.
     #[serde(default, skip_serializing_if = "is_default")]
     interruptions: Vec<Range<TimestampMs>>,
     /// From this time on, it has all interruptions. `None`: an earlier release wrote the catalog.
@@ -166,10 +166,11 @@ impl CatalogTopic {
         }
     }
 
-    /// When it was seen deleted: by a broker's clock, as the time of a restore is, unless an earlier release
-    /// has stored only the store's.
+    /// When it was seen deleted. The later clock counts, so that one that is behind cannot hide it from a
+    /// restore.
     fn gone_ms(&self) -> Option<TimestampMs> {
-        self.deleted_ms.map(|store_ms| self.deletion.map_or(store_ms, |it| it.seen_ms))
+        self.deleted_ms
+            .map(|store_ms| self.deletion.map_or(store_ms, |it| it.seen_ms.max(store_ms)))
     }
 
     /// The earlier versions, each with the time at which it was seen replaced.
@@ -370,7 +371,7 @@ impl Catalog {
         Ok((cut, damage))
     }
 
-    /// Records a period in which the metadata may have changed unseen. It ends now, and may be empty.
+    /// Records a period in which the metadata may have changed unseen. It may be empty.
     pub fn add_interruption(&mut self, mut period: Range<TimestampMs>) {
         if self.followed_since_ms.is_none() && self.metadata_index > 0 {
             // Nothing shows until when an earlier release has followed the metadata.

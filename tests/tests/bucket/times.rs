@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use serde_json::json;
 use tidemark_bucket::Cut;
 use tidemark_client::OffsetSpec;
+use tidemark_protocol::batch::crc32c;
 use tidemark_tests::{
     cli::{Cli, CommandResult},
     cluster::{self, Cluster, ClusterConfig},
@@ -325,6 +326,32 @@ fn an_idle_cluster_stores_cuts() -> Result<()> {
             let cut = Cut::decode("cut", &fs::read(newest.context("no cut")?)?)?;
             Ok(cut.at_ms > Some(at_ms + 5_000))
         })
+    })
+}
+
+#[test]
+fn a_cut_by_a_clock_that_was_ahead_vouches_for_nothing() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        let (before_ms, source) = (i64::try_from(moment(&cli)?)?, cluster_id(&cli)?);
+        cluster.kill(1)?;
+        let cuts = files(&store.dir.path().join(&source).join("cuts"), Some("json"))?;
+        let newest = cuts.last().context("no cut")?;
+        let mut cut = Cut::decode("cut", &fs::read(newest)?)?;
+        cut.at_ms = Some(before_ms + 3_600_000);
+        let content = serde_json::to_string(&cut)?;
+        let crc = crc32c(content.as_bytes());
+        fs::write(newest, format!(r#"{{"version":1,"crc32c":{crc},"content":{content}}}"#))?;
+        cluster.start_all()?;
+
+        // The cut advances again, or this would time out.
+        let at_ms = moment(&cli)?;
+        let restore = |at: String| run(&cli, &format!("topic restore orders --at {at} --as t{at}"));
+        lacks(&restore(at_ms.to_string()), "a wrong clock");
+        restore(before_ms.to_string()).exits(0);
+        Ok(())
     })
 }
 

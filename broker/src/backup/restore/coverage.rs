@@ -41,7 +41,9 @@ pub(super) fn check_time(restore: &Restore<'_>) {
     }
     let why = match restore.catalog.interruption_at(at_ms) {
         Some(period) if period.start == 0 => "its history of topics begins later",
-        Some(_) => "it was interrupted then, because the store or the cluster was down",
+        Some(_) => {
+            "it was interrupted then, by an outage of the store or the cluster, or a wrong clock"
+        }
         None if is_behind(restore, cluster_cut_ms(restore).unwrap_or(0), at_ms) => {
             "its last cut is earlier"
         }
