@@ -165,11 +165,6 @@ impl Timing {
     }
 }
 
-/// Whether a time that has passed is so far ahead that the clock must have been set back since.
-pub(crate) fn is_in_future(past_ms: TimestampMs, now_ms: TimestampMs) -> bool {
-    past_ms.saturating_sub(now_ms) > 10_000
-}
-
 /// What the bucket's cache shares with the rest of its node.
 #[derive(Clone, Copy)]
 pub(crate) struct NodeResources<'a> {

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::{Context, progress};
 use crate::{
-    bucket::{CutStatus, is_copied, is_in_future},
+    bucket::{CutStatus, is_copied},
     process::long_scan::long_scan,
 };
 
@@ -162,10 +162,6 @@ impl Cutter {
         {
             return Ok(Some(Duration::from_millis((short_ms + poll.skew_ms).cast_unsigned())));
         }
-        // A cut by a clock that was ahead would vouch for whatever is written until that time comes.
-        if is_current && next.at_ms.is_some_and(|at_ms| is_in_future(at_ms, began_ms)) {
-            (next.at_ms, self.effective_ms) = (Some(0), 0);
-        }
         let advances =
             poll.is_complete && cut_ms >= next.not_before_ms.max(next.at_ms.unwrap_or(0));
         if advances {
@@ -182,7 +178,7 @@ impl Cutter {
         for (id, trims) in pending.chain(trims.iter().map(|(it, _)| (it.partition, &it.trims))) {
             next.add_trims(id, trims);
         }
-        let is_covered = Some(changed_ms) <= before.at_ms && before.at_ms <= next.at_ms;
+        let is_covered = Some(changed_ms) <= before.at_ms;
         let is_stale =
             self.written_at.is_none_or(|at| node.clock.since(at) >= handle.timing.idle_cut);
         let differs = (&next.topics, next.not_before_ms) != (&before.topics, before.not_before_ms)

@@ -10,7 +10,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    bucket::{BucketHandle, is_copied, is_in_future},
+    bucket::{BucketHandle, is_copied},
     node::Node,
     process::long_scan::long_scan,
 };
@@ -33,8 +33,7 @@ pub(crate) async fn report(
             let mut state = handle.state();
             // A cut in another store says nothing about what this one has.
             if response.sees_object && state.cut_writer == request.cut_writer {
-                let is_set_back = is_in_future(state.cut_ms, node.clock.wall_ms());
-                state.cut_ms = if is_set_back { cut_ms } else { state.cut_ms.max(cut_ms) };
+                state.cut_ms = state.cut_ms.max(cut_ms);
             }
             drop(state);
             add_partitions(node, handle, request.lists_manifests, &mut response);

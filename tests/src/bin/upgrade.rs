@@ -22,6 +22,7 @@ use tidemark_tests::{
     faults::Faults,
     network::Kind,
     tools::{check_script, python},
+    wait::eventually,
     workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
@@ -137,10 +138,12 @@ impl Run<'_> {
 
     /// Raises the feature level above that of the earlier release.
     fn lock_out(&mut self, earlier: &Path) -> Result<()> {
+        self.await_reports()?;
         allow_from(self.cluster, ADDRESS_RANGE).context("use a feature of level 3")?;
         self.expect_level(self.arguments.level.max(3))?;
         self.inject_round()?;
         self.await_in_sync()?;
+        self.await_reports()?;
         self.cluster.ask(async |admin| Ok(admin.raise_feature_level(5).await?))?;
         self.expect_level(5)?;
         configure_queue(self.cluster, 3);
@@ -210,6 +213,14 @@ impl Run<'_> {
 
     fn await_in_sync(&self) -> Result<()> {
         TOPICS.iter().try_for_each(|topic| self.cluster.await_in_sync(topic))
+    }
+
+    /// The level rises only while the active controller hears from all nodes, and writes resume before that.
+    fn await_reports(&self) -> Result<()> {
+        eventually("every node to report its level", || {
+            let levels = self.cluster.ask(async |admin| Ok(admin.feature_levels().await?))?;
+            Ok(levels.is_some_and(|it| it.nodes.iter().all(|node| node.supported.is_some())))
+        })
     }
 
     fn expect_level(&self, expected: u8) -> Result<()> {
