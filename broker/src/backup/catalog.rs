@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     background::readiness::reach_active_controller,
-    bucket::{CutStatus, is_copyable, is_in_future, millis},
+    bucket::{CutStatus, is_copyable, millis},
     inventory::State,
     node::Node,
     process::long_scan::long_scan,
@@ -38,7 +38,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Rounds for trims are this far apart on average, after a burst of so many.
 const TRIM_PAUSE_MAX: Duration = Duration::from_secs(2);
 const TRIM_BURST: u32 = 10;
-/// A round that is this much later than usual ends an interruption.
+/// A round that is this much later than usual, or earlier than the last one, shows an interruption.
 const ROUND_SLACK: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(context: Context<'_>, rounds: &watch::Sender<Option<Round>>) {
@@ -238,7 +238,7 @@ impl Keeper {
     ) -> Result<(), BucketError> {
         let is_stale = self.written_at.is_none_or(|at| at.elapsed() >= context.handle.timing.grace);
         let wall_ms = context.node.clock.wall_ms();
-        let is_set_back = is_in_future(last.at_ms, wall_ms);
+        let is_set_back = last.at_ms > wall_ms + millis(ROUND_SLACK);
         if image.metadata_index() <= self.compared_index && !is_stale && !is_set_back {
             return Ok(());
         }
@@ -248,9 +248,10 @@ impl Keeper {
         let live = before.topics.iter().filter(|it| it.deleted_ms.is_none());
         let live: BTreeSet<_> = live.map(|it| it.id).collect();
         let cut_ms = self.cutter.effective_ms().max(context.handle.state().cut_ms);
+        let skew_ms = self.cutter.stored().skew_ms;
         for topic in &mut next.topics {
             match (live.contains(&topic.id), topic.deleted_ms) {
-                (true, Some(_)) => topic.set_deletion(cut_ms, wall_ms),
+                (true, Some(_)) => topic.set_deletion(cut_ms, wall_ms).skew_ms = skew_ms,
                 (false, None) if !is_set_back => topic.absent_ms = last.at_ms,
                 _ => {}
             }

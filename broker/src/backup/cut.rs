@@ -174,6 +174,7 @@ impl Cutter {
             // No earlier release has copied these topics, so nothing is known to be complete.
             next.at_ms = Some(0);
         }
+        next.is_ahead = !advances && (next.is_ahead || next.at_ms > Some(began_ms));
         let pending = poll.responses.iter().flat_map(|it| &it.trims).map(|(id, it)| (*id, it));
         for (id, trims) in pending.chain(trims.iter().map(|(it, _)| (it.partition, &it.trims))) {
             next.add_trims(id, trims);
@@ -182,6 +183,7 @@ impl Cutter {
         let is_stale =
             self.written_at.is_none_or(|at| node.clock.since(at) >= handle.timing.idle_cut);
         let differs = (&next.topics, next.not_before_ms) != (&before.topics, before.not_before_ms)
+            || next.is_ahead != before.is_ahead
             || (next.at_ms != before.at_ms && !(is_covered && advances));
         if differs || next.catalog_index != before.catalog_index || is_stale || self.was_lost {
             self.writer.commit(next).await?;

@@ -107,7 +107,10 @@ fn add_partitions(
                 response.digest = response.digest.wrapping_add(digest(view.id, epoch));
                 let since = it.progress.uncopied_since();
                 let age = since.map(|since| node.clock.since(since).max(Duration::from_millis(1)));
-                lag = lag.max(age.unwrap_or_default());
+                // If the clock has jumped ahead, the cut must still stay before the dates of those records.
+                let dated_ms = it.progress.uncopied_since_ms().map(|ms| node.clock.wall_ms() - ms);
+                let dated = Duration::from_millis(dated_ms.unwrap_or(0).max(0).cast_unsigned());
+                lag = lag.max(age.unwrap_or_default()).max(dated);
                 response.changed_ms = response
                     .changed_ms
                     .max(it.progress.changed_ms())

@@ -125,11 +125,15 @@ pub struct CatalogTopic {
 /// How far the backup of a topic was when it was deleted, by a broker's clock. Later cuts do not cover it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub struct Deletion {
     /// The last cut that covered the topic, or 0.
     pub copied_ms: TimestampMs,
     /// The topic was deleted at this time or earlier.
     pub seen_ms: TimestampMs,
+    /// How far the other nodes' clocks may have been ahead of that one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skew_ms: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,11 +170,11 @@ impl CatalogTopic {
         }
     }
 
-    /// When it was seen deleted. The later clock counts, so that one that is behind cannot hide it from a
-    /// restore.
+    /// When it was seen deleted, by the latest of the nodes' clocks, so that one that is behind cannot hide it
+    /// from a restore. An earlier release has stored only the store's time.
     fn gone_ms(&self) -> Option<TimestampMs> {
-        self.deleted_ms
-            .map(|store_ms| self.deletion.map_or(store_ms, |it| it.seen_ms.max(store_ms)))
+        let latest_ms = self.deletion.map(|it| it.seen_ms.saturating_add(it.skew_ms));
+        self.deleted_ms.map(|store_ms| latest_ms.unwrap_or(store_ms))
     }
 
     /// The earlier versions, each with the time at which it was seen replaced.
@@ -183,8 +187,8 @@ impl CatalogTopic {
 #[doc(hidden)]
 impl CatalogTopic {
     /// Records its [`Deletion`].
-    pub fn set_deletion(&mut self, copied_ms: TimestampMs, seen_ms: TimestampMs) {
-        self.deletion = Some(Deletion { copied_ms, seen_ms });
+    pub fn set_deletion(&mut self, copied_ms: TimestampMs, seen_ms: TimestampMs) -> &mut Deletion {
+        self.deletion.insert(Deletion { copied_ms, seen_ms, skew_ms: 0 })
     }
 
     /// Continues the history of `before`, without the versions that ended before `expiry_ms`. A version that

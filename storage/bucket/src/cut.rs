@@ -31,6 +31,10 @@ pub struct Cut {
     /// The bucket has all that was committed before any broker's clock showed this time. 0 until the
     /// first copy is complete. `None`: some brokers run an earlier release.
     pub at_ms: Option<TimestampMs>,
+    /// Whether the clock has been set back before `at_ms`, so that records with earlier times may be missing.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_ahead: bool,
     /// The greatest difference between the clocks of two nodes, and when it was seen.
     pub skew_ms: i64,
     pub skew_seen_ms: TimestampMs,

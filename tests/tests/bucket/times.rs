@@ -1,6 +1,6 @@
 //! `tidemark topic restore --at`, after the mistakes that it is meant to undo.
 
-use std::{fs, time::UNIX_EPOCH};
+use std::{fs, path::PathBuf, time::UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
@@ -322,9 +322,7 @@ fn an_idle_cluster_stores_cuts() -> Result<()> {
         done(&cli, "topic create orders");
         let (at_ms, source) = (i64::try_from(moment(&cli)?)?, cluster_id(&cli)?);
         eventually("a cut without a change", || {
-            let newest = files(&store.dir.path().join(&source).join("cuts"), Some("json"))?.pop();
-            let cut = Cut::decode("cut", &fs::read(newest.context("no cut")?)?)?;
-            Ok(cut.at_ms > Some(at_ms + 5_000))
+            Ok(newest_cut(&store, &source)?.1.at_ms > Some(at_ms + 5_000))
         })
     })
 }
@@ -332,27 +330,37 @@ fn an_idle_cluster_stores_cuts() -> Result<()> {
 #[test]
 fn a_cut_by_a_clock_that_was_ahead_vouches_for_nothing() -> Result<()> {
     let store = Store::new()?;
-    store.with(1, |cluster| {
+    let (source, at_ms) = store.with(1, |cluster| {
         let cli = cluster.cli();
         done(&cli, "topic create orders");
         let (before_ms, source) = (i64::try_from(moment(&cli)?)?, cluster_id(&cli)?);
         cluster.kill(1)?;
-        let cuts = files(&store.dir.path().join(&source).join("cuts"), Some("json"))?;
-        let newest = cuts.last().context("no cut")?;
-        let mut cut = Cut::decode("cut", &fs::read(newest)?)?;
+        let (newest, mut cut) = newest_cut(&store, &source)?;
         cut.at_ms = Some(before_ms + 3_600_000);
         let content = serde_json::to_string(&cut)?;
         let crc = crc32c(content.as_bytes());
         fs::write(newest, format!(r#"{{"version":1,"crc32c":{crc},"content":{content}}}"#))?;
         cluster.start_all()?;
-
-        // The cut advances again, or this would time out.
-        let at_ms = moment(&cli)?;
-        let restore = |at: String| run(&cli, &format!("topic restore orders --at {at} --as t{at}"));
-        lacks(&restore(at_ms.to_string()), "a wrong clock");
-        restore(before_ms.to_string()).exits(0);
+        eventually("the cut to be marked", || Ok(newest_cut(&store, &source)?.1.is_ahead))?;
+        cluster.kill(1)?;
+        Ok((source, UNIX_EPOCH.elapsed()?.as_millis()))
+    })?;
+    store.with(1, |cluster| {
+        let restore =
+            |flag: &str| run(&cluster.cli(), &format!("cluster restore {source} --dry-run {flag}"));
+        lacks(&restore("--latest"), "may skip input");
+        lacks(&restore(&format!("--at {at_ms}")), "a wrong clock");
+        restore("--consistent").exits(0);
         Ok(())
     })
+}
+
+fn newest_cut(store: &Store, source: &str) -> Result<(PathBuf, Cut)> {
+    let newest = files(&store.dir.path().join(source).join("cuts"), Some("json"))?
+        .pop()
+        .context("no cut")?;
+    let cut = Cut::decode("cut", &fs::read(&newest)?)?;
+    Ok((newest, cut))
 }
 
 #[test]

@@ -6,7 +6,7 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     ids::REGISTRY_TOPIC,
     is_internal_topic,
-    messages::{RestoreRequest, RestoreStep},
+    messages::{RestoreRequest, RestoreStep, RestoredState},
 };
 
 use super::report::Report;
@@ -49,6 +49,13 @@ pub(super) async fn find(
              their newest records".to_owned(),
         ),
         _ => {}
+    }
+    if cut.is_ahead && !is_own && !matches!(request.state, RestoredState::Consistent { .. }) {
+        report.doubt(
+            "groups may skip input whose output is missing: the source's clock was set back after its last \
+             cut; `cluster restore --consistent` does not depend on clocks"
+                .to_owned(),
+        );
     }
     if catalog.lag_ms.is_none() && request.at_ms.is_some() {
         report

@@ -142,6 +142,11 @@ impl Progress {
         self.committed.first().map(|mark| mark.since)
     }
 
+    /// The same by the wall clock as it was then, unless that time is unknown.
+    pub(crate) fn uncopied_since_ms(&self) -> Option<TimestampMs> {
+        self.committed.iter().map(|mark| mark.since_ms).filter(|ms| *ms > 0).min()
+    }
+
     /// Whether the bucket may lack records of earlier leaders, whose age is unknown.
     pub(crate) fn lacks_inherited(&self) -> bool {
         !self.began_empty && !self.is_settled()
@@ -193,6 +198,21 @@ mod tests {
             base = end.cast_signed();
         }
         assert_eq!(base, 1_000);
+    }
+
+    #[test]
+    fn uncopied_records_keep_their_dates_when_the_clock_jumps() {
+        let (start, mut progress) = (Instant::now(), Progress::new(true));
+        progress.observe(sample(start, 1, (0, 0)), 1, 0);
+        progress.observe(sample(start, 2, (5, 5)), 1, 0);
+        progress.observe(
+            Sample { before_ms: 60_000, after_ms: 60_000, ..sample(start, 3, (5, 5)) },
+            1,
+            0,
+        );
+        assert_eq!(progress.uncopied_since_ms(), Some(1_000));
+        progress.copied(5);
+        assert_eq!(progress.uncopied_since_ms(), None);
     }
 
     #[test]

@@ -183,11 +183,11 @@ fn no_interruption_is_forgotten() {
 }
 
 #[test]
-fn a_topic_belongs_to_the_times_at_which_it_may_have_existed_by_either_clock() {
-    for (store_ms, seen_ms) in [(5, 30), (30, 30), (30, 5)] {
+fn a_topic_belongs_to_the_times_at_which_it_may_have_existed_by_any_nodes_clock() {
+    for (store_ms, seen_ms) in [(5, 30), (500, 30), (30, 22)] {
         let (mut catalog, mut deleted) = (Catalog::default(), topic(1, ("retention_ms", "1")));
         (deleted.absent_ms, deleted.deleted_ms) = (10, Some(store_ms));
-        deleted.set_deletion(0, seen_ms);
+        deleted.set_deletion(0, seen_ms).skew_ms = 30 - seen_ms;
         catalog.topics.push(deleted);
         let counts = [9, 10, 29, 30].map(|at_ms| catalog.topics_at(Some(at_ms), false).len());
         assert_eq!(counts, [0, 1, 1, 0]);
