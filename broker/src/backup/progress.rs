@@ -31,6 +31,8 @@ pub(crate) async fn report(
         if let Some(cut_ms) = request.cut_ms {
             response.sees_object = sees_cut(node, handle, request).await?;
             let mut state = handle.state();
+            // The next cut can be as late as this, even if no partition is led here yet.
+            state.latest_ms(node.clock.wall_ms());
             // A cut in another store says nothing about what this one has.
             if response.sees_object && state.cut_writer == request.cut_writer {
                 state.cut_ms = state.cut_ms.max(cut_ms);
