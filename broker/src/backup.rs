@@ -123,6 +123,7 @@ async fn check_store(context: Context<'_>) {
     {
         let mut state = handle.state();
         state.cut_ms = state.cut_ms.max(cut.and_then(|(cut, _)| cut.at_ms).unwrap_or(0));
+        node.clock.date_events_from(state.cut_ms);
         (state.check_problem, state.is_writable) = (None, true);
     }
     handle.wake.notify_one();

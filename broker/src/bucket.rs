@@ -85,8 +85,6 @@ pub(crate) struct NodeState {
     pub(crate) claimants: BTreeMap<String, Instant>,
     /// The cluster's cut, as far as this node knows it.
     pub(crate) cut_ms: TimestampMs,
-    /// The last result of [`Self::latest_ms`].
-    shown_ms: TimestampMs,
     /// No partition that this broker leads had a later leader at this time.
     pub(crate) unreplaced_ms: TimestampMs,
     /// On the active controller's node.
@@ -117,19 +115,7 @@ pub(crate) struct NodeState {
     pub(crate) metadata_checked: Option<Instant>,
 }
 
-/// Longest step back of the clock that [`NodeState::latest_ms`] hides.
-const STEP_BACK_MS_MAX: i64 = 60_000;
-
 impl NodeState {
-    /// The time, unless the clock or the cut has been at a slightly later one. A commit that was dated before a cut
-    /// would count as covered by it. After a longer step, the earlier dates were the wrong ones.
-    pub(crate) fn latest_ms(&mut self, now_ms: TimestampMs) -> TimestampMs {
-        let later = [self.shown_ms, self.cut_ms].into_iter();
-        self.shown_ms =
-            later.filter(|ms| ms.saturating_sub(now_ms) <= STEP_BACK_MS_MAX).fold(now_ms, i64::max);
-        self.shown_ms
-    }
-
     /// Whether an operator is waiting for a later check than the one that began at `checked`.
     pub(crate) fn awaits_check(&self, checked: Option<Instant>, now: Instant) -> bool {
         let is_waiting = |asked| now.saturating_duration_since(asked) < CHECK_PATIENCE;
@@ -281,17 +267,4 @@ pub(crate) fn is_copied(topic: &Topic) -> bool {
 
 pub(crate) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dates_do_not_follow_a_short_step_back_of_the_clock() {
-        let mut state = NodeState { cut_ms: 1_005_000, ..NodeState::default() };
-        let clock = [1_000_000, 1_010_000, 990_000, 1_011_000, 9_000_000, 1_012_000];
-        let dates = [1_005_000, 1_010_000, 1_010_000, 1_011_000, 9_000_000, 1_012_000];
-        assert_eq!(clock.map(|now_ms| state.latest_ms(now_ms)), dates);
-    }
 }

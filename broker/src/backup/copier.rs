@@ -522,7 +522,7 @@ impl Step<'_> {
     }
 
     pub(super) fn now(&self) -> Moment {
-        Moment::new(self.writer.now_ms(), self.context.node.clock.wall_ms() + 1)
+        Moment::new(self.writer.now_ms(), self.context.node.clock.event_ms() + 1)
     }
 
     /// A time before the commit of every record that this manifest lacks; 0 if none is known.

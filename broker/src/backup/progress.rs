@@ -31,8 +31,6 @@ pub(crate) async fn report(
         if let Some(cut_ms) = request.cut_ms {
             response.sees_object = sees_cut(node, handle, request).await?;
             let mut state = handle.state();
-            // The next cut can be as late as this, even if no partition is led here yet.
-            state.latest_ms(node.clock.wall_ms());
             // A cut in another store says nothing about what this one has.
             if response.sees_object && state.cut_writer == request.cut_writer {
                 state.cut_ms = state.cut_ms.max(cut_ms);
@@ -46,6 +44,8 @@ pub(crate) async fn report(
         response.key = handle.key().map(BackupKey::fingerprint);
     }
     response.wall_ms = node.clock.wall_ms();
+    // The next cut can be as late as this, so no later event may be dated before it.
+    node.clock.event_ms();
     Ok(response)
 }
 
@@ -103,7 +103,10 @@ fn add_partitions(
                 let trims = it.deletions.trims();
                 let is_listed = trims.is_empty() || response.trims.len() < TRIMMED_MAX;
                 response.trims.extend((is_listed && !trims.is_empty()).then_some((view.id, trims)));
-                if !(it.is_protected() && is_listed) {
+                let changed_ms = it.progress.changed_ms().max(it.deletions.trimmed_ms());
+                // No cut can cover that change until the clock is there again. Its date is rounded up.
+                let is_early = node.clock.is_just_before(changed_ms - 1);
+                if !(it.is_protected() && is_listed) || is_early {
                     return;
                 }
                 response.digest = response.digest.wrapping_add(digest(view.id, epoch));
@@ -113,10 +116,7 @@ fn add_partitions(
                 let dated_ms = it.progress.uncopied_since_ms().map(|ms| node.clock.wall_ms() - ms);
                 let dated = Duration::from_millis(dated_ms.unwrap_or(0).max(0).cast_unsigned());
                 lag = lag.max(age.unwrap_or_default()).max(dated);
-                response.changed_ms = response
-                    .changed_ms
-                    .max(it.progress.changed_ms())
-                    .max(it.deletions.trimmed_ms());
+                response.changed_ms = response.changed_ms.max(changed_ms);
                 response.not_before_ms = response.not_before_ms.max(it.not_before_ms);
                 let source = it.source.as_ref().filter(|_| lists_manifests);
                 response.manifests.extend(source.map(|it| (view.id, it.manifest.number)));

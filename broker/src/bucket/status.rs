@@ -52,7 +52,7 @@ impl BucketHandle {
         // The high watermark is read last, so that it covers the other.
         let last_stable_offset = view.last_stable_offset();
         let Ok(high_watermark) = view.latest_offset() else { return };
-        let after_ms = self.state().latest_ms(clock.wall_ms()) + 1;
+        let after_ms = clock.event_ms() + 1;
         let sample = Sample { before, before_ms, high_watermark, last_stable_offset, after_ms };
         let precision_ms = millis(self.timing.lag / 2);
         view.remote.lead(Some(epoch), |it| it.progress.observe(sample, scanned_ms, precision_ms));

@@ -19,7 +19,13 @@ use tidemark_protocol::TimestampMs;
 
 /// A system clock that is further from the agreed time is wrong.
 pub(crate) const OFFSET_MS_MAX: u64 = 30_000;
+/// Longest step back that [`Clock::event_ms`] hides. After a longer one, the earlier times were the wrong ones.
+const STEP_BACK_MS_MAX: i64 = 60_000;
 const NOT_AGREED: TimestampMs = TimestampMs::MIN;
+
+fn is_just_ahead(past_ms: TimestampMs, now_ms: TimestampMs) -> bool {
+    (1..=STEP_BACK_MS_MAX).contains(&past_ms.saturating_sub(now_ms))
+}
 
 /// A clock that counts from its start. Clones share that moment.
 #[derive(Clone, Debug)]
@@ -30,6 +36,8 @@ pub struct Clock {
     agreed_start_ms: Arc<AtomicI64>,
     /// The same for the latest clock of any peer.
     latest_start_ms: Arc<AtomicI64>,
+    /// The last result of [`Self::event_ms`].
+    last_event_ms: Arc<AtomicI64>,
     /// `None`: the system's clocks.
     hands: Option<Arc<ManualClock>>,
 }
@@ -59,6 +67,7 @@ impl Clock {
             started_wall_ms: wall_ms(),
             agreed_start_ms,
             latest_start_ms,
+            last_event_ms: Arc::default(),
             hands: None,
         }
     }
@@ -74,6 +83,29 @@ impl Clock {
     pub fn wall_ms(&self) -> TimestampMs {
         let system_ms = self.system_ms();
         self.agreed_ms().filter(|ms| ms.abs_diff(system_ms) > OFFSET_MS_MAX).unwrap_or(system_ms)
+    }
+
+    /// The wall time for commits and deletions, which a restore compares with the backup's cut. It waits
+    /// out a short step back, because a cut would seem to cover an event that is dated before it.
+    pub(crate) fn event_ms(&self) -> TimestampMs {
+        let now_ms = self.wall_ms();
+        let next = |last_ms| if is_just_ahead(last_ms, now_ms) { last_ms } else { now_ms };
+        let order = Ordering::Relaxed;
+        let (Ok(last_ms) | Err(last_ms)) =
+            self.last_event_ms.fetch_update(order, order, |it| Some(next(it)));
+        next(last_ms)
+    }
+
+    /// Dates events at this time or later, unless it is far ahead.
+    pub(crate) fn date_events_from(&self, at_ms: TimestampMs) {
+        if self.is_just_before(at_ms) {
+            self.last_event_ms.fetch_max(at_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a short step back can have put the clock before this time of the past.
+    pub(crate) fn is_just_before(&self, past_ms: TimestampMs) -> bool {
+        is_just_ahead(past_ms, self.wall_ms())
     }
 
     /// The last time on which the nodes have agreed, plus the monotonic time since.
@@ -201,5 +233,20 @@ mod tests {
         hands.set(25, 900);
         let passed = Duration::from_millis(20);
         assert_eq!((clock.monotonic_ms(), clock.wall_ms(), clock.since(before)), (25, 900, passed));
+    }
+
+    #[test]
+    fn events_do_not_follow_a_short_step_back() {
+        let hands = Arc::new(ManualClock::default());
+        hands.set(0, 1_000_000);
+        let clock = Clock::with_hands(Arc::clone(&hands));
+        clock.date_events_from(1_005_000);
+        clock.date_events_from(5_000_000);
+        let dates =
+            [1_000_000, 1_010_000, 990_000, 1_011_000, 9_000_000, 1_012_000].map(|now_ms| {
+                hands.set(0, now_ms);
+                clock.event_ms()
+            });
+        assert_eq!(dates, [1_005_000, 1_010_000, 1_010_000, 1_011_000, 9_000_000, 1_012_000]);
     }
 }

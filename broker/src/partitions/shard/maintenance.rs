@@ -131,7 +131,7 @@ impl Partition {
         // Otherwise it has at most completed an earlier rise that the disk had failed to record.
         let has_deleted = start > start_before;
         if has_deleted {
-            let at_ms = context.wall_ms.cast_signed();
+            let at_ms = context.clock.event_ms();
             self.view.remote.note_deletion(deletions::Deletion { start, at_ms, is_trim: false });
         }
         match retained {

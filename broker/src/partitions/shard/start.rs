@@ -67,7 +67,7 @@ impl Partition {
         // A trim that the disk has failed to record is in effect nevertheless.
         if raised.is_ok() || self.log.log_start_offset() > local_start {
             // The shard's time is that of its round, which may have begun before the request was sent.
-            let at_ms = context.clock.wall_ms() + 1;
+            let at_ms = context.clock.event_ms() + 1;
             self.view.remote.note_deletion(deletions::Deletion {
                 start: before,
                 at_ms,
