@@ -125,10 +125,11 @@ impl NodeState {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CutStatus {
-    /// The cut in the bucket covers all that was committed before it. Until `is_known`, this is when
-    /// the node became the active controller.
+    /// When the clock showed the time of the cut in the bucket, or later if nothing has changed since. Until
+    /// the first cut, this is when the node became the active controller.
     pub(crate) current_at: Instant,
-    pub(crate) is_known: bool,
+    /// A restore has all that was committed before this, whichever clock has dated it.
+    pub(crate) covered_at: Option<Instant>,
 }
 
 /// The intervals that follow from `bucket_lag`.

@@ -63,7 +63,7 @@ async fn keep_current(
         let (began, had_registry) = (node.clock.now(), has_registry(&node.image()));
         let outcome = if is_in_charge(node) {
             handle.state().cataloged.get_or_insert((0, began));
-            handle.state().cut.get_or_insert(CutStatus { current_at: began, is_known: false });
+            handle.state().cut.get_or_insert(CutStatus { current_at: began, covered_at: None });
             Box::pin(Keeper::round(&mut keeper, &mut followed, context, expired)).await
         } else {
             let mut state = handle.state();

@@ -95,7 +95,7 @@ pub(super) async fn run(context: Context<'_>, coordinators: &Coordinators, round
         let began = node.clock.now();
         let is_awaited = {
             let mut state = handle.state();
-            state.consistent.get_or_insert(CutStatus { current_at: began, is_known: false });
+            state.consistent.get_or_insert(CutStatus { current_at: began, covered_at: None });
             state.awaits_check(state.consistent_checked, began)
         };
         if round.coverage == Coverage::Incomplete || !(is_awaited || schedule.is_due(began)) {
@@ -110,7 +110,7 @@ pub(super) async fn run(context: Context<'_>, coordinators: &Coordinators, round
             state.consistent_checked = state.consistent_checked.max(Some(began));
         }
         if outcome.is_ok() {
-            state.consistent = Some(CutStatus { current_at: began, is_known: true });
+            state.consistent = Some(CutStatus { current_at: began, covered_at: Some(began) });
         }
         state.consistent_problem = outcome.err();
     }
@@ -224,7 +224,7 @@ impl Taker<'_> {
     fn release_operator(&self, synced_at: &mut Option<Instant>) {
         let (now, mut state) = (self.context.node.clock.now(), self.context.handle.state());
         let is_synced = state.awaits_check(state.consistent_checked, now)
-            && state.cut.map(|cut| cut.current_at) >= state.check_asked;
+            && state.cut.and_then(|cut| cut.covered_at) >= state.check_asked;
         *synced_at = is_synced.then(|| synced_at.unwrap_or(now));
         if synced_at.is_some_and(|at| now.duration_since(at) >= SYNC_PATIENCE) {
             state.consistent_checked = Some(now);

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::{Context, compacted::Jobs, progress::digest};
 use crate::{
-    bucket::millis,
+    bucket::{GROUPS_TOPIC, millis},
     partitions::{
         remote::{Extract, Leadership, Source},
         view::{PartitionView, unknown_partition},
@@ -310,7 +310,11 @@ impl Copier {
     /// Shows a manifest to readers and in the status.
     fn publish(&self, context: Context<'_>, dir: &str, manifest: Arc<Manifest>) {
         let (dir, cache, start) = (dir.into(), Arc::clone(&context.handle.cache), manifest.start);
+        // Only the records of groups are restored as of the cut.
+        let written_ms = if &*self.view.topic == GROUPS_TOPIC { manifest.changed_ms() } else { 0 };
+        let listed_ms = manifest.trimmed_ms().max(written_ms);
         let before = self.lead(|it| {
+            it.listed_ms = listed_ms;
             if self.is_reconciled {
                 it.progress.copied(manifest.end);
                 it.trimmed.forget_below(manifest.end);

@@ -16,6 +16,7 @@ use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TimestampMs, TopicPartition,
     messages::{BackupProgressRequest, BackupProgressResponse, RecordTrimsRequest},
 };
+use tidemark_tiering::rounds::{self, Rounds};
 use tokio::sync::oneshot;
 
 use super::{Context, progress};
@@ -48,6 +49,7 @@ pub(super) struct Cutter {
     written_at: Option<Instant>,
     /// The cut, or a later time if nothing has changed since.
     effective_ms: TimestampMs,
+    rounds: Rounds,
     is_outdated: bool,
     was_lost: bool,
     /// Of the last round.
@@ -99,6 +101,7 @@ impl Cutter {
             writer,
             written_at,
             effective_ms,
+            rounds: Rounds::default(),
             is_outdated: false,
             was_lost: false,
             coverage: Coverage::default(),
@@ -189,19 +192,29 @@ impl Cutter {
             self.writer.commit(next).await?;
             self.written_at = Some(node.clock.now());
         }
-        let current_at = if poll.has_earlier_release || (advances && short_ms <= 0) {
-            Some(began)
-        } else {
-            let age = Duration::from_millis((began_ms - cut_ms).max(0).cast_unsigned());
-            began.checked_sub(age).filter(|_| advances)
-        };
+        if poll.has_earlier_release {
+            handle.state().cut = Some(CutStatus { current_at: began, covered_at: Some(began) });
+        }
         if advances {
             self.effective_ms = cut_ms;
-        }
-        if let Some(current_at) = current_at {
-            handle.state().cut = Some(CutStatus { current_at, is_known: true });
+            let age_ms = if short_ms <= 0 { 0 } else { (began_ms - cut_ms).max(0).cast_unsigned() };
+            self.report(
+                context,
+                rounds::Round { began, changed_ms },
+                Duration::from_millis(age_ms),
+            );
         }
         Ok(None)
+    }
+
+    /// Shows in the status that the cut has advanced, to this much before the round by the clock.
+    fn report(&mut self, Context { handle, .. }: Context<'_>, round: rounds::Round, age: Duration) {
+        let covered_at = self.rounds.note(round, self.effective_ms);
+        let Some(cut_at) = round.began.checked_sub(age) else { return };
+        let current_at = self.rounds.first_uncovered().map_or(cut_at, |at| at.min(cut_at));
+        let mut state = handle.state();
+        let covered_at = covered_at.or(state.cut.and_then(|cut| cut.covered_at));
+        state.cut = Some(CutStatus { current_at, covered_at });
     }
 
     async fn poll(&mut self, context: Context<'_>, image: &Image) -> Result<Poll, BucketError> {

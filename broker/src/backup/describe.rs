@@ -58,7 +58,7 @@ fn describe_topic(broker: &Guarded, topic_id: TopicId) -> DescribeBucketResponse
     response
 }
 
-/// Clients ask only brokers, so the first of them speaks for an active controller that is none.
+/// Clients ask only unfenced brokers, so the first of them speaks for an active controller that is none.
 async fn add_dedicated_controller(
     broker: &Guarded,
     image: &Image,
@@ -66,7 +66,8 @@ async fn add_dedicated_controller(
     response: &mut DescribeBucketResponse,
 ) {
     let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
-    let controller = broker.control.leader().filter(|id| image.broker(*id).is_none());
+    let is_unasked = |id: &_| image.broker(*id).is_none_or(|it| it.fenced);
+    let controller = broker.control.leader().filter(is_unasked);
     let Some(id) = controller.filter(|_| first == Some(broker.id)) else { return };
     match broker.control.peers().call(id, &request, CONTROLLER_TIMEOUT).await {
         Ok(theirs) if theirs.url == response.url => {
@@ -104,15 +105,16 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
     let mut status = long_scan(views.len(), || Status::of(bucket, &image, &views, &broker.clock));
     if request.copy_now {
         // The caller waits until a restore would have everything, which takes the next cut too.
-        let is_cut_known = bucket.state().cut.is_some_and(|cut| cut.is_known);
-        status.unprotected +=
-            u32::from(broker.control.leader() == Some(broker.id) && !is_cut_known);
-        status.lag = status.lag.max(status.cut_lag.unwrap_or_default());
-        let now = broker.clock.now();
+        let (now, controller) = (broker.clock.now(), broker.control.leader());
+        let covered_at = bucket.state().cut.and_then(|cut| cut.covered_at);
+        let is_reported_elsewhere = controller.is_some_and(|id| id != broker.id);
+        status.unprotected += u32::from(!is_reported_elsewhere && covered_at.is_none());
+        let cut_lag = covered_at.map(|at| now.duration_since(at)).max(status.cut_lag);
+        status.lag = status.lag.max(cut_lag.unwrap_or_default());
         let within = request.checked_within_ms.map(Duration::from_millis);
         let wanted = within.and_then(|within| now.checked_sub(within));
         let mut state = bucket.state();
-        let is_in_charge = broker.control.leader() == Some(broker.id);
+        let is_in_charge = controller == Some(broker.id);
         let own = [&state.metadata_checked, &state.consistent_checked];
         let checks = status.swept_at.iter().chain(own.into_iter().filter(|_| is_in_charge));
         status.unprotected += checks.map(|at| u32::from(*at < wanted)).sum::<u32>();
@@ -129,7 +131,8 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
     response.cut_lag_ms = status.cut_lag.map(|lag| millis(lag).cast_unsigned());
     {
         let state = bucket.state();
-        let lag = status.consistent_lag.filter(|_| state.consistent.is_some_and(|it| it.is_known));
+        let is_known = state.consistent.is_some_and(|it| it.covered_at.is_some());
+        let lag = status.consistent_lag.filter(|_| is_known);
         response.consistent_lag_ms = lag.map(|lag| millis(lag).cast_unsigned());
         let problem = state.consistent_problem.iter();
         response

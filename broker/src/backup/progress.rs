@@ -103,10 +103,7 @@ fn add_partitions(
                 let trims = it.deletions.trims();
                 let is_listed = trims.is_empty() || response.trims.len() < TRIMMED_MAX;
                 response.trims.extend((is_listed && !trims.is_empty()).then_some((view.id, trims)));
-                let changed_ms = it.progress.changed_ms().max(it.deletions.trimmed_ms());
-                // No cut can cover that change until the clock is there again. Its date is rounded up.
-                let is_early = node.clock.is_just_before(changed_ms - 1);
-                if !(it.is_protected() && is_listed) || is_early {
+                if !(it.is_protected() && is_listed) {
                     return;
                 }
                 response.digest = response.digest.wrapping_add(digest(view.id, epoch));
@@ -116,7 +113,7 @@ fn add_partitions(
                 let dated_ms = it.progress.uncopied_since_ms().map(|ms| node.clock.wall_ms() - ms);
                 let dated = Duration::from_millis(dated_ms.unwrap_or(0).max(0).cast_unsigned());
                 lag = lag.max(age.unwrap_or_default()).max(dated);
-                response.changed_ms = response.changed_ms.max(changed_ms);
+                response.changed_ms = response.changed_ms.max(it.changed_ms());
                 response.not_before_ms = response.not_before_ms.max(it.not_before_ms);
                 let source = it.source.as_ref().filter(|_| lists_manifests);
                 response.manifests.extend(source.map(|it| (view.id, it.manifest.number)));

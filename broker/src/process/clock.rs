@@ -98,14 +98,9 @@ impl Clock {
 
     /// Dates events at this time or later, unless it is far ahead.
     pub(crate) fn date_events_from(&self, at_ms: TimestampMs) {
-        if self.is_just_before(at_ms) {
+        if is_just_ahead(at_ms, self.wall_ms()) {
             self.last_event_ms.fetch_max(at_ms, Ordering::Relaxed);
         }
-    }
-
-    /// Whether a short step back can have put the clock before this time of the past.
-    pub(crate) fn is_just_before(&self, past_ms: TimestampMs) -> bool {
-        is_just_ahead(past_ms, self.wall_ms())
     }
 
     /// The last time on which the nodes have agreed, plus the monotonic time since.

@@ -10,4 +10,6 @@ pub mod deletions;
 #[doc(hidden)]
 pub mod retries;
 #[doc(hidden)]
+pub mod rounds;
+#[doc(hidden)]
 pub mod schedule;

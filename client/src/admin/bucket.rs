@@ -80,7 +80,7 @@ impl Admin {
             self.cluster.ask_at(address, &request, self.deadline()).await
         };
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
-        let mut responses = Vec::new();
+        let (mut responses, mut is_any_silent) = (Vec::new(), false);
         for (id, outcome) in serving.clone().zip(join_all(serving.map(ask)).await) {
             match outcome {
                 Ok(response) => responses.push((id, response)),
@@ -91,11 +91,16 @@ impl Admin {
                     return Err(error.into());
                 }
                 // Its partitions count as unprotected.
-                Err(_silent) => {}
+                Err(_silent) => is_any_silent = true,
             }
         }
         let partitions = metadata.topics.iter().map(|topic| topic.partitions.len() as u64).sum();
-        Ok(Backup::of(&responses, partitions))
+        let mut backup = Backup::of(&responses, partitions);
+        // Even if it leads no partition, it may be the active controller, which alone knows the cut.
+        if request.copy_now && is_any_silent && backup.url.is_some() {
+            backup.unprotected = backup.unprotected.max(1);
+        }
+        Ok(backup)
     }
 
     /// Performs one step of a restore, within this `Admin`'s timeout. `source` and `at_ms` are those

@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, time::UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
-use tidemark_bucket::Cut;
+use tidemark_bucket::{Cut, Manifest};
 use tidemark_client::OffsetSpec;
 use tidemark_protocol::batch::crc32c;
 use tidemark_tests::{
@@ -351,6 +351,37 @@ fn a_cut_by_a_clock_that_was_ahead_vouches_for_nothing() -> Result<()> {
         lacks(&restore("--latest"), "may skip input");
         lacks(&restore(&format!("--at {at_ms}")), "a wrong clock");
         restore("--consistent").exits(0);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_sync_waits_for_commits_that_an_earlier_leader_has_dated_too_late() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        produce(&cli, "orders", 0..20);
+        done(&cli, "consume orders --group billing -n 15");
+        sync(&cli);
+        let dirs = store.partitions(&cli, "__groups")?;
+        cluster.kill(1)?;
+        for dir in dirs {
+            let newest =
+                files(&dir.join("manifests"), Some("json"))?.pop().context("no manifest")?;
+            let mut manifest = Manifest::decode("manifest", &fs::read(&newest)?)?;
+            let marks = manifest.entries.iter_mut().flat_map(|entry| &mut entry.marks);
+            marks.for_each(|mark| mark.until_ms += 8_000);
+            fs::write(newest, manifest.encode())?;
+        }
+        cluster.start_all()?;
+        sync(&cluster.cli());
+        cluster.kill(1)
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "cluster restore --yes");
+        assert_eq!(done(&cli, "consume orders --group billing -n 1 -f %o").text(), "15");
         Ok(())
     })
 }

@@ -21,6 +21,8 @@ pub(crate) struct Leadership {
     pub(crate) not_before_ms: TimestampMs,
     /// `None` until the manifest is loaded.
     pub(crate) source: Option<Source>,
+    /// The latest date in that manifest that a restore compares with the cut.
+    pub(crate) listed_ms: TimestampMs,
     /// Whether this leader has taken over the manifest, and found it to agree with its log.
     pub(crate) is_reconciled: bool,
     /// Whether the bucket has a later state of the partition than this broker.
@@ -56,6 +58,11 @@ impl Leadership {
     /// Whether the partition's recovery point is known.
     pub(crate) fn is_protected(&self) -> bool {
         self.is_reconciled && self.progress.is_settled()
+    }
+
+    /// The date of the last change. That of an earlier leader can be ahead of this one's clock.
+    pub(crate) fn changed_ms(&self) -> TimestampMs {
+        self.progress.changed_ms().max(self.deletions.trimmed_ms()).max(self.listed_ms)
     }
 
     pub(crate) fn note_deletion(&mut self, deletion: Deletion) {

@@ -129,6 +129,17 @@ impl Manifest {
         }
     }
 
+    /// A restore to an earlier time than this undoes a trim.
+    pub fn trimmed_ms(&self) -> TimestampMs {
+        self.starts.iter().filter(|past| past.is_trim).map(|past| past.wall_ms).max().unwrap_or(0)
+    }
+
+    /// A restore to an earlier time than this, by the leaders' clocks, lacks records or has replaced ones.
+    pub fn changed_ms(&self) -> TimestampMs {
+        let marks = self.spans().flat_map(|span| &span.marks).map(|mark| mark.until_ms);
+        marks.chain(self.superseded.iter().map(|it| it.wall_ms)).max().unwrap_or(0)
+    }
+
     /// By the store's clock, every object was uploaded at this time or later. `None` without objects.
     pub fn oldest_upload_ms(&self) -> Option<TimestampMs> {
         self.spans().map(|span| span.copied_ms).min()

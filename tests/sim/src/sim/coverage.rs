@@ -90,6 +90,7 @@ const CLUSTER: &[&str] = &[
     "schemas registered after a restore",
     "syncs after the loss of an object",
     "syncs without downloads",
+    "group logs after a sync",
     "topics that outlive their source",
 ];
 

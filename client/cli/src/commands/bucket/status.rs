@@ -161,7 +161,8 @@ pub(super) async fn run(session: &Session, args: &StatusArgs) -> Result<Exit, Cl
                 (false, false) => Ok(Exit::Success),
                 (false, true) => {
                     Err(CliError::new(Exit::Timeout, "the bucket has not caught up yet").with_hint(
-                        "an open transaction holds back its partitions; see `tidemark txn list`",
+                        "an open transaction, a partition without a leader, or clocks that differ or were \
+                         set back hold it back; see `tidemark txn list` and `tidemark cluster health`",
                     ))
                 }
             };

@@ -43,6 +43,7 @@ impl World {
         self.await_goal(("B14", CATCH_UP_US), |it| {
             it.uncopied(&ends).or_else(|| it.behind_cut(&ends))
         })?;
+        self.sync_cut().map_err(RunError::Safety)?;
         self.copied_partitions().into_iter().try_for_each(|id| self.audit_restore(id))?;
         self.compare_with_leaders().map_err(RunError::Safety)
     }
@@ -140,15 +141,16 @@ impl World {
         Some(format!("{name} is damaged, and is not replaced although its leader has the records"))
     }
 
-    /// Describes writes or trims that the newest cut does not cover yet. The check is skipped if
-    /// any partition cannot be copied, because that holds back the cut.
+    /// A partition that cannot be copied holds back the cut.
+    pub(super) fn can_cut_advance(&self) -> bool {
+        let topics = self.model.metadata.image.topics().filter(|it| is_copied(it));
+        topics.map(|it| it.partitions.len()).sum::<usize>() <= self.copied_partitions().len()
+    }
+
+    /// Describes writes or trims that the newest cut does not cover yet.
     fn behind_cut(&self, growing: &BTreeMap<TopicPartition, Offset>) -> Option<String> {
-        let (backup, image) = (self.backup.as_ref()?, &self.model.metadata.image);
-        let topics = image.topics().filter(|it| is_copied(it));
+        let backup = self.backup.as_ref().filter(|_| self.can_cut_advance())?;
         let partitions = self.copied_partitions();
-        if topics.map(|it| it.partitions.len()).sum::<usize>() > partitions.len() {
-            return None;
-        }
         let cut = backup.chains.cut();
         let Some(cut_ms) = cut.at_ms else { return Some("there is no cut".to_owned()) };
         partitions.into_iter().filter(|id| !growing.contains_key(id)).find_map(|id| {

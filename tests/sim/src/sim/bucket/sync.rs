@@ -1,9 +1,10 @@
 //! After the faults, the auditor waits for the backup as `tidemark bucket status --sync` does. B22: an
-//! object has just been lost. B26: the store refuses to download data objects.
+//! object has just been lost. B26: the store refuses to download data objects. B28: groups are committing, and
+//! the clocks may differ.
 
 use tidemark_protocol::{
     TopicPartition,
-    messages::{DescribeBucketRequest, DescribeBucketResponse},
+    messages::{DescribeBucketRequest, DescribeBucketResponse, Isolation},
 };
 
 use super::store::StoreCondition;
@@ -11,6 +12,7 @@ use crate::{
     oracle::{Verdict, Violation, require},
     sim::{
         core::{MS, Micros, SECOND},
+        shape::GROUPS,
         trace::Who,
         world::World,
     },
@@ -18,6 +20,8 @@ use crate::{
 
 /// The auditor gives up after this time, because damage that cannot be repaired makes every sync fail.
 const TIMEOUT_US: Micros = 5 * SECOND;
+/// A sync of the cut takes twice as long as the clocks differ.
+const CUT_TIMEOUT_US: Micros = 12 * SECOND;
 
 fn is_success(status: &DescribeBucketResponse) -> bool {
     status.unprotected == 0 && status.problems.is_empty()
@@ -59,6 +63,54 @@ impl World {
         require(!is_success(&status), "B26", || {
             format!("a sync has succeeded, but the store refuses to download {name}")
         })
+    }
+
+    /// After a sync, a restore as of the cut has all that groups had committed before it.
+    pub(super) fn sync_cut(&mut self) -> Verdict {
+        let image = &self.model.metadata.image;
+        let groups = image.topic(GROUPS).map(|topic| topic.id).filter(|_| self.can_cut_advance());
+        let of_groups =
+            self.copied_partitions().into_iter().filter(|id| Some(id.topic_id) == groups);
+        let decided = of_groups.filter_map(|id| {
+            let broker = &self.nodes[&image.partition(id)?.leader?].process()?.broker;
+            Some((id, broker.readable_end(id, None, Isolation::ReadCommitted, false)?))
+        });
+        let decided: Vec<_> = decided.collect();
+        if decided.is_empty() || !self.sync_cluster()? {
+            return Ok(());
+        }
+        let backup = self.backup.as_ref().expect("the run has a bucket");
+        let cut = backup.chains.cut();
+        for (id, end) in decided {
+            self.core.figures.check("group logs after a sync");
+            let restored = backup.plan(id, (cut.at_ms, cut.at_ms), cut)?.state.end;
+            require(restored >= end, "B28", || {
+                format!(
+                    "a sync of {id} up to {end} has succeeded, but the cut ends it at {restored}"
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Whether all brokers report in time that the bucket has what was committed before this call.
+    fn sync_cluster(&mut self) -> Result<bool, Violation> {
+        let began_us = self.core.now_us();
+        while self.core.now_us() < began_us + CUT_TIMEOUT_US {
+            let running = self.model.metadata.image.brokers().filter(|it| !it.fenced);
+            let (running, mut is_synced): (Vec<_>, _) = (running.map(|it| it.id).collect(), true);
+            for &id in &running {
+                let waited_us = self.core.now_us() - began_us;
+                let status = self.call(id, &DescribeBucketRequest::new(true))?;
+                is_synced &=
+                    status.is_ok_and(|it| is_success(&it) && (it.lag_ms + 1) * MS < waited_us);
+            }
+            if is_synced && !running.is_empty() {
+                return Ok(true);
+            }
+            self.wait(250 * MS)?;
+        }
+        Ok(false)
     }
 
     /// The first status of the partition's leader that `is_final`. `None` after the timeout or an election.
