@@ -163,7 +163,9 @@ impl Cutter {
         let short_ms = changed_ms.max(next.not_before_ms) - cut_ms;
         if poll.is_complete && lag_ms == 0 && !is_last && (1..=CATCH_UP_MAX_MS).contains(&short_ms)
         {
-            return Ok(Some(Duration::from_millis((short_ms + poll.skew_ms).cast_unsigned())));
+            // The next round may measure another skew. The margin is limited, because trims wait too.
+            let pause_ms = short_ms + poll.skew_ms.min(CATCH_UP_MAX_MS);
+            return Ok(Some(Duration::from_millis(pause_ms.cast_unsigned())));
         }
         let advances =
             poll.is_complete && cut_ms >= next.not_before_ms.max(next.at_ms.unwrap_or(0));
