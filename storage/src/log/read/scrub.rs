@@ -81,7 +81,13 @@ impl<D: Disk> LogReader<D> {
         let floor = self.load_and_floor(segment, before)?;
         let _index = segment.pin_older();
         let (file, last) = (self.open(segment)?, segment.last());
-        if offset < last.offset && self.shared.disk().exists(segment.path()).is_ok_and(|it| !it) {
+        let behind = segments.get(following).map_or(flushed, |next| next.base);
+        // The write cache has durable batches beyond the segment. After a loss of power, a segment may
+        // also end below the log start.
+        if offset >= last.offset {
+            return Ok(step(behind, 0));
+        }
+        if self.shared.disk().exists(segment.path()).is_ok_and(|it| !it) {
             return self.unlinked(segment);
         }
         let end = last.position;
@@ -99,9 +105,7 @@ impl<D: Disk> LogReader<D> {
                 Next::Damage => break (stored, read_bytes),
                 Next::End | Next::Cut(_) => {
                     quarantine::is_stored(&self.shared, &(offset..stored.at.offset));
-                    // After a loss of power a segment may end below the log start.
-                    let behind = || segments.get(following).map_or(flushed, |next| next.base);
-                    let next = if stored.at.position == end { behind() } else { stored.at.offset };
+                    let next = if stored.at.position == end { behind } else { stored.at.offset };
                     return Ok(step(next, read_bytes));
                 }
             }

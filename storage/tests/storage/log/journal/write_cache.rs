@@ -165,3 +165,18 @@ fn a_flush_that_cannot_write_the_cache_fails_and_keeps_the_journal() {
     disk.power_loss();
     assert_eq!(numbers(&Node::start(&disk, 1).unwrap(), 0), [0, 0, 1, 2, 3, 4]);
 }
+
+#[test]
+fn a_scrub_ends_at_cached_batches_behind_an_unreadable_segment() {
+    let disk = SimDisk::new(1);
+    let node = cached(&disk);
+    disk.make_unreadable(&node.log_dir(0).join(format!("{:020}.log", 0)), 0..1);
+    disk.evict();
+    let reader = node.logs[0].reader();
+    drop(reader.scrub(0, 1 << 20));
+    assert_eq!(reader.ranges_to_repair().last(), Some(&(0..3)));
+    for offset in 3..6 {
+        let step = reader.scrub(offset, 1 << 20).unwrap();
+        assert_eq!((step.next_offset, step.only_in_memory), (None, None), "at {offset}");
+    }
+}
