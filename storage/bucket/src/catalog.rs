@@ -347,6 +347,17 @@ impl Catalog {
         Ok(intact)
     }
 
+    /// Like [`Self::load_intact`], for readers of a backup. Its first catalog only fences other writers, and
+    /// does not count, because it would pass for that of a cluster without topics.
+    pub async fn load_backup(
+        bucket: &Bucket,
+        cluster_id: &str,
+    ) -> Result<Intact<Self>, BucketError> {
+        let mut intact = Self::load_intact(bucket, cluster_id).await?;
+        intact.document.take_if(|(catalog, _)| catalog.metadata_index == 0);
+        Ok(intact)
+    }
+
     /// The cut that belongs to this catalog, and why a newer cut or catalog cannot be read. It is empty in
     /// the backup of an earlier release.
     pub async fn cut(

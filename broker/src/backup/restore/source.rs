@@ -95,14 +95,14 @@ async fn choose(
         }
     };
     if let Some(id) = named.as_ref().filter(|id| layout::is_valid(id))
-        && let catalog = Catalog::load_intact(bucket, id).await?
+        && let catalog = Catalog::load_backup(bucket, id).await?
         && (catalog.document.is_some() || catalog.damage.is_some())
     {
         return Ok((id.clone(), catalog));
     }
     let mut others = Vec::new();
     for id in bucket.clusters().await?.into_iter().filter(|id| *id != node.cluster_id) {
-        let catalog = Catalog::load_intact(bucket, &id).await?;
+        let catalog = Catalog::load_backup(bucket, &id).await?;
         let is_data = |name: &str| !is_internal_topic(name) || name == REGISTRY_TOPIC;
         let has_data = |(it, _): &(Catalog, _)| it.topics.iter().any(|it| is_data(&it.name));
         if catalog.damage.is_some() || catalog.document.as_ref().is_some_and(has_data) {

@@ -75,7 +75,7 @@ impl Source {
 impl Cluster {
     /// `None`: the directory is no backup.
     async fn load(bucket: &Bucket, id: String) -> Result<Option<Self>, BucketError> {
-        let Intact { document, mut damage, .. } = Catalog::load_intact(bucket, &id).await?;
+        let Intact { document, mut damage, .. } = Catalog::load_backup(bucket, &id).await?;
         let has_catalog = document.is_some();
         if !has_catalog && damage.is_none() {
             let listed = bucket.list(&layout::topics(&id)).await?;

@@ -52,7 +52,9 @@ impl World {
     /// runs do it.
     pub(in crate::sim) fn end_with_bucket(&mut self, seconds: u64) -> Result<(), RunError> {
         let (now_us, backup) = (self.core.now_us(), self.backup());
-        if backup.snapshot.as_ref().is_none_or(|(it, source)| source.chains.catalog(it).is_none()) {
+        let catalog = backup.snapshot.as_ref().and_then(|(it, source)| source.chains.catalog(it));
+        // A restore refuses a bucket that has no metadata yet.
+        if catalog.is_none_or(|it| it.metadata_index == 0) {
             backup.take_snapshot(now_us);
         }
         if let Some(kept) = self.lose_quorum()? {
