@@ -269,7 +269,9 @@ fn a_backup_that_has_ended_before_its_first_metadata_is_refused() -> Result<()> 
     store.with(1, |cluster| {
         run(&cluster.cli(), &format!("cluster restore {source} --yes"))
             .says(&["has no backup of cluster"]);
-        run(&cluster.cli(), &format!("bucket verify {}/{source}", store.url)).exits(1);
+        run(&cluster.cli(), &format!("bucket verify {}/{source}", store.url))
+            .exits(3)
+            .says(&["has no backup"]);
         Ok(())
     })
 }
