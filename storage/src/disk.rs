@@ -181,7 +181,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<()>;
 
     /// Copies bytes as the disk has them, past the page cache. Where the file system cannot do that,
-    /// this is [`DiskFile::read_at`]. A read error is returned and raises no signal.
+    /// this is [`DiskFile::read_at`]. A read error is returned and raises no signal. If another process has
+    /// shortened the file to within the range, the result may end there.
     fn read_stored(&self, range: Range<u64>) -> Result<Bytes> {
         let mut bytes = vec![0; usize::try_from(range.end - range.start).expect("it fits memory")];
         self.read_at(range.start, &mut bytes)?;

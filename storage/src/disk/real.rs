@@ -375,6 +375,10 @@ impl DiskFile for MappedFile {
 
     fn read_stored(&self, range: Range<u64>) -> Result<Bytes> {
         self.mapping.check(range.clone());
+        let file_bytes = self.file.metadata().map_err(self.failed(Operation::Read))?.len();
+        // An error would hide the intact bytes in the last page of a shortened file.
+        let range =
+            if range.start < file_bytes { range.start..range.end.min(file_bytes) } else { range };
         let failed = self.failed(Operation::Read);
         let read = match stored::read(&self.file, range.clone()) {
             Ok(None) => {

@@ -174,6 +174,26 @@ fn a_file_that_is_cut_or_deleted_under_an_open_log_is_quarantined() {
 }
 
 #[test]
+fn the_scrubber_keeps_every_whole_batch_of_a_file_that_is_cut_within_a_page() {
+    for kept in 9..14 {
+        let temp = tempfile::tempdir().unwrap();
+        let place = Place::prepare(RealDisk::new(), temp.path());
+        let (log, model) = filled(&place);
+        let checkpoint = log.close().unwrap();
+        let (log, _) = place.open(&config(), Some(checkpoint)).unwrap();
+        model.check_read(&log.reader(), 0, END, 1 << 20);
+        let file = OpenOptions::new().write(true).open(oldest(&place)).unwrap();
+        file.set_len(kept * model.batches[0].bytes.len() as u64 + 1).unwrap();
+        // The second round begins with the lost batches in quarantine.
+        for _ in 0..2 {
+            let step = log.reader().scrub(0, 1 << 20);
+            assert!(!step.is_ok_and(|it| it.only_in_memory.is_some()), "{kept} whole batches");
+        }
+        assert_eq!(log.damaged_from(), Some(kept));
+    }
+}
+
+#[test]
 fn the_scrubber_finds_an_open_file_that_was_deleted_and_the_next_start_remembers() {
     let place = Place::prepare(SimDisk::new(1), Path::new("/"));
     let (log, model) = filled(&place);
