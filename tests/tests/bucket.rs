@@ -6,6 +6,7 @@ mod copies;
 mod cut;
 mod damage;
 mod formats;
+mod partial;
 mod recovery;
 mod repair;
 mod repeated;

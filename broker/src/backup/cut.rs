@@ -174,8 +174,7 @@ impl Cutter {
             renew(&mut next, image, catalog, &poll);
         } else if poll.has_earlier_release {
             next.at_ms = None;
-        } else if next.at_ms.is_none() && catalog.topics.iter().all(|it| it.version_at(0).is_none())
-        {
+        } else if next.at_ms.is_none() && !catalog.has_undated_topics() {
             // No earlier release has copied these topics, so nothing is known to be complete.
             next.at_ms = Some(0);
         }

@@ -43,7 +43,7 @@ pub struct Catalog {
     pub acls: Vec<Rule>,
     pub quotas: Vec<(QuotaEntity, Quota)>,
     pub next_producer_id: u64,
-    /// A running cluster writes a catalog at least this often.
+    /// A running cluster writes a catalog at least this often. 0: `bucket clean` has deleted the backup.
     pub interval_ms: u64,
     /// The cluster's `bucket_lag`. `None`: an earlier release wrote the catalog, so it lacks the
     /// fields below, and the cluster's cuts are outdated.
@@ -347,15 +347,9 @@ impl Catalog {
         Ok(intact)
     }
 
-    /// Like [`Self::load_intact`], for readers of a backup. Its first catalog only fences other writers, and
-    /// does not count, because it would pass for that of a cluster without topics.
-    pub async fn load_backup(
-        bucket: &Bucket,
-        cluster_id: &str,
-    ) -> Result<Intact<Self>, BucketError> {
-        let mut intact = Self::load_intact(bucket, cluster_id).await?;
-        intact.document.take_if(|(catalog, _)| catalog.metadata_index == 0);
-        Ok(intact)
+    /// Whether it has topics that a release without cuts has copied.
+    pub fn has_undated_topics(&self) -> bool {
+        self.topics.iter().any(|topic| topic.version_at(0).is_some())
     }
 
     /// The cut that belongs to this catalog, and why a newer cut or catalog cannot be read. It is empty in

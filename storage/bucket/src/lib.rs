@@ -7,6 +7,8 @@
 //!
 //! Reading order: [`Store`], [`layout`], [`Manifest`], [`Writer`], [`Sweeper`], [`restore`].
 
+#[doc(hidden)]
+pub mod backup;
 mod bucket;
 mod catalog;
 mod chain;

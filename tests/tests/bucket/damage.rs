@@ -251,27 +251,3 @@ fn a_backup_without_its_newest_catalog_is_not_cleaned() -> Result<()> {
     refused.exits(4).says(&["catalog", "nothing was deleted"]);
     Ok(())
 }
-
-#[test]
-fn a_backup_that_has_ended_before_its_first_metadata_is_refused() -> Result<()> {
-    let store = Store::new()?;
-    let source = store.with(1, |cluster| {
-        let cli = cluster.cli();
-        done(&cli, "topic create orders");
-        sync(&cli);
-        cluster_id(&cli)
-    })?;
-    let dir = store.dir.path().join(&source);
-    for name in ["cuts", "topics"] {
-        fs::remove_dir_all(dir.join(name))?;
-    }
-    files(&dir.join("catalog"), Some("json"))?.iter().skip(1).try_for_each(fs::remove_file)?;
-    store.with(1, |cluster| {
-        run(&cluster.cli(), &format!("cluster restore {source} --yes"))
-            .says(&["has no backup of cluster"]);
-        run(&cluster.cli(), &format!("bucket verify {}/{source}", store.url))
-            .exits(3)
-            .says(&["has no backup"]);
-        Ok(())
-    })
-}

@@ -1,6 +1,6 @@
 //! Finds the backup that a restore reads.
 
-use tidemark_bucket::{Bucket, BucketUrl, Catalog, Cut, Intact, layout};
+use tidemark_bucket::{Bucket, BucketUrl, Catalog, Cut, backup::Backup, layout};
 use tidemark_controller::names::quote;
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -29,22 +29,22 @@ pub(super) async fn find(
     request: &RestoreRequest,
     report: &Report,
 ) -> Result<Source, Failure> {
-    let (cluster_id, Intact { document, damage, .. }) = choose(node, bucket, request).await?;
-    let Some((mut catalog, _)) = document else {
-        return Err(damage.expect("a cluster without a catalog is not chosen").into());
+    let (cluster_id, backup) = choose(node, bucket, request).await?;
+    let Backup { catalog, catalog_damage, cut, cut_damage, .. } = backup;
+    let Some(mut catalog) = catalog else {
+        return Err(catalog_damage.expect("a backup without a catalog is damaged").into());
     };
-    if let Some(damage) = damage {
+    if let Some(damage) = catalog_damage {
         report.shortfall("the newest topics, settings and ACLs may be missing", damage)?;
     }
-    let (cut, damage) = catalog.cut(bucket, &cluster_id).await?;
     let is_own = cluster_id == node.cluster_id;
-    match (damage, cut.at_ms) {
+    match (cut_damage, cut.at_ms) {
         (Some(damage), _) => report.shortfall("topics, settings, offsets and log starts may be older ones", damage)?,
         (None, None) if !is_own => report.warn(
             "an earlier release wrote this backup, so it has no cut; a group's offsets may be newer \
              than the records that it had written to other topics",
         ),
-        (None, Some(0)) if !is_own => report.doubt(
+        (None, Some(0)) => report.doubt(
             "the source had not completed its first backup, so partitions may lack any number of \
              their newest records".to_owned(),
         ),
@@ -87,7 +87,7 @@ async fn choose(
     node: &Node,
     bucket: &Bucket,
     request: &RestoreRequest,
-) -> Result<(String, Intact<Catalog>), Failure> {
+) -> Result<(String, Backup), Failure> {
     let named = match &request.source {
         Some(source) => cluster_of(node, source)?,
         None => {
@@ -95,18 +95,16 @@ async fn choose(
         }
     };
     if let Some(id) = named.as_ref().filter(|id| layout::is_valid(id))
-        && let catalog = Catalog::load_backup(bucket, id).await?
-        && (catalog.document.is_some() || catalog.damage.is_some())
+        && let Some(backup) = Backup::load(bucket, id).await?
+        && !backup.is_cleaned()
     {
-        return Ok((id.clone(), catalog));
+        return Ok((id.clone(), backup));
     }
+    let is_data = |name: &str| !is_internal_topic(name) || name == REGISTRY_TOPIC;
     let mut others = Vec::new();
     for id in bucket.clusters().await?.into_iter().filter(|id| *id != node.cluster_id) {
-        let catalog = Catalog::load_backup(bucket, &id).await?;
-        let is_data = |name: &str| !is_internal_topic(name) || name == REGISTRY_TOPIC;
-        let has_data = |(it, _): &(Catalog, _)| it.topics.iter().any(|it| is_data(&it.name));
-        if catalog.damage.is_some() || catalog.document.as_ref().is_some_and(has_data) {
-            others.push((id, catalog));
+        if let Some(backup) = Backup::load(bucket, &id).await?.filter(|it| it.may_have(is_data)) {
+            others.push((id, backup));
         }
         if others.len() == NAMED_MAX {
             break;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidemark_bucket::{
     Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Manifest,
-    layout, verify,
+    backup::Backup, layout, verify,
 };
 use tidemark_protocol::{PartitionIndex, TopicPartition, is_internal_topic};
 
@@ -27,6 +27,10 @@ pub struct Cluster {
     /// The newest one that can be read. Empty if there is none.
     pub catalog: Catalog,
     pub has_catalog: bool,
+    /// Whether it may have topics other than internal ones.
+    has_topics: bool,
+    /// See [`Backup::is_cleaned`].
+    pub is_cleaned: bool,
     pub cut: Cut,
     /// Why its newest catalog or cut cannot be read.
     pub problems: Vec<String>,
@@ -58,11 +62,8 @@ impl Source {
 
     /// The cluster that the URL names, or the only one that may have topics.
     pub fn one_cluster(&self) -> Result<&Cluster, CliError> {
-        let has_topics = |it: &Cluster| {
-            !it.has_catalog || it.catalog.topics.iter().any(|it| !is_internal_topic(&it.name))
-        };
         let is_only = self.clusters.len() == 1;
-        let mut found = self.clusters.iter().filter(|cluster| is_only || has_topics(cluster));
+        let mut found = self.clusters.iter().filter(|cluster| is_only || cluster.has_topics);
         if let (Some(cluster), None) = (found.next(), found.next()) {
             return Ok(cluster);
         }
@@ -75,19 +76,25 @@ impl Source {
 impl Cluster {
     /// `None`: the directory is no backup.
     async fn load(bucket: &Bucket, id: String) -> Result<Option<Self>, BucketError> {
-        let Intact { document, mut damage, .. } = Catalog::load_backup(bucket, &id).await?;
-        let has_catalog = document.is_some();
-        if !has_catalog && damage.is_none() {
-            let listed = bucket.list(&layout::topics(&id)).await?;
-            if !listed.iter().any(|it| layout::is_manifest(&it.name)) {
-                return Ok(None);
-            }
-            damage = Some(BucketError::missing(&layout::catalog(&id)));
+        let Some(backup) = Backup::load(bucket, &id).await? else { return Ok(None) };
+        let problems = backup.damage().map(ToString::to_string).collect();
+        let (has_catalog, has_topics) =
+            (backup.catalog.is_some(), backup.may_have(|name| !is_internal_topic(name)));
+        let is_cleaned = backup.is_cleaned();
+        let (catalog, cut) = (backup.catalog.unwrap_or_default(), backup.cut);
+        Ok(Some(Self { id, catalog, has_catalog, has_topics, is_cleaned, cut, problems }))
+    }
+
+    /// Why it may lack topics or records, although all objects that it lists are intact.
+    pub fn doubts(&self) -> Vec<String> {
+        if self.problems.is_empty() && self.has_topics && self.cut.at_ms == Some(0) {
+            return vec![format!(
+                "cluster {} has not completed its first backup; if it is running, wait with \
+                 `tidemark bucket status --sync`",
+                self.id
+            )];
         }
-        let catalog = document.map(|(catalog, _)| catalog).unwrap_or_default();
-        let (cut, cut_damage) = catalog.cut(bucket, &id).await?;
-        let problems = damage.iter().chain(&cut_damage).map(ToString::to_string).collect();
-        Ok(Some(Self { id, catalog, has_catalog, cut, problems }))
+        self.problems.clone()
     }
 
     /// The partitions of all topics that can be restored.

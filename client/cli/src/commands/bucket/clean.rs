@@ -182,6 +182,8 @@ async fn delete(
     // First, so that no restore takes a topic without manifests for an empty one.
     catalog.topics.clear();
     catalog.interval_ms = 0;
+    // Readers skip a catalog without metadata, and this one may have to replace a lost one.
+    catalog.metadata_index = catalog.metadata_index.max(1);
     tidemark_bucket::CatalogWriter::load(bucket, cluster_id).await?.commit(catalog).await?;
     let (mut sweeper, waiting) = (Sweeper::default(), progress::Status::new());
     for pass in 1..=PURGE_PASSES {

@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use tidemark_bucket::verify;
 
-use super::{PARTITIONS_IN_FLIGHT, Source};
+use super::{Cluster, PARTITIONS_IN_FLIGHT, Source};
 use crate::{
     exit::{CliError, Exit},
     format::{
@@ -20,8 +20,8 @@ const DEEP_IN_FLIGHT: usize = 8;
 
 /// Check that every object of a backup exists with its size
 ///
-/// Exits with 1 if a data object, a manifest, the catalog or the cut is missing or corrupt. It changes
-/// nothing, and can run beside the cluster.
+/// Exits with 1 if a data object, a manifest, the catalog or the cut is missing or corrupt, or if the
+/// first backup is not complete. It changes nothing, and can run beside the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -74,6 +74,15 @@ impl Report for Verified {
 
 pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, CliError> {
     let Source { bucket, clusters, .. } = &Source::open(&args.url).await?;
+    if clusters.iter().all(|cluster| cluster.is_cleaned) {
+        return Err(CliError::new(
+            Exit::NotFound,
+            "`tidemark bucket clean` has deleted this backup",
+        )
+        .with_hint(
+            "verify the clusters that were restored from it, which use its remaining objects",
+        ));
+    }
     let partitions =
         clusters.iter().flat_map(|cluster| cluster.partitions().map(move |it| (cluster, it)));
     let total = partitions.clone().count();
@@ -87,7 +96,7 @@ pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, Cl
         verifying.buffered(if args.deep { DEEP_IN_FLIGHT } else { PARTITIONS_IN_FLIGHT });
     let (mut report, waiting) =
         (Verified { deep: args.deep, ..Verified::default() }, progress::Status::new());
-    report.problems.extend(clusters.iter().flat_map(|cluster| cluster.problems.clone()));
+    report.problems.extend(clusters.iter().flat_map(Cluster::doubts));
     while let Some((name, verified)) = verifying.try_next().await? {
         report.partitions += 1;
         report.objects += verified.objects;

@@ -40,7 +40,7 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let source = Source::open(url).await?;
     let (bucket, cluster) = (&source.bucket, source.one_cluster()?);
-    let mut problems = cluster.problems.clone();
+    let mut problems = cluster.doubts();
     if !cluster.has_catalog {
         return conclude(&problems);
     }
@@ -80,7 +80,9 @@ fn conclude(problems: &[String]) -> Result<Exit, CliError> {
         return Ok(Exit::Success);
     }
     let problems = problems.join("\n  ");
-    Err(CliError::error(format!("the backup is damaged, so records may be missing:\n  {problems}")))
+    Err(CliError::error(format!(
+        "the backup is damaged or incomplete, so records may be missing:\n  {problems}"
+    )))
 }
 
 impl Backup<'_> {

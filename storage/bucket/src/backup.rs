@@ -1,0 +1,78 @@
+//! Decides what a cluster's directory in a bucket holds. Restores and the CLI share this verdict.
+//!
+//! Invariants:
+//! - A directory with any object of a partition, or with a cut that follows a catalog, is a backup. If it has no
+//!   catalog, that is damage.
+//! - A damaged backup may have any topic, so it is never passed over for another.
+//! - The first catalog and the first cut only fence other writers. They never pass for those of a cluster
+//!   without topics, or of an earlier release. Nor does the catalog that `bucket clean` leaves.
+
+use crate::{Bucket, BucketError, Catalog, Cut, Intact, layout};
+
+/// The newest catalog and cut of one cluster that can be read.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Backup {
+    /// `None` only with `catalog_damage`.
+    pub catalog: Option<Catalog>,
+    /// Why the newest catalog cannot be read.
+    pub catalog_damage: Option<BucketError>,
+    pub cut: Cut,
+    /// Why the newest cut, or the catalog that it follows, cannot be read.
+    pub cut_damage: Option<BucketError>,
+}
+
+impl Backup {
+    /// `None`: the directory is no backup, or nothing has been copied to it yet.
+    pub async fn load(bucket: &Bucket, cluster_id: &str) -> Result<Option<Self>, BucketError> {
+        let Intact { document, damage, .. } = Catalog::load_intact(bucket, cluster_id).await?;
+        let catalog = document.map(|(catalog, _)| catalog).filter(|it| it.metadata_index > 0);
+        let Some(catalog) = catalog else {
+            if damage.is_none() && !has_traces(bucket, cluster_id).await? {
+                return Ok(None);
+            }
+            let catalog_damage =
+                damage.or_else(|| Some(BucketError::missing(&layout::catalog(cluster_id))));
+            let cut = Cut::default();
+            return Ok(Some(Self { catalog: None, catalog_damage, cut, cut_damage: None }));
+        };
+        let (mut cut, cut_damage) = if is_cleaned(&catalog) {
+            (Cut::default(), None)
+        } else {
+            catalog.cut(bucket, cluster_id).await?
+        };
+        if cut.catalog_index == 0 && catalog.lag_ms.is_some() && !catalog.has_undated_topics() {
+            cut.at_ms.get_or_insert(0);
+        }
+        Ok(Some(Self { catalog: Some(catalog), catalog_damage: damage, cut, cut_damage }))
+    }
+
+    /// Whether `bucket clean` has deleted it, except for the objects that restored topics use.
+    pub fn is_cleaned(&self) -> bool {
+        self.catalog_damage.is_none() && self.catalog.as_ref().is_some_and(is_cleaned)
+    }
+
+    pub fn damage(&self) -> impl Iterator<Item = &BucketError> {
+        self.catalog_damage.iter().chain(&self.cut_damage)
+    }
+
+    /// Whether it may have a topic whose name counts.
+    pub fn may_have(&self, counts: impl Fn(&str) -> bool) -> bool {
+        let mut topics = self.catalog.iter().flat_map(|catalog| &catalog.topics);
+        self.damage().next().is_some() || topics.any(|topic| counts(&topic.name))
+    }
+}
+
+fn is_cleaned(catalog: &Catalog) -> bool {
+    catalog.interval_ms == 0
+}
+
+/// Whether the directory shows that the cluster had more than its first catalog.
+async fn has_traces(bucket: &Bucket, cluster_id: &str) -> Result<bool, BucketError> {
+    let Intact { document, damage, .. } = Cut::load(bucket, cluster_id).await?;
+    if damage.is_some() || document.is_some_and(|(cut, _)| cut.catalog_index > 0) {
+        return Ok(true);
+    }
+    let listed = bucket.list(&layout::topics(cluster_id)).await?;
+    Ok(listed.iter().any(|it| layout::is_manifest(&it.name) || layout::is_data(&it.name)))
+}
