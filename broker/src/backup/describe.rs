@@ -11,7 +11,7 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
-    bucket::{BucketHandle, is_copied, millis, status::Status},
+    bucket::{BucketHandle, CutStatus, is_copied, millis, status::Status},
     process::long_scan::long_scan,
     service::{Guarded, topic},
 };
@@ -128,12 +128,14 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
     // Rounded up, so that 0 means that nothing is missing.
     response.lag_ms = u64::try_from(status.lag.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
     (response.partitions, response.unprotected) = (status.partitions, status.unprotected);
-    response.cut_lag_ms = status.cut_lag.map(|lag| millis(lag).cast_unsigned());
     {
         let state = bucket.state();
-        let is_known = state.consistent.is_some_and(|it| it.covered_at.is_some());
-        let lag = status.consistent_lag.filter(|_| is_known);
-        response.consistent_lag_ms = lag.map(|lag| millis(lag).cast_unsigned());
+        // Until this controller has advanced a cut, the lag only tells for how long it has tried.
+        let known_ms = |cut: Option<CutStatus>, lag: Option<Duration>| {
+            cut?.covered_at.and(lag).map(|lag| millis(lag).cast_unsigned())
+        };
+        response.cut_lag_ms = known_ms(state.cut, status.cut_lag);
+        response.consistent_lag_ms = known_ms(state.consistent, status.consistent_lag);
         let problem = state.consistent_problem.iter();
         response
             .warnings
