@@ -3,14 +3,19 @@
 //! Invariants:
 //! - A directory with any object of a partition, or with a cut that follows a catalog, is a backup. If it has no
 //!   catalog, that is damage.
-//! - A damaged backup may have any topic, so it is never passed over for another.
+//! - A backup that is damaged, or has records that its catalog does not account for, may have any topic, so it is
+//!   never passed over for another.
 //! - The first catalog and the first cut only fence other writers. They never pass for those of a cluster
 //!   without topics, or of an earlier release. Nor does the catalog that `bucket clean` leaves.
+
+use std::collections::BTreeSet;
+
+use tidemark_protocol::TopicId;
 
 use crate::{Bucket, BucketError, Catalog, Cut, Intact, layout};
 
 /// The newest catalog and cut of one cluster that can be read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Backup {
     /// `None` only with `catalog_damage`.
@@ -20,6 +25,9 @@ pub struct Backup {
     pub cut: Cut,
     /// Why the newest cut, or the catalog that it follows, cannot be read.
     pub cut_damage: Option<BucketError>,
+    /// The directory of a topic that the catalog lacks, with records that were copied after it. The next catalog
+    /// is lost, or was not written yet.
+    pub unlisted: Option<String>,
 }
 
 impl Backup {
@@ -33,18 +41,19 @@ impl Backup {
             }
             let catalog_damage =
                 damage.or_else(|| Some(BucketError::missing(&layout::catalog(cluster_id))));
-            let cut = Cut::default();
-            return Ok(Some(Self { catalog: None, catalog_damage, cut, cut_damage: None }));
+            return Ok(Some(Self { catalog_damage, ..Self::default() }));
         };
-        let (mut cut, cut_damage) = if is_cleaned(&catalog) {
-            (Cut::default(), None)
-        } else {
-            catalog.cut(bucket, cluster_id).await?
-        };
-        if cut.catalog_index == 0 && catalog.lag_ms.is_some() && !catalog.has_undated_topics() {
-            cut.at_ms.get_or_insert(0);
+        let mut backup = Self { catalog_damage: damage, ..Self::default() };
+        if !is_cleaned(&catalog) {
+            (backup.cut, backup.cut_damage) = catalog.cut(bucket, cluster_id).await?;
+            let is_first_cut = backup.cut.catalog_index == 0 && catalog.lag_ms.is_some();
+            if is_first_cut && !catalog.has_undated_topics() {
+                backup.cut.at_ms.get_or_insert(0);
+            }
+            backup.unlisted = find_unlisted(bucket, cluster_id, &catalog).await?;
         }
-        Ok(Some(Self { catalog: Some(catalog), catalog_damage: damage, cut, cut_damage }))
+        backup.catalog = Some(catalog);
+        Ok(Some(backup))
     }
 
     /// Whether `bucket clean` has deleted it, except for the objects that restored topics use.
@@ -59,7 +68,9 @@ impl Backup {
     /// Whether it may have a topic whose name counts.
     pub fn may_have(&self, counts: impl Fn(&str) -> bool) -> bool {
         let mut topics = self.catalog.iter().flat_map(|catalog| &catalog.topics);
-        self.damage().next().is_some() || topics.any(|topic| counts(&topic.name))
+        self.damage().next().is_some()
+            || self.unlisted.is_some()
+            || topics.any(|topic| counts(&topic.name))
     }
 }
 
@@ -75,4 +86,24 @@ async fn has_traces(bucket: &Bucket, cluster_id: &str) -> Result<bool, BucketErr
     }
     let listed = bucket.list(&layout::topics(cluster_id)).await?;
     Ok(listed.iter().any(|it| layout::is_manifest(&it.name) || layout::is_data(&it.name)))
+}
+
+/// See [`Backup::unlisted`]. Manifests alone do not count, because a restore writes them before it creates the
+/// topic. Older records are those of a topic that came and went between two catalogs.
+async fn find_unlisted(
+    bucket: &Bucket,
+    cluster_id: &str,
+    catalog: &Catalog,
+) -> Result<Option<String>, BucketError> {
+    let known: BTreeSet<_> = catalog.topics.iter().map(|topic| topic.id).collect();
+    let dirs = bucket.store().list_dirs(layout::topics(cluster_id)).await?;
+    for id in dirs.iter().filter_map(|dir| TopicId::parse(dir)).filter(|id| !known.contains(id)) {
+        let dir = layout::topic(cluster_id, id);
+        let listed = bucket.list(&dir).await?;
+        if listed.iter().any(|it| layout::is_data(&it.name) && it.modified_ms >= catalog.written_ms)
+        {
+            return Ok(Some(dir));
+        }
+    }
+    Ok(None)
 }

@@ -6,28 +6,29 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use tidemark_tests::{
     cluster::{self, ClusterConfig},
     rigs::bucket::{Store, cluster_id, done, files, produce, run, sync},
+    wait::eventually,
 };
 
 /// The documents of a chain, oldest first.
-struct Chain(Vec<(PathBuf, Vec<u8>)>);
+struct Chain(Vec<(PathBuf, String)>);
 
 impl Chain {
     fn read(dir: &Path) -> Result<Self> {
-        let read = |path: PathBuf| Ok((path.clone(), fs::read(path)?));
+        let read = |path: PathBuf| Ok((path.clone(), fs::read_to_string(path)?));
         Ok(Self(files(dir, Some("json"))?.into_iter().map(read).collect::<Result<_>>()?))
     }
 
-    /// Leaves the oldest `count` documents in the bucket.
+    /// Leaves the oldest `count` documents in the bucket, with the times at which they were written.
     fn keep(&self, count: usize) -> Result<()> {
-        for (at, (path, content)) in self.0.iter().enumerate() {
-            if at < count {
-                fs::write(path, content)?;
-            } else if path.exists() {
-                fs::remove_file(path)?;
+        for (at, (path, _)) in self.0.iter().enumerate() {
+            let away = path.with_extension("lost");
+            let (from, to) = if at < count { (&away, path) } else { (path, &away) };
+            if from.exists() {
+                fs::rename(from, to)?;
             }
         }
         Ok(())
@@ -54,6 +55,7 @@ fn back_up_successor(store: &Store) -> Result<String> {
         let cli = cluster.cli();
         sync(&cli);
         done(&cli, "cluster restore --yes");
+        sync(&cli);
         done(&cli, "topic create invoices");
         produce(&cli, "invoices", 0..10);
         sync(&cli);
@@ -95,13 +97,33 @@ fn a_backup_that_has_lost_catalogs_is_not_passed_over_for_an_older_one() -> Resu
     let store = Store::new()?;
     back_up_late(&store)?;
     let newer = back_up_successor(&store)?;
-    let catalogs = Chain::read(&store.dir.path().join(&newer).join("catalog"))?;
+    let (dir, url) = (store.dir.path().join(&newer), format!("{}/{newer}", store.url));
+    let (catalogs, cuts) = (Chain::read(&dir.join("catalog"))?, Chain::read(&dir.join("cuts"))?);
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        for count in 0..=catalogs.0.len() {
-            catalogs.keep(count)?;
-            run(&cli, "cluster restore --dry-run").says(&["several clusters", &newer]);
-            run(&cli, &format!("consume orders --from {}", store.url)).says(&["several clusters"]);
+        for cut_count in (0..=cuts.0.len()).rev() {
+            cuts.keep(cut_count)?;
+            for count in (0..=catalogs.0.len()).rev() {
+                catalogs.keep(count)?;
+                run(&cli, "cluster restore --dry-run").says(&["several clusters", &newer]);
+                run(&cli, &format!("consume orders --from {}", store.url))
+                    .says(&["several clusters"]);
+                let names =
+                    |topic| catalogs.0[..count].last().is_some_and(|(_, it)| it.contains(topic));
+                let state = format!("{count} catalogs, {cut_count} cuts");
+                // With a topic, it may be the backup of a running cluster that is about to name the next.
+                assert!(
+                    names("orders") || !run(&cli, &format!("bucket verify {url}")).is_done(),
+                    "{state}"
+                );
+                if !names("invoices") {
+                    assert!(
+                        !run(&cli, &format!("cluster restore {newer} --dry-run")).is_done(),
+                        "{state}"
+                    );
+                    run(&cli, &format!("bucket clean {url} --yes")).says(&["nothing was deleted"]);
+                }
+            }
         }
         Ok(())
     })
@@ -123,6 +145,30 @@ fn a_backup_without_catalogs_is_cleaned_once_its_objects_are_unused() -> Result<
         run(&cli, &format!("bucket verify {}/{older}", store.url)).exits(3);
         clean(&newer);
         assert_eq!(clean(&older).json()["kept_objects"], 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn no_cut_is_shown_before_the_first_one_is_complete() -> Result<()> {
+    let store = Store::new()?;
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        produce(&cli, "orders", 0..10);
+        let topics = store.dir.path().join(cluster_id(&cli)?).join("topics");
+        cluster.terminate(1)?;
+        // A file in place of the directory makes every upload fail.
+        fs::create_dir_all(topics.parent().context("no parent")?)?;
+        fs::write(&topics, "")?;
+        cluster.set_flag(1, "bucket-url", &store.url)?;
+        cluster.start_all()?;
+        let status = || run(&cli, "bucket status -o json").json();
+        eventually("the first catalog", || Ok(topics.with_file_name("catalog").exists()))?;
+        assert!(status()["cut_ms"].is_null(), "{}", status());
+        fs::remove_file(&topics)?;
+        sync(&cli);
+        assert!(status()["cut_ms"].is_i64(), "{}", status());
         Ok(())
     })
 }

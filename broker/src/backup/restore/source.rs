@@ -30,7 +30,7 @@ pub(super) async fn find(
     report: &Report,
 ) -> Result<Source, Failure> {
     let (cluster_id, backup) = choose(node, bucket, request).await?;
-    let Backup { catalog, catalog_damage, cut, cut_damage, .. } = backup;
+    let Backup { catalog, catalog_damage, cut, cut_damage, unlisted, .. } = backup;
     let Some(mut catalog) = catalog else {
         return Err(catalog_damage.expect("a backup without a catalog is damaged").into());
     };
@@ -38,6 +38,11 @@ pub(super) async fn find(
         report.shortfall("the newest topics, settings and ACLs may be missing", damage)?;
     }
     let is_own = cluster_id == node.cluster_id;
+    if let Some(dir) = unlisted.filter(|_| !is_own) {
+        report.doubt(format!(
+            "the newest topics are missing: {dir} has records, but the catalog that names it was lost or never written"
+        ));
+    }
     match (cut_damage, cut.at_ms) {
         (Some(damage), _) => report.shortfall("topics, settings, offsets and log starts may be older ones", damage)?,
         (None, None) if !is_own => report.warn(

@@ -6,9 +6,12 @@ use tidemark_bucket::{
     Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Manifest,
     backup::Backup, layout, verify,
 };
-use tidemark_protocol::{PartitionIndex, TopicPartition, is_internal_topic};
+use tidemark_protocol::{PartitionIndex, TimestampMs, TopicPartition, is_internal_topic};
 
 use crate::exit::{CliError, Exit};
+
+/// A cluster counts as running until it has missed this many catalogs.
+const CATALOGS_MISSED: u64 = 2;
 
 /// The backups that a URL names: all of a bucket, or that of one cluster.
 #[derive(Debug)]
@@ -31,6 +34,8 @@ pub struct Cluster {
     has_topics: bool,
     /// See [`Backup::is_cleaned`].
     pub is_cleaned: bool,
+    /// See [`Backup::unlisted`].
+    pub unlisted: Option<String>,
     pub cut: Cut,
     /// Why its newest catalog or cut cannot be read.
     pub problems: Vec<String>,
@@ -81,20 +86,37 @@ impl Cluster {
         let (has_catalog, has_topics) =
             (backup.catalog.is_some(), backup.may_have(|name| !is_internal_topic(name)));
         let is_cleaned = backup.is_cleaned();
-        let (catalog, cut) = (backup.catalog.unwrap_or_default(), backup.cut);
-        Ok(Some(Self { id, catalog, has_catalog, has_topics, is_cleaned, cut, problems }))
+        let (catalog, cut, unlisted) =
+            (backup.catalog.unwrap_or_default(), backup.cut, backup.unlisted);
+        Ok(Some(Self { id, catalog, has_catalog, has_topics, is_cleaned, unlisted, cut, problems }))
     }
 
-    /// Why it may lack topics or records, although all objects that it lists are intact.
-    pub fn doubts(&self) -> Vec<String> {
-        if self.problems.is_empty() && self.has_topics && self.cut.at_ms == Some(0) {
-            return vec![format!(
-                "cluster {} has not completed its first backup; if it is running, wait with \
-                 `tidemark bucket status --sync`",
-                self.id
-            )];
-        }
-        self.problems.clone()
+    /// After this long without a catalog, the cluster is not running.
+    pub fn quiet_ms(&self) -> u64 {
+        self.catalog.interval_ms.saturating_mul(CATALOGS_MISSED)
+    }
+
+    pub fn may_be_running(&self, now_ms: TimestampMs) -> bool {
+        now_ms < self.catalog.written_ms.saturating_add_unsigned(self.quiet_ms())
+    }
+
+    /// Its problems, or else why it may lack topics or records although all that it lists is intact.
+    pub fn doubts(&self, now_ms: TimestampMs) -> Vec<String> {
+        // A running cluster may copy a new topic just before it writes the catalog that names it.
+        let is_trailing = self.may_be_running(now_ms)
+            && self.catalog.topics.iter().any(|it| !is_internal_topic(&it.name));
+        let why = match self.unlisted.as_ref().filter(|_| !is_trailing) {
+            _ if !self.problems.is_empty() => return self.problems.clone(),
+            Some(dir) => format!("has records in {dir}, but no catalog names that topic"),
+            None if self.has_topics && self.cut.at_ms == Some(0) => {
+                "has not completed its first backup".to_owned()
+            }
+            None => return Vec::new(),
+        };
+        vec![format!(
+            "cluster {} {why}; if it is running, wait with `tidemark bucket status --sync`",
+            self.id
+        )]
     }
 
     /// The partitions of all topics that can be restored.

@@ -5,14 +5,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use tidemark_bucket::verify;
 
-use super::{Cluster, PARTITIONS_IN_FLIGHT, Source};
+use super::{PARTITIONS_IN_FLIGHT, Source};
 use crate::{
     exit::{CliError, Exit},
     format::{
         output::{Page, Report, Tone},
         progress, quantity,
     },
-    session::Session,
+    session::{self, Session},
 };
 
 /// Partitions whose objects are downloaded at the same time.
@@ -96,7 +96,7 @@ pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, Cl
         verifying.buffered(if args.deep { DEEP_IN_FLIGHT } else { PARTITIONS_IN_FLIGHT });
     let (mut report, waiting) =
         (Verified { deep: args.deep, ..Verified::default() }, progress::Status::new());
-    report.problems.extend(clusters.iter().flat_map(Cluster::doubts));
+    report.problems.extend(clusters.iter().flat_map(|cluster| cluster.doubts(session::now_ms())));
     while let Some((name, verified)) = verifying.try_next().await? {
         report.partitions += 1;
         report.objects += verified.objects;
