@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use futures_util::{StreamExt as _, stream};
 use tidemark_bucket::{
     CatalogTopic, Entry, Object,
     consistent::ConsistentCut,
@@ -15,6 +16,9 @@ use tidemark_protocol::{
 
 use super::{Restore, coverage};
 use crate::memory::Lease;
+
+/// One step probes the objects of all partitions, so one at a time could take longer than its timeout.
+const PROBES_IN_FLIGHT: usize = 30;
 
 /// Which state of a partition is read.
 #[derive(Clone, Copy)]
@@ -38,8 +42,12 @@ pub(super) async fn survey(
     consequence: &str,
 ) -> Result<(), Failure> {
     for partition in 0..topic.partitions {
-        for entry in Reader::open(restore, topic, partition, as_of, consequence).await?.entries {
-            match verify::probe(restore.bucket, &entry).await {
+        let entries = Reader::open(restore, topic, partition, as_of, consequence).await?.entries;
+        let probing = stream::iter(entries)
+            .map(|entry| async move { verify::probe(restore.bucket, &entry).await });
+        let mut probed = probing.buffered(PROBES_IN_FLIGHT);
+        while let Some(outcome) = probed.next().await {
+            match outcome {
                 Err(error) if error.is_damage() => restore.report.shortfall(consequence, error)?,
                 outcome => outcome?,
             }
