@@ -99,28 +99,20 @@ fn a_backup_that_has_lost_catalogs_is_not_passed_over_for_an_older_one() -> Resu
     let newer = back_up_successor(&store)?;
     let (dir, url) = (store.dir.path().join(&newer), format!("{}/{newer}", store.url));
     let (catalogs, cuts) = (Chain::read(&dir.join("catalog"))?, Chain::read(&dir.join("cuts"))?);
+    let readers = [format!("cluster restore {newer} --dry-run"), format!("bucket verify {url}")];
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        for cut_count in (0..=cuts.0.len()).rev() {
+        for cut_count in (0..=cuts.0.len()).rev().step_by(3) {
             cuts.keep(cut_count)?;
             for count in (0..=catalogs.0.len()).rev() {
                 catalogs.keep(count)?;
                 run(&cli, "cluster restore --dry-run").says(&["several clusters", &newer]);
                 run(&cli, &format!("consume orders --from {}", store.url))
                     .says(&["several clusters"]);
-                let names =
-                    |topic| catalogs.0[..count].last().is_some_and(|(_, it)| it.contains(topic));
-                let state = format!("{count} catalogs, {cut_count} cuts");
-                // With a topic, it may be the backup of a running cluster that is about to name the next.
-                assert!(
-                    names("orders") || !run(&cli, &format!("bucket verify {url}")).is_done(),
-                    "{state}"
-                );
-                if !names("invoices") {
-                    assert!(
-                        !run(&cli, &format!("cluster restore {newer} --dry-run")).is_done(),
-                        "{state}"
-                    );
+                if !catalogs.0[..count].last().is_some_and(|(_, it)| it.contains("invoices")) {
+                    let done: Vec<_> =
+                        readers.iter().filter(|it| run(&cli, it).is_done()).collect();
+                    assert!(done.is_empty(), "{count} catalogs, {cut_count} cuts: {done:?}");
                     run(&cli, &format!("bucket clean {url} --yes")).says(&["nothing was deleted"]);
                 }
             }

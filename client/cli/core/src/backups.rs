@@ -6,12 +6,9 @@ use tidemark_bucket::{
     Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Manifest,
     backup::Backup, layout, verify,
 };
-use tidemark_protocol::{PartitionIndex, TimestampMs, TopicPartition, is_internal_topic};
+use tidemark_protocol::{PartitionIndex, TopicPartition, is_internal_topic};
 
 use crate::exit::{CliError, Exit};
-
-/// A cluster counts as running until it has missed this many catalogs.
-const CATALOGS_MISSED: u64 = 2;
 
 /// The backups that a URL names: all of a bucket, or that of one cluster.
 #[derive(Debug)]
@@ -91,21 +88,9 @@ impl Cluster {
         Ok(Some(Self { id, catalog, has_catalog, has_topics, is_cleaned, unlisted, cut, problems }))
     }
 
-    /// After this long without a catalog, the cluster is not running.
-    pub fn quiet_ms(&self) -> u64 {
-        self.catalog.interval_ms.saturating_mul(CATALOGS_MISSED)
-    }
-
-    pub fn may_be_running(&self, now_ms: TimestampMs) -> bool {
-        now_ms < self.catalog.written_ms.saturating_add_unsigned(self.quiet_ms())
-    }
-
     /// Its problems, or else why it may lack topics or records although all that it lists is intact.
-    pub fn doubts(&self, now_ms: TimestampMs) -> Vec<String> {
-        // A running cluster may copy a new topic just before it writes the catalog that names it.
-        let is_trailing = self.may_be_running(now_ms)
-            && self.catalog.topics.iter().any(|it| !is_internal_topic(&it.name));
-        let why = match self.unlisted.as_ref().filter(|_| !is_trailing) {
+    pub fn doubts(&self) -> Vec<String> {
+        let why = match &self.unlisted {
             _ if !self.problems.is_empty() => return self.problems.clone(),
             Some(dir) => format!("has records in {dir}, but no catalog names that topic"),
             None if self.has_topics && self.cut.at_ms == Some(0) => {

@@ -19,6 +19,8 @@ use crate::{
 
 /// See [`Sweeper::purge`].
 const PURGE_PASSES: usize = 3;
+/// A cluster counts as running until it has missed this many catalogs.
+const CATALOGS_MISSED: u64 = 2;
 
 /// Permanently delete the backup of a cluster that is gone
 ///
@@ -93,10 +95,11 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
         }
         output::note(format_args!("warning: {loss}"));
     }
-    let now_ms = session::now_ms();
-    if cluster.may_be_running(now_ms) && !args.force {
+    let (now_ms, quiet_ms) =
+        (session::now_ms(), catalog.interval_ms.saturating_mul(CATALOGS_MISSED));
+    if now_ms < catalog.written_ms.saturating_add_unsigned(quiet_ms) && !args.force {
         let (ago, quiet) =
-            (quantity::ago(catalog.written_ms, now_ms), Duration::from_millis(cluster.quiet_ms()));
+            (quantity::ago(catalog.written_ms, now_ms), Duration::from_millis(quiet_ms));
         return Err(CliError::new(
             Exit::Conflict,
             format!("cluster {cluster_id} may be running: it wrote to the bucket {ago}"),

@@ -5,14 +5,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use tidemark_bucket::verify;
 
-use super::{PARTITIONS_IN_FLIGHT, Source};
+use super::{Cluster, PARTITIONS_IN_FLIGHT, Source};
 use crate::{
     exit::{CliError, Exit},
     format::{
         output::{Page, Report, Tone},
         progress, quantity,
     },
-    session::{self, Session},
+    session::Session,
 };
 
 /// Partitions whose objects are downloaded at the same time.
@@ -20,8 +20,9 @@ const DEEP_IN_FLIGHT: usize = 8;
 
 /// Check that every object of a backup exists with its size
 ///
-/// Exits with 1 if a data object, a manifest, the catalog or the cut is missing or corrupt, or if the
-/// first backup is not complete. It changes nothing, and can run beside the cluster.
+/// Exits with 1 if a data object, a manifest, the catalog or the cut is missing or corrupt, if the
+/// first backup is not complete, or if the catalog lacks a topic that has records. It changes nothing,
+/// and can run beside the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -96,7 +97,7 @@ pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, Cl
         verifying.buffered(if args.deep { DEEP_IN_FLIGHT } else { PARTITIONS_IN_FLIGHT });
     let (mut report, waiting) =
         (Verified { deep: args.deep, ..Verified::default() }, progress::Status::new());
-    report.problems.extend(clusters.iter().flat_map(|cluster| cluster.doubts(session::now_ms())));
+    report.problems.extend(clusters.iter().flat_map(Cluster::doubts));
     while let Some((name, verified)) = verifying.try_next().await? {
         report.partitions += 1;
         report.objects += verified.objects;

@@ -40,7 +40,7 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let source = Source::open(url).await?;
     let (bucket, cluster) = (&source.bucket, source.one_cluster()?);
-    let mut problems = cluster.doubts(crate::session::now_ms());
+    let mut problems = cluster.doubts();
     if !cluster.has_catalog {
         return conclude(&problems);
     }
