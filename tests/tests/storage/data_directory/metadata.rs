@@ -11,7 +11,10 @@ use anyhow::{Result, ensure};
 use tidemark_tests::{
     cli::Cli,
     process::BrokerConfig,
-    rigs::released::{lines, read, unpack},
+    rigs::{
+        bucket::sync,
+        released::{lines, read, unpack},
+    },
 };
 
 fn unpack_with_bucket(name: &str, dir: &Path) -> Result<BrokerConfig> {
@@ -44,6 +47,8 @@ fn all_kinds_of_metadata_of_level_3_open_and_survive_the_raise() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = unpack_with_bucket("metadata", dir.path())?;
     check(&config, (3, 110, "3"), |cli| {
+        // Until the first cut of this process, the backup does not reach the present.
+        sync(cli);
         // Offloaded records of that commit have no marks.
         cli.done(&["topic", "restore", "orders", "--at", "now", "--as", "restored"]);
         assert_eq!(read(cli, &["restored"]), lines("order ", 1..=110));
