@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::TopicId;
 
-use crate::{Bucket, BucketError, Catalog, Cut, Intact, layout};
+use crate::{Bucket, BucketError, Catalog, Cut, Intact, Listed, layout};
 
 /// The newest catalog and cut of one cluster that can be read.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub struct Backup {
     pub cut: Cut,
     /// Why the newest cut, or the catalog that it follows, cannot be read.
     pub cut_damage: Option<BucketError>,
-    /// The directory of a topic that the catalog lacks, with records that were copied after it. The next catalog
+    /// The directory of a topic that the catalog lacks, with records from after the cut. The next catalog
     /// is lost, or was not written yet.
     pub unlisted: Option<String>,
 }
@@ -50,7 +50,7 @@ impl Backup {
             if is_first_cut && !catalog.has_undated_topics() {
                 backup.cut.at_ms.get_or_insert(0);
             }
-            backup.unlisted = find_unlisted(bucket, cluster_id, &catalog).await?;
+            backup.unlisted = find_unlisted(bucket, cluster_id, &catalog, &backup.cut).await?;
         }
         backup.catalog = Some(catalog);
         Ok(Some(backup))
@@ -89,21 +89,36 @@ async fn has_traces(bucket: &Bucket, cluster_id: &str) -> Result<bool, BucketErr
 }
 
 /// See [`Backup::unlisted`]. Manifests alone do not count, because a restore writes them before it creates the
-/// topic. Older records are those of a topic that came and went between two catalogs.
+/// topic. Records from before the cut are those of a topic that came and went between two catalogs.
 async fn find_unlisted(
     bucket: &Bucket,
     cluster_id: &str,
     catalog: &Catalog,
+    cut: &Cut,
 ) -> Result<Option<String>, BucketError> {
     let known: BTreeSet<_> = catalog.topics.iter().map(|topic| topic.id).collect();
     let dirs = bucket.store().list_dirs(layout::topics(cluster_id)).await?;
     for id in dirs.iter().filter_map(|dir| TopicId::parse(dir)).filter(|id| !known.contains(id)) {
         let dir = layout::topic(cluster_id, id);
         let listed = bucket.list(&dir).await?;
-        if listed.iter().any(|it| layout::is_data(&it.name) && it.modified_ms >= catalog.written_ms)
-        {
-            return Ok(Some(dir));
+        let data: Vec<_> = listed.iter().filter(|it| layout::is_data(&it.name)).collect();
+        for objects in data.chunk_by(|a, b| partition_of(a) == partition_of(b)) {
+            let manifest = bucket.intact_manifest(partition_of(objects[0])).await?.document;
+            let newest_ms =
+                manifest.and_then(|(it, _)| Some(it.entries.last()?.marks.last()?.until_ms));
+            let is_later = match newest_ms.zip(cut.at_ms) {
+                Some((newest_ms, cut_ms)) => newest_ms > cut_ms,
+                // The store's times are the last resort, because a copy of the bucket may not keep them.
+                None => objects.iter().any(|it| it.modified_ms >= catalog.written_ms),
+            };
+            if is_later {
+                return Ok(Some(dir));
+            }
         }
     }
     Ok(None)
+}
+
+fn partition_of(object: &Listed) -> &str {
+    object.name.rsplit_once('/').map_or("", |(dir, _)| dir)
 }

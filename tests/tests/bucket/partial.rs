@@ -4,6 +4,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use anyhow::{Context as _, Result};
@@ -22,13 +23,13 @@ impl Chain {
         Ok(Self(files(dir, Some("json"))?.into_iter().map(read).collect::<Result<_>>()?))
     }
 
-    /// Leaves the oldest `count` documents in the bucket, with the times at which they were written.
+    /// Leaves the oldest `count` documents in the bucket, with new times, as after a copy.
     fn keep(&self, count: usize) -> Result<()> {
-        for (at, (path, _)) in self.0.iter().enumerate() {
-            let away = path.with_extension("lost");
-            let (from, to) = if at < count { (&away, path) } else { (path, &away) };
-            if from.exists() {
-                fs::rename(from, to)?;
+        for (at, (path, content)) in self.0.iter().enumerate() {
+            if at < count {
+                fs::write(path, content)?;
+            } else if path.exists() {
+                fs::remove_file(path)?;
             }
         }
         Ok(())
@@ -117,6 +118,22 @@ fn a_backup_that_has_lost_catalogs_is_not_passed_over_for_an_older_one() -> Resu
                 }
             }
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_objects_of_a_topic_that_was_gone_before_the_cut_are_no_damage() -> Result<()> {
+    let store = Store::new()?;
+    let topics = store.dir.path().join(back_up_late(&store)?).join("topics");
+    // Each gets a copy under an id that no catalog has. Its objects are newer than the catalog.
+    for (topic, at) in files(&topics, None)?.iter().zip(1..) {
+        let stray = topics.join(format!("00000000-0000-4000-8000-{at:012}"));
+        assert!(Command::new("cp").arg("-r").args([topic, &stray]).status()?.success());
+    }
+    store.with(1, |cluster| {
+        done(&cluster.cli(), &format!("bucket verify {}", store.url));
+        done(&cluster.cli(), "cluster restore --dry-run");
         Ok(())
     })
 }
