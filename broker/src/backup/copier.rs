@@ -443,6 +443,7 @@ impl Step<'_> {
         }
         let mut first = Manifest::clone(self.writer.manifest());
         first.topic = self.topic.name.to_string();
+        first.existed_at_index.get_or_insert(self.image.metadata_index());
         first.grace_ms = millis(self.context.handle.timing.grace).cast_unsigned();
         if first.number == 0 && self.config.is_copied {
             first.complete_ms = self.complete_ms(&first);

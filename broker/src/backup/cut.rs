@@ -154,6 +154,7 @@ impl Cutter {
         let before = self.writer.cut();
         let mut next = before.clone();
         next.catalog_index = catalog.metadata_index;
+        next.compared_index = image.metadata_index();
         next.not_before_ms = next.not_before_ms.max(most(|it| it.not_before_ms).unwrap_or(0));
         // A broker that is gone has dated records until it was last seen.
         if poll.skew_ms >= next.skew_ms || point_ms > next.skew_seen_ms {

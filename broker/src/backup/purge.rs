@@ -61,16 +61,22 @@ async fn purge_once(
         let is_expired = expired.borrow().as_ref().is_some_and(|it| it.contains_key(&id));
         let is_stray = seen_at.elapsed() >= timing.keep_deleted + timing.grace * STRAY_GRACES;
         let is_gone = is_in_charge(node) && node.image().topic_by_id(id).is_none();
-        if (is_expired || is_stray) && is_gone && sweeper.is_due(timing.grace) {
-            let count = sweeper.purge(bucket, &layout::topic(&node.cluster_id, id)).await?;
-            context.note_claimants(sweeper);
+        if !is_gone || !sweeper.is_due(timing.grace) {
+            continue;
+        }
+        let dir = layout::topic(&node.cluster_id, id);
+        if is_expired {
+            let count = sweeper.purge(bucket, &dir).await?;
             // Azure keeps empty directories if its namespace is hierarchical.
             expired.send_modify(|expired| {
                 if let Some(is_purged) = expired.as_mut().and_then(|it| it.get_mut(&id)) {
                     *is_purged = count == 0;
                 }
             });
+        } else if is_stray {
+            sweeper.purge_unlisted(bucket, &dir).await?;
         }
+        context.note_claimants(sweeper);
     }
     Ok(())
 }

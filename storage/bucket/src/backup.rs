@@ -5,6 +5,8 @@
 //!   catalog, that is damage.
 //! - A backup that is damaged, or has records that its catalog does not account for, may have any topic, so it is
 //!   never passed over for another.
+//! - The records of a topic that the catalog lacks count as lost, unless their manifest shows that the topic
+//!   existed in metadata that the catalog has followed, and so was deleted. That depends on no clock.
 //! - The first catalog and the first cut only fence other writers. They never pass for those of a cluster
 //!   without topics, or of an earlier release. Nor does the catalog that `bucket clean` leaves.
 
@@ -12,7 +14,7 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::TopicId;
 
-use crate::{Bucket, BucketError, Catalog, Cut, Intact, Listed, layout};
+use crate::{Bucket, BucketError, Catalog, Cut, Intact, Listed, Manifest, layout};
 
 /// The newest catalog and cut of one cluster that can be read.
 #[derive(Debug, Default)]
@@ -25,7 +27,7 @@ pub struct Backup {
     pub cut: Cut,
     /// Why the newest cut, or the catalog that it follows, cannot be read.
     pub cut_damage: Option<BucketError>,
-    /// The directory of a topic that the catalog lacks, with records from after the cut. The next catalog
+    /// The directory of a topic with records that is newer than the catalog. The next catalog
     /// is lost, or was not written yet.
     pub unlisted: Option<String>,
 }
@@ -88,9 +90,8 @@ async fn has_traces(bucket: &Bucket, cluster_id: &str) -> Result<bool, BucketErr
     Ok(listed.iter().any(|it| layout::is_manifest(&it.name) || layout::is_data(&it.name)))
 }
 
-/// See [`Backup::unlisted`]. Manifests alone do not count, because a restore writes them before it creates the
-/// topic. Records from before the cut are those of a topic that came and went between two catalogs.
-async fn find_unlisted(
+/// See [`Backup::unlisted`].
+pub async fn find_unlisted(
     bucket: &Bucket,
     cluster_id: &str,
     catalog: &Catalog,
@@ -101,17 +102,12 @@ async fn find_unlisted(
     for id in dirs.iter().filter_map(|dir| TopicId::parse(dir)).filter(|id| !known.contains(id)) {
         let dir = layout::topic(cluster_id, id);
         let listed = bucket.list(&dir).await?;
-        let data: Vec<_> = listed.iter().filter(|it| layout::is_data(&it.name)).collect();
-        for objects in data.chunk_by(|a, b| partition_of(a) == partition_of(b)) {
-            let manifest = bucket.intact_manifest(partition_of(objects[0])).await?.document;
-            let newest_ms =
-                manifest.and_then(|(it, _)| Some(it.entries.last()?.marks.last()?.until_ms));
-            let is_later = match newest_ms.zip(cut.at_ms) {
-                Some((newest_ms, cut_ms)) => newest_ms > cut_ms,
-                // The store's times are the last resort, because a copy of the bucket may not keep them.
-                None => objects.iter().any(|it| it.modified_ms >= catalog.written_ms),
-            };
-            if is_later {
+        for objects in listed.chunk_by(|a, b| partition_of(a) == partition_of(b)) {
+            let signs: Vec<_> = objects.iter().filter(|it| may_show_records(it)).collect();
+            let Some(first) = signs.first() else { continue };
+            let newest = bucket.intact_manifest(partition_of(first)).await?.document;
+            if newest.is_none_or(|(manifest, _)| has_later_records(&manifest, &signs, catalog, cut))
+            {
                 return Ok(Some(dir));
             }
         }
@@ -119,6 +115,31 @@ async fn find_unlisted(
     Ok(None)
 }
 
+/// A first manifest does not: a leader's is empty, and a restore writes its own before the topic exists.
+fn may_show_records(Listed { name, .. }: &Listed) -> bool {
+    layout::is_data(name) || (layout::is_manifest(name) && layout::number_of(name) > Some(1))
+}
+
+/// Whether a partition that the catalog lacks has records, and nothing shows that its topic was deleted.
+/// `signs` are its objects that [may show records](may_show_records).
+fn has_later_records(manifest: &Manifest, signs: &[&Listed], catalog: &Catalog, cut: &Cut) -> bool {
+    let mut data = signs.iter().filter(|it| layout::is_data(&it.name));
+    if let Some(index) = manifest.existed_at_index {
+        let has_records = !manifest.entries.is_empty() || data.next().is_some();
+        return has_records && index > catalog.metadata_index.max(cut.compared_index);
+    }
+    let last = manifest.entries.last();
+    if manifest.number == 1 && manifest.restored.is_some() {
+        // A restore uploads at most the markers that end its transactions. The rest is a leader's.
+        return signs.iter().any(|it| last.is_none_or(|last| last.object != it.name));
+    }
+    // An earlier release has left only times. A copy of the bucket may not keep those of the store.
+    match last.and_then(|it| it.marks.last()).zip(cut.at_ms) {
+        Some((mark, cut_ms)) => mark.until_ms > cut_ms,
+        None => data.any(|it| it.modified_ms >= catalog.written_ms),
+    }
+}
+
 fn partition_of(object: &Listed) -> &str {
-    object.name.rsplit_once('/').map_or("", |(dir, _)| dir)
+    layout::partition_of(&object.name).unwrap_or_default()
 }

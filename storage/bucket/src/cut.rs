@@ -43,6 +43,10 @@ pub struct Cut {
     /// The [`crate::Catalog::metadata_index`] that the newest catalog has at least.
     #[serde(default)]
     pub catalog_index: u64,
+    /// That catalog has all topics of the metadata at this index too. It is not written again if it is the same.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compared_index: u64,
     /// By topic id.
     pub topics: BTreeMap<String, TopicCut>,
 }

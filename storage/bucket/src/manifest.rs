@@ -119,6 +119,10 @@ pub struct Manifest {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub restored: Option<Range<Offset>>,
+    /// The index of metadata that had the topic. `None` until a leader of this release has taken over.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub existed_at_index: Option<u64>,
 }
 
 impl Entry {

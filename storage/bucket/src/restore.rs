@@ -213,6 +213,7 @@ impl Plan {
         }
         (first.number, first.epoch, first.writer) = (1, 0, bucket.unique());
         (first.restored, first.verifying) = (Some(first.start..first.end), None);
+        first.existed_at_index = None;
         bucket.create(&layout::numbered(&layout::manifests(to), 1), first.encode()).await?;
         // A sweep sees a claim that is written within the grace period.
         let grace = Duration::from_millis(first.grace_ms);

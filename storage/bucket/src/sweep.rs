@@ -72,6 +72,18 @@ impl Sweeper {
         Ok(count)
     }
 
+    /// Like [`Self::purge`], for a topic that no catalog names. Its manifests outlast its records, because only
+    /// they show that it was deleted and not lost. No restore can be reading them.
+    #[doc(hidden)]
+    pub async fn purge_unlisted(&mut self, bucket: &Bucket, dir: &str) -> Result<(), BucketError> {
+        let mut listed = bucket.list(dir).await?;
+        if !listed.iter().any(|it| layout::is_data(&it.name)) {
+            return self.purge(bucket, dir).await.map(drop);
+        }
+        listed.retain(|it| !layout::is_manifest(&it.name));
+        self.delete_unreferenced(bucket, listed, BTreeSet::new()).await
+    }
+
     async fn delete_unreferenced(
         &mut self,
         bucket: &Bucket,

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use tidemark_tests::{
     cluster::{self, ClusterConfig},
-    rigs::bucket::{Store, cluster_id, done, files, produce, run, sync},
+    rigs::bucket::{PARTIAL, Store, cluster_id, done, files, produce, run, sync},
     wait::eventually,
 };
 
@@ -122,17 +122,86 @@ fn a_backup_that_has_lost_catalogs_is_not_passed_over_for_an_older_one() -> Resu
     })
 }
 
+/// Copies a directory's content, and gives all copies the same time.
+fn copy_with_time(from: &Path, to: &Path, time: &str) -> Result<()> {
+    assert!(Command::new("cp").arg("-rT").args([from, to]).status()?.success());
+    let touch = ["-exec", "touch", "--date", time, "{}", "+"];
+    assert!(Command::new("find").arg(to).args(touch).status()?.success());
+    Ok(())
+}
+
+/// Deletes the newest manifest of each partition of a topic. Returns whether there was one.
+fn lose_newest_manifests(topic: &Path) -> Result<bool> {
+    let mut has_lost = false;
+    for partition in files(topic, None)? {
+        if let Some(newest) = files(&partition.join("manifests"), Some("json"))?.pop() {
+            fs::remove_file(newest)?;
+            has_lost = true;
+        }
+    }
+    Ok(has_lost)
+}
+
+#[test]
+fn a_topic_whose_catalog_is_lost_is_reported_however_it_was_made_and_copied() -> Result<()> {
+    for (command, has_own_objects) in
+        [("topic create invoices", true), ("topic restore orders --as invoices", false)]
+    {
+        let (store, earlier) = (Store::new()?, tempfile::tempdir()?);
+        let (source, topic) = cluster::with(store.copying_on_demand(), |cluster| {
+            let (cli, source) = (cluster.cli(), cluster_id(&cluster.cli())?);
+            done(&cli, "topic create orders");
+            produce(&cli, "orders", 0..10);
+            sync(&cli);
+            cluster.pause(1)?;
+            copy_with_time(&store.dir.path().join(&source), earlier.path(), "now")?;
+            cluster.resume(1)?;
+            done(&cli, command);
+            if has_own_objects {
+                produce(&cli, "invoices", 0..10);
+            }
+            sync(&cli);
+            Ok((source, store.topic(&cli, "invoices")?.id.to_string()))
+        })?;
+        let dir = store.dir.path().join(&source);
+        store.with(1, |cluster| {
+            let (cli, verify) = (cluster.cli(), format!("bucket verify {}/{source}", store.url));
+            done(&cli, &verify);
+            loop {
+                for time in ["-3 hours", "+3 hours"] {
+                    for chain in ["catalog", "cuts"] {
+                        fs::remove_dir_all(dir.join(chain))?;
+                        copy_with_time(&earlier.path().join(chain), &dir.join(chain), time)?;
+                    }
+                    let report = run(&cli, &verify).exits(1).text().to_owned();
+                    assert!(report.contains(&format!("{topic}, but no catalog names")), "{report}");
+                    run(&cli, &format!("cluster restore {source} --dry-run")).exits(PARTIAL);
+                }
+                if !has_own_objects || !lose_newest_manifests(&dir.join("topics").join(&topic))? {
+                    return Ok(());
+                }
+            }
+        })?;
+    }
+    Ok(())
+}
+
 #[test]
 fn the_objects_of_a_topic_that_was_gone_before_the_cut_are_no_damage() -> Result<()> {
     let store = Store::new()?;
-    let topics = store.dir.path().join(back_up_late(&store)?).join("topics");
+    let source = back_up_late(&store)?;
+    let topics = store.dir.path().join(&source).join("topics");
     // Each gets a copy under an id that no catalog has. Its objects are newer than the catalog.
     for (topic, at) in files(&topics, None)?.iter().zip(1..) {
         let stray = topics.join(format!("00000000-0000-4000-8000-{at:012}"));
-        assert!(Command::new("cp").arg("-r").args([topic, &stray]).status()?.success());
+        copy_with_time(topic, &stray, "+3 hours")?;
+        // Some partitions were deleted during their first upload.
+        for partition in files(&stray, None)?.iter().step_by(2) {
+            Chain::read(&partition.join("manifests"))?.keep(1)?;
+        }
     }
     store.with(1, |cluster| {
-        done(&cluster.cli(), &format!("bucket verify {}", store.url));
+        done(&cluster.cli(), &format!("bucket verify {}/{source}", store.url));
         done(&cluster.cli(), "cluster restore --dry-run");
         Ok(())
     })

@@ -1,6 +1,6 @@
 //! The cut, and what the catalog knows of earlier times.
 
-use tidemark_bucket::{BucketError, Catalog, CatalogTopic, Cut, CutWriter, TopicCut};
+use tidemark_bucket::{BucketError, Catalog, CatalogTopic, Cut, CutWriter, Manifest, TopicCut};
 use tidemark_protocol::{TopicId, TopicPartition, messages::TopicSettings};
 
 use crate::rig::{bucket, pass};
@@ -150,6 +150,15 @@ fn interruptions_keep_their_format() {
     assert_eq!(found, [Some(0..1_000), None, Some(20_000..50_000)]);
     assert_eq!((catalog.topics[0].absent_ms, catalog.followed_since_ms), (20_000, Some(0)));
     assert_eq!([999, 1_000].map(|ms| catalog.lag_at(ms)), [Some(5_000), Some(200)]);
+}
+
+#[test]
+fn the_indexes_of_the_metadata_keep_their_format() {
+    let manifest = include_bytes!("../../../../tests/data/manifest-indexes.json");
+    assert_eq!(Manifest::decode("manifest", manifest).unwrap().existed_at_index, Some(7));
+    let cut =
+        Cut::decode("cut", include_bytes!("../../../../tests/data/cut-indexes.json")).unwrap();
+    assert_eq!((cut.catalog_index, cut.compared_index), (5, 9));
 }
 
 #[test]

@@ -43,6 +43,20 @@ async fn an_object_is_deleted_by_the_second_sweep_that_finds_it_unreferenced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_manifests_of_an_unlisted_topic_outlast_its_records() {
+    let (bucket, store) = bucket();
+    append(&bucket, &mut lead(&bucket, DIR, 1).await, 20).await;
+    let mut sweeper = Sweeper::default();
+    for _ in 0..3 {
+        sweeper.purge_unlisted(&bucket, DIR).await.unwrap();
+        let has = |is_such: fn(&str) -> bool| store.names(DIR).iter().any(|it| is_such(it));
+        assert!(has(layout::is_manifest) || !has(layout::is_data));
+        pass(GRACE_MS).await;
+    }
+    assert!(store.names(DIR).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_claim_keeps_objects_until_the_restored_partition_has_dropped_them() {
     let (bucket, store) = bucket();
     let mut source = lead(&bucket, DIR, 1).await;

@@ -91,6 +91,7 @@ const CLUSTER: &[&str] = &[
     "syncs after the loss of an object",
     "syncs without downloads",
     "group logs after a sync",
+    "topics that an earlier catalog lacks",
     "topics that outlive their source",
 ];
 

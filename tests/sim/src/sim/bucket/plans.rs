@@ -10,17 +10,20 @@ use std::{
 
 use bytes::Bytes;
 use tidemark_bucket::{
-    Bucket, BucketError, Cut, Entry, Listed, Store, layout,
+    Bucket, BucketError, Cut, Entry, Listed, Store,
+    backup::find_unlisted,
+    layout,
     restore::{self, Plan, Wanted},
 };
+use tidemark_controller::Topic;
 use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::CutPosition};
 
 use super::{
-    Backup, CLUSTER_ID,
+    Backup, CLUSTER_ID, Source,
     store::{Reply, SimStore},
 };
 use crate::{
-    oracle::{Model, Verdict, Violation, bucket::ByTime, violation},
+    oracle::{Model, Verdict, Violation, bucket::ByTime, require, violation},
     sim::{
         core::{MS, Micros},
         world::{EPOCH_MS, World},
@@ -65,6 +68,31 @@ impl Backup {
         let (offsets, entries) = (plan.state.start..plan.state.end, self.entries(&plan)?);
         self.tiers.has_state(model, (id, &offsets), (&entries, &self.store.lock().objects))?;
         Ok(plan)
+    }
+
+    /// B29: if the catalogs and cuts since the snapshot were lost, readers would notice that they lack a topic with
+    /// records. Returns whether there is such a topic.
+    pub(super) fn check_lost_catalogs(&self, model: &Model) -> Result<bool, Violation> {
+        let Some((objects, Source { chains, .. })) = &self.snapshot else { return Ok(false) };
+        let Some(catalog) = chains.catalog(objects) else { return Ok(false) };
+        let has_records = |topic: &Topic| {
+            let ids = (0..topic.partition_count())
+                .map(|partition| TopicPartition { topic_id: topic.id, partition });
+            ids.filter_map(|id| self.chains.newest(id)).any(|it| !it.entries.is_empty())
+        };
+        let is_named = |topic: &Topic| catalog.topics.iter().any(|it| it.id == topic.id);
+        let mut topics = model.metadata.image.topics();
+        let Some(lost) = topics.find(|it| !is_named(it) && has_records(it)) else {
+            return Ok(false);
+        };
+        let found = at_once(find_unlisted(&self.direct(), CLUSTER_ID, &catalog, chains.cut()))?;
+        require(found.is_some(), "B29", || {
+            format!(
+                "catalog {} passes for whole, although it lacks {}",
+                catalog.metadata_index, lost.name
+            )
+        })?;
+        Ok(true)
     }
 
     fn direct(&self) -> Bucket {
@@ -128,8 +156,8 @@ impl Store for Direct {
         Box::pin(ready(Ok(listed.collect())))
     }
 
-    fn list_dirs(&self, _dir: String) -> Reply<'_, Vec<String>> {
-        unreachable!("a plan reads one partition")
+    fn list_dirs(&self, dir: String) -> Reply<'_, Vec<String>> {
+        Box::pin(ready(Ok(self.0.lock().dirs(&dir))))
     }
 
     fn create(&self, _name: String, _content: Bytes) -> Reply<'_, bool> {

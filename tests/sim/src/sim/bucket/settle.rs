@@ -44,6 +44,10 @@ impl World {
             it.uncopied(&ends).or_else(|| it.behind_cut(&ends))
         })?;
         self.sync_cut().map_err(RunError::Safety)?;
+        let backup = self.backup.as_ref().expect("the run has a bucket");
+        if backup.check_lost_catalogs(&self.model).map_err(RunError::Safety)? {
+            self.core.figures.check("topics that an earlier catalog lacks");
+        }
         self.copied_partitions().into_iter().try_for_each(|id| self.audit_restore(id))?;
         self.compare_with_leaders().map_err(RunError::Safety)
     }

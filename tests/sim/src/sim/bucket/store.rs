@@ -158,6 +158,12 @@ impl SimStore {
 }
 
 impl State {
+    /// The names of the directories in a directory.
+    pub(super) fn dirs(&self, dir: &str) -> Vec<String> {
+        let dirs = self.below(dir).filter_map(|(_, rest, _)| Some(rest.split_once('/')?.0));
+        dirs.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
+    }
+
     pub(super) fn now_ms(&self) -> TimestampMs {
         self.began.1 + i64::try_from(self.began.0.elapsed().as_millis()).expect("a run is short")
     }
@@ -406,10 +412,7 @@ impl Store for Access {
     }
 
     fn list_dirs(&self, dir: String) -> Reply<'_, Vec<String>> {
-        Box::pin(self.read(move |state| {
-            let dirs = state.below(&dir).filter_map(|(_, rest, _)| Some(rest.split_once('/')?.0));
-            dirs.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
-        }))
+        Box::pin(self.read(move |state| state.dirs(&dir)))
     }
 
     fn delete(&self, names: Vec<String>) -> Reply<'_, ()> {
