@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use tidemark_tests::{
     cluster::{self, ClusterConfig},
-    rigs::bucket::{PARTIAL, Store, cluster_id, done, files, produce, run, sync},
+    rigs::bucket::{PARTIAL, Store, cluster_id, done, files, produce, records, run, sync},
     wait::eventually,
 };
 
@@ -184,6 +184,46 @@ fn a_topic_whose_catalog_is_lost_is_reported_however_it_was_made_and_copied() ->
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn a_deleted_topic_whose_catalogs_are_lost_is_still_named_and_readable() -> Result<()> {
+    let (store, earlier) = (Store::new()?, tempfile::tempdir()?);
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        let dir = store.dir.path().join(cluster_id(&cli)?);
+        done(&cli, "topic create orders");
+        sync(&cli);
+        cluster.pause(1)?;
+        copy_with_time(&dir, earlier.path(), "now")?;
+        cluster.resume(1)?;
+        done(&cli, "topic create invoices");
+        produce(&cli, "invoices", 0..10);
+        sync(&cli);
+        let id = store.topic(&cli, "invoices")?.id;
+        let consume = format!("consume {id} --from {}", store.url);
+        done(&cli, "topic delete invoices --yes");
+        sync(&cli);
+        assert_eq!(done(&cli, &consume).text(), records(0..10));
+
+        cluster.terminate(1)?;
+        for chain in ["catalog", "cuts"] {
+            fs::remove_dir_all(dir.join(chain))?;
+            copy_with_time(&earlier.path().join(chain), &dir.join(chain), "now")?;
+        }
+        run(&cli, &format!("consume invoices --from {}", store.url))
+            .exits(1)
+            .says(&["no catalog names"]);
+        cluster.start_all()?;
+        sync(&cli);
+        let verified = done(&cli, &format!("bucket verify {} -o json", store.url)).json();
+        assert_eq!(verified["uncataloged_topics"], 1);
+        let listed = done(&cli, &format!("bucket list {} -o json", store.url)).json();
+        assert_eq!(listed["uncataloged"][0]["name"], "invoices");
+        assert_eq!(listed["uncataloged"][0]["id"], id.to_string());
+        assert_eq!(done(&cli, &consume).says(&["no catalog names"]).text(), records(0..10));
+        Ok(())
+    })
 }
 
 #[test]

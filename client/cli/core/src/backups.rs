@@ -1,12 +1,15 @@
 //! Finds the backups that a URL names, and reads their catalogs, cuts and manifests despite damage.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use tidemark_bucket::{
     Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Manifest,
     backup::Backup, layout, verify,
 };
-use tidemark_protocol::{PartitionIndex, TopicPartition, is_internal_topic};
+use tidemark_protocol::{
+    PartitionIndex, TopicId, TopicPartition, is_internal_topic, limits::TOPIC_PARTITIONS_MAX,
+    messages::TopicSettings,
+};
 
 use crate::exit::{CliError, Exit};
 
@@ -108,6 +111,45 @@ impl Cluster {
     pub fn partitions(&self) -> impl Iterator<Item = (&CatalogTopic, PartitionIndex)> + Clone {
         let topics = self.catalog.topics.iter().filter(|topic| !topic.is_expired);
         topics.flat_map(|topic| (0..topic.partitions).map(move |partition| (topic, partition)))
+    }
+
+    /// The topics with records that the catalog lacks, which only `consume --from` can read. Each came and went
+    /// between two catalogs, or those that named it are lost.
+    pub async fn uncataloged(&self, bucket: &Bucket) -> Result<Vec<CatalogTopic>, BucketError> {
+        let known: BTreeSet<_> = self.catalog.topics.iter().map(|topic| topic.id).collect();
+        let dirs = bucket.store().list_dirs(layout::topics(&self.id)).await?;
+        let ids: BTreeSet<_> = dirs.iter().filter_map(|dir| TopicId::parse(dir)).collect();
+        let mut topics = Vec::new();
+        for id in ids.difference(&known) {
+            topics.extend(self.topic_of_manifests(bucket, *id).await?);
+        }
+        Ok(topics)
+    }
+
+    /// A topic as its manifests describe it. `None`: they have no records.
+    pub async fn topic_of_manifests(
+        &self,
+        bucket: &Bucket,
+        topic_id: TopicId,
+    ) -> Result<Option<CatalogTopic>, BucketError> {
+        let listed = bucket.list(&layout::topic(&self.id, topic_id)).await?;
+        // A first manifest is empty, or belongs to a restore that has not created the topic.
+        let names = listed.iter().map(|it| &it.name);
+        let later = names.filter(|it| layout::is_manifest(it) && layout::number_of(it) > Some(1));
+        let indexes = later.filter_map(|name| name.rsplit('/').nth(2)?.parse().ok());
+        let indexes: BTreeSet<_> = indexes.filter(|it| *it < TOPIC_PARTITIONS_MAX).collect();
+        let count = indexes.last().map_or(0, |last| last + 1);
+        for partition in indexes {
+            let dir = layout::partition(&self.id, TopicPartition { topic_id, partition });
+            let newest = bucket.intact_manifest(&dir).await?.document;
+            if let Some((manifest, written_ms)) = newest.filter(|(it, _)| it.start < it.end) {
+                let mut topic =
+                    CatalogTopic::new(topic_id, manifest.topic, (count, 1), TopicSettings::new());
+                topic.deleted_ms = Some(written_ms);
+                return Ok(Some(topic));
+            }
+        }
+        Ok(None)
     }
 
     pub fn dir(&self, topic: &CatalogTopic, partition: PartitionIndex) -> String {

@@ -38,6 +38,15 @@ struct Listing {
     topics: Vec<Topic>,
     clusters: Vec<Cluster>,
     problems: Vec<String>,
+    uncataloged: Vec<Uncataloged>,
+}
+
+/// A topic with records that no catalog names.
+#[derive(Serialize)]
+struct Uncataloged {
+    cluster_id: String,
+    name: String,
+    id: String,
 }
 
 #[derive(Serialize)]
@@ -93,6 +102,13 @@ impl Report for Listing {
             }
             if topics.is_empty() { page.line("no topics", Tone::Plain) } else { page.table(&rows) }
         }
+        for Uncataloged { cluster_id, name, id } in &self.uncataloged {
+            let warning = format!(
+                "warning: no catalog names topic {name:?}, so it cannot be restored; read its records \
+                 with `tidemark consume {id} --from URL/{cluster_id}`"
+            );
+            page.line(&warning, Tone::Plain);
+        }
         self.problems.iter().for_each(|problem| page.line(problem, Tone::Bad));
     }
 
@@ -126,6 +142,10 @@ pub(super) async fn run(session: &Session, args: &ListArgs) -> Result<Exit, CliE
             listing.clusters.push(Cluster { id, written_ms, cut_ms });
         }
         listing.problems.extend_from_slice(&cluster.problems);
+        for topic in cluster.uncataloged(bucket).await? {
+            let (cluster_id, id) = (cluster.id.clone(), topic.id.to_string());
+            listing.uncataloged.push(Uncataloged { cluster_id, name: topic.name, id });
+        }
     }
     let total = partitions.len();
     let reading = stream::iter(partitions).map(async |(at, cluster, topic, partition)| {

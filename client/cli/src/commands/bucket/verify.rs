@@ -21,8 +21,8 @@ const DEEP_IN_FLIGHT: usize = 8;
 /// Check that every object of a backup exists with its size
 ///
 /// Exits with 1 if a data object, a manifest, the catalog or the cut is missing or corrupt, if the
-/// first backup is not complete, or if the catalog lacks a topic that has records. It changes nothing,
-/// and can run beside the cluster.
+/// first backup is not complete, or if a topic with records is newer than the catalog. It changes
+/// nothing, and can run beside the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -44,6 +44,8 @@ struct Verified {
     objects: u64,
     size_bytes: u64,
     problems: Vec<String>,
+    /// The topics with records that no catalog names. They are not verified.
+    uncataloged_topics: u64,
 }
 
 impl Verified {
@@ -59,6 +61,14 @@ impl Report for Verified {
 
     fn page(&self, page: &mut Page) {
         self.problems.iter().for_each(|problem| page.line(problem, Tone::Bad));
+        if self.uncataloged_topics > 0 {
+            let topics = quantity::counted(self.uncataloged_topics, "topic");
+            let warning = format!(
+                "warning: the records of {topics} without a catalog are not verified, and no restore has \
+                 them; see `tidemark bucket list`"
+            );
+            page.line(&warning, Tone::Plain);
+        }
         let (verdict, tone) = match self.problems.len() as u64 {
             0 if self.deep => ("intact".to_owned(), Tone::Good),
             0 => ("complete".to_owned(), Tone::Good),
@@ -98,6 +108,9 @@ pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, Cl
     let (mut report, waiting) =
         (Verified { deep: args.deep, ..Verified::default() }, progress::Status::new());
     report.problems.extend(clusters.iter().flat_map(Cluster::doubts));
+    for cluster in clusters {
+        report.uncataloged_topics += cluster.uncataloged(bucket).await?.len() as u64;
+    }
     while let Some((name, verified)) = verifying.try_next().await? {
         report.partitions += 1;
         report.objects += verified.objects;

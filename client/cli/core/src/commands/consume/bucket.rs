@@ -3,9 +3,11 @@
 use std::{pin::pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use tidemark_bucket::{Bucket, BucketError, Entry, Manifest, Object, restore::is_visible};
+use tidemark_bucket::{
+    Bucket, BucketError, CatalogTopic, Entry, Manifest, Object, restore::is_visible,
+};
 use tidemark_client::ConsumedBatch;
-use tidemark_protocol::{Offset, PartitionIndex, TimestampMs};
+use tidemark_protocol::{Offset, PartitionIndex, TimestampMs, TopicId};
 
 use super::{
     ConsumeArgs, Pace,
@@ -13,7 +15,7 @@ use super::{
     slices::Slice,
 };
 use crate::{
-    backups::Source,
+    backups::{Cluster, Source},
     exit::{CliError, Exit},
     format::{output, progress::Progress},
     pattern,
@@ -41,19 +43,21 @@ pub(super) async fn run(
     let source = Source::open(url).await?;
     let (bucket, cluster) = (&source.bucket, source.one_cluster()?);
     let mut problems = cluster.doubts();
-    if !cluster.has_catalog {
-        return conclude(&problems);
-    }
+    // A topic that is not found may be among what is lost.
+    let explain = |error| conclude(&cluster.doubts()).err().unwrap_or(error);
     let topics = cluster.catalog.topics_at(None, true);
     let names: Vec<_> = topics.keys().map(ToString::to_string).collect();
     let (pace, mut progress) = (Pace::new(args.rate), Progress::new(args.num));
-    for name in pattern::expand_among(&names, &args.topics)? {
+    for name in pattern::expand_among(&names, &args.topics).map_err(explain)? {
         let not_found = |what| {
             CliError::new(Exit::NotFound, format!("the backup has no {what}"))
                 .with_hint("`tidemark bucket list` shows its topics")
         };
-        let topic =
-            topics.get(name.as_str()).ok_or_else(|| not_found(format!("topic `{name}`")))?;
+        let topic = match topics.get(name.as_str()) {
+            Some(topic) => Some((*topic).clone()),
+            None => by_id(bucket, cluster, &name).await?,
+        };
+        let topic = &topic.ok_or_else(|| explain(not_found(format!("topic `{name}`"))))?;
         if let Some(missing) = args.partition.iter().find(|it| **it >= topic.partitions) {
             return Err(not_found(format!("partition {name}/{missing}")));
         }
@@ -62,7 +66,7 @@ pub(super) async fn run(
             let dir = cluster.dir(topic, partition);
             let (manifest, problem) = cluster.manifest(bucket, topic, partition).await?;
             problems.extend(problem);
-            let (entries, topic) = (bucket.entries(&manifest).await?, name.as_str().into());
+            let (entries, topic) = (bucket.entries(&manifest).await?, topic.name.as_str().into());
             let backup = Backup { bucket, topic, partition, dir, manifest, entries };
             let printed = backup.print(args, range, &mut printer, &mut progress, pace).await;
             printer.flush()?;
@@ -72,6 +76,25 @@ pub(super) async fn run(
         }
     }
     conclude(&problems)
+}
+
+/// The topic whose id is `text`, also if the catalog lacks it.
+async fn by_id(
+    bucket: &Bucket,
+    cluster: &Cluster,
+    text: &str,
+) -> Result<Option<CatalogTopic>, CliError> {
+    let Some(id) = TopicId::parse(text) else { return Ok(None) };
+    if let Some(topic) = cluster.catalog.topics.iter().find(|topic| topic.id == id) {
+        return Ok((!topic.is_expired).then(|| topic.clone()));
+    }
+    let topic = cluster.topic_of_manifests(bucket, id).await?;
+    if topic.is_some() {
+        output::note(format_args!(
+            "warning: no catalog names topic {id}, so its newest records or whole partitions may be missing"
+        ));
+    }
+    Ok(topic)
 }
 
 /// Fails if records may have been left out.
