@@ -221,7 +221,18 @@ fn a_deleted_topic_whose_catalogs_are_lost_is_still_named_and_readable() -> Resu
         let listed = done(&cli, &format!("bucket list {} -o json", store.url)).json();
         assert_eq!(listed["uncataloged"][0]["name"], "invoices");
         assert_eq!(listed["uncataloged"][0]["id"], id.to_string());
-        assert_eq!(done(&cli, &consume).says(&["no catalog names"]).text(), records(0..10));
+        assert_eq!(run(&cli, &consume).exits(1).says(&["no catalog names"]).text(), records(0..10));
+
+        cluster.terminate(1)?;
+        while lose_newest_manifests(&dir.join("topics").join(id.to_string()))? {
+            let listed = run(&cli, &format!("bucket list {} -o json", store.url)).json();
+            assert_eq!(listed["uncataloged"][0]["id"], id.to_string());
+            run(&cli, &consume).exits(1);
+        }
+        for chain in ["catalog", "cuts"] {
+            fs::remove_dir_all(dir.join(chain))?;
+        }
+        run(&cli, &format!("bucket verify file://{}", dir.display())).exits(1);
         Ok(())
     })
 }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use tidemark_bucket::{
-    Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Manifest,
-    backup::Backup, layout, verify,
+    Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Listed,
+    Manifest, backup::Backup, layout, verify,
 };
 use tidemark_protocol::{
     PartitionIndex, TopicId, TopicPartition, is_internal_topic, limits::TOPIC_PARTITIONS_MAX,
@@ -47,8 +47,12 @@ impl Source {
         let bucket = open(&url)?;
         let ids = bucket.clusters().await?;
         let has = |name: &str| ids.iter().any(|dir| dir == name);
-        let of_cluster =
-            url.split_last().filter(|_| has("catalog") || has("cuts") && has("topics"));
+        // A cluster's directory that has lost its catalogs and cuts has only these.
+        let is_remnant =
+            ids.iter().all(|it| ["topics", "restored", "consistent-cuts"].contains(&it.as_str()));
+        let of_cluster = url
+            .split_last()
+            .filter(|_| has("catalog") || has("topics") && (has("cuts") || is_remnant));
         let is_named = of_cluster.is_some();
         let (bucket, ids) = match of_cluster {
             Some((parent, id)) => (open(&parent)?, vec![id.to_owned()]),
@@ -121,28 +125,32 @@ impl Cluster {
         let ids: BTreeSet<_> = dirs.iter().filter_map(|dir| TopicId::parse(dir)).collect();
         let mut topics = Vec::new();
         for id in ids.difference(&known) {
-            topics.extend(self.topic_of_manifests(bucket, *id).await?);
+            topics.extend(self.topic_of_objects(bucket, *id).await?);
         }
         Ok(topics)
     }
 
-    /// A topic as its manifests describe it. `None`: they have no records.
-    pub async fn topic_of_manifests(
+    /// A topic as its directory describes it. `None`: it has no records.
+    pub async fn topic_of_objects(
         &self,
         bucket: &Bucket,
         topic_id: TopicId,
     ) -> Result<Option<CatalogTopic>, BucketError> {
         let listed = bucket.list(&layout::topic(&self.id, topic_id)).await?;
-        // A first manifest is empty, or belongs to a restore that has not created the topic.
-        let names = listed.iter().map(|it| &it.name);
-        let later = names.filter(|it| layout::is_manifest(it) && layout::number_of(it) > Some(1));
-        let indexes = later.filter_map(|name| name.rsplit('/').nth(2)?.parse().ok());
-        let indexes: BTreeSet<_> = indexes.filter(|it| *it < TOPIC_PARTITIONS_MAX).collect();
-        let count = indexes.last().map_or(0, |last| last + 1);
-        for partition in indexes {
+        let index_of = |it: &Listed| {
+            it.name.split('/').nth(3)?.parse().ok().filter(|index| *index < TOPIC_PARTITIONS_MAX)
+        };
+        let count = listed.iter().filter_map(index_of).max().map_or(0, |last| last + 1);
+        for objects in listed.chunk_by(|a, b| index_of(a) == index_of(b)) {
+            let has_data = objects.iter().any(|it| layout::is_data(&it.name));
+            // A first manifest is empty, or belongs to a restore that has not created the topic.
+            let may_have =
+                has_data || objects.iter().any(|it| layout::number_of(&it.name) > Some(1));
+            let Some(partition) = index_of(&objects[0]).filter(|_| may_have) else { continue };
             let dir = layout::partition(&self.id, TopicPartition { topic_id, partition });
-            let newest = bucket.intact_manifest(&dir).await?.document;
-            if let Some((manifest, written_ms)) = newest.filter(|(it, _)| it.start < it.end) {
+            let (manifest, written_ms) =
+                bucket.intact_manifest(&dir).await?.document.unwrap_or_default();
+            if has_data || manifest.start < manifest.end {
                 let mut topic =
                     CatalogTopic::new(topic_id, manifest.topic, (count, 1), TopicSettings::new());
                 topic.deleted_ms = Some(written_ms);

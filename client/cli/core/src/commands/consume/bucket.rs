@@ -58,6 +58,12 @@ pub(super) async fn run(
             None => by_id(bucket, cluster, &name).await?,
         };
         let topic = &topic.ok_or_else(|| explain(not_found(format!("topic `{name}`"))))?;
+        if cluster.catalog.topics.iter().all(|it| it.id != topic.id) {
+            problems.push(format!(
+                "no catalog names topic {name}, so its newest records may be absent, and those of its \
+                 last trim present"
+            ));
+        }
         if let Some(missing) = args.partition.iter().find(|it| **it >= topic.partitions) {
             return Err(not_found(format!("partition {name}/{missing}")));
         }
@@ -88,13 +94,7 @@ async fn by_id(
     if let Some(topic) = cluster.catalog.topics.iter().find(|topic| topic.id == id) {
         return Ok((!topic.is_expired).then(|| topic.clone()));
     }
-    let topic = cluster.topic_of_manifests(bucket, id).await?;
-    if topic.is_some() {
-        output::note(format_args!(
-            "warning: no catalog names topic {id}, so its newest records or whole partitions may be missing"
-        ));
-    }
-    Ok(topic)
+    Ok(cluster.topic_of_objects(bucket, id).await?)
 }
 
 /// Fails if records may have been left out.
