@@ -229,10 +229,6 @@ fn a_deleted_topic_whose_catalogs_are_lost_is_still_named_and_readable() -> Resu
             assert_eq!(listed["uncataloged"][0]["id"], id.to_string());
             run(&cli, &consume).exits(1);
         }
-        for chain in ["catalog", "cuts"] {
-            fs::remove_dir_all(dir.join(chain))?;
-        }
-        run(&cli, &format!("bucket verify file://{}", dir.display())).exits(1);
         Ok(())
     })
 }
@@ -272,8 +268,26 @@ fn a_backup_without_catalogs_is_cleaned_once_its_objects_are_unused() -> Result<
         done(&cli, "cluster restore --dry-run");
         run(&cli, &format!("cluster restore {older} --dry-run")).says(&["has no backup"]);
         run(&cli, &format!("bucket verify {}/{older}", store.url)).exits(3);
+        let listed = run(&cli, &format!("bucket list {}/{older} -o json", store.url)).json();
+        assert_eq!(listed["uncataloged"].as_array().map(Vec::len), Some(0));
         clean(&newer);
         assert_eq!(clean(&older).json()["kept_objects"], 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn the_parent_of_a_bucket_named_topics_is_not_cleaned_as_a_cluster() -> Result<()> {
+    let store = Store::new()?;
+    let url = format!("{}/topics", store.url);
+    fs::create_dir(store.dir.path().join("topics"))?;
+    cluster::with(ClusterConfig::nodes(1).flag("bucket-url", &url), |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        produce(&cli, "orders", 0..10);
+        sync(&cli);
+        assert!(!run(&cli, &format!("bucket clean {} --yes --force", store.url)).is_done());
+        assert_eq!(done(&cli, &format!("consume orders --from {url}")).text(), records(0..10));
         Ok(())
     })
 }

@@ -47,12 +47,8 @@ impl Source {
         let bucket = open(&url)?;
         let ids = bucket.clusters().await?;
         let has = |name: &str| ids.iter().any(|dir| dir == name);
-        // A cluster's directory that has lost its catalogs and cuts has only these.
-        let is_remnant =
-            ids.iter().all(|it| ["topics", "restored", "consistent-cuts"].contains(&it.as_str()));
-        let of_cluster = url
-            .split_last()
-            .filter(|_| has("catalog") || has("topics") && (has("cuts") || is_remnant));
+        let of_cluster =
+            url.split_last().filter(|_| has("catalog") || has("cuts") && has("topics"));
         let is_named = of_cluster.is_some();
         let (bucket, ids) = match of_cluster {
             Some((parent, id)) => (open(&parent)?, vec![id.to_owned()]),
@@ -136,6 +132,10 @@ impl Cluster {
         bucket: &Bucket,
         topic_id: TopicId,
     ) -> Result<Option<CatalogTopic>, BucketError> {
+        // What `bucket clean` has left belongs to the topics that were restored from it.
+        if self.is_cleaned {
+            return Ok(None);
+        }
         let listed = bucket.list(&layout::topic(&self.id, topic_id)).await?;
         let index_of = |it: &Listed| {
             it.name.split('/').nth(3)?.parse().ok().filter(|index| *index < TOPIC_PARTITIONS_MAX)
