@@ -4,7 +4,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::{Context as _, Result};
@@ -13,6 +13,10 @@ use tidemark_tests::{
     rigs::bucket::{PARTIAL, Store, cluster_id, done, files, produce, records, run, sync},
     wait::eventually,
 };
+
+/// The times since 1970 that a copy gives to objects.
+const PAST: Duration = Duration::from_hours(30 * 365 * 24);
+const FUTURE: Duration = Duration::from_hours(130 * 365 * 24);
 
 /// The documents of a chain, oldest first.
 struct Chain(Vec<(PathBuf, String)>);
@@ -123,10 +127,18 @@ fn a_backup_that_has_lost_catalogs_is_not_passed_over_for_an_older_one() -> Resu
 }
 
 /// Copies a directory's content, and gives all copies the same time.
-fn copy_with_time(from: &Path, to: &Path, time: &str) -> Result<()> {
-    assert!(Command::new("cp").arg("-rT").args([from, to]).status()?.success());
-    let touch = ["-exec", "touch", "--date", time, "{}", "+"];
-    assert!(Command::new("find").arg(to).args(touch).status()?.success());
+fn copy_with_time(from: &Path, to: &Path, time: Duration) -> Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_with_time(&from, &to, time)?;
+        } else {
+            fs::copy(from, &to)?;
+            fs::File::open(to)?.set_modified(UNIX_EPOCH + time)?;
+        }
+    }
     Ok(())
 }
 
@@ -154,7 +166,7 @@ fn a_topic_whose_catalog_is_lost_is_reported_however_it_was_made_and_copied() ->
             produce(&cli, "orders", 0..10);
             sync(&cli);
             cluster.pause(1)?;
-            copy_with_time(&store.dir.path().join(&source), earlier.path(), "now")?;
+            copy_with_time(&store.dir.path().join(&source), earlier.path(), PAST)?;
             cluster.resume(1)?;
             done(&cli, command);
             if has_own_objects {
@@ -168,7 +180,7 @@ fn a_topic_whose_catalog_is_lost_is_reported_however_it_was_made_and_copied() ->
             let (cli, verify) = (cluster.cli(), format!("bucket verify {}/{source}", store.url));
             done(&cli, &verify);
             loop {
-                for time in ["-3 hours", "+3 hours"] {
+                for time in [PAST, FUTURE] {
                     for chain in ["catalog", "cuts"] {
                         fs::remove_dir_all(dir.join(chain))?;
                         copy_with_time(&earlier.path().join(chain), &dir.join(chain), time)?;
@@ -195,7 +207,7 @@ fn a_deleted_topic_whose_catalogs_are_lost_is_still_named_and_readable() -> Resu
         done(&cli, "topic create orders");
         sync(&cli);
         cluster.pause(1)?;
-        copy_with_time(&dir, earlier.path(), "now")?;
+        copy_with_time(&dir, earlier.path(), PAST)?;
         cluster.resume(1)?;
         done(&cli, "topic create invoices");
         produce(&cli, "invoices", 0..10);
@@ -209,7 +221,7 @@ fn a_deleted_topic_whose_catalogs_are_lost_is_still_named_and_readable() -> Resu
         cluster.terminate(1)?;
         for chain in ["catalog", "cuts"] {
             fs::remove_dir_all(dir.join(chain))?;
-            copy_with_time(&earlier.path().join(chain), &dir.join(chain), "now")?;
+            copy_with_time(&earlier.path().join(chain), &dir.join(chain), PAST)?;
         }
         run(&cli, &format!("consume invoices --from {}", store.url))
             .exits(1)
@@ -241,7 +253,7 @@ fn the_objects_of_a_topic_that_was_gone_before_the_cut_are_no_damage() -> Result
     // Each gets a copy under an id that no catalog has. Its objects are newer than the catalog.
     for (topic, at) in files(&topics, None)?.iter().zip(1..) {
         let stray = topics.join(format!("00000000-0000-4000-8000-{at:012}"));
-        copy_with_time(topic, &stray, "+3 hours")?;
+        copy_with_time(topic, &stray, FUTURE)?;
         // Some partitions were deleted during their first upload.
         for partition in files(&stray, None)?.iter().step_by(2) {
             Chain::read(&partition.join("manifests"))?.keep(1)?;
@@ -286,7 +298,12 @@ fn the_parent_of_a_bucket_named_topics_is_not_cleaned_as_a_cluster() -> Result<(
         done(&cli, "topic create orders");
         produce(&cli, "orders", 0..10);
         sync(&cli);
-        assert!(!run(&cli, &format!("bucket clean {} --yes --force", store.url)).is_done());
+        let clean = format!("bucket clean {} --yes --force", store.url);
+        run(&cli, &clean).exits(3);
+        for sibling in ["cuts", "catalog"] {
+            fs::create_dir(store.dir.path().join(sibling))?;
+            run(&cli, &clean).exits(4).says(&["no part of a cluster's backup"]);
+        }
         assert_eq!(done(&cli, &format!("consume orders --from {url}")).text(), records(0..10));
         Ok(())
     })

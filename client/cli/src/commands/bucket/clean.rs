@@ -1,10 +1,13 @@
 //! `tidemark bucket clean`: deletes the backup of a cluster that is gone.
+//!
+//! Invariant: it deletes only in a directory that has a readable catalog, or nothing but the objects of a backup.
 
 use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
 use tidemark_bucket::{Bucket, Listed, Sweeper, layout, verify};
+use tidemark_protocol::{PartitionIndex, TopicId};
 
 use super::{Cluster, Source};
 use crate::{
@@ -25,7 +28,7 @@ const CATALOGS_MISSED: u64 = 2;
 /// Permanently delete the backup of a cluster that is gone
 ///
 /// Objects that restored topics still use are kept; run it again when their retention has passed. Do
-/// not run it during a restore from that backup.
+/// not run it during a restore from that backup. Topics that no catalog names are deleted too.
 ///
 /// It refuses if manifests or the catalog are missing, because a restore has then left out records
 /// that the bucket still has.
@@ -85,6 +88,13 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
     let (bucket, cluster) = (&source.bucket, source.one_cluster()?);
     let (cluster_id, catalog) = (cluster.id.as_str(), &cluster.catalog);
     let listed = bucket.list(cluster_id).await?;
+    if !cluster.has_catalog
+        && let Some(Listed { name, .. }) = listed.iter().find(|it| !is_of_backup(&it.name))
+    {
+        let message = format!("{name:?} is no part of a cluster's backup; nothing was deleted");
+        return Err(CliError::new(Exit::Conflict, message)
+            .with_hint("check that the URL is a `bucket_url` followed by a cluster's id"));
+    }
     if let Some(loss) = unlisted_records(cluster, &listed) {
         if !args.force {
             return Err(CliError::new(Exit::Conflict, format!("{loss}; nothing was deleted"))
@@ -131,6 +141,18 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
     }
     session.output.print(&report)?;
     Ok(Exit::Success)
+}
+
+/// Whether an object in a cluster's directory is where the [`layout`] has one.
+fn is_of_backup(name: &str) -> bool {
+    match name.split('/').skip(1).collect::<Vec<_>>()[..] {
+        ["in-use"] | ["restored", _, _, _, ..] => true,
+        ["catalog" | "cuts" | "consistent-cuts", _] => layout::number_of(name).is_some(),
+        ["topics", topic, partition, _, ..] => {
+            TopicId::parse(topic).is_some() && partition.parse::<PartitionIndex>().is_ok()
+        }
+        _ => false,
+    }
 }
 
 /// Says which data objects a restore cannot have found. `listed` is the sorted listing of the cluster.
