@@ -16,7 +16,7 @@ use axum::{
     http::{HeaderValue, Method, Request, Response, StatusCode, header},
 };
 use futures_util::{FutureExt as _, future::BoxFuture};
-use tidemark_api::{
+use tidemark_gateway::{
     ApiError, Gateway, Host, Reservation, is_api_path, is_grpc, is_health_check, resumes_stream,
 };
 use tidemark_protocol::{ErrorCode, Failure};

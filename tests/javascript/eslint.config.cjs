@@ -6,7 +6,7 @@ const BROWSER = `AbortSignal Blob FormData URL URLSearchParams addEventListener 
 
 module.exports = [
   configs.recommended,
-  { files: ["broker/console/web/*.js"], languageOptions: { globals: readOnly(BROWSER) } },
+  { files: ["broker/http/console/web/*.js"], languageOptions: { globals: readOnly(BROWSER) } },
   // TypeScript checks all other files, and knows their globals.
-  { ignores: ["broker/console/web/*.js"], rules: { "no-undef": "off" } },
+  { ignores: ["broker/http/console/web/*.js"], rules: { "no-undef": "off" } },
 ];

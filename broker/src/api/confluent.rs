@@ -11,8 +11,8 @@ use axum::{
 };
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
-use tidemark_api::{REQUEST_BYTES_MAX, Target, read_body};
 use tidemark_formats::confluent::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE};
+use tidemark_gateway::{REQUEST_BYTES_MAX, Target, read_body};
 use tidemark_protocol::{
     messages::{RegistryCall, RegistryRequest, RegistryResponse, SchemaType},
     subject::qualified,

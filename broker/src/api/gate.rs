@@ -10,11 +10,11 @@ use std::{
 
 use axum::http::{header, request::Parts};
 use futures_util::{FutureExt as _, future::BoxFuture};
-use tidemark_api::{Reservation, unknown_host};
 use tidemark_controller::{
     Access,
     access::{ANONYMOUS, ANY, canonical_principal},
 };
+use tidemark_gateway::{Reservation, unknown_host};
 use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs,
     messages::{ActForRequest, AuditActor, Operation, ResourceKind},
@@ -128,7 +128,7 @@ impl Api {
         peer: &Peer,
         login: Authenticated,
         upload: Upload,
-    ) -> Arc<dyn tidemark_api::Caller> {
+    ) -> Arc<dyn tidemark_gateway::Caller> {
         let (broker, caller) = (&login.broker, login.broker.caller());
         let by_host = self.host_rules.apply_to(&caller.identity, broker.image().access());
         let address = if by_host { caller.peer_ip } else { SHARED_ADDRESS };
@@ -150,7 +150,7 @@ struct GatewayCaller {
     is_shared: bool,
 }
 
-impl tidemark_api::Caller for GatewayCaller {
+impl tidemark_gateway::Caller for GatewayCaller {
     fn principal(&self) -> Option<&ActForRequest> {
         self.principal.as_ref()
     }

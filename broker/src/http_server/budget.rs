@@ -15,7 +15,7 @@ use std::{
 use axum::body::Body;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use tidemark_api::ApiError;
+use tidemark_gateway::ApiError;
 use tokio::time::Instant;
 
 use crate::{

@@ -18,7 +18,7 @@ const JAVA: &str = "apache-kafka-java";
 /// whatever its request says, and asks again (KIP-511).
 pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Started {
     handler.client = match (request.client_id.as_deref(), request.client_software()) {
-        (Some(tidemark_mirror::kafka::CLIENT_ID), _) => ClientKind::Mirror,
+        (Some(tidemark_mirror_core::kafka::CLIENT_ID), _) => ClientKind::Mirror,
         (_, Some(JAVA)) => ClientKind::Java,
         _ => ClientKind::Other,
     };

@@ -85,7 +85,7 @@ pub(super) fn begin(handler: &KafkaHandler, Request { correlation, body }: Reque
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use tidemark_mirror::kafka::{ReadState, encode};
+    use tidemark_mirror_core::kafka::{ReadState, encode};
 
     use super::*;
 

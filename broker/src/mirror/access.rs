@@ -8,7 +8,7 @@ use tidemark_controller::{
     mirror_facts::covers,
     names::quote,
 };
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     kafka::{DescribeAcls, DescribeQuotas, code},
     rights::Right,
 };

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_mirror::{Audit, DeletedKeys, Halt, compare::Comparison, kafka::Limit};
+use tidemark_mirror_core::{Audit, DeletedKeys, Halt, compare::Comparison, kafka::Limit};
 use tidemark_protocol::{Failure, Offset, batch::Batch};
 use tokio::time::{Instant, sleep};
 

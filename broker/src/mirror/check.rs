@@ -12,7 +12,7 @@ use tidemark_controller::{
     settings,
 };
 use tidemark_coordinator::registry::Catalog;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     kafka::{
         Config, DescribeConfigs, Fetch, Limit, ListGroups, OffsetFetch, SourceTopic, Wanted, code,
     },

@@ -10,7 +10,7 @@ use std::{
 };
 
 use tidemark_controller::{Image, Mirror, MirroredTopic, Topic};
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     kafka::{
         Call, Config, DescribeConfigs, Limit, ListOffsets, Metadata, SourceCluster, SourceTopic,
         Wanted,

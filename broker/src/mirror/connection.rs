@@ -7,7 +7,7 @@ use std::{fmt, io, sync::Arc, time::Duration};
 
 use bytes::{BufMut as _, Bytes};
 use tidemark_controller::names::quote;
-use tidemark_mirror::kafka::{
+use tidemark_mirror_core::kafka::{
     self, ApiVersions, CLIENT_ID, Call, Fetch, Metadata, ResponseError, Versions,
 };
 use tidemark_protocol::limits::BATCH_BYTES_MAX;

@@ -16,7 +16,7 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use tidemark_controller::{ChangeMirror, Image, MirrorPhase};
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     Append, Halt,
     kafka::{FetchSession, SourceCluster},
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     Halt, convert, has_old_format,
     kafka::{Fetch, Fetched, Wanted},
 };

@@ -1,7 +1,7 @@
 //! Describes what a mirror has found, and accepts it for an operator.
 
 use tidemark_controller::{Image, MirrorPhase, mirror_facts::FactChange};
-use tidemark_mirror::kafka::Limit;
+use tidemark_mirror_core::kafka::Limit;
 use tidemark_protocol::{
     Failure, TimestampMs, TopicPartition, findings::Findings, messages::ChangeMirrorResponse,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidemark_controller::{FeatureLevel, Image, names::quote};
-use tidemark_mirror::kafka::{Call, DescribeAcls, DescribeQuotas, ListUsers};
+use tidemark_mirror_core::kafka::{Call, DescribeAcls, DescribeQuotas, ListUsers};
 use tidemark_protocol::messages::{ChangeMirrorResponse, MirrorConfig};
 
 use super::{client::Client, some_of};

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_mirror::kafka::{Metadata, SourceCluster, Wanted};
+use tidemark_mirror_core::kafka::{Metadata, SourceCluster, Wanted};
 
 use super::client::Origin;
 use crate::node::Node;

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_mirror::kafka::{Metadata, SourceCluster};
+use tidemark_mirror_core::kafka::{Metadata, SourceCluster};
 use tidemark_protocol::TopicPartition;
 use tokio::time::timeout;
 

@@ -14,7 +14,7 @@ use tidemark_coordinator::{
     groups::{GroupResponse, MirrorOffsets},
     limits::{GROUP_NAME_BYTES_MAX, OFFSET_METADATA_BYTES_MAX},
 };
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     kafka::{GroupOffset, Limit, ListGroups, OffsetFetch, SourceGroup, Wanted, code},
     rights::Right,
 };

@@ -11,7 +11,7 @@ use std::{
 };
 
 use tidemark_controller::Image;
-use tidemark_mirror::kafka::{Config, SourceCluster};
+use tidemark_mirror_core::kafka::{Config, SourceCluster};
 use tidemark_protocol::{TopicId, messages::TopicSettings};
 use tokio::time::{Instant, sleep};
 

@@ -12,7 +12,7 @@ use tidemark_controller::{
     AccessChange, ChangeMirror, Fences, Image, MirrorPhase, MirroredTopic, Reverted, Topic,
     mirror_facts::FactChange, names::quote,
 };
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     drain::{self, SourceLog},
     kafka::{Limit, Wanted},
 };

@@ -23,7 +23,7 @@ use std::{
 
 use tidemark_controller::{Image, MirrorPhase};
 use tidemark_coordinator::registry::Catalog;
-use tidemark_mirror::kafka::ReadState;
+use tidemark_mirror_core::kafka::ReadState;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{MirrorConfig, StateRequest, StateResponse, state_digest},

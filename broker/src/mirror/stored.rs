@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_controller::names::quote;
-use tidemark_mirror::{kafka::DescribeLogDirs, rights::Right};
+use tidemark_mirror_core::{kafka::DescribeLogDirs, rights::Right};
 use tidemark_protocol::{PartitionIndex, messages::MirrorConfig};
 use tokio::time::timeout;
 

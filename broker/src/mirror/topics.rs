@@ -11,7 +11,7 @@ use tidemark_controller::{
     mirror_facts::{FACTS, FactChange},
     settings, settings_of_copy,
 };
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     kafka::{Config, DescribeConfigs, SourceCluster, SourceTopic, code},
     rights::Right,
 };

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     compare::{self, Comparison},
     kafka::{self, Limit},
     parse,

@@ -95,9 +95,9 @@ def declared() -> set[str]:
     def read(path: str) -> str:
         return (ROOT / path).read_text()
 
-    paths = json.loads(read("broker/gateway/spec/openapi.json"))["paths"]
+    paths = json.loads(read("broker/http/gateway/spec/openapi.json"))["paths"]
     http = {f"http {verb.upper()} {path}" for path, verbs in paths.items() for verb in set(verbs) - {"get", "parameters"}}
-    services = re.findall(r"(?s)service (\w+) \{(.*?)\n\}", read("broker/gateway/spec/tidemark.proto"))
+    services = re.findall(r"(?s)service (\w+) \{(.*?)\n\}", read("broker/http/gateway/spec/tidemark.proto"))
     grpc = {f"grpc {service}.{call}" for service, calls in services for call in re.findall(r"rpc (\w+)\(", calls)}
     # The registry's routes are named after their handlers.
     changing_route = r'(?:"(?:POST|PUT|PATCH|DELETE)"|\(method), \[.*=> \{?\s*self\.(\w+)\('
@@ -108,5 +108,5 @@ def declared() -> set[str]:
         *http,
         *grpc,
         *found("registry", changing_route, read("broker/src/api/confluent.rs")),
-        *found("console", r'"/console/api([^"]+)",\s*(?:post|put|patch|delete)\(', read("broker/console/src/lib.rs")),
+        *found("console", r'"/console/api([^"]+)",\s*(?:post|put|patch|delete)\(', read("broker/http/console/src/lib.rs")),
     }

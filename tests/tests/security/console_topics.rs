@@ -62,7 +62,7 @@ fn assert_refused(response: &Response, status: u16, words: &str) {
 
 #[test]
 fn every_route_exists_only_from_its_level_on() -> Result<()> {
-    let source = include_str!("../../../broker/console/src/lib.rs");
+    let source = include_str!("../../../broker/http/console/src/lib.rs");
     let routed = source.split("\"/console/api/").skip(1).filter_map(|it| it.split('"').next());
     let listed: BTreeSet<_> = ROUTES.iter().flat_map(|it| it.split_whitespace()).collect();
     assert_eq!(routed.collect::<BTreeSet<_>>(), listed, "give each route its level in `ROUTES`");

@@ -86,8 +86,8 @@ fn unlisted_commands(parent: &str) -> Vec<String> {
 #[test]
 fn every_command_and_route_is_walked_or_gives_no_verdict() -> Result<()> {
     assert_eq!(unlisted_commands(""), [""; 0]);
-    let console = read("broker/console/src/lib.rs");
-    let api: Value = serde_json::from_str(&read("broker/gateway/spec/openapi.json"))?;
+    let console = read("broker/http/console/src/lib.rs");
+    let api: Value = serde_json::from_str(&read("broker/http/gateway/spec/openapi.json"))?;
     let paths = api["paths"].as_object().into_iter().flatten().map(|(path, _)| path.as_str());
     let short = |path: &str| {
         let path = path.strip_prefix("/console/api/").or(path.strip_prefix("/v1/"))?;

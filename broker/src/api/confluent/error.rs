@@ -6,7 +6,7 @@ use axum::{
     http::{Response, StatusCode},
 };
 use serde::Serialize;
-use tidemark_api::ApiError;
+use tidemark_gateway::ApiError;
 use tidemark_protocol::{ErrorCode, Failure};
 
 pub(super) const SCHEMA_NOT_FOUND: u32 = 40403;

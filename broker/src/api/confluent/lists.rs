@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde_json::Value;
-use tidemark_api::Target;
 use tidemark_formats::{confluent::SchemaBody, listing::Listing};
+use tidemark_gateway::Target;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     Halt, PartitionCopy, Standing,
     kafka::{Limit, Wanted},
 };

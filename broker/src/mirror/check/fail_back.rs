@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tidemark_mirror::kafka::ReadState;
+use tidemark_mirror_core::kafka::ReadState;
 use tidemark_protocol::{
     ErrorCode,
     messages::{MirrorConfig, PromotedTopic, StateRequest, StateResponse},

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidemark_mirror::kafka::DescribeQuorum;
+use tidemark_mirror_core::kafka::DescribeQuorum;
 use tidemark_protocol::kafka::ResponseError;
 use tokio::time::{Instant, timeout};
 

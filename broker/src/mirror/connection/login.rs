@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use tidemark_controller::names::quote;
-use tidemark_mirror::kafka::{SaslHandshake, SaslStep};
+use tidemark_mirror_core::kafka::{SaslHandshake, SaslStep};
 use tidemark_protocol::{
     messages::Mechanism,
     scram::{self, ITERATIONS_MIN, attribute},

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tidemark_controller::{FeatureLevel, Image, MirrorPhase, MirroredTopic, mirror_facts::FACTS};
-use tidemark_mirror::{Append, Audit, Halt, PartitionCopy, Standing};
+use tidemark_mirror_core::{Append, Audit, Halt, PartitionCopy, Standing};
 use tidemark_protocol::{
     Failure, LeaderEpoch, Offset, TimestampMs, TopicPartition, findings::Report,
     messages::CopyProgress,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidemark_controller::mirror_facts::FactChange;
-use tidemark_mirror::{Append, Audit, PartitionCopy};
+use tidemark_mirror_core::{Append, Audit, PartitionCopy};
 use tidemark_protocol::{ErrorCode, Failure, Offset, findings::Report};
 use tokio::sync::oneshot;
 

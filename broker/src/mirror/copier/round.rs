@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     Halt, Witness,
     kafka::{
         Fetch, FetchEach, FetchResponse, FetchSession, Fetched, Limit, ListOffsets, SourceCluster,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use tidemark_controller::{MirrorPhase, names::quote};
-use tidemark_mirror::kafka::{Limit, OffsetFetch, Wanted};
+use tidemark_mirror_core::kafka::{Limit, OffsetFetch, Wanted};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicPartition,
     messages::{CopyProgress, ListMirrorOffsetsRequest, ListMirrorOffsetsResponse},

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tidemark_controller::names::quote;
-use tidemark_mirror::shares::Doubt;
+use tidemark_mirror_core::shares::Doubt;
 use tidemark_protocol::{
     TopicId, TopicPartition,
     messages::{GroupQueues, QueueOrigin},

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::names::quote;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     kafka::{GroupConfigs, GroupStates, ListGroups, ShareStates, code},
     rights::Right,
     shares::ShareState,

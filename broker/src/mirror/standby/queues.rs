@@ -9,7 +9,7 @@ use std::{
 
 use tidemark_controller::{Image, MirroredTopic, Topic, names::quote};
 use tidemark_coordinator::groups::SavedQueue;
-use tidemark_mirror::kafka::{EpochEnds, Limit};
+use tidemark_mirror_core::kafka::{EpochEnds, Limit};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TimestampMs, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::{ChangeGroupSettings, Image, Submission, names::quote};
 use tidemark_coordinator::limits::GROUP_NAME_BYTES_MAX;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     kafka::{Config, GroupConfigs, ListConfiguredGroups, Refusable, code},
     rights::Right,
 };

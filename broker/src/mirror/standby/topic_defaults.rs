@@ -4,7 +4,7 @@
 use tidemark_controller::{
     ChangeTopicDefaults, DefaultSource, Image, Submission, defaults_of_source,
 };
-use tidemark_mirror::kafka::DescribeConfigs;
+use tidemark_mirror_core::kafka::DescribeConfigs;
 use tidemark_protocol::messages::TopicSettings;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::{COPIED_USERS, ChangeMirror, Image, access::CHANGES_MAX, names::quote};
-use tidemark_mirror::kafka::{ListUsers, ReadState, Refusable};
+use tidemark_mirror_core::kafka::{ListUsers, ReadState, Refusable};
 use tidemark_protocol::messages::{Mechanism, StateRequest, StateResponse, Verifier};
 
 use super::{Definition, Mode, Obstacle, Round, unexpected};

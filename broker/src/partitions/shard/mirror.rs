@@ -1,7 +1,7 @@
 //! What a shard appends for a mirror: the source's batches, and the barrier of a promotion.
 
 use tidemark_coordinator::{ProducerId, producer_state::Marker};
-use tidemark_mirror::Append;
+use tidemark_mirror_core::Append;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TopicPartition,
     batch::{Batch, barrier_keeping, fillers},

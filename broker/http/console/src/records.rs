@@ -12,9 +12,9 @@ use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use axum::{extract::Query, http::StatusCode};
 use serde::{Deserialize, Serialize};
-use tidemark_api::describe;
 use tidemark_client::{Admin, ConsumedRecord, OffsetSpec, protocol::PartitionIndex};
 use tidemark_formats::newest::Newest;
+use tidemark_gateway::describe;
 use tokio::{sync::SemaphorePermit, time::Instant};
 
 pub(crate) use self::range::read_one;

@@ -8,7 +8,7 @@ use kafka_protocol::{
     },
     protocol::{Decodable as _, HeaderVersion as _},
 };
-use tidemark_mirror::kafka::{Fetch, FetchSession, Wanted, decode, encode};
+use tidemark_mirror_core::kafka::{Fetch, FetchSession, Wanted, decode, encode};
 use tidemark_protocol::{Offset, TopicId};
 
 use crate::wire::{frame, name};

@@ -6,8 +6,8 @@ use axum::{
     extract::FromRequestParts,
     http::{StatusCode, request::Parts},
 };
-use tidemark_api::describe::author;
 use tidemark_client::{Admin, Client};
+use tidemark_gateway::describe::author;
 use tidemark_protocol::messages::{ActForRequest, AuditActor, Operation, ResourceKind};
 
 use crate::{Console, failure::Failure, level::Level};

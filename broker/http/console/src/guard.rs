@@ -6,7 +6,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use tidemark_api::unknown_host;
+use tidemark_gateway::unknown_host;
 
 use crate::{Console, User, failure::Failure};
 

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
-use tidemark_api::describe::{state_name, topic_names};
 use tidemark_client::{
     Admin, AdminError,
     protocol::{
@@ -16,6 +15,7 @@ use tidemark_client::{
         queue::SHARE,
     },
 };
+use tidemark_gateway::describe::{state_name, topic_names};
 
 use crate::{
     failure::{Outcome, respond},

@@ -1,7 +1,7 @@
 //! Findings, the start of share groups, and the commands that grant missing rights.
 
 use bytes::Bytes;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     Audit, Halt, PartitionCopy, Standing,
     kafka::Fetched,
     rights::{MissingRights, Right},

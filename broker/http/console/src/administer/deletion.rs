@@ -3,9 +3,9 @@
 use axum::{body::Bytes, extract::Query};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidemark_api::describe::known_offsets;
 use tidemark_client::{AdminError, OffsetSpec};
 use tidemark_formats::topic_changes::late_backup;
+use tidemark_gateway::describe::known_offsets;
 
 use super::{CHANGE_TIMEOUT, Loaded};
 use crate::{

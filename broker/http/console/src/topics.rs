@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
-use tidemark_api::describe::{self, known_offsets, offsets};
 use tidemark_client::{
     Admin, OffsetSpec,
     protocol::{
@@ -12,6 +11,7 @@ use tidemark_client::{
         messages::{Operation, ResourceKind, SettingValue, TopicMetadata},
     },
 };
+use tidemark_gateway::describe::{self, known_offsets, offsets};
 
 use crate::{
     failure::{Failure, Outcome, respond},

@@ -6,8 +6,8 @@ use axum::{
 };
 use serde::Serialize;
 use serde_json::json;
-use tidemark_api::SessionError;
 use tidemark_client::{AdminError, ConsumeError, ErrorCode, ProduceError};
+use tidemark_gateway::SessionError;
 
 /// A response depends on its user, so neither a proxy nor the browser may keep it.
 const HEADERS: [(HeaderName, &str); 2] =

@@ -9,7 +9,7 @@ use kafka_protocol::{
     messages::{self, ResponseHeader, TopicName, fetch_response, metadata_response},
     protocol::{Decodable, Encodable, HeaderVersion, Message, Request, StrBytes},
 };
-use tidemark_mirror::kafka::{
+use tidemark_mirror_core::kafka::{
     ApiVersions, Call, DescribeAcls, DescribeConfigs, DescribeLogDirs, DescribeQuotas, Fetch,
     Fetched, Limit, ListConfiguredGroups, ListGroups, ListOffsets, ListUsers, Metadata,
     OffsetFetch, ResponseError, SaslAuthenticate, SaslHandshake, Wanted, decode, decode_throttled,

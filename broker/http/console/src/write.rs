@@ -3,11 +3,11 @@
 use axum::body::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tidemark_api::describe;
 use tidemark_client::{
     Admin, Client, OffsetSpec, ProducerConfig, ProducerRecord, RecordHeader,
     protocol::{Offset, PartitionIndex, TopicPartition},
 };
+use tidemark_gateway::describe;
 
 use crate::{
     failure::{Failure, Outcome, respond},

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     Append, Audit, DeletedKeys, Halt, PartitionCopy, Standing, compare, kafka::Fetched, parse,
 };
 use tidemark_protocol::{

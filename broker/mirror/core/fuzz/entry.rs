@@ -1,7 +1,7 @@
 //! What the fuzz target runs.
 
 use bytes::Bytes;
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     DeletedKeys, PartitionCopy, Standing, compare, convert, has_old_format,
     kafka::{
         ApiVersions, Call, DescribeAcls, DescribeConfigs, DescribeLogDirs, DescribeQuotas,

@@ -42,10 +42,10 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
-use tidemark_api::Sessions;
-pub use tidemark_api::is_own_host;
 use tidemark_client::ClientConfig;
 use tidemark_formats::schemas::Schemas;
+use tidemark_gateway::Sessions;
+pub use tidemark_gateway::is_own_host;
 use tidemark_protocol::messages::DescribeHistoryResponse;
 use tokio::sync::Semaphore;
 

@@ -1,7 +1,7 @@
 //! Message formats 0 and 1, as a log of Kafka has them.
 
 use bytes::{BufMut as _, Bytes};
-use tidemark_mirror::{
+use tidemark_mirror_core::{
     Audit, Halt, PartitionCopy, Standing, compare, convert, has_old_format, kafka::Fetched, parse,
 };
 use tidemark_protocol::{

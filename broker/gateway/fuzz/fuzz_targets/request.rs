@@ -1,6 +1,0 @@
-//! See `broker/gateway/src/fuzz.rs`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    tidemark_api::fuzz::request(data);
-});
