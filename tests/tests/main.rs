@@ -9,7 +9,6 @@ mod console;
 mod deploy;
 mod dev;
 mod elections;
-mod embedded;
 mod gateway;
 mod groups;
 mod harness;

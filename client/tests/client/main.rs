@@ -8,6 +8,7 @@ mod common;
 mod connect;
 mod consume;
 mod failover;
+mod frozen;
 mod groups;
 mod idempotence;
 mod produce;
