@@ -24,8 +24,6 @@ jobs:
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
-          # The lints and the compatibility checks read earlier releases.
-          fetch-depth: 0
           persist-credentials: false
       - name: Install the toolchain
         run: |
