@@ -181,7 +181,7 @@ if [[ -z $prebuilt ]]; then
   unstripped=(--config=profile.release.package.tidemark-{broker,cli}.strip=false)
   for arch in "${architectures[@]}"; do
     TIDEMARK_COMMIT=$commit deploy/cross.sh build "$arch-unknown-linux-gnu.$GLIBC" "${unstripped[@]}" \
-      --release --locked --no-default-features -p tidemark-broker -p tidemark-cli -p tidemark-contents
+      --release --locked -p tidemark-broker -p tidemark-cli -p tidemark-contents
   done
 fi
 # Not before: with another date, cargo compiles all C code again, and whatever uses it.

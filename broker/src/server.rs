@@ -9,16 +9,13 @@
 pub(crate) mod assembly;
 pub mod banner;
 mod bootstrap;
-pub mod console;
 mod control_plane;
 pub(crate) mod greeting;
-pub mod http;
 mod identity;
 pub(crate) mod listener;
 pub(crate) mod new_cluster;
 pub(crate) mod recovery;
 pub(crate) mod restore_identity;
-mod scrape;
 pub(crate) mod starting;
 mod stopping;
 
@@ -27,31 +24,29 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 use futures_util::FutureExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidemark_controller::{Diverged, IncarnationId, QuorumError, Superseded};
+use tidemark_http::{console, data_port::Api, monitoring_port::Gate};
+use tidemark_mirror::Mirrors;
+use tidemark_partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads, shard};
+use tidemark_runtime::{
+    clock::Clock,
+    config::{NodeConfig, listeners::Listener},
+    disk::Disk,
+    health::{Health, Reason},
+    listen_error::ListenError,
+    metrics::Metrics,
+    platform,
+    tasks::{Shutdown, Tasks},
+};
+use tidemark_security::tls::Tls;
+use tidemark_service::broker::Broker;
 use tidemark_storage::{DataDir, DiskError, OpenError, RealDisk};
 use tidemark_tls::directory::DirectoryError;
 use tokio::net::TcpListener;
 
 use self::{
     assembly::{Environment, Workers},
-    http::Gate,
+    listener::Services,
     starting::{Hosts, Start},
-};
-pub use crate::compat::{run, run_with_gate};
-use crate::{
-    api::Api,
-    broker::Broker,
-    config::{NodeConfig, listeners::Listener},
-    disk::Disk,
-    metrics::Metrics,
-    partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads, shard},
-    platform,
-    process::{
-        clock::Clock,
-        health::{Health, Reason},
-        listen_error::ListenError,
-        tasks::{Shutdown, Tasks},
-    },
-    tls::Tls,
 };
 
 /// The number of logs that a replay of the journal fsyncs concurrently.
@@ -132,7 +127,7 @@ async fn run_on(
         clock: Clock::start(),
         incarnation: IncarnationId(uuid::Uuid::new_v4().into_bytes()),
         cold_reads: ColdReads::new(config.cold_read_threads),
-        bucket: crate::bucket::open(&config, &data_dir.identity().cluster_id),
+        bucket: tidemark_node::bucket::open(&config, &data_dir.identity().cluster_id),
         open_segments_max: raise_open_files_limit(),
         replay_threads: REPLAY_THREADS,
         shards: config.shard_threads as usize * shard::SHARDS_PER_THREAD,
@@ -164,6 +159,7 @@ async fn bind(
 /// Owns a broker and its threads from startup to shutdown.
 pub(crate) struct Server {
     pub(crate) broker: Arc<Broker>,
+    mirrors: Arc<Mirrors>,
     /// Threads that outlive the connections, because connections wait for them.
     threads: Tasks,
     pub(crate) flusher: Flusher,
@@ -242,6 +238,11 @@ impl Server {
         })
     }
 
+    /// What serves the native and the Kafka protocol.
+    pub(crate) fn services(&self) -> Services {
+        Services { broker: Arc::clone(&self.broker), mirrors: Arc::clone(&self.mirrors), api: None }
+    }
+
     /// Accepts connections. Controllers must reach each other before anything else can happen.
     fn serve(&self, sockets: Vec<TcpListener>, address: SocketAddr) {
         let broker = &self.broker;
@@ -262,8 +263,9 @@ impl Server {
                 (console::local(address).to_string(), console::api_hosts(&broker.config));
             Arc::new(Api::new(Arc::clone(broker), own, hosts))
         });
+        let services = Arc::new(Services { api, ..self.services() });
         for socket in sockets {
-            broker.tasks.spawn("listener", listener::run(socket, Arc::clone(broker), api.clone()));
+            broker.tasks.spawn("listener", listener::run(socket, Arc::clone(&services)));
         }
         tracing::info!(%address, "listening");
         for Listener { name, bound, advertised } in &broker.listeners {

@@ -1,8 +1,8 @@
 //! A broker without threads or sockets: the simulator drives its time, its network and its disk.
 //!
 //! [`SimBroker`] runs the production tasks on its own executor, and steps the shards and the
-//! controller in between. Nothing happens outside [`SimBroker::run`]. `process/sandbox.rs` lists
-//! what the tasks do differently here.
+//! controller in between. Nothing happens outside [`SimBroker::run`]. [`tidemark_runtime::sandbox`]
+//! lists what the tasks do differently here.
 
 mod connections;
 mod executor;
@@ -19,13 +19,28 @@ use std::{
 };
 
 use bytes::Bytes;
+use tidemark_cluster::controller::Runner;
 use tidemark_controller::{
     ChangeTopicDefaults, Feature, Image, Submission, VoterChange, balancing::ChangeBalancing,
+};
+use tidemark_node::balancer;
+pub use tidemark_partitions::shard::ReplicaSnapshot;
+use tidemark_partitions::{
+    flusher::{Flush, FlushKind, Flusher, Work},
+    shard::{ReplicaFingerprint, Shard},
 };
 use tidemark_protocol::{
     TimestampMs, TopicPartition,
     messages::{BalancerRequest, HealthFinding},
 };
+pub use tidemark_runtime::sandbox::{Compacted, Limits};
+use tidemark_runtime::{
+    clock::ManualClock,
+    disk::{CommitJob, waits::DiskWait},
+    sandbox::Report,
+    tasks::Shutdown,
+};
+use tidemark_service::{broker::Broker, cluster::health};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::{
@@ -37,22 +52,7 @@ use self::{
     executor::Executor,
     sandbox::{SimSandbox, lock},
 };
-use crate::{
-    background::balancer,
-    broker::Broker,
-    cluster::controller::Runner,
-    disk::{CommitJob, waits::DiskWait},
-    partitions::{
-        flusher::{Flush, FlushKind, Flusher, Work},
-        shard::{ReplicaFingerprint, Shard},
-    },
-    process::{clock::ManualClock, sandbox::Report, tasks::Shutdown},
-    service::cluster::health,
-};
-pub use crate::{
-    partitions::shard::ReplicaSnapshot,
-    process::sandbox::{Compacted, Limits},
-};
+use crate::server::listener::Services;
 
 /// Rounds at one moment. In a real broker, a task that always asks for another keeps a processor
 /// busy.
@@ -74,6 +74,7 @@ enum DiskWork {
 /// One broker process. Its drop kills it.
 pub struct SimBroker {
     broker: Arc<Broker>,
+    services: Arc<Services>,
     sandbox: Arc<SimSandbox>,
     executor: Executor,
     hands: Arc<ManualClock>,
@@ -248,7 +249,6 @@ impl SimBroker {
     }
 }
 
-#[doc(hidden)]
 impl SimBroker {
     /// Sets from how many bytes per second a log bypasses the journal. With 0, the broker decides.
     pub fn set_busy_rate(&mut self, bytes_per_second: u64) {
@@ -292,4 +292,4 @@ impl SimBroker {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

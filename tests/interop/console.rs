@@ -3,11 +3,11 @@
 use std::{env, fs};
 
 use anyhow::{Context, Result};
-use tidemark_broker::clock::Clock;
 use tidemark_client::{
     Client, ClientConfig, NewTopic, OffsetSpec, ProducerConfig, ProducerRecord,
     protocol::TopicPartition,
 };
+use tidemark_runtime::clock::Clock;
 use tidemark_tests::{
     cli::Cli,
     process::{BrokerConfig, program},

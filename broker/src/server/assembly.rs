@@ -3,54 +3,55 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use tidemark_bucket::Bucket;
+use tidemark_cluster::controller::{LOCAL_CONNECTION, Runner};
+use tidemark_connection::BufferPool;
 use tidemark_controller::IncarnationId;
 use tidemark_coordinator::{GroupCoordinator, RegistryCoordinator, TransactionCoordinator};
+use tidemark_mirror::Mirrors;
+use tidemark_node::{
+    Node, RegistrationState,
+    assignments::AssignmentsTask,
+    bucket::{BucketHandle, NodeResources},
+    coordinators::{Coordinators, HostTask},
+    monitor::Monitor,
+    queues::Queues,
+    registry::Registry,
+    replicas::{ReplicaNetwork, Sessions, Streams},
+    upkeep::journal,
+};
+use tidemark_partitions::{
+    case_guard::CaseGuard,
+    committer::Committer,
+    flusher::Flusher,
+    log_dirs::LogDirs,
+    orphans::OrphanedLogs,
+    reads::ColdReads,
+    registry::PartitionRegistry,
+    shard::{ReplicaPort, Shard, ShardConfig},
+};
 use tidemark_protocol::{DirectoryId, messages::WantedState};
+use tidemark_runtime::{
+    clock::Clock,
+    config::{NodeConfig, listeners::Listener},
+    disk::{Disk, Journal, SegmentFiles, watch::DiskWatch},
+    health::{Health, Reason},
+    memory::Memory,
+    metrics::Metrics,
+    sandbox::{Report, Sandbox},
+    tasks::Tasks,
+};
+use tidemark_security::{
+    access::{ConnectionSlots, Refusals},
+    audit::AuditLog,
+    login::Logins,
+    quotas::Quotas,
+    tls::Tls,
+};
+use tidemark_service::{audit::store, broker::Broker};
 use tidemark_storage::{Checkpoints, DataDir, WriteCacheMemory};
 use tokio::sync::watch;
 
 use super::{Server, ServerError, control_plane::ControlPlane, starting::Start};
-use crate::{
-    access::{ConnectionSlots, Refusals},
-    audit::AuditLog,
-    background::{assignments::AssignmentsTask, journal},
-    broker::Broker,
-    bucket::{BucketHandle, NodeResources},
-    cluster::controller::{LOCAL_CONNECTION, Runner},
-    config::{NodeConfig, listeners::Listener},
-    connection::BufferPool,
-    coordinators::{Coordinators, HostTask},
-    disk::{Disk, Journal, SegmentFiles, watch::DiskWatch},
-    login::Logins,
-    memory::Memory,
-    metrics::Metrics,
-    mirror::Mirrors,
-    monitor::Monitor,
-    node::{Node, RegistrationState},
-    partitions::{
-        case_guard::CaseGuard,
-        committer::Committer,
-        flusher::Flusher,
-        log_dirs::LogDirs,
-        orphans::OrphanedLogs,
-        reads::ColdReads,
-        registry::PartitionRegistry,
-        shard::{ReplicaPort, Shard, ShardConfig},
-    },
-    process::sandbox::Sandbox,
-    process::{
-        clock::Clock,
-        health::{Health, Reason},
-        sandbox::Report,
-        tasks::Tasks,
-    },
-    queues::Queues,
-    quotas::Quotas,
-    registry::Registry,
-    replicas::{ReplicaNetwork, Sessions, Streams},
-    service::audit::store,
-    tls::Tls,
-};
 
 /// What a broker gets from its process, or from the simulator.
 pub(crate) struct Environment {
@@ -148,13 +149,15 @@ impl Server {
         });
         streams.start(&node);
         let (broker, hosts) = broker_on(&node, sessions);
+        let mirrors = Arc::new(Mirrors::new(&broker));
         node.metrics.add_source(&broker);
+        node.metrics.add_source(&mirrors);
 
         let dirs = log_dirs(&data_dir, &checkpoints, environment.open_segments_max, &node);
         let (files, orphans) = (dirs.files.clone(), dirs.orphans.clone());
         let assignments = AssignmentsTask::new(node, Arc::clone(&data_dir), dirs, assigned_in);
         Ok((
-            Self { broker, threads: environment.threads, flusher, data_dir, orphans },
+            Self { broker, mirrors, threads: environment.threads, flusher, data_dir, orphans },
             Start {
                 assignments,
                 checkpoints,
@@ -246,11 +249,6 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         (ConnectionSlots::default(), BufferPool::new(Arc::clone(&node.memory)));
     let registry = Arc::new(Registry::new(Arc::clone(&coordinators)));
     let broker = Broker {
-        mirrors: Arc::new(Mirrors::new(
-            Arc::clone(&node),
-            Arc::clone(&coordinators),
-            Arc::clone(&registry),
-        )),
         registry,
         queues: Arc::new(Queues::new(Arc::clone(&node), Arc::clone(&coordinators))),
         node,

@@ -89,7 +89,7 @@ pub fn client_command_for(security_dir: Option<&Path>) -> String {
 /// Options with which the command line finds a broker that listens on `address`, with a leading
 /// space.
 pub fn client_options(address: SocketAddr) -> String {
-    let reached = super::console::local(address);
+    let reached = tidemark_http::console::local(address);
     if reached == CLIENT_DEFAULT { String::new() } else { format!(" --brokers {reached}") }
 }
 

@@ -14,6 +14,11 @@ use futures_util::{
     FutureExt as _,
     future::{join_all, select_all},
 };
+use tidemark_cluster::{dial::Protection, peer::Peer};
+use tidemark_connection::{
+    BufferPool, Closed, Connection, FramingError, Limits, Order, PUSHES_QUEUED_MAX, Pending,
+    ProtocolHandler, Reply, Started,
+};
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure, NodeId,
     api::Api,
@@ -22,28 +27,23 @@ use tidemark_protocol::{
     limits::FRAME_BYTES_MAX,
     messages::{QuorumHelloRequest, QuorumHelloResponse, VoterId},
 };
+use tidemark_runtime::{
+    config::NodeConfig,
+    health::{Health, Reason},
+    memory::Memory,
+    tasks::{Shutdown, Tasks},
+};
+use tidemark_security::{
+    access::{AnonymousAccess, ConnectionSlot, Identity},
+    tls::Tls,
+};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::mpsc,
     time::sleep,
 };
 
-use crate::{
-    access::{AnonymousAccess, ConnectionSlot, Identity},
-    cluster::{dial::Protection, peer::Peer},
-    config::NodeConfig,
-    connection::{
-        BufferPool, Closed, Connection, FramingError, Limits, Order, PUSHES_QUEUED_MAX, Pending,
-        ProtocolHandler, Reply, Started,
-    },
-    memory::Memory,
-    process::{
-        health::{Health, Reason},
-        tasks::{Shutdown, Tasks},
-    },
-    server::greeting::{Greeted, Opened, Protocol, begin},
-    tls::Tls,
-};
+use crate::server::greeting::{Greeted, Opened, Protocol, begin};
 
 /// The pauses between rounds of `QuorumHello` requests. The first are short, because nodes that are
 /// started together miss each other by milliseconds.

@@ -3,25 +3,26 @@
 
 use std::sync::Arc;
 
+use tidemark_cluster::{
+    addresses::Addresses,
+    controller::{ControllerHandle, Outlets, Runner, RunnerConfig},
+    controller_client::ControllerClient,
+    copies::Copies,
+    metadata_feed::MetadataFeed,
+    peers::Peers,
+};
 use tidemark_controller::{Image, QuorumError};
 use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
+use tidemark_runtime::{
+    config::NodeConfig,
+    disk::{Disk, watch::DiskWatch},
+    sandbox::supported_level,
+    tasks::Shutdown,
+};
 use tidemark_storage::DataDir;
 use tokio::sync::watch;
 
 use super::assembly::Environment;
-use crate::{
-    cluster::{
-        addresses::Addresses,
-        controller::{ControllerHandle, Outlets, Runner, RunnerConfig},
-        controller_client::ControllerClient,
-        copies::Copies,
-        metadata_feed::MetadataFeed,
-        peers::Peers,
-    },
-    config::NodeConfig,
-    disk::{Disk, watch::DiskWatch},
-    process::{sandbox::supported_level, tasks::Shutdown},
-};
 
 pub(super) struct ControlPlane {
     pub(super) control: ControllerClient,

@@ -3,6 +3,13 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::BytesMut;
+use tidemark_connection::{Stream, TlsSession};
+use tidemark_http::connection::{ALPN, Socket, Version};
+use tidemark_native::{HandshakeError, exchange_prefaces};
+use tidemark_security::{
+    access::Identity,
+    tls::{TLS_FIRST_BYTE, Tls},
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt, AsyncWrite},
     net::TcpStream,
@@ -10,19 +17,9 @@ use tokio::{
 };
 use tokio_util::either::Either;
 
-use crate::{
-    access::Identity,
-    connection::{Stream, TlsSession},
-    http_server::connection::{ALPN, Socket, Version},
-    native::{HandshakeError, exchange_prefaces},
-    tls::Tls,
-};
-
 /// The largest first byte of a Kafka request. It is the top byte of a length, and
 /// `max_kafka_request_bytes` is at most 256 MiB.
 const KAFKA_FIRST_BYTE_MAX: u8 = 16;
-/// The first byte of a TLS connection, which is the type of a handshake record.
-pub(super) const TLS_FIRST_BYTE: u8 = 22;
 /// How the headers of the PROXY protocol begin, in versions 1 and 2. The second looks like the length of a Kafka request.
 /// A proxy sends its header in one segment.
 const PROXY_SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];

@@ -2,22 +2,23 @@
 
 use std::{io, process, sync::Arc};
 
+use tidemark_cluster::controller::voter;
 use tidemark_controller::{AccessChange, MetadataRecord, RaftQuorum};
 use tidemark_protocol::{DirectoryId, messages::VoterId};
+use tidemark_runtime::{
+    config::NodeConfig,
+    disk::{Disk, probe},
+    health::Health,
+    tasks::Shutdown,
+};
+use tidemark_security::tls::Tls;
 use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir};
 use tokio::net::TcpListener;
 
 use super::ServerError;
-use crate::{
-    cluster::controller::voter,
-    config::NodeConfig,
-    disk::{Disk, probe},
-    process::{health::Health, tasks::Shutdown},
-    server::{
-        bootstrap::{self, JoiningNode, Membership},
-        new_cluster,
-    },
-    tls::Tls,
+use crate::server::{
+    bootstrap::{self, JoiningNode, Membership},
+    new_cluster,
 };
 
 /// A locked directory, which may not belong to a cluster yet.

@@ -15,27 +15,29 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use socket2::{SockRef, TcpKeepalive};
+use tidemark_connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream, accept::accept};
+use tidemark_http::data_port::Api;
+use tidemark_kafka::KafkaHandler;
+use tidemark_mirror::Mirrors;
+use tidemark_native::{HandshakeError, NativeHandler};
+use tidemark_runtime::{
+    config::NodeConfig,
+    metrics::connections::{Ending, OpenConnection, Rejection},
+    platform,
+    tasks::Shutdown,
+};
+use tidemark_security::{
+    access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
+    quotas::Admitted,
+};
+use tidemark_service::{activity::Activity, broker::Broker};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream, lookup_host},
     sync::{Mutex, mpsc},
     time::Instant,
 };
 
-use crate::{
-    access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
-    api::Api,
-    broker::Broker,
-    config::NodeConfig,
-    connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
-    kafka::KafkaHandler,
-    metrics::connections::{Ending, OpenConnection, Rejection},
-    native::{HandshakeError, NativeHandler},
-    platform,
-    process::tasks::Shutdown,
-    quotas::Admitted,
-    server::greeting::{Greeted, Opened, Protocol, begin},
-    service::activity::Activity,
-};
+use crate::server::greeting::{Greeted, Opened, Protocol, begin};
 
 /// The number of connections that the kernel queues until the broker accepts them.
 const BACKLOG: u32 = 1024;
@@ -51,9 +53,6 @@ const KEEP_ALIVE_PROBES: u32 = 3;
 /// socket is limited so that this many stalled ones together hold no more than `memory_bytes`. Bytes in flight do not count.
 const STALLED_SOCKETS: u64 = 1024;
 const UNSENT_BYTES_MIN: u32 = 128 << 10;
-/// Pause after an accept error that persists until resources are freed, such as a lack of file
-/// descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on `address` (`host:port`), on the first usable address of that name.
 pub(crate) async fn bind(address: &str) -> io::Result<TcpListener> {
@@ -75,32 +74,20 @@ fn bind_one(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Serves until shutdown.
-pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, api: Option<Arc<Api>>) {
-    let shutdown = broker.tasks.shutdown().clone();
-    let nodes = Arc::<NodeAddresses>::default();
-    while let Some((stream, peer)) = accept(&listener, &shutdown).await {
-        admit(&broker, api.clone(), &nodes, stream, peer);
-    }
+/// What the connections of the data port are served by.
+pub(crate) struct Services {
+    pub(crate) broker: Arc<Broker>,
+    pub(super) mirrors: Arc<Mirrors>,
+    /// `None`: this port serves no HTTP.
+    pub(super) api: Option<Arc<Api>>,
 }
 
-/// Waits for the next connection. `None`: the shutdown has started.
-pub(super) async fn accept(
-    listener: &TcpListener,
-    shutdown: &Shutdown,
-) -> Option<(TcpStream, SocketAddr)> {
-    let mut failing = false;
-    loop {
-        match shutdown.or_stop(listener.accept()).await? {
-            Ok(accepted) => return Some(accepted),
-            Err(error) => {
-                // Only the first of consecutive failures is logged.
-                if !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(%error, "cannot accept connections");
-                }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
+/// Serves until shutdown.
+pub(crate) async fn run(listener: TcpListener, services: Arc<Services>) {
+    let shutdown = services.broker.tasks.shutdown().clone();
+    let nodes = Arc::<NodeAddresses>::default();
+    while let Some((stream, peer)) = accept(&listener, &shutdown).await {
+        admit(&services, &nodes, stream, peer);
     }
 }
 
@@ -124,12 +111,12 @@ impl NodeAddresses {
 }
 
 fn admit(
-    broker: &Arc<Broker>,
-    api: Option<Arc<Api>>,
+    services: &Arc<Services>,
     nodes: &Arc<NodeAddresses>,
     stream: TcpStream,
     peer: SocketAddr,
 ) {
+    let broker = &services.broker;
     let connections = broker.metrics.connections();
     let (count, max) = (connections.open_count(), u64::from(broker.config.max_connections));
     let is_full = count >= max && !broker.evict_unauthenticated();
@@ -138,21 +125,23 @@ fn admit(
         return refuse_over_limit(broker, peer);
     }
     let open = connections.opened();
-    let (broker, nodes) = (Arc::clone(broker), Arc::clone(nodes));
+    let services = Arc::clone(services);
+    let nodes = Arc::clone(nodes);
     let tasks = broker.tasks.clone();
     let leave = tasks.shutdown().child();
     let slot = broker.slots.acquire(peer.ip(), leave.clone());
     tasks.spawn("connection", async move {
+        let broker = &services.broker;
         if is_full {
-            let is_node = nodes.include(&broker, peer.ip());
+            let is_node = nodes.include(broker, peer.ip());
             if broker.tasks.shutdown().or_stop(is_node).await != Some(true) {
-                return refuse_over_limit(&broker, peer);
+                return refuse_over_limit(broker, peer);
             }
         }
-        let admission = await_connection_quota(&broker, &nodes, peer);
+        let admission = await_connection_quota(broker, &nodes, peer);
         if let Some(Some(admitted)) = broker.tasks.shutdown().or_stop(admission).await {
             let connection = AcceptedConnection { peer, admitted, leave, slot };
-            serve(broker, api, stream, open, connection).await;
+            serve(&services, stream, open, connection).await;
         }
     });
 }
@@ -196,13 +185,13 @@ pub(crate) struct AcceptedConnection {
 
 /// Detects the protocol and serves the connection.
 async fn serve(
-    broker: Arc<Broker>,
-    api: Option<Arc<Api>>,
+    services: &Services,
     stream: TcpStream,
     open: OpenConnection,
     connection: AcceptedConnection,
 ) {
     let _open = open;
+    let Services { broker, api, .. } = services;
     let AcceptedConnection { peer, admitted, .. } = connection;
     let connections = broker.metrics.connections();
     let local_address = match prepare(&stream, &broker.config) {
@@ -220,32 +209,32 @@ async fn serve(
     };
     let greeting = begin(stream, broker.tls.as_deref(), api.is_some(), local_address, silence);
     let greeted = match connection.leave.or_stop(greeting).await {
-        None => return connections.ended(ending(&stopped(&broker))),
+        None => return connections.ended(ending(&stopped(broker))),
         Some(Ok(Ok(Opened::Framed(greeted)))) => greeted,
         Some(Ok(Ok(Opened::Http(socket, version, identity)))) => {
-            let Some(api) = api.filter(|_| admitted == Admitted::Anyone) else {
-                return refuse_over_quota(&broker, peer);
+            let Some(api) = api.clone().filter(|_| admitted == Admitted::Anyone) else {
+                return refuse_over_quota(broker, peer);
             };
             let caller = Caller { local_address, peer_ip: peer.ip(), identity };
             let serving = api.serve(socket, version, caller, connection.leave, connection.slot);
             return ended(
-                &broker,
+                broker,
                 peer,
-                &Box::pin(serving).await.unwrap_or_else(|| stopped(&broker)),
+                &Box::pin(serving).await.unwrap_or_else(|| stopped(broker)),
             );
         }
-        Some(Ok(Err(error))) => return refuse(&broker, peer, &error),
+        Some(Ok(Err(error))) => return refuse(broker, peer, &error),
         Some(Err(_elapsed)) => {
             tracing::info!(%peer, "connection closed: the client sent no protocol preface");
             return connections.rejected(Rejection::Preface);
         }
     };
-    serve_requests(&broker, greeted, local_address, connection).await;
+    serve_requests(services, greeted, local_address, connection).await;
 }
 
 /// Serves a native or Kafka connection until it ends.
 pub(crate) async fn serve_requests(
-    broker: &Arc<Broker>,
+    Services { broker, mirrors, .. }: &Services,
     Greeted { stream, protocol, received, identity }: Greeted,
     local_address: SocketAddr,
     AcceptedConnection { peer, admitted, leave, slot }: AcceptedConnection,
@@ -259,7 +248,8 @@ pub(crate) async fn serve_requests(
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let closed = match protocol {
         Protocol::Native => {
-            let mut handler = NativeHandler::new(Arc::clone(broker), caller, pushes_in);
+            let mut handler =
+                NativeHandler::new(Arc::clone(broker), Arc::clone(mirrors), caller, pushes_in);
             handler.admitted = admitted;
             let activity = Arc::clone(handler.broker.activity());
             let serving = pin!(
@@ -275,7 +265,8 @@ pub(crate) async fn serve_requests(
         Protocol::Kafka => {
             // Nothing is pushed to Kafka clients.
             let is_encrypted = matches!(stream, Stream::Tls(_));
-            let handler = KafkaHandler::new(Arc::clone(broker), caller, is_encrypted);
+            let handler =
+                KafkaHandler::new(Arc::clone(broker), Arc::clone(mirrors), caller, is_encrypted);
             // Any of its connections may be the one on which the client asks for metadata.
             handler.broker.activity().needs_leaders();
             let activity = Arc::clone(handler.broker.activity());

@@ -8,17 +8,17 @@ use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_controller::{QuorumError, RaftQuorum, RecoveryPlan, Survival};
+use tidemark_node::bucket::original::COPY_OF;
 use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
+use tidemark_runtime::{
+    config::{NodeConfig, listeners::split_address},
+    disk::Disk,
+};
 use tidemark_storage::{DataDirIdentity, Disk as _, LockedDataDir};
 
 use super::{
     ServerError,
     recovery::{identity_of, lock_stopped, running_controllers},
-};
-use crate::{
-    bucket::original::COPY_OF,
-    config::{NodeConfig, listeners::split_address},
-    disk::Disk,
 };
 
 /// This file exists while the command is running, and holds its arguments.

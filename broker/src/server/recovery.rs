@@ -5,25 +5,23 @@ use std::{fmt::Write as _, process, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
+use tidemark_cluster::addresses::Addresses;
 use tidemark_controller::{RaftQuorum, RecoveryPlan, Survival};
 use tidemark_protocol::{
     DirectoryId, NodeId,
     messages::{MetadataRequest, MetadataResponse, VoterId},
 };
+use tidemark_runtime::{
+    clock::Clock,
+    config::NodeConfig,
+    disk::Disk,
+    tasks::{Shutdown, Tasks},
+};
+use tidemark_security::tls::Tls;
 use tidemark_storage::{DataDirIdentity, LockedDataDir};
 use tokio::sync::watch;
 
 use super::{ServerError, new_cluster};
-use crate::{
-    cluster::addresses::Addresses,
-    config::NodeConfig,
-    disk::Disk,
-    process::{
-        clock::Clock,
-        tasks::{Shutdown, Tasks},
-    },
-    tls::Tls,
-};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most partitions that one line of the report lists.

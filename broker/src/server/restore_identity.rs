@@ -7,10 +7,10 @@ use anyhow::{Context as _, bail, ensure};
 use tidemark_bucket::layout;
 use tidemark_controller::RaftQuorum;
 use tidemark_protocol::{DirectoryId, messages::VoterId};
+use tidemark_runtime::config::NodeConfig;
 use tidemark_storage::{DataDirIdentity, OpenError};
 
 use super::recovery::{lock_stopped, running_controllers};
-use crate::config::NodeConfig;
 
 pub(crate) async fn run(config: &NodeConfig, cluster_id: Option<String>) -> anyhow::Result<String> {
     let dir = lock_stopped(config)?;

@@ -4,37 +4,31 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tidemark_controller::{Image, RegisterBroker};
+use tidemark_node::{
+    Node, RegistrationState,
+    assignments::AssignmentsTask,
+    balancer, coordinators, elections, lag,
+    membership::{
+        directory_version, listeners, quorum_repair, readiness, registration::RegistrationTask,
+        topic_defaults,
+    },
+    monitor::task::{self as monitor, disk_check, permissions, poll, succession},
+    queues,
+    repair::{self, damage_watch, leader_handoff, move_verifier, scrubber},
+    replicas::{IsrChanges, copying},
+    upkeep::{
+        compactor, deleted_files, journal, log_clock,
+        maintenance::{self, Maintenance},
+    },
+};
+use tidemark_partitions::shard::Verification;
 use tidemark_protocol::BrokerEpoch;
+use tidemark_runtime::{config::listeners::split_address, disk::SegmentFiles, health::Reason};
+use tidemark_service::{audit::writer, cluster::health, queues::letters, transactions::join};
 use tidemark_storage::Checkpoints;
 use tokio::sync::{mpsc, watch};
 
 use super::Server;
-use crate::{
-    background::{
-        assignments::AssignmentsTask,
-        balancer, compactor, damage_watch, deleted_files, directory_version, journal,
-        leader_handoff, listeners, log_clock,
-        maintenance::{self, Maintenance},
-        monitor::{self, disk_check, permissions, poll, succession},
-        move_verifier, quorum_repair, readiness,
-        registration::RegistrationTask,
-        repair, scrubber, topic_defaults,
-    },
-    backup,
-    config::listeners::split_address,
-    coordinators,
-    disk::SegmentFiles,
-    elections, lag, mirror,
-    node::{Node, RegistrationState},
-    partitions::shard::Verification,
-    process::health::Reason,
-    queues,
-    replicas::{IsrChanges, copying},
-    service::audit::writer,
-    service::cluster::health,
-    service::queues::letters,
-    service::transactions::join,
-};
 
 /// How often the free disk space is checked.
 const DISK_WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -153,7 +147,7 @@ impl Server {
         tasks.spawn("listeners", listeners::run(node(), shutdown()));
         let audit_log = Arc::clone(&broker.audit_log);
         tasks.spawn("topic-defaults", topic_defaults::run(node(), audit_log, shutdown()));
-        tasks.spawn("mirrors", mirror::run(Arc::clone(&broker.mirrors), shutdown()));
+        tasks.spawn("mirrors", tidemark_mirror::run(Arc::clone(&self.mirrors), shutdown()));
         let (queues, producer) =
             (|| Arc::clone(&broker.queues), letters::producer(Arc::clone(broker)));
         tasks.spawn("queues", queues::host::run(queues(), producer, shutdown()));
@@ -194,7 +188,7 @@ impl Server {
         tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
         if broker.bucket.is_some() {
-            tasks.spawn("backup", backup::run(coordinators(), shutdown()));
+            tasks.spawn("backup", tidemark_backup::run(coordinators(), shutdown()));
         }
     }
 
@@ -208,7 +202,8 @@ impl Server {
         tasks.spawn("succession", succession::run(node(), shutdown()));
         tasks.spawn("disk-check", disk_check::run(node(), data_dir(), shutdown()));
         tasks.spawn("permissions", permissions::run(node(), data_dir(), shutdown()));
-        tasks.spawn("own-health", health::own::run(Arc::clone(broker), shutdown()));
+        let mirrors = Arc::clone(&self.mirrors);
+        tasks.spawn("own-health", health::own::run(Arc::clone(broker), mirrors, shutdown()));
     }
 
     pub(crate) fn maintenance(&self) -> Maintenance {

@@ -4,14 +4,15 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use tidemark_node::elections::replica::are_candidates_clean;
+use tidemark_partitions::shard;
 use tidemark_protocol::messages::WantedState;
+use tidemark_runtime::disk::Disk;
+use tidemark_service::audit::writer;
 use tidemark_storage::DataDir;
 use tokio::time::timeout;
 
 use super::{Server, ServerError};
-use crate::{
-    disk::Disk, elections::replica::are_candidates_clean, partitions::shard, service::audit::writer,
-};
 
 /// How long threads may take to end once they have nothing left to do.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,22 +9,19 @@ use std::{
 };
 
 use bytes::Bytes;
+use tidemark_connection::Stream;
 use tidemark_protocol::NodeId;
+use tidemark_runtime::sandbox::Halves;
+use tidemark_security::{access::Identity, quotas::Admitted};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf, join},
     sync::{mpsc, oneshot},
 };
 
 use super::{ADDRESS, Output, SimBroker, sandbox::SimSandbox};
-use crate::{
-    access::Identity,
-    connection::Stream,
-    process::sandbox::Halves,
-    quotas::Admitted,
-    server::{
-        greeting::{Greeted, detect},
-        listener::{AcceptedConnection, serve_requests},
-    },
+use crate::server::{
+    greeting::{Greeted, detect},
+    listener::{AcceptedConnection, serve_requests},
 };
 
 /// Names a connection of the simulated network.
@@ -85,15 +82,17 @@ impl SimBroker {
     }
 
     fn accept(&mut self, connection: ConnectionId, identity: Identity, peer: SocketAddr) {
-        let ((reader, writer), broker) = (self.add_stream(connection), Arc::clone(&self.broker));
+        let (reader, writer) = self.add_stream(connection);
+        let services = Arc::clone(&self.services);
         self.broker.tasks.spawn("connection", async move {
+            let broker = &services.broker;
             let (mut stream, leave) = (join(reader, writer), broker.tasks.shutdown().child());
             let slot = broker.slots.acquire(ADDRESS.ip(), leave.clone());
             if let Some(Ok((protocol, received))) = leave.or_stop(detect(&mut stream)).await {
                 let stream = Stream::Simulated(stream.into_inner());
                 let greeted = Greeted { stream, protocol, received, identity };
                 let accepted = AcceptedConnection { peer, admitted: Admitted::Anyone, leave, slot };
-                serve_requests(&broker, greeted, ADDRESS, accepted).await;
+                serve_requests(&services, greeted, ADDRESS, accepted).await;
             }
         });
     }

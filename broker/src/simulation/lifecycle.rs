@@ -8,8 +8,18 @@ use std::{
 
 use futures_util::FutureExt;
 use tidemark_bucket::Bucket;
+use tidemark_cluster::controller::voter;
 use tidemark_controller::{FeatureLevel, IncarnationId, RaftQuorum};
+use tidemark_partitions::reads::ColdReads;
 use tidemark_protocol::{DirectoryId, messages::VoterId};
+use tidemark_runtime::{
+    clock::{Clock, ManualClock},
+    config::NodeConfig,
+    disk::Disk,
+    health::Health,
+    metrics::Metrics,
+    tasks::{Shutdown, Tasks},
+};
 use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir, disk::SimDisk};
 use tokio::sync::watch;
 
@@ -20,22 +30,10 @@ use super::{
     sandbox::{SimSandbox, lock},
     shadows,
 };
-use crate::{
-    cluster::controller::voter,
-    config::{Config, NodeConfig},
-    disk::Disk,
-    metrics::Metrics,
-    partitions::reads::ColdReads,
-    process::{
-        clock::{Clock, ManualClock},
-        health::Health,
-        tasks::{Shutdown, Tasks},
-    },
-    server::{
-        Server, ServerError,
-        assembly::{Environment, Workers},
-        starting::{Hosts, Start},
-    },
+use crate::server::{
+    Server, ServerError,
+    assembly::{Environment, Workers},
+    starting::{Hosts, Start},
 };
 
 /// Segment files that may be open: so few that logs have to close theirs.
@@ -44,11 +42,16 @@ const OPEN_SEGMENTS_MAX: usize = 16;
 /// What a simulated broker is made with.
 #[derive(Debug)]
 pub struct SimBrokerConfig {
-    pub settings: Config,
+    pub settings: NodeConfig,
     pub identity: DataDirIdentity,
     pub incarnation: IncarnationId,
     /// The voters to begin a cluster with, if the disk has no part in one.
     pub voters: Option<Vec<VoterId>>,
+    /// The highest feature level that the process tells the other nodes it supports. Unlike a real
+    /// older build, it still reads data of higher levels.
+    pub level: FeatureLevel,
+    /// The bucket that the setting `bucket_url` stands for.
+    pub bucket: Option<Bucket>,
     /// Commands that may wait in front of a shard. Fewer than the setting allows.
     pub queue_max: usize,
     pub limits: Limits,
@@ -59,27 +62,7 @@ pub struct SimBrokerConfig {
 impl SimBroker {
     /// Takes the data directory and starts the broker. Needs a tokio runtime whose time is paused.
     pub fn start(disk: &SimDisk, config: SimBrokerConfig) -> Result<Self, ServerError> {
-        Self::start_at_level(disk, config, FeatureLevel::LATEST)
-    }
-
-    /// Like [`SimBroker::start`], for a process that tells the other nodes that it supports feature
-    /// levels up to `level`. Unlike a real older build, it still reads data of higher levels.
-    pub fn start_at_level(
-        disk: &SimDisk,
-        config: SimBrokerConfig,
-        level: FeatureLevel,
-    ) -> Result<Self, ServerError> {
-        Self::start_with_bucket(disk, config, level, None)
-    }
-
-    /// Like [`SimBroker::start_at_level`], with the bucket that the setting `bucket_url` stands for.
-    pub fn start_with_bucket(
-        disk: &SimDisk,
-        config: SimBrokerConfig,
-        level: FeatureLevel,
-        bucket: Option<Bucket>,
-    ) -> Result<Self, ServerError> {
-        let (mut this, server, start, hosts) = Self::assemble(disk, config, level, bucket)?;
+        let (mut this, server, start, hosts) = Self::assemble(disk, config)?;
         let sandbox = Arc::clone(&this.sandbox);
         let running = server.run(start, hosts, ADDRESS, this.signal.clone());
         // After an error the mark of a clean shutdown is missing, and the simulator looks for that.
@@ -90,12 +73,18 @@ impl SimBroker {
     pub(super) fn assemble(
         disk: &SimDisk,
         config: SimBrokerConfig,
-        level: FeatureLevel,
-        bucket: Option<Bucket>,
     ) -> Result<(Self, Server, Start, Hosts), ServerError> {
-        let SimBrokerConfig { settings, identity, incarnation, voters, queue_max, limits, alarm } =
-            config;
-        let mut settings = settings.to_node_config();
+        let SimBrokerConfig {
+            mut settings,
+            identity,
+            incarnation,
+            voters,
+            level,
+            bucket,
+            queue_max,
+            limits,
+            alarm,
+        } = config;
         // The simulator's oracles know every topic and every write.
         settings.values.audit_retention = std::time::Duration::ZERO;
         let data_dir = open(disk, &settings, identity, voters.as_deref(), limits.seed)?;
@@ -138,6 +127,7 @@ impl SimBroker {
         let committed = lock(&sandbox.state).committed.take().expect("a node has metadata");
         let this = Self {
             broker: broker(),
+            services: Arc::new(server.services()),
             sandbox,
             executor,
             hands,

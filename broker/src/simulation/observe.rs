@@ -165,7 +165,6 @@ impl SimBroker {
     }
 }
 
-#[doc(hidden)]
 impl SimBroker {
     /// The first offset at which the broker knows its replica to be damaged.
     pub fn damaged_from(&self, id: TopicPartition) -> Option<Offset> {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::{future::BoxFuture, poll};
 use tidemark_controller::{Committed, ControllerEffect, FeatureLevel, Image};
 use tidemark_protocol::{NodeId, TopicPartition};
+use tidemark_runtime::sandbox::{Compacted, Halves, Limits, Report, Sandbox};
 use tidemark_storage::disk::SimDisk;
 use tokio::{
     sync::{oneshot, watch},
@@ -19,7 +20,6 @@ use tokio::{
 use uuid::Uuid;
 
 use super::{ConnectionId, Dial, FlushId, connections::dial_target};
-use crate::process::sandbox::{Compacted, Halves, Limits, Report, Sandbox};
 
 /// What a broker wants the simulator to do.
 #[derive(Debug)]

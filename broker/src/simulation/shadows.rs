@@ -6,18 +6,18 @@ use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 use tidemark_coordinator::{
     GroupCoordinator, LoadError, RegistryCoordinator, TransactionCoordinator,
 };
-use tokio::task::yield_now;
-
-use super::sandbox::{SimSandbox, lock};
-use crate::{
-    broker::Broker,
+use tidemark_node::{
+    Node,
     coordinators::{
         CarryOut, HostTask,
         host::Load,
         load::{Replay, Unloadable},
     },
-    node::Node,
 };
+use tidemark_service::broker::Broker;
+use tokio::task::yield_now;
+
+use super::sandbox::{SimSandbox, lock};
 
 /// A coordinator that can be compared with its log.
 pub(super) trait Compare: CarryOut {

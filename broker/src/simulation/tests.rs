@@ -1,86 +1,37 @@
 //! Starts with metadata that is older than the logs.
 
+mod threads;
+
 use std::{
     path::Path,
     pin::pin,
     task::{Context, Poll, Waker},
 };
 
-use tidemark_controller::{IncarnationId, MetadataRecord};
-use tidemark_protocol::{
-    BrokerEpoch, DirectoryId, TopicId,
-    batch::{Batch, BatchBuilder, Compression},
-    messages::{Acks, Durability, TopicSettings},
+use tidemark_controller::{FeatureLevel, IncarnationId, MetadataRecord};
+use tidemark_partitions::{
+    shard::{AppendRequest, Command},
+    testing::metadata::{EPOCHS, FIRST, ID, OLD, SECOND, history, image},
 };
+use tidemark_protocol::{
+    BrokerEpoch,
+    batch::{Batch, BatchBuilder, Compression},
+    messages::{Acks, Durability},
+};
+use tidemark_runtime::{config::NodeConfig, metrics::Protocol};
 use tidemark_storage::{DataDirIdentity, Disk as _, disk::SimDisk};
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::{
-    config::Config,
-    metrics::Protocol,
-    partitions::shard::{AppendRequest, Command},
-    server::{Server, starting::Start},
-};
+use crate::server::{Server, starting::Start};
 
-const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 0 };
-pub(crate) const ROOT: &str = "/data";
-/// What the first process is registered with, and the second.
-const EPOCHS: [BrokerEpoch; 2] = [0, 3];
-/// Who the first process is, and the second.
-const FIRST: u8 = 2;
-pub(crate) const SECOND: u8 = 1;
-/// Entries that the second process knows at first: the topic is not among them.
-pub(crate) const OLD: usize = 2;
-
-/// The broker registers, a topic is created, and the broker registers once more.
-pub(crate) fn history() -> Vec<Vec<MetadataRecord>> {
-    let registered = |incarnation: u8| MetadataRecord::BrokerRegistered {
-        broker_id: 1,
-        incarnation: IncarnationId([incarnation; 16]),
-        directory: DirectoryId([1; 16]),
-        host: "one".to_owned(),
-        port: 9092,
-        rack: None,
-        supports_access: true,
-    };
-    let unfenced = |broker_epoch| MetadataRecord::BrokerChanged {
-        broker_id: 1,
-        broker_epoch,
-        fenced: false,
-        in_controlled_shutdown: false,
-        draining: false,
-        read_only: false,
-        supports_access: true,
-    };
-    let settings = TopicSettings::default();
-    let (id, name) = (ID.topic_id, "t".to_owned());
-    let topic = MetadataRecord::TopicCreated { id, name, settings, given: None };
-    let (topic_id, first_partition, replicas) = (ID.topic_id, 0, vec![vec![1]]);
-    let partitions = MetadataRecord::PartitionsAdded { topic_id, first_partition, replicas };
-    vec![
-        vec![registered(FIRST)],
-        vec![unfenced(EPOCHS[0])],
-        vec![topic, partitions],
-        vec![registered(SECOND)],
-        vec![unfenced(EPOCHS[1])],
-    ]
-}
-
-pub(crate) fn image(entries: usize) -> Image {
-    let mut image = Image::default();
-    for (index, records) in (0..).zip(history().into_iter().take(entries)) {
-        image.apply(index, &records).unwrap();
-    }
-    image
-}
-
-pub(crate) fn identity() -> DataDirIdentity {
+const ROOT: &str = "/data";
+fn identity() -> DataDirIdentity {
     DataDirIdentity { cluster_id: "c".to_owned(), node_id: 1, directory_id: [7; 16] }
 }
 
 /// A broker whose tasks do not run: the test takes the steps of its start.
-pub(crate) struct Process {
+struct Process {
     sim: SimBroker,
     server: Server,
     start: Start,
@@ -89,16 +40,17 @@ pub(crate) struct Process {
 fn start(disk: &SimDisk, incarnation: u8) -> Process {
     let settings = [("data_dir", ROOT), ("roles", "broker"), ("shard_threads", "1")];
     let config = SimBrokerConfig {
-        settings: Config::with(&settings).unwrap(),
+        settings: NodeConfig::with(&settings).unwrap(),
         identity: identity(),
         incarnation: IncarnationId([incarnation; 16]),
         voters: None,
+        level: FeatureLevel::LATEST,
+        bucket: None,
         queue_max: 100,
         limits: Limits::default(),
         alarm: Waker::noop().clone(),
     };
-    let (sim, server, start, _hosts) =
-        SimBroker::assemble(disk, config, tidemark_controller::FeatureLevel::LATEST, None).unwrap();
+    let (sim, server, start, _hosts) = SimBroker::assemble(disk, config).unwrap();
     Process { sim, server, start }
 }
 
@@ -153,7 +105,7 @@ impl Process {
         finish(&mut self.sim, outcome).unwrap().unwrap();
     }
 
-    pub(crate) fn write_checkpoints(&mut self) {
+    fn write_checkpoints(&mut self) {
         finish(&mut self.sim, self.server.maintenance().write_checkpoint());
     }
 
@@ -175,7 +127,7 @@ impl Process {
 }
 
 /// The first process, with what it was given on the disk.
-pub(crate) fn first_process(disk: &SimDisk) -> Process {
+fn first_process(disk: &SimDisk) -> Process {
     let mut broker = start(disk, FIRST);
     broker.open_logs(&image(OLD));
     broker.registered(EPOCHS[0]);
@@ -186,7 +138,7 @@ pub(crate) fn first_process(disk: &SimDisk) -> Process {
 }
 
 /// Damages the last byte that the log has.
-pub(crate) fn rot(disk: &SimDisk) {
+fn rot(disk: &SimDisk) {
     let path = Path::new(ROOT).join("topics/t/0/00000000000000000000.log");
     let bytes = disk.read_file(&path, 64 << 20).unwrap().unwrap();
     let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();

@@ -9,12 +9,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tidemark_broker::{config::settings, health::Reason, metrics::table};
 use tidemark_controller::settings as topics;
 use tidemark_protocol::{
     kafka::{apis::APIS, streams},
     queue::ACCEPTS_DEAD_LETTERS,
 };
+use tidemark_runtime::{config::settings, health::Reason, metrics::table};
 
 #[test]
 fn the_settings_table_is_the_list_of_settings() {

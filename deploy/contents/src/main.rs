@@ -27,7 +27,7 @@ fn write_manual(dir: &Path) -> Result<()> {
     fs::create_dir_all(&daemons)?;
     clap_mangen::generate_to(tidemark_cli::command(), &programs)?;
     let mut page = Vec::new();
-    Man::new(tidemark_broker::config::command()).section("8").render(&mut page)?;
+    Man::new(tidemark_broker::command_line::command()).section("8").render(&mut page)?;
     fs::write(daemons.join("tidemarkd.8"), page)?;
     Ok(())
 }
@@ -44,7 +44,10 @@ fn write_completions(share: &Path) -> Result<()> {
         fs::create_dir_all(&dir)?;
         let path = |program: &str| dir.join(format!("{before}{program}{after}"));
         fs::write(path("tidemark"), tidemark_cli::completion_script(shell)?)?;
-        fs::write(path("tidemarkd"), static_script(shell, tidemark_broker::config::command()))?;
+        fs::write(
+            path("tidemarkd"),
+            static_script(shell, tidemark_broker::command_line::command()),
+        )?;
     }
     Ok(())
 }

@@ -107,6 +107,6 @@ def declared() -> set[str]:
         *found("kafka", r"(?m)^    (Streams\w+) = \d+,", read("protocol/src/kafka/streams.rs")),
         *http,
         *grpc,
-        *found("registry", changing_route, read("broker/src/api/confluent.rs")),
+        *found("registry", changing_route, read("broker/http/src/data_port/confluent.rs")),
         *found("console", r'"/console/api([^"]+)",\s*(?:post|put|patch|delete)\(', read("broker/http/console/src/lib.rs")),
     }

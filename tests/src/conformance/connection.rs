@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tidemark_broker::clock::Clock;
+use tidemark_runtime::clock::Clock;
 
 use super::{codec, schema::Api};
 

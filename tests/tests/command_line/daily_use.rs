@@ -3,7 +3,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use tidemark_broker::clock::Clock;
+use tidemark_runtime::clock::Clock;
 use tidemark_tests::signals;
 
 use super::*;

@@ -1,7 +1,13 @@
 //! How much of a connection's read buffer its requests retain.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
+use tidemark_connection::{Pending, ProtocolHandler, Started};
+use tidemark_kafka::KafkaHandler;
+use tidemark_mirror::Mirrors;
+use tidemark_native::NativeHandler;
 use tidemark_protocol::{
     api::Api,
     frame::{FrameKind, encode_head},
@@ -14,18 +20,13 @@ use tidemark_protocol::{
     },
     messages::Acks,
 };
+use tidemark_runtime::disk::{Fault, FaultyDisk};
+use tidemark_security::access::{Caller, Identity};
 use tokio::{sync::mpsc, task::yield_now, time::timeout};
 
 use super::{
     harness::{TestBroker, WAIT_MAX, produce_request, recent},
     kafka::text,
-};
-use crate::{
-    access::{Caller, Identity},
-    connection::{Pending, ProtocolHandler, Started},
-    disk::{Fault, FaultyDisk},
-    kafka::KafkaHandler,
-    native::NativeHandler,
 };
 
 const BUFFER_BYTES: usize = 512 << 10;
@@ -59,9 +60,16 @@ async fn a_produce_request_releases_the_read_buffer_before_its_flush() {
     let caller =
         Caller { local_address, peer_ip: local_address.ip(), identity: Identity::Anonymous };
 
+    let mirrors = Arc::new(Mirrors::new(&broker.inner()));
+
     let request = produce_request(partition, Acks::All, &batch);
     let head = encode_head(FrameKind::Request, Api::Produce.number(), 1, &request, batch.len());
-    let handler = NativeHandler::new(broker.inner(), caller.clone(), mpsc::channel(1).0);
+    let handler = NativeHandler::new(
+        broker.inner(),
+        Arc::clone(&mirrors),
+        caller.clone(),
+        mpsc::channel(1).0,
+    );
     assert!(frees_buffer(handler, &[&head.unwrap(), &batch]).await);
 
     let data = PartitionProduceData::default().with_records(Some(batch));
@@ -76,7 +84,11 @@ async fn a_produce_request_releases_the_read_buffer_before_its_flush() {
     request.with_topic_data(vec![data]).encode(&mut body, 7).unwrap();
     let length = u32::try_from(body.len()).unwrap().to_be_bytes();
     assert!(
-        frees_buffer(KafkaHandler::new(broker.inner(), caller, false), &[&length, &body]).await
+        frees_buffer(
+            KafkaHandler::new(broker.inner(), Arc::clone(&mirrors), caller, false),
+            &[&length, &body]
+        )
+        .await
     );
 
     disk.set(Fault::None);

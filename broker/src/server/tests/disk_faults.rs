@@ -10,6 +10,10 @@ use tidemark_protocol::{
         DescribeTopicRequest, Durability, MetadataRequest, MetadataResponse, ProduceRequest,
     },
 };
+use tidemark_runtime::{
+    disk::{Fault, FaultyDisk},
+    health::Reason,
+};
 
 use super::{
     fetch_request,
@@ -18,11 +22,7 @@ use super::{
     },
     journal::WITHOUT_JOURNAL,
 };
-use crate::{
-    disk::{Fault, FaultyDisk},
-    process::health::Reason,
-    server::ServerError,
-};
+use crate::server::ServerError;
 
 /// Waits until the log of the topic's first partition ends at `offset`.
 async fn appended(client: &mut Client, topic: &str, offset: u64) {

@@ -12,6 +12,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use tempfile::TempDir;
+use tidemark_http::monitoring_port::Gate;
 use tidemark_protocol::{
     Failure, TopicPartition,
     api::Request,
@@ -23,6 +24,15 @@ use tidemark_protocol::{
         ProducePartition, ProduceReceipt, ProduceRequest, PushHeader, TopicSettings,
     },
 };
+use tidemark_runtime::{
+    clock::Clock,
+    config::NodeConfig,
+    disk::{Disk, FaultyDisk},
+    health::{Health, Reason},
+    metrics::{Metrics, ScrapeDetail},
+    tasks::{Shutdown, Tasks},
+};
+use tidemark_service::broker::Broker;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -30,18 +40,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{
-    broker::Broker,
-    config::NodeConfig,
-    disk::{Disk, FaultyDisk},
-    metrics::{Metrics, ScrapeDetail},
-    process::{
-        clock::Clock,
-        health::{Health, Reason},
-        tasks::{Shutdown, Tasks},
-    },
-    server::{self, ServerError, http::Gate},
-};
+use crate::server::{self, ServerError};
 
 /// A time in 2096, so that retention deletes no test record.
 pub(super) const TIMESTAMP_MS: i64 = 4_000_000_000_000;

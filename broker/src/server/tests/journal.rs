@@ -6,13 +6,13 @@ use tidemark_protocol::{
     ErrorCode, TopicPartition,
     messages::{Acks, ProduceRequest},
 };
+use tidemark_runtime::{
+    disk::{Fault, FaultyDisk},
+    health::Reason,
+};
 use tokio::time::Instant;
 
 use super::harness::{Client, TestBroker, WAIT_MAX, batch, produce_request};
-use crate::{
-    disk::{Fault, FaultyDisk},
-    process::health::Reason,
-};
 
 /// For tests that inject a fault into the fsync of a segment: every flush then reaches it.
 pub(super) const WITHOUT_JOURNAL: &[(&str, &str)] = &[("journal_bytes", "0")];

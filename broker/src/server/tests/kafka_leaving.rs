@@ -12,13 +12,13 @@ use tidemark_protocol::{
     },
     messages::{self, ElectLeadersRequest, Election},
 };
+use tidemark_runtime::disk::{Fault, FaultyDisk};
 use tokio::time::{Instant, sleep};
 
 use super::{
     harness::{Client, TestBroker, WAIT_MAX, recent},
     kafka::{Kafka, text},
 };
-use crate::disk::{Fault, FaultyDisk};
 
 const TOPIC: &str = "orders";
 const NOT_LEADER: i16 = 6;

@@ -15,13 +15,13 @@ use tidemark_protocol::{
         DeleteRecordsPartition, DeleteRecordsRequest, DescribeLagRequest, FetchOffsetsRequest,
     },
 };
+use tidemark_runtime::{disk::FaultyDisk, health::Reason};
 use tokio::time::Instant;
 
 use super::{
     harness::{TestBroker, WAIT_MAX, batch},
     kafka::{COORDINATOR_LOADING, Kafka, NOT_COORDINATOR, text},
 };
-use crate::{disk::FaultyDisk, process::health::Reason};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";

@@ -20,13 +20,13 @@ use tidemark_protocol::{
     },
     messages::CreateTopicRequest,
 };
+use tidemark_runtime::disk::{Fault, FaultyDisk};
 
 use super::{
     harness::{TestBroker, batch, create_request, now_ms},
     kafka::{Kafka, text},
     nodes::register_old,
 };
-use crate::disk::{Fault, FaultyDisk};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;

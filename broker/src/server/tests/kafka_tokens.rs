@@ -8,12 +8,12 @@ use tidemark_protocol::kafka::messages::{
     ApiKey, MetadataRequest, MetadataResponse, SaslAuthenticateRequest, SaslAuthenticateResponse,
     SaslHandshakeRequest, SaslHandshakeResponse,
 };
+use tidemark_security::login::testing::{Signer, TERMS, claims, now};
 
 use super::{
     harness::TestBroker,
     kafka::{Kafka, text},
 };
-use crate::login::testing::{Signer, TERMS, claims, now};
 
 const REFUSED: i16 = 58;
 

@@ -32,12 +32,12 @@ use tidemark_protocol::{
     },
     messages::MetadataRequest,
 };
+use tidemark_runtime::disk::FaultyDisk;
 
 use super::{
     harness::{TestBroker, recent},
     kafka::{Kafka, text},
 };
-use crate::disk::FaultyDisk;
 
 const TOPIC: &str = "orders";
 const UNKNOWN_TOPIC: i16 = 3;

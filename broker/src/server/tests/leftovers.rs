@@ -2,8 +2,10 @@
 
 use std::{fs, path::Path, time::Duration};
 
+use tidemark_runtime::disk::Disk;
+
 use super::harness::{Starting, TestBroker, batch};
-use crate::{disk::Disk, server::ServerError};
+use crate::server::ServerError;
 
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();

@@ -15,6 +15,10 @@ use tidemark_protocol::{
         OffsetQuery, ProduceRequest,
     },
 };
+use tidemark_runtime::{
+    disk::FaultyDisk,
+    memory::{CONNECTION_RESERVE_BYTES, Lease, Pool},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -25,10 +29,6 @@ use super::{
     fetch_request,
     harness::{Client, TestBroker, WAIT_MAX, now_ms, produce_request, recent},
     kafka::Kafka,
-};
-use crate::{
-    disk::FaultyDisk,
-    memory::{CONNECTION_RESERVE_BYTES, Lease, Pool},
 };
 
 const SMALLEST: &[(&str, &str)] = &[("memory_bytes", "32MiB")];

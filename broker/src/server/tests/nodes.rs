@@ -4,6 +4,7 @@ use std::{fs, sync::Arc};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
+use tidemark_cluster::{dial::Protection, peer::Peer};
 use tidemark_controller::{Command, IncarnationId, RegisterBroker};
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure,
@@ -13,6 +14,12 @@ use tidemark_protocol::{
         MeasureLagRequest, MetadataRequest, QuorumHelloRequest,
     },
 };
+use tidemark_runtime::{
+    clock::Clock,
+    config::NodeConfig,
+    tasks::{Shutdown, Tasks},
+};
+use tidemark_security::tls::Tls;
 use tidemark_tls::{Authority, Member, any_node_name};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -25,15 +32,6 @@ use super::{
     harness::{Client, TestBroker, WAIT_MAX, now_ms},
     rights::{head, samples},
     users::{ROOT, SHOP, all, verifier},
-};
-use crate::{
-    cluster::{dial::Protection, peer::Peer},
-    config::NodeConfig,
-    process::{
-        clock::Clock,
-        tasks::{Shutdown, Tasks},
-    },
-    tls::Tls,
 };
 
 /// Sends `MeasureLag`, which only nodes may send.

@@ -9,6 +9,7 @@ use tidemark_protocol::{
     ErrorCode, TopicPartition,
     messages::{FetchRequest, MetadataRequest, PartitionMove, ReassignPartitionsRequest},
 };
+use tidemark_runtime::disk::FaultyDisk;
 use tidemark_storage::{Disk as _, DiskFile as _, RealDisk};
 use tokio::{
     io::AsyncReadExt as _,
@@ -20,7 +21,6 @@ use super::{
     fetch_request,
     harness::{Client, TestBroker, WAIT_MAX, batch, values},
 };
-use crate::disk::FaultyDisk;
 
 const SEGMENT: &str = "topics/orders/0/00000000000000000000.log";
 const VALUE_BYTES: usize = 256 << 10;

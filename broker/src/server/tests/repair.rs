@@ -7,13 +7,13 @@ use tidemark_protocol::{
     frame::{FrameKind, encode_head},
     messages::{PartitionMove, ReadReplicaRequest, ReadReplicaResponse, ReassignPartitionsRequest},
 };
+use tidemark_runtime::disk::{FaultyDisk, Reader};
 use tidemark_storage::{ReadOutcome, Residency};
 
 use super::{
     harness::{TestBroker, values},
     page_cache::{corrupt, led, on_disk, produce, reassign, until, value},
 };
-use crate::disk::{FaultyDisk, Reader};
 
 const BATCHES: u64 = 4;
 

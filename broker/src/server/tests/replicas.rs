@@ -7,10 +7,10 @@ use tidemark_protocol::{
     TopicPartition,
     messages::{MetadataRequest, PartitionMove, ReassignPartitionsRequest},
 };
+use tidemark_runtime::disk::FaultyDisk;
 use tokio::time::{Instant, sleep};
 
 use super::harness::{Client, TestBroker, WAIT_MAX, batch};
-use crate::disk::FaultyDisk;
 
 /// The size of the backlog that a new replica copies, in MiB.
 const COPIED_MIB: u32 = 12;

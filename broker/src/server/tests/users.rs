@@ -17,6 +17,7 @@ use tidemark_protocol::{
         ResourceKind, Rule, TransactionalProducer, Verifier,
     },
 };
+use tidemark_service::transactions::join::is_worth_another_try;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::{Duration, Instant, sleep},
@@ -28,7 +29,6 @@ use super::{
     kafka_logins::proof,
     rights::{change, until_enforced},
 };
-use crate::service::transactions::join::is_worth_another_try;
 
 const PASSWORD: &str = "secret";
 /// A user whose ACLs allow everything.

@@ -9,7 +9,6 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use tidemark_broker::metrics::table::METRICS;
 use tidemark_protocol::{
     Failure, TopicId, TopicPartition,
     batch::BatchBuilder,
@@ -22,6 +21,7 @@ use tidemark_protocol::{
         ProduceRequest,
     },
 };
+use tidemark_runtime::metrics::table::METRICS;
 
 use super::broker::{Broker, tidemarkd};
 

@@ -187,7 +187,7 @@ mod tests {
     /// Otherwise only the next long run would notice that a count was renamed.
     #[test]
     fn every_mark_is_counted_somewhere() {
-        let files = ["tests/sim/src/", "broker/src/"].map(|folder| tracked_in(folder, ".rs"));
+        let files = ["tests/sim/src/", "broker/"].map(|folder| tracked_in(folder, ".rs"));
         let source: String = files.iter().flatten().map(|path| read(path)).collect();
         for mark in [CLUSTER, MIRROR, QUEUES].concat() {
             let uses = source.matches(&format!("\"{mark}\"")).count();

@@ -1,56 +1,59 @@
-//! Which crate may depend on which, and which module of the broker may import which.
+//! Which crate may depend on which, and how large a crate may be.
 
-use tidemark_tidy::repository::{read, root, tracked_in};
+use tidemark_tidy::repository::{read, root, tracked, tracked_in};
 
-/// A crate, its folder, and the crates of this workspace that it may depend on. Anything else
-/// fails.
-const ARROWS: &[(&str, &str, &[&str])] = &[
-    ("protocol", "protocol", &[]),
-    ("schema", "protocol/schema", &[]),
-    ("storage", "storage", &["protocol"]),
-    ("bucket", "storage/bucket", &["protocol"]),
-    ("replication", "broker/replication", &["protocol"]),
-    ("coordinator", "broker/coordinator", &["protocol"]),
-    ("mirror-core", "broker/mirror/core", &["protocol"]),
-    ("queue", "broker/queue", &["protocol"]),
-    ("tiering", "broker/backup/tiering", &["protocol"]),
-    ("source", "broker/mirror/source", &["protocol", "tls"]),
-    ("controller", "broker/controller", &["protocol", "storage"]),
-    ("tls", "client/tls", &[]),
-    ("client", "client", &["protocol", "tls"]),
-    ("formats", "client/formats", &["client", "protocol", "schema"]),
-    ("local", "client/local", &["client", "protocol", "tls"]),
-    ("gateway", "broker/http/gateway", &["client", "formats", "protocol"]),
-    ("cli-core", "client/cli/core", &["bucket", "client", "formats", "protocol"]),
-    (
-        "cli",
-        "client/cli",
-        &["bucket", "cli-core", "client", "formats", "local", "protocol", "storage", "tls"],
-    ),
-    ("console", "broker/http/console", &["gateway", "client", "controller", "formats", "protocol"]),
-    ("stand-in", "benches/stand-in", &["protocol"]),
-    (
-        "broker",
-        "broker",
-        &[
-            "gateway",
-            "bucket",
-            "console",
-            "controller",
-            "coordinator",
-            "formats",
-            "local",
-            "mirror-core",
-            "protocol",
-            "queue",
-            "replication",
-            "schema",
-            "source",
-            "storage",
-            "tiering",
-            "tls",
-        ],
-    ),
+/// A larger crate compiles on one core for minutes, and has more than one subject.
+const CRATE_LINES_MAX: usize = 25_000;
+
+/// A crate of the product.
+struct Crate {
+    /// Without the prefix `tidemark-`.
+    name: &'static str,
+    folder: &'static str,
+    /// It may depend on these crates, and on all that these may depend on.
+    above: &'static [&'static str],
+}
+
+const fn row(name: &'static str, folder: &'static str, above: &'static [&'static str]) -> Crate {
+    Crate { name, folder, above }
+}
+
+const CRATES: &[Crate] = &[
+    row("protocol", "protocol", &[]),
+    row("schema", "protocol/schema", &[]),
+    row("storage", "storage", &["protocol"]),
+    row("bucket", "storage/bucket", &["protocol"]),
+    // Clients
+    row("tls", "client/tls", &[]),
+    row("client", "client", &["protocol", "tls"]),
+    row("formats", "client/formats", &["client", "schema"]),
+    row("local", "client/local", &["client"]),
+    row("cli-core", "client/cli/core", &["bucket", "formats"]),
+    row("cli", "client/cli", &["cli-core", "local", "storage"]),
+    // Decisions
+    row("replication", "broker/replication", &["protocol"]),
+    row("coordinator", "broker/coordinator", &["protocol"]),
+    row("queue", "broker/queue", &["protocol"]),
+    row("tiering", "broker/backup/tiering", &["protocol"]),
+    row("mirror-core", "broker/mirror/core", &["protocol"]),
+    row("source", "broker/mirror/source", &["protocol", "tls"]),
+    row("controller", "broker/controller", &["storage"]),
+    // The running broker
+    row("runtime", "broker/runtime", &["bucket", "controller", "coordinator"]),
+    row("security", "broker/security", &["runtime", "tls"]),
+    row("connection", "broker/connection", &["security"]),
+    row("cluster", "broker/cluster", &["security"]),
+    row("partitions", "broker/partitions", &["mirror-core", "replication", "runtime", "tiering"]),
+    row("node", "broker/node", &["cluster", "formats", "partitions", "queue", "source"]),
+    row("service", "broker/service", &["connection", "node"]),
+    row("backup", "broker/backup", &["service"]),
+    row("mirror", "broker/mirror", &["service"]),
+    row("kafka", "broker/kafka", &["mirror"]),
+    row("native", "broker/native", &["backup", "mirror"]),
+    row("gateway", "broker/http/gateway", &["formats"]),
+    row("console", "broker/http/console", &["controller", "gateway"]),
+    row("http", "broker/http", &["console", "service"]),
+    row("broker", "broker", &["http", "kafka", "local", "native"]),
 ];
 
 /// The crates without I/O, clocks and threads.
@@ -64,60 +67,52 @@ const PURE: &[&str] = &[
     "broker/backup/tiering",
 ];
 
-/// The modules of `broker/src`, from the ground up: each may import only those before it.
-const BROKER_LAYERS: &[&str] = &[
-    "platform",
-    "config",
-    "inventory",
-    "process",
-    "metrics",
-    "memory",
-    "disk",
-    "access",
-    "audit",
-    "login",
-    "quotas",
-    "tls",
-    "cluster",
-    "partitions",
-    "bucket",
-    "monitor",
-    "node",
-    "elections",
-    "background",
-    "replicas",
-    "coordinators",
-    "lag",
-    "registry",
-    "mirror",
-    "queues",
-    "connection",
-    "broker",
-    "service",
-    "backup",
-    "kafka",
-    "native",
-    "http_server",
-    "api",
-    "server",
-    "program",
-    "simulation",
-    "fuzz",
-    "compat",
-];
+impl Crate {
+    fn may_depend_on(&self, name: &str) -> bool {
+        let mut lower = CRATES.iter().filter(|other| self.above.contains(&other.name));
+        lower.any(|other| other.name == name || other.may_depend_on(name))
+    }
+}
+
+#[test]
+fn every_crate_of_the_product_has_a_row() {
+    for manifest in tracked("/Cargo.toml") {
+        let folder = manifest.trim_end_matches("/Cargo.toml");
+        let top = folder.split('/').next().unwrap_or("");
+        if ["broker", "client", "protocol", "storage"].contains(&top) && !folder.ends_with("/fuzz")
+        {
+            assert!(CRATES.iter().any(|row| row.folder == folder), "give {folder} a row");
+        }
+    }
+}
 
 #[test]
 fn crates_depend_only_along_the_arrows() {
-    for (name, folder, allowed) in ARROWS {
-        let manifest = read(&format!("{folder}/Cargo.toml"));
+    for row in CRATES {
+        let manifest = read(&format!("{}/Cargo.toml", row.folder));
         for section in ["\n[dependencies]", "\n[build-dependencies]"] {
             let rest = manifest.split_once(section).map_or("", |(_, rest)| rest);
             let lines = rest.split_once("\n[").map_or(rest, |(lines, _)| lines).lines();
             for ours in lines.filter_map(|line| line.strip_prefix("tidemark-")) {
                 let ours = ours.split(['.', ' ', '=']).next().unwrap_or("");
-                assert!(allowed.contains(&ours), "{name} must not depend on {ours}");
+                assert!(row.may_depend_on(ours), "{} must not depend on {ours}", row.name);
             }
         }
+    }
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    for Crate { name, folder, .. } in CRATES {
+        let mut lines = 0;
+        for path in tracked_in(&format!("{folder}/src/"), ".rs") {
+            if !path.ends_with("/tests.rs") && !path.contains("/tests/") {
+                let text = read(&path);
+                let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
+                lines += text.lines().count();
+            }
+        }
+        assert!(lines <= CRATE_LINES_MAX, "{name} has {lines} lines; split it by subject");
     }
 }
 
@@ -133,59 +128,4 @@ fn pure_crates_have_no_runtime() {
         }
         assert!(root().join(folder).join("clippy.toml").exists(), "{folder} bans clocks and files");
     }
-}
-
-#[test]
-fn modules_of_the_broker_import_only_those_below() {
-    let layer = |name: &str| BROKER_LAYERS.iter().position(|layer| *layer == name);
-    for path in tracked_in("broker/src/", ".rs") {
-        let inside = path.trim_start_matches("broker/src/").trim_end_matches(".rs");
-        let own = inside.split('/').next().unwrap_or("");
-        // Tests may look at anything.
-        if ["lib", "bin"].contains(&own) || inside.contains("test") {
-            continue;
-        }
-        let own_layer = layer(own).unwrap_or_else(|| panic!("{path}: give {own} its layer"));
-        let text = read(&path);
-        let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
-        // Any module may re-export an item of `compat`. Another test checks that none uses one.
-        for name in imported_modules(text).into_iter().filter(|name| name != "compat") {
-            let imported = layer(&name).unwrap_or(usize::MAX);
-            assert!(imported <= own_layer, "{path} imports crate::{name}, which is above {own}");
-        }
-    }
-}
-
-/// The first segment of every path that begins with `crate::`, those in braces included.
-fn imported_modules(text: &str) -> Vec<String> {
-    let code: Vec<_> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-    let code = code.join("\n");
-    let first = |path: &str| {
-        let is_name = |c: char| c.is_alphanumeric() || c == '_';
-        path.trim_start().chars().take_while(|c| is_name(*c)).collect::<String>()
-    };
-    let mut names = Vec::new();
-    for path in code.split("crate::").skip(1) {
-        let Some(list) = path.strip_prefix('{') else {
-            names.push(first(path));
-            continue;
-        };
-        let (mut depth, mut from) = (0, 0);
-        for (at, c) in list.char_indices() {
-            match c {
-                '{' => depth += 1,
-                '}' if depth > 0 => depth -= 1,
-                ',' | '}' if depth == 0 => {
-                    names.push(first(&list[from..at]));
-                    from = at + 1;
-                    if c == '}' {
-                        break;
-                    }
-                }
-                _ => {}
-            }
-        }
-    }
-    names.retain(|name| !name.is_empty());
-    names
 }

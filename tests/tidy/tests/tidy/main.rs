@@ -1,6 +1,5 @@
 //! Properties of the source itself, checked as ordinary tests.
 
-mod compat;
 mod dependencies;
 mod documents;
 mod features;

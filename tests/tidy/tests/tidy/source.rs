@@ -51,23 +51,18 @@ fn unsafe_stays_in_the_mapped_memory_files() {
 #[test]
 fn code_that_the_simulator_runs_selects_in_a_fixed_order() {
     let simulated = [
-        "background",
-        "backup",
-        "cluster",
-        "connection",
-        "coordinators",
-        "elections",
-        "kafka",
-        "mirror",
-        "native",
-        "partitions",
-        "registry",
-        "queues",
-        "replicas",
-        "service",
-        "simulation",
+        "backup/src",
+        "cluster/src",
+        "connection/src",
+        "kafka/src",
+        "mirror/src",
+        "native/src",
+        "node/src",
+        "partitions/src",
+        "service/src",
+        "src/simulation",
     ];
-    for path in simulated.iter().flat_map(|part| tracked_in(&format!("broker/src/{part}"), ".rs")) {
+    for path in simulated.iter().flat_map(|part| tracked_in(&format!("broker/{part}"), ".rs")) {
         let text = read(&path);
         let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
         for branches in text.split("select! {").skip(1) {

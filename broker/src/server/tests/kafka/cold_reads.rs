@@ -8,18 +8,16 @@ use tidemark_protocol::{
     ErrorCode, TopicId,
     messages::{FetchPartition, FetchRequest, Isolation},
 };
+use tidemark_runtime::metrics::Protocol;
+use tidemark_security::access::{Caller, Identity};
+use tidemark_service::{
+    Guarded,
+    fetch::{Fetched, ReadFrom, fetch},
+    throttle::FetchThrottle,
+};
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    access::{Caller, Identity},
-    metrics::Protocol,
-    server::tests::harness::{TestBroker, WAIT_MAX, batch, values},
-    service::{
-        Guarded,
-        fetch::{Fetched, ReadFrom, fetch},
-        throttle::FetchThrottle,
-    },
-};
+use crate::server::tests::harness::{TestBroker, WAIT_MAX, batch, values};
 
 /// One more than a fetch reads concurrently.
 const COLD: u32 = 17;

@@ -15,13 +15,11 @@ use tidemark_protocol::{
     },
     messages::MetadataRequest,
 };
+use tidemark_runtime::disk::FaultyDisk;
 use tokio::time::{Instant, sleep};
 
 use super::{Kafka, TOPIC, text};
-use crate::{
-    disk::FaultyDisk,
-    server::tests::harness::{TestBroker, WAIT_MAX, batch},
-};
+use crate::server::tests::harness::{TestBroker, WAIT_MAX, batch};
 
 const VERSION: i16 = 12;
 const LONG_WAIT_MS: i32 = 600_000;

@@ -10,15 +10,13 @@ use tidemark_protocol::kafka::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
 };
+use tidemark_runtime::disk::{Fault, FaultyDisk};
 
 use super::{Kafka, text};
-use crate::{
-    disk::{Fault, FaultyDisk},
-    server::tests::{
-        harness::TestBroker,
-        journal::WITHOUT_JOURNAL,
-        kafka_unacknowledged::{PRODUCE, TOPIC, produce},
-    },
+use crate::server::tests::{
+    harness::TestBroker,
+    journal::WITHOUT_JOURNAL,
+    kafka_unacknowledged::{PRODUCE, TOPIC, produce},
 };
 
 async fn write(client: &mut Kafka, acks: i16) {

@@ -8,12 +8,10 @@ use tidemark_protocol::kafka::messages::{
     create_partitions_request::CreatePartitionsTopic, create_topics_request::CreatableTopic,
     join_group_request::JoinGroupRequestProtocol,
 };
+use tidemark_runtime::disk::{Fault, FaultyDisk};
 
 use super::{COORDINATOR_LOADING, Kafka, MEMBER_ID_REQUIRED, NOT_COORDINATOR, TOPIC, text};
-use crate::{
-    disk::{Fault, FaultyDisk},
-    server::tests::harness::TestBroker,
-};
+use crate::server::tests::harness::TestBroker;
 
 const REQUEST_TIMED_OUT: i16 = 7;
 const INVALID_SESSION_TIMEOUT: i16 = 26;

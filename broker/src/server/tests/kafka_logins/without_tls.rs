@@ -1,19 +1,17 @@
 //! SASL/PLAIN on a connection without TLS from another machine.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
 use bytes::BytesMut;
+use tidemark_mirror::Mirrors;
+use tidemark_runtime::tasks::Shutdown;
+use tidemark_security::{access::Identity, quotas::Admitted};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::{
-    access::Identity,
-    process::tasks::Shutdown,
-    quotas::Admitted,
-    server::{
-        greeting::{Greeted, Protocol},
-        listener::{AcceptedConnection, serve_requests},
-    },
+use crate::server::{
+    greeting::{Greeted, Protocol},
+    listener::{AcceptedConnection, Services, serve_requests},
 };
 
 /// A loopback connection whose peer the broker takes for another machine.
@@ -28,10 +26,12 @@ async fn connect_as_remote(broker: &TestBroker) -> Kafka {
     };
     let (local_address, peer) = (broker.address, SocketAddr::from(([192, 0, 2, 1], 1)));
     let (broker, leave) = (broker.inner(), Shutdown::new());
+    let mirrors = Arc::new(Mirrors::new(&broker));
+    let services = Services { broker: Arc::clone(&broker), mirrors, api: None };
     let slot = broker.slots.acquire(peer.ip(), leave.clone());
     let connection = AcceptedConnection { peer, admitted: Admitted::Anyone, leave, slot };
     broker.tasks.clone().spawn("connection", async move {
-        serve_requests(&broker, greeted, local_address, connection).await;
+        serve_requests(&services, greeted, local_address, connection).await;
     });
     client
 }

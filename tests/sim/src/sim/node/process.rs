@@ -84,7 +84,7 @@ impl Process {
         voters: Option<Vec<VoterId>>,
         io: &mut Io<'_>,
     ) -> Result<Self, ServerError> {
-        let config = SimBrokerConfig {
+        let mut config = SimBrokerConfig {
             settings: settings(node, io),
             identity: DataDirIdentity {
                 cluster_id: node.cluster_id.to_owned(),
@@ -93,17 +93,19 @@ impl Process {
             },
             incarnation: IncarnationId(draw_id(io.core)),
             voters,
+            level: node.level,
+            bucket: None,
             queue_max: io.shape.queue_max,
             limits: limits(io.shape, io.core.random.next_u64()),
             alarm: io.core.timers.alarm((node.id, node.incarnation)),
         };
         let downloads = Arc::new(());
-        let bucket = io
+        config.bucket = io
             .shape
             .bucket
             .and_then(|it| it.open(node, config.limits.seed, Arc::clone(&downloads)));
         let mut process = Self {
-            broker: SimBroker::start_with_bucket(&node.disk, config, node.level, bucket)?,
+            broker: SimBroker::start(&node.disk, config)?,
             downloads,
             level: node.level,
             started_ms: io.core.now_ms(),

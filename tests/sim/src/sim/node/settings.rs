@@ -1,7 +1,8 @@
 //! The configuration of a simulated broker.
 
-use tidemark_broker::{config::Config, simulation::Limits};
+use tidemark_broker::simulation::Limits;
 use tidemark_coordinator::{GroupConfig, TransactionConfig};
+use tidemark_runtime::config::NodeConfig;
 
 use super::{Io, Node, ROOT};
 use crate::sim::{
@@ -9,7 +10,7 @@ use crate::sim::{
     shape::{FaultClass, Shape},
 };
 
-pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
+pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> NodeConfig {
     let shape = io.shape;
     let controllers: Vec<_> =
         shape.controllers.iter().map(|id| format!("{id}@node-{id}:9092")).collect();
@@ -48,7 +49,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
     });
     let of_bucket = of_bucket.iter().flatten().map(|(name, value)| (*name, value.as_str()));
     let settings: Vec<_> = settings.into_iter().chain(of_bucket).collect();
-    Config::with(&settings).expect("a shape keeps within the bounds of the settings")
+    NodeConfig::with(&settings).expect("a shape keeps within the bounds of the settings")
 }
 
 /// Draws the `topic_defaults` setting. Each start may get another value, so brokers often disagree.

@@ -1,0 +1,310 @@
+//! Takes consistent cuts: states that a crash of the whole cluster could have left.
+//!
+//! Clients carry causality between partitions, so no clock and no message of the brokers can order their
+//! records. Instead, all brokers stop appending for one round trip. These are the invariants:
+//!
+//! 1. All shards are paused at one moment, so every record of a cut was appended before every other.
+//! 2. A transaction counts as committed if and only if its coordinator had decided that during the pause, and
+//!    the decision is durable. All its records are then in the cut, and otherwise none of its markers is.
+//! 3. A cut is stored only when the bucket has all of it, with no change of a leader since the pause.
+//!
+//! This file is the active controller's side, and [`participant`] that of a broker.
+
+mod participant;
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tidemark_bucket::consistent::ConsistentCut;
+use tidemark_controller::{Image, Topic};
+use tidemark_node::{
+    bucket::{CutStatus, is_copied, is_copyable},
+    coordinators::{Coordinators, topics::TRANSACTIONS},
+};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, TopicId, TopicPartition,
+    messages::{ConsistentCutRequest, ConsistentCutResponse, CutPosition, CutStep},
+};
+use tidemark_runtime::long_scan::long_scan;
+use tidemark_tiering::schedule::{self, Attempt, Schedule};
+use tokio::{sync::watch, time::sleep};
+
+pub use self::participant::take_part;
+use crate::{
+    Context,
+    catalog::{committed_image, is_in_charge},
+    cut::{Coverage, digests},
+};
+
+const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The first and the longest interval at which brokers are asked whether the bucket has the cut.
+const COLLECT_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const COLLECT_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How much longer an operator waits for the consistent cut than for the other. It may wait for a transaction
+/// that began after the request.
+const SYNC_PATIENCE: Duration = Duration::from_secs(2);
+/// A replaced cut is kept at least this long.
+const KEPT_MIN: Duration = Duration::from_mins(10);
+
+/// A round of the catalog and the cut that has succeeded.
+#[derive(Clone, Copy, Debug)]
+pub struct Round {
+    pub(super) began: Instant,
+    pub(super) coverage: Coverage,
+}
+
+/// The last round. `None`: this node is not the active controller's.
+pub(super) type Rounds = watch::Receiver<Option<Round>>;
+
+/// What each leader has to report.
+type Digests = BTreeMap<Option<BrokerId>, u64>;
+
+/// The last cut that this node has stored, to tell whether anything has changed since.
+#[derive(PartialEq, Eq)]
+struct Stored {
+    digests: Digests,
+    topics: Vec<TopicId>,
+}
+
+struct Taker<'a> {
+    context: Context<'a>,
+    coordinators: &'a Coordinators,
+    rounds: Rounds,
+    stored: Option<(u64, Stored)>,
+    /// How long the attempt in progress has paused appends.
+    paused: Duration,
+}
+
+/// Follows the rounds of the catalog, because a complete one shows that all leaders are ready.
+pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, rounds: Rounds) {
+    let Context { node, handle } = context;
+    let mut taker = Taker { context, coordinators, rounds, stored: None, paused: Duration::ZERO };
+    // The next round may come this much later.
+    let interval = handle.timing.upload.saturating_sub(handle.timing.commit);
+    let mut schedule = Schedule::new(interval, handle.timing.commit);
+    while taker.rounds.changed().await.is_ok() {
+        let Some(round) = *taker.rounds.borrow_and_update() else {
+            (schedule, taker.stored) = (Schedule::new(interval, handle.timing.commit), None);
+            let mut state = handle.state();
+            (state.consistent, state.consistent_problem) = (None, None);
+            continue;
+        };
+        let began = node.clock.now();
+        let is_awaited = {
+            let mut state = handle.state();
+            state.consistent.get_or_insert(CutStatus { current_at: began, covered_at: None });
+            state.awaits_check(state.consistent_checked, began)
+        };
+        if round.coverage == Coverage::Incomplete || !(is_awaited || schedule.is_due(began)) {
+            continue;
+        }
+        taker.paused = Duration::ZERO;
+        let outcome = Box::pin(taker.attempt()).await;
+        let attempt =
+            Attempt { began, paused: taker.paused, has_succeeded: outcome.is_ok(), is_awaited };
+        let mut state = handle.state();
+        if schedule.end(attempt) {
+            state.consistent_checked = state.consistent_checked.max(Some(began));
+        }
+        if outcome.is_ok() {
+            state.consistent = Some(CutStatus { current_at: began, covered_at: Some(began) });
+        }
+        state.consistent_problem = outcome.err();
+    }
+}
+
+/// Whether a cut needs the topic's leaders.
+fn takes_part(topic: &Topic) -> bool {
+    is_copied(topic) || &*topic.name == TRANSACTIONS
+}
+
+impl Stored {
+    fn of(image: &Image) -> Self {
+        let digests = long_scan(image.topic_count(), || digests(image, takes_part));
+        Self { digests, topics: image.topics_by_id().map(|topic| topic.id).collect() }
+    }
+}
+
+type Responses = Vec<(BrokerId, ConsistentCutResponse)>;
+
+impl Taker<'_> {
+    /// Stores a cut, unless the last one is still current. The error says why it cannot.
+    async fn attempt(&mut self) -> Result<(), String> {
+        let Context { node, handle } = self.context;
+        let image = committed_image(node).await.ok_or("this node is stopping")?;
+        let (expected, began) = (Stored::of(&image), node.clock.now());
+        let last = self.stored.as_ref().filter(|(_, it)| *it == expected).map(|(id, _)| *id);
+        let prepared = self.ask_all(&image, last.unwrap_or(0), CutStep::Prepare).await?;
+        require_all(&expected.digests, &prepared)?;
+        if last.is_some() && prepared.iter().all(|(_, it)| it.is_unchanged) {
+            return Ok(());
+        }
+        let round_trip = node.clock.since(began);
+        let limit = schedule::pause_limit(round_trip).ok_or_else(|| {
+            format!("a broker took {round_trip:.1?} to respond, and writes would wait as long")
+        })?;
+        let id = node.tasks.random_seed();
+        let paused = self.pause(&image, id, limit).await?;
+        require_all(&expected.digests, &paused)?;
+        let later = committed_image(node).await.ok_or("this node is stopping")?;
+        if Stored::of(&later).digests != expected.digests {
+            return Err("a topic or a leader has changed during the last attempt".to_owned());
+        }
+        let mut cut = ConsistentCut::default();
+        cut.at_ms = paused.iter().map(|(_, it)| it.wall_ms).min().unwrap_or(0) - 1;
+        cut.committing.extend(paused.iter().flat_map(|(_, it)| &it.committing));
+        let mut positions = self.collect(&image, id).await?;
+        for topic in image.topics().filter(|topic| is_copyable(&topic.name)) {
+            let count = if is_copied(topic) { topic.partition_count() } else { 0 };
+            let ids = (0..count).map(|partition| TopicPartition { topic_id: topic.id, partition });
+            let all: Option<_> = ids.map(|id| positions.remove(&id)).collect();
+            let all = all.ok_or("a leader has abandoned the last attempt")?;
+            cut.topics.insert(topic.id.to_string(), all);
+        }
+        self.await_round().await?;
+        self.require_leaders(&image)?;
+        let kept = handle.timing.grace.max(KEPT_MIN);
+        cut.store(&handle.bucket, &node.cluster_id, kept).await.map_err(|it| it.to_string())?;
+        self.stored = Some((id, expected));
+        Ok(())
+    }
+
+    /// Pauses all brokers at once, and returns their responses if every pause has lasted until the last began.
+    async fn pause(
+        &mut self,
+        image: &Image,
+        id: u64,
+        limit: Duration,
+    ) -> Result<Responses, String> {
+        let (clock, limit_ms) = (&self.context.node.clock, limit.as_millis());
+        let step =
+            CutStep::Pause { limit_ms: limit_ms.try_into().expect("it is a second at most") };
+        let began = clock.now();
+        let paused = self.ask_all(image, id, step).await;
+        self.paused = clock.since(began).clamp(Duration::from_nanos(1), limit);
+        let resumed = self.ask_all(image, id, CutStep::Resume).await;
+        self.context.handle.state().cut_pause = self.paused;
+        paused.and_then(|responses| resumed.map(|_| responses))
+    }
+
+    /// Waits until the bucket reaches the positions of all leaders, and returns them.
+    async fn collect(
+        &self,
+        image: &Image,
+        id: u64,
+    ) -> Result<BTreeMap<TopicPartition, CutPosition>, String> {
+        let (mut positions, mut synced_at) = (BTreeMap::new(), None);
+        for broker in running(image) {
+            let (mut after, mut interval) = (None, COLLECT_INTERVAL_MIN);
+            loop {
+                self.require_leaders(image)?;
+                let request = ConsistentCutRequest::new(id, CutStep::Collect { after });
+                match self.ask(broker, request).await?.positions {
+                    Some(page) if page.is_empty() => break,
+                    Some(page) => {
+                        after = page.last().map(|(id, _)| *id);
+                        positions.extend(page);
+                    }
+                    // An open transaction can delay the upload for minutes.
+                    None => {
+                        self.release_operator(&mut synced_at);
+                        sleep(interval).await;
+                        interval = (interval * 2).min(COLLECT_INTERVAL_MAX);
+                    }
+                }
+            }
+        }
+        Ok(positions)
+    }
+
+    /// Ends the wait of `--sync` if it has waited only for this cut since `synced_at`, and for long enough.
+    fn release_operator(&self, synced_at: &mut Option<Instant>) {
+        let (now, mut state) = (self.context.node.clock.now(), self.context.handle.state());
+        let is_synced = state.awaits_check(state.consistent_checked, now)
+            && state.cut.and_then(|cut| cut.covered_at) >= state.check_asked;
+        *synced_at = is_synced.then(|| synced_at.unwrap_or(now));
+        if synced_at.is_some_and(|at| now.duration_since(at) >= SYNC_PATIENCE) {
+            state.consistent_checked = Some(now);
+        }
+    }
+
+    /// A complete round shows that the catalog has the cut's topics, and that all leaders use this store.
+    async fn await_round(&mut self) -> Result<(), String> {
+        let Context { node, handle } = self.context;
+        let asked = node.clock.now();
+        handle.wake_catalog.notify_one();
+        let next = self.rounds.wait_for(|round| round.is_none_or(|it| it.began >= asked)).await;
+        let is_complete =
+            next.is_ok_and(|it| it.is_some_and(|it| it.coverage == Coverage::Complete));
+        if is_complete { Ok(()) } else { Err("a leader has not confirmed its backup".to_owned()) }
+    }
+
+    /// Fails if a partition of the cut has had another leader since, or is no longer copied.
+    fn require_leaders(&self, then: &Image) -> Result<(), String> {
+        let now = self.context.node.image();
+        let is_same = |before: &Topic| {
+            now.topic_by_id(before.id).is_some_and(|topic| {
+                let mut pairs = before.partitions.iter().zip(topic.partitions.iter());
+                is_copied(topic) && pairs.all(|(one, other)| one.leader_epoch == other.leader_epoch)
+            })
+        };
+        let are_same = now.metadata_index() == then.metadata_index()
+            || long_scan(then.topic_count(), || {
+                then.topics().all(|it| !is_copied(it) || is_same(it))
+            });
+        if are_same && is_in_charge(self.context.node) {
+            return Ok(());
+        }
+        Err("a topic or a leader has changed during the last attempt".to_owned())
+    }
+
+    /// Asks all at the same time, and waits for all even if one fails.
+    async fn ask_all(&self, image: &Image, id: u64, step: CutStep) -> Result<Responses, String> {
+        let (brokers, request) = (running(image), ConsistentCutRequest::new(id, step));
+        let count = brokers.len().max(1);
+        let ask = |broker| async move { Ok((broker, self.ask(broker, request).await?)) }.boxed();
+        let outcomes: Vec<_> =
+            stream::iter(brokers).map(ask).buffered(count).collect().boxed().await;
+        outcomes.into_iter().collect()
+    }
+
+    async fn ask(
+        &self,
+        broker: BrokerId,
+        request: ConsistentCutRequest,
+    ) -> Result<ConsistentCutResponse, String> {
+        let node = self.context.node;
+        let outcome = if broker == node.id {
+            let own = tokio::time::timeout(STEP_TIMEOUT, take_part(self.coordinators, request));
+            own.await
+                .unwrap_or_else(|_| Err(Failure::new(ErrorCode::Timeout, "it does not respond")))
+        } else {
+            node.control.peers().call(broker, &request, STEP_TIMEOUT).await
+        };
+        outcome.map_err(|failure| match failure.code {
+            ErrorCode::UnsupportedApi => format!("broker {broker} runs an earlier release"),
+            _ => format!("broker {broker}: {}", failure.message),
+        })
+    }
+}
+
+fn running(image: &Image) -> Vec<BrokerId> {
+    image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id).collect()
+}
+
+/// Fails unless each broker reports exactly the leaderships that the metadata gives it.
+fn require_all(expected: &Digests, responses: &Responses) -> Result<(), String> {
+    let digest_of = |id| expected.get(&Some(id)).copied().unwrap_or(0);
+    if let Some((id, _)) = responses.iter().find(|(id, it)| it.digest != digest_of(*id)) {
+        return Err(format!("a partition that broker {id} leads is damaged, or is not ready yet"));
+    }
+    let has_responded = |leader: &Option<_>| responses.iter().any(|(id, _)| Some(*id) == *leader);
+    if expected.keys().all(has_responded) {
+        Ok(())
+    } else {
+        Err("a partition has no leader".to_owned())
+    }
+}

@@ -1,0 +1,264 @@
+//! Copies partitions and metadata to the bucket, drops from local disks what it may, and restores.
+//!
+//! One task drives a [`Copier`] for each partition that this broker leads. Only a consistent cut
+//! delays writes. See `docs/design/object-storage.md`.
+
+mod catalog;
+mod compacted;
+pub mod consistent;
+mod copier;
+mod cut;
+pub mod describe;
+mod import;
+mod offload;
+mod outdated;
+mod producers;
+pub mod progress;
+mod purge;
+mod reconcile;
+pub mod restore;
+mod space;
+mod upload;
+mod verify;
+mod wrong_store;
+
+use std::{
+    collections::BTreeMap, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration,
+};
+
+use tidemark_bucket::{BucketError, Cut, Sweeper};
+use tidemark_node::{
+    Node,
+    bucket::{BucketHandle, is_copied, is_copyable},
+    coordinators::Coordinators,
+};
+use tidemark_protocol::TopicPartition;
+use tidemark_runtime::tasks::Shutdown;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use self::copier::Copier;
+
+/// Steps in progress. Half of them are reserved for those that a client may be waiting for, so that
+/// these do not queue behind uploads.
+const STEPS_MAX: usize = 64;
+/// Pauses between checks of a store that has failed one, and between warnings.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+/// Least time between two passes over all partitions.
+const SCAN_PAUSE: Duration = Duration::from_millis(20);
+/// Between two proofs that this broker's metadata is current.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What all parts of the backup work with.
+#[derive(Clone, Copy)]
+struct Context<'a> {
+    node: &'a Node,
+    handle: &'a BucketHandle,
+}
+
+impl Context<'_> {
+    /// Notes the other clusters that keep objects which a sweep would have deleted.
+    fn note_claimants(self, sweeper: &Sweeper) {
+        let others = sweeper.claimants().filter(|id| *id != self.node.cluster_id);
+        self.handle
+            .state()
+            .claimants
+            .extend(others.map(|id| (id.to_owned(), self.node.clock.now())));
+    }
+}
+
+/// Runs until `shutdown`. What is not copied by then is left to the next leaders.
+pub async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
+    let node = &*coordinators.node;
+    let Some(handle) = &node.bucket else { return };
+    let context = Context { node, handle };
+    node.metrics.bucket().repaired(0);
+    let writing = async {
+        check_store(context).await;
+        let (report, rounds) = watch::channel(None);
+        let cutting = consistent::run(context, &coordinators, rounds);
+        tokio::join!(biased; catalog::run(context, &report), cutting, space::run(context));
+    };
+    let backing_up = async {
+        let lacks_producers = &Notify::new();
+        tokio::join!(
+            biased;
+            writing,
+            copy_partitions(context, lacks_producers),
+            confirm_leaderships(context),
+            producers::run(context, lacks_producers)
+        )
+    };
+    shutdown.or_stop(Box::pin(backing_up)).await;
+}
+
+/// Returns when the store has shown that it honours conditional writes, is not ahead of this node, and
+/// is the one that the node has used before.
+async fn check_store(context: Context<'_>) {
+    let (Context { node, handle }, mut warnings) = (context, Warnings::default());
+    let mut is_store_sound = false;
+    loop {
+        let checked = if is_store_sound {
+            Box::pin(check_contents(context)).await
+        } else {
+            handle.bucket.check(1).await.map(drop)
+        };
+        let Err(error) = checked else {
+            if std::mem::replace(&mut is_store_sound, true) {
+                break;
+            }
+            continue;
+        };
+        if warnings.is_due() {
+            tracing::error!(%error, "nothing is copied to the bucket; retrying");
+        }
+        handle.state().check_problem = Some(error.to_string());
+        sleep(CHECK_INTERVAL).await;
+    }
+    // Without it, the records that a failover leaves uncopied only seem older than they are.
+    let cut = Cut::load(&handle.bucket, &node.cluster_id).await.ok().and_then(|it| it.document);
+    {
+        let mut state = handle.state();
+        state.cut_ms = state.cut_ms.max(cut.and_then(|(cut, _)| cut.at_ms).unwrap_or(0));
+        node.clock.date_events_from(state.cut_ms);
+        (state.check_problem, state.is_writable) = (None, true);
+    }
+    handle.wake.notify_one();
+    tracing::info!("the bucket has passed its check");
+}
+
+async fn check_contents(context: Context<'_>) -> Result<(), BucketError> {
+    outdated::check(context).await?;
+    wrong_store::check(context).await
+}
+
+/// Keeps the time up to which this broker's leaders may call their manifests complete. A heartbeat would not
+/// do, because a leader can be replaced without being fenced.
+async fn confirm_leaderships(Context { node, handle }: Context<'_>) {
+    let mut assigned = node.assigned.clone();
+    while node.config.roles.is_broker() {
+        let asked_ms = node.clock.wall_ms();
+        if let Ok(index) = node.control.read_index().await
+            && let applied = assigned.wait_for(|applied| *applied >= index)
+            && timeout(CONFIRM_INTERVAL, applied).await.is_ok_and(|it| it.is_ok())
+        {
+            handle.state().unreplaced_ms = asked_ms;
+        }
+        sleep(CONFIRM_INTERVAL).await;
+    }
+}
+
+async fn copy_partitions(context: Context<'_>, lacks_producers: &Notify) {
+    let Context { node, handle } = context;
+    // `None` while a step has the copier.
+    let mut copiers: BTreeMap<TopicPartition, Option<Copier>> = BTreeMap::new();
+    let (mut steps, mut warnings) = (Vec::new(), Warnings::default());
+    let (mut urgent, mut regular) = (Vec::new(), Vec::new());
+    let (mut assigned, mut scanned_at) = (node.assigned.clone(), Instant::now());
+    let mut scan_at = scanned_at;
+    loop {
+        while let Some(id) = next_due(steps.len(), &mut urgent, &mut regular) {
+            if let Some(mut copier) = copiers.get_mut(&id).and_then(Option::take) {
+                steps.push(Box::pin(async move { (copier.step(context).await, copier) }));
+            }
+        }
+        tokio::select! {
+            biased;
+            () = sleep_until(scan_at) => {
+                handle.cache.expire();
+                (urgent, regular) = scan(context, &mut copiers, lacks_producers);
+                scanned_at = Instant::now();
+                scan_at = scanned_at + handle.timing.tick;
+            }
+            (outcome, copier) = first_done(&mut steps) => {
+                if let Err(problem) = outcome && warnings.is_due() {
+                    let partition = copier.view.name();
+                    tracing::warn!(%partition, problem, "cannot copy to the bucket; retrying");
+                }
+                let id = copier.view.id;
+                if copier.has_backlog() {
+                    regular.insert(0, id);
+                }
+                copiers.insert(id, Some(copier));
+            }
+            () = handle.wake.notified() => scan_at = scan_at.min(scanned_at + SCAN_PAUSE),
+            Ok(()) = assigned.changed() => scan_at = scan_at.min(scanned_at + 5 * SCAN_PAUSE),
+        }
+    }
+}
+
+/// Polls the steps in a fixed order. They may wait for the same `watch` channel, which wakes them in a
+/// random one, and a simulated run must be repeatable.
+async fn first_done<F: Future>(steps: &mut Vec<Pin<Box<F>>>) -> F::Output {
+    poll_fn(|context| {
+        for at in 0..steps.len() {
+            if let Poll::Ready(output) = steps[at].as_mut().poll(context) {
+                steps.remove(at);
+                return Poll::Ready(output);
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+fn next_due(
+    running: usize,
+    urgent: &mut Vec<TopicPartition>,
+    regular: &mut Vec<TopicPartition>,
+) -> Option<TopicPartition> {
+    let urgent = urgent.pop_if(|_| running < STEPS_MAX);
+    urgent.or_else(|| regular.pop_if(|_| running < STEPS_MAX / 2))
+}
+
+/// Gives each partition that is led here a copier for its epoch. Returns those with a step due, the
+/// urgent ones and the others, each with the one that has waited longest at the end.
+fn scan(
+    context: Context<'_>,
+    copiers: &mut BTreeMap<TopicPartition, Option<Copier>>,
+    lacks_producers: &Notify,
+) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
+    let Context { node, handle } = context;
+    copiers.retain(|_, copier| copier.as_ref().is_none_or(Copier::leads));
+    let (image, began_ms) = (node.image(), node.clock.wall_ms());
+    for view in node.partitions.all() {
+        if view.lacks_producers() {
+            lacks_producers.notify_one();
+        }
+        if let Ok(epoch) = view.leader_epoch(None)
+            && is_copyable(&view.topic)
+        {
+            if image.topic_by_id(view.id.topic_id).is_none_or(|topic| is_copied(topic)) {
+                handle.observe(&view, &node.clock);
+            } else {
+                view.remote.lead(Some(epoch), |it| it.progress.skip());
+            }
+            copiers.entry(view.id).or_insert_with(|| Some(Copier::new(context, view, epoch)));
+        }
+    }
+    handle.state().scanned_ms = began_ms;
+    let idle = copiers.values().flatten();
+    let mut due: Vec<_> = idle.filter(|copier| copier.is_due(context)).collect();
+    due.sort_by_key(|copier| std::cmp::Reverse(copier.stepped_at));
+    let (urgent, regular): (Vec<_>, Vec<_>) =
+        due.into_iter().partition(|it| it.is_awaited() || it.is_of_registry());
+    let ids = |copiers: Vec<&Copier>| copiers.into_iter().map(|it| it.view.id).collect();
+    (ids(urgent), ids(regular))
+}
+
+/// Limits the log to one warning in a while: an outage fails every partition.
+#[derive(Default)]
+struct Warnings(Option<Instant>);
+
+impl Warnings {
+    fn is_due(&mut self) -> bool {
+        let is_due = self.0.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
+        is_due
+    }
+}

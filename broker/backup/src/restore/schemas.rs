@@ -1,0 +1,227 @@
+//! Restores the schema registry, by reading the backup of its topic and importing what that holds.
+
+use std::{collections::BTreeSet, ops::Range, time::Duration};
+
+use futures_util::future::try_join_all;
+use tidemark_bucket::{CatalogTopic, Object};
+use tidemark_controller::names::quote;
+use tidemark_coordinator::{Record, RegistryLoader, registry::RegistryState};
+use tidemark_protocol::{
+    ErrorCode, Failure, Offset,
+    ids::REGISTRY_TOPIC,
+    messages::{RegistryCall, RegistryResponse, SchemaId, SchemaVersion},
+    subject::context_of,
+};
+use tokio::time::Instant;
+
+use super::{
+    Restore,
+    internal::{AsOf, Reader},
+    receipts::Items,
+    schema_ids::{SourceIds, Taken},
+    topics::restored_as,
+};
+
+/// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
+const IMPORTS_IN_FLIGHT: usize = 30;
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const WHAT: &str = "the schemas";
+/// The part of the receipts that has the versions that any restore has imported.
+const IMPORTED: &str = "imported-schemas";
+
+/// What can be read of a registry's backup.
+pub(super) struct Backup {
+    pub(super) state: RegistryState,
+    pub(super) is_damaged: bool,
+}
+
+/// Reports what [`restore`] would find, and changes nothing.
+pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
+    let (newest, ids) = (read(restore, AsOf::Newest).await?, SourceIds::load(restore).await?);
+    ids.reservation(newest.as_ref()).await?;
+    drop(newest);
+    if let Some(as_of) = earlier_state(restore) {
+        read(restore, as_of).await?;
+    }
+    Ok(())
+}
+
+fn earlier_state<'a>(restore: &Restore<'a>) -> Option<AsOf<'a>> {
+    restore.consistent.map(AsOf::Cut).or(restore.request.at_ms.map(AsOf::Time))
+}
+
+/// Returns the number of versions. A schema of this cluster is never replaced.
+pub(crate) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<u64, Failure> {
+    // Whatever the time to restore to, the source's applications have seen all of its ids.
+    let mut backup = read(restore, AsOf::Newest).await?;
+    let ids = SourceIds::load(restore).await?;
+    if let Some(max_id) = ids.reservation(backup.as_ref()).await? {
+        ids.take_all().await?;
+        call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
+        tracing::info!("schemas that are registered here now get ids above {max_id}");
+    }
+    if let Some(as_of) = earlier_state(restore) {
+        drop(backup);
+        backup = read(restore, as_of).await?;
+    }
+    let Some(Backup { state, .. }) = backup else { return Ok(0) };
+    Ok(restore.report.tolerate(WHAT, import(restore, &state, items).await)?.unwrap_or(0))
+}
+
+/// Imports the subjects of another cluster's topics. Their records can have any other id of the source too,
+/// so no registration gets one of those from now on, and a warning says if one is taken already.
+pub(super) async fn restore_of_topics(
+    restore: &Restore<'_>,
+    topics: &[(&CatalogTopic, &str)],
+) -> Result<(), Failure> {
+    // The newest state has all versions that the records of any time can use.
+    let Some(Backup { state, .. }) = read(restore, AsOf::Newest).await? else { return Ok(()) };
+    let ids = SourceIds::load(restore).await?;
+    let taken = ids.taken(&state).await?;
+    ids.take_free(&state).await?;
+    for reservation in state.configuration().0 {
+        let what =
+            || "schemas that are registered later may get ids of the restored records".to_owned();
+        report_refusal(restore, call(restore, reservation).await, what)?;
+    }
+    let mut own = BTreeSet::new();
+    let mut items = Items::load(restore, IMPORTED).await?;
+    for (source, name) in topics {
+        let is_repeated = restored_as(&restore.broker.image(), name, source.id).is_some();
+        for (SchemaVersion { subject, version, id, .. }, addition) in
+            state.imports_of_topic(&source.name, name)
+        {
+            let schema_id = SchemaId::new(context_of(&subject), id);
+            let item = format!("version {version} {subject}");
+            own.insert(schema_id.clone());
+            if is_repeated && !items.is_due(&item) {
+                continue;
+            }
+            let outcome = if taken.get(&schema_id) == Some(&Taken::Reserved) {
+                let message = format!("id {id} is reserved here, so other records may use it");
+                Err(Failure::new(ErrorCode::RegistryForbids, message))
+            } else {
+                restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await
+            };
+            if outcome.is_ok() {
+                items.add(item);
+            }
+            report_refusal(restore, outcome, || {
+                format!(
+                    "records of topic {} with schema id {id} may be decoded wrongly or not at all, because \
+                 version {version} of {} cannot be imported",
+                    quote(name),
+                    quote(&subject)
+                )
+            })?;
+        }
+    }
+    if let Some(SchemaId { context, id, .. }) = taken.keys().find(|id| !own.contains(id)) {
+        restore.report.warn(format!(
+            "the source's schema id {context}{id}, and perhaps others, mean other schemas here. Records \
+             that use no live version of TOPIC-key or TOPIC-value can be decoded wrongly"
+        ));
+    }
+    items.store().await
+}
+
+/// A failure that another attempt could cure ends the step instead.
+fn report_refusal(
+    restore: &Restore<'_>,
+    outcome: Result<RegistryResponse, Failure>,
+    consequence: impl FnOnce() -> String,
+) -> Result<(), Failure> {
+    match outcome {
+        Err(failure) if !matches!(failure.code, ErrorCode::NotReady | ErrorCode::Timeout) => {
+            restore.report.shortfall(consequence(), failure.message)
+        }
+        outcome => outcome.map(drop),
+    }
+}
+
+async fn import(
+    restore: &Restore<'_>,
+    state: &RegistryState,
+    items: &mut Items<'_>,
+) -> Result<u64, Failure> {
+    let (reservations, settings) = state.configuration();
+    for reservation in reservations {
+        call(restore, reservation).await?;
+    }
+    let (registry, mut count) = (&restore.broker.registry, 0);
+    let item = |(subject, version): &(String, u32)| format!("version {version} {subject}");
+    let mut imported = Items::load(restore, IMPORTED).await?;
+    for mut stage in state.imports() {
+        stage.retain(|it| items.is_due(&item(it)));
+        for some in stage.chunks(IMPORTS_IN_FLIGHT) {
+            let importing = some
+                .iter()
+                .map(|it| registry.store(state.import_of(it), Instant::now() + CALL_TIMEOUT));
+            try_join_all(importing.collect::<Vec<_>>()).await?;
+        }
+        count += stage.len() as u64;
+        for version in stage {
+            items.add(item(version));
+            imported.add(item(version));
+        }
+    }
+    imported.store().await?;
+    for setting in settings {
+        let RegistryCall::Configure { scope, .. } = &setting else { unreachable!("{setting:?}") };
+        if items.take(format!("settings {scope}")) {
+            call(restore, setting).await?;
+        }
+    }
+    Ok(count)
+}
+
+pub(super) async fn call(
+    restore: &Restore<'_>,
+    call: RegistryCall,
+) -> Result<RegistryResponse, Failure> {
+    restore.broker.registry.call(call, Instant::now() + CALL_TIMEOUT).await
+}
+
+/// `None`: the source had no registry. One that cannot be read is a shortfall, and counts as empty.
+async fn read(restore: &Restore<'_>, as_of: AsOf<'_>) -> Result<Option<Backup>, Failure> {
+    let Some(topic) = restore.catalog.topics.iter().find(|it| it.name == REGISTRY_TOPIC) else {
+        return Ok(None);
+    };
+    let backup = restore.report.tolerate(WHAT, Box::pin(load(restore, topic, as_of)).await)?;
+    Ok(backup.or_else(|| Some(Backup { state: RegistryState::default(), is_damaged: true })))
+}
+
+async fn load(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    as_of: AsOf<'_>,
+) -> Result<Backup, Failure> {
+    let corrupt = |why: String| {
+        Failure::new(ErrorCode::CorruptData, format!("the backup of the schema registry: {why}"))
+    };
+    let mut reader = Reader::open(restore, topic, 0, as_of, "schemas may be missing").await?;
+    let mut loader = RegistryLoader::default();
+    while let Some((object, offsets)) = reader.next().await? {
+        let replaying = move || replay(&object, offsets, loader);
+        loader = restore.broker.registry.compute(replaying).await?.map_err(corrupt)?;
+    }
+    let state = loader.state().map_err(|error| corrupt(error.to_string()))?;
+    Ok(Backup { state, is_damaged: reader.has_skipped || reader.has_damaged_manifest })
+}
+
+fn replay(
+    object: &Object,
+    Range { start: from, end }: Range<Offset>,
+    mut loader: RegistryLoader,
+) -> Result<RegistryLoader, String> {
+    for batch in object.batches(from, end) {
+        for record in batch.records().map_err(|error| error.to_string())? {
+            let (offset, key) = (record.offset, record.key.unwrap_or_default().to_vec());
+            let record = Record { key, value: record.value.map(|value| value.to_vec()) };
+            if offset >= from && !record.is_opening() {
+                loader.replay(offset, &record).map_err(|error| error.to_string())?;
+            }
+        }
+    }
+    Ok(loader)
+}

@@ -1,0 +1,120 @@
+//! Keeps a cluster's only broker from relying on an empty store that has taken the place of its bucket,
+//! such as a directory that is not mounted. What it wrote there would be missing later.
+//!
+//! With several brokers, the others notice that. A single one needs its own evidence. It creates an
+//! object in the first store that it finds at a URL, notes that in a file, and never creates it again.
+
+use bytes::Bytes;
+use tidemark_bucket::{BucketError, layout};
+use tidemark_protocol::batch::crc32c;
+use tidemark_storage::disk::Disk as _;
+
+use crate::Context;
+
+const FILE: &str = "bucket-in-use";
+const FILE_BYTES_MAX: usize = 64 << 10;
+const OBJECT_BYTES_MAX: u64 = 64 << 10;
+const OBJECT_CONTENT: &[u8] = b"Tidemark knows its bucket by this object. Do not delete it.\n";
+
+/// Fails if this node must not rely on the store.
+pub(super) async fn check(context: Context<'_>) -> Result<(), BucketError> {
+    let Context { node, handle } = context;
+    let is_alone = is_alone(context);
+    let is_recorded = match is_recorded(context).await {
+        Err(error) if is_alone => return Err(error),
+        Ok(true) if !is_alone => return Ok(()),
+        read => read.unwrap_or(false),
+    };
+    let (store, name) = (handle.bucket.store(), layout::in_use(&node.cluster_id));
+    if !is_recorded {
+        store.create(name.clone(), Bytes::from_static(OBJECT_CONTENT)).await?;
+    }
+    if store.size(name.clone()).await?.is_none() {
+        return Err(BucketError::Config(format!(
+            "the store lacks {name}, which this node has created at the same `bucket_url`; mount the \
+             directory or correct the endpoint. To use this store from now on, delete {}",
+            handle.data_dir.join(FILE).display()
+        )));
+    }
+    if !is_recorded {
+        record(context).await;
+    }
+    Ok(())
+}
+
+/// Suspends the backup of a running broker for as long as its store is the wrong one. A store that
+/// does not respond changes nothing.
+pub(super) async fn recheck(context: Context<'_>) -> Result<(), BucketError> {
+    let Context { node, handle } = context;
+    let name = layout::in_use(&node.cluster_id);
+    // Unlike a request for its size, a refused download says why.
+    if is_alone(context) && handle.bucket.store().get(name, OBJECT_BYTES_MAX).await?.is_none() {
+        handle.state().is_writable = false;
+        check(context).await?;
+    }
+    let mut state = handle.state();
+    if !std::mem::replace(&mut state.is_writable, true) {
+        // The leaders look for the objects that they have written to the other store.
+        state.lost_at = Some(node.clock.now());
+    }
+    Ok(())
+}
+
+fn is_alone(context: Context<'_>) -> bool {
+    context.node.image().brokers().len() <= 1
+}
+
+/// Another URL or another cluster id begins another backup.
+fn content(Context { node, .. }: Context<'_>) -> String {
+    let url = node.config.bucket_url.as_ref().map(ToString::to_string).unwrap_or_default();
+    with_checksum(&format!("{} {}", node.cluster_id, url.trim_end_matches('/')))
+}
+
+fn with_checksum(text: &str) -> String {
+    format!("{text} {:08x}\n", crc32c(text.as_bytes()))
+}
+
+/// Whether the file shows that it belongs to another backup. A corrupt one may belong to this one.
+fn names_another(stored: &[u8], own: &str) -> bool {
+    let stored = String::from_utf8_lossy(stored);
+    stored != own && stored.rsplit_once(' ').is_some_and(|(text, _)| with_checksum(text) == stored)
+}
+
+async fn is_recorded(context: Context<'_>) -> Result<bool, BucketError> {
+    let Context { node, handle } = context;
+    let (disk, path) = (handle.disk.clone(), handle.data_dir.join(FILE));
+    let read = move || disk.read_file(&path, FILE_BYTES_MAX);
+    match node.tasks.blocking().run("bucket-marker", read).await {
+        Some(Ok(stored)) => Ok(stored.is_some_and(|it| !names_another(&it, &content(context)))),
+        Some(Err(error)) => Err(BucketError::Config(error.to_string())),
+        None => Err(BucketError::Config("the node is stopping".to_owned())),
+    }
+}
+
+/// A failure does not stop the backup, because offloading may be what frees a full disk. The next
+/// check tries again.
+async fn record(context: Context<'_>) {
+    let Context { node, handle } = context;
+    let (disk, path, content) = (handle.disk.clone(), handle.data_dir.join(FILE), content(context));
+    let write = move || disk.write_file(&path, content.as_bytes());
+    if let Some(Err(error)) = node.tasks.blocking().run("bucket-marker", write).await {
+        tracing::warn!(%error, "cannot note which bucket is in use");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_intact_file_names_another_backup() {
+        let own = with_checksum("cluster file:///backup");
+        assert!(names_another(with_checksum("cluster file:///other").as_bytes(), &own));
+        for at in 0..own.len() {
+            let mut stored = own.clone().into_bytes();
+            assert!(!names_another(&stored[..=at], &own));
+            stored[at] ^= 1;
+            assert!(!names_another(&stored, &own));
+        }
+    }
+}

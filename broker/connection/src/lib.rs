@@ -1,0 +1,603 @@
+//! A client connection: reads requests, passes them to a [`ProtocolHandler`], and writes the
+//! responses in request order.
+//!
+//! A single task reads, writes and polls the in-flight requests, so a produce request that waits
+//! for its fsync blocks neither reading nor earlier responses. The connection knows no API: the
+//! handler decodes and starts requests, and returns bytes. Every buffer is bounded, and a peer that
+//! does not read its responses is disconnected.
+
+#![expect(missing_debug_implementations, reason = "many types hold futures or sockets")]
+
+pub mod accept;
+mod backlog;
+mod handler;
+mod in_flight;
+mod intake;
+mod read_buffer;
+mod send_queue;
+mod stream;
+mod ticks;
+mod usage;
+
+use std::{future::Future, io, pin::Pin, sync::Arc, time::Duration};
+
+use bytes::BytesMut;
+use tidemark_runtime::{
+    config::NodeConfig,
+    memory::{Lease, Memory},
+    metrics::Timing,
+};
+use tidemark_security::access::{AnonymousAccess, ConnectionSlot};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until, timeout},
+};
+
+use self::{
+    backlog::Backlog,
+    handler::Unanswered,
+    in_flight::{Answered, InFlight},
+    intake::Intake,
+    read_buffer::ReadBuffer,
+    send_queue::SendQueue,
+    ticks::Ticks,
+    usage::Usage,
+};
+pub use self::{
+    handler::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
+    read_buffer::BufferPool,
+    stream::{Stream, TlsSession},
+};
+
+/// Send queue size at which no further response is queued. A single response may exceed it.
+const SEND_QUEUE_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of subscription pushes that wait for room in the send queue.
+pub const PUSHES_QUEUED_MAX: usize = 4;
+/// Bytes to read ahead while a request waits for earlier ones, in order to detect a disconnect.
+const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
+/// How long a request may wait for memory, or hold it while others wait, in units of
+/// `send_timeout`. The default equals the longest request timeout of any Kafka client, librdkafka's
+/// one minute.
+const MEMORY_WAIT_SEND_TIMEOUTS: u32 = 2;
+/// Memory overhead of an in-flight request, in addition to its bytes.
+const REQUEST_OVERHEAD_BYTES: usize = 512;
+/// Ticks that a draining connection gets to send its last responses.
+const DRAIN_TICKS_MAX: u32 = 2;
+/// Size of the length prefix that precedes each frame, in both protocols.
+const LENGTH_FIELD_BYTES: usize = 4;
+/// Largest frame from a client that must authenticate first. SASL messages fit, tokens included.
+const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
+/// Largest frame from an anonymous client with read-only ACLs: a fetch of some 20,000 partitions.
+const READER_FRAME_BYTES_MAX: usize = 1 << 20;
+/// Maximum in-flight requests from a client that must authenticate first.
+const UNAUTHENTICATED_REQUESTS_MAX: usize = 4;
+/// How long such a client may take to authenticate. That normally takes milliseconds, but seconds
+/// when a thousand clients reconnect at once or after a wrong password.
+const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client has to read an authentication failure and disconnect. Some clients lose a
+/// response that is immediately followed by a close: kafka-python would never report the reason.
+const REFUSAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Resource limits of one connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The socket is not read while this many requests are in flight.
+    pub(crate) requests_max: usize,
+    /// The socket is not read while in-flight requests and unsent responses hold this many bytes. A
+    /// single request may exceed it.
+    pub(crate) memory_bytes_max: usize,
+    /// The connection is closed if the peer accepts none of the pending bytes for this long.
+    pub send_timeout: Duration,
+    /// A connection with nothing in flight that receives nothing for this long is closed.
+    pub idle_timeout: Duration,
+}
+
+/// An unauthenticated peer. Tighter limits apply if it is required to authenticate.
+struct Unauthenticated {
+    /// When `access` last changed.
+    since: Instant,
+    access: AnonymousAccess,
+}
+
+impl Limits {
+    pub fn of(config: &NodeConfig) -> Self {
+        Self {
+            requests_max: config.max_connection_requests as usize,
+            memory_bytes_max: usize::try_from(config.connection_memory_bytes).unwrap_or(usize::MAX),
+            send_timeout: config.send_timeout,
+            idle_timeout: config.idle_timeout,
+        }
+    }
+
+    /// The tighter limits for a client that must authenticate first.
+    fn before_authentication(self) -> Self {
+        Self {
+            requests_max: self.requests_max.min(UNAUTHENTICATED_REQUESTS_MAX),
+            memory_bytes_max: self.memory_bytes_max.min(UNAUTHENTICATED_FRAME_BYTES_MAX),
+            ..self
+        }
+    }
+}
+
+/// Why a connection ended.
+#[derive(Debug, thiserror::Error)]
+pub enum Closed {
+    #[error("the peer closed it")]
+    ByPeer,
+    #[error("the broker is stopping")]
+    Stopping,
+    #[error("the broker is cut off from its cluster")]
+    CutOff,
+    #[error("{0}")]
+    BadFrame(String),
+    #[error("the peer is not reading its responses")]
+    NeverReads,
+    #[error("idle")]
+    Idle,
+    #[error(
+        "the client did not authenticate within {AUTHENTICATION_TIMEOUT:?}, and no ACL allows \
+         anonymous access"
+    )]
+    Unauthenticated,
+    #[error("the node is starting, and does not have the cluster's metadata yet")]
+    Starting,
+    #[error("authentication failed")]
+    LoginRefused,
+    #[error("evicted an unauthenticated client at the connection limit")]
+    Evicted,
+    #[error("the password of the client's user has changed")]
+    Lapsed,
+    #[error(
+        "the client sends its request too slowly while others wait for memory; see `memory_bytes`"
+    )]
+    SlowRequest,
+    #[error(
+        "the client reads its responses too slowly while others wait for memory; see `memory_bytes`"
+    )]
+    SlowResponse,
+    #[error("the client's request has waited too long for memory; see `memory_bytes`")]
+    NoMemory,
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+/// A connection after its handshake.
+pub struct Connection<D: ProtocolHandler> {
+    stream: Stream,
+    handler: D,
+    buffer: ReadBuffer,
+    intake: Intake,
+    memory: Arc<Memory>,
+    usage: Usage,
+    backlog: Backlog,
+    /// Whether `buffer` may hold a complete request that was not started because of the limits.
+    undecoded: bool,
+    /// A request that waits for earlier ones.
+    waiting: Option<D::Request>,
+    in_flight: InFlight,
+    unanswered: Unanswered,
+    in_flight_bytes: usize,
+    pushes: mpsc::Receiver<Reply>,
+    send_queue: SendQueue,
+    /// Timings of the responses queued in this turn.
+    timings: Vec<Timing>,
+    /// Set once no more requests are accepted: the reason for closing after the last response.
+    draining: Option<Closed>,
+    limits: Limits,
+    unauthenticated: Option<Unauthenticated>,
+    slot: Option<ConnectionSlot>,
+    ticks: Ticks,
+    /// No request starts before this time, because the client has exceeded its quota.
+    paused_until: Option<Instant>,
+}
+
+impl<D: ProtocolHandler> Connection<D> {
+    /// `received` holds the bytes read past the handshake, `pushes` delivers frames from the
+    /// handler's subscriptions, and `pool` supplies large buffers.
+    pub fn new(
+        stream: impl Into<Stream>,
+        received: BytesMut,
+        handler: D,
+        pushes: mpsc::Receiver<Reply>,
+        limits: Limits,
+        pool: BufferPool,
+    ) -> Self {
+        Self {
+            stream: stream.into(),
+            handler,
+            intake: Intake::default(),
+            usage: Usage::new(&pool.memory),
+            memory: Arc::clone(&pool.memory),
+            buffer: ReadBuffer::new(received, pool),
+            backlog: Backlog::default(),
+            undecoded: true,
+            waiting: None,
+            in_flight: InFlight::default(),
+            unanswered: Unanswered::default(),
+            in_flight_bytes: 0,
+            pushes,
+            send_queue: SendQueue::default(),
+            timings: Vec::new(),
+            draining: None,
+            limits,
+            unauthenticated: None,
+            slot: None,
+            ticks: Ticks::start(limits),
+            paused_until: None,
+        }
+    }
+
+    /// Holds a connection slot until the connection ends. The peer starts out unauthenticated.
+    pub fn with_slot(self, slot: ConnectionSlot) -> Self {
+        let unauthenticated =
+            Unauthenticated { since: Instant::now(), access: self.handler.anonymous_access() };
+        Self { unauthenticated: Some(unauthenticated), slot: Some(slot), ..self }
+    }
+
+    /// Runs until the peer disconnects or a limit closes the connection, or until `stop` completes
+    /// and the last response is sent.
+    pub async fn run(mut self, stop: impl Future<Output = Closed>) -> Closed {
+        tokio::pin!(stop);
+        loop {
+            if let Err(closed) = self.turn(stop.as_mut()).await {
+                if let Closed::LoginRefused = closed {
+                    // The connection closes whether or not this times out.
+                    let _in_time = timeout(REFUSAL_READ_TIMEOUT, self.peer_closes()).await;
+                }
+                if let Closed::NeverReads | Closed::SlowResponse = closed {
+                    self.stream.discard_unsent();
+                } else {
+                    self.stream.end();
+                }
+                if matches!(closed, Closed::Stopping) && self.handler.resets_at_stop() {
+                    self.stream.reset();
+                }
+                return closed;
+            }
+        }
+    }
+
+    /// Discards incoming bytes until the peer disconnects.
+    async fn peer_closes(&mut self) {
+        let (mut reader, _) = self.stream.split();
+        while matches!(self.buffer.read(&mut reader, false).await, Ok(1..)) {
+            self.buffer.received.clear();
+        }
+    }
+
+    async fn turn(&mut self, stop: Pin<&mut impl Future<Output = Closed>>) -> Result<(), Closed> {
+        self.look_at_peer();
+        self.begin_requests().await?;
+        self.collect_replies();
+        // One of them may complete the authentication, after which an idle client sends nothing.
+        self.look_at_peer();
+        if !self.backlog.defers(self.in_flight.is_empty(), || self.stream.unread_bytes()) {
+            self.send_queue.send(&mut self.stream, &self.memory.responses)?;
+        }
+        self.count_requests();
+        self.usage.set_responses(&self.send_queue, self.owes_bytes());
+        if self.takes_requests() {
+            // Deferred to here, where earlier requests are appended and may have freed the buffer.
+            let may_borrow = !self.has_to_log_in();
+            self.undecoded |=
+                self.intake.make_room(&mut self.buffer, may_borrow, &self.handler, &self.memory);
+        }
+        if self.can_begin() {
+            // Collecting responses has unblocked a request that was already read: it made room, or
+            // completed the requests ahead of it.
+            return Ok(());
+        }
+        if !self.has_work()
+            && let Some(reason) = self.draining.take()
+        {
+            return Err(reason);
+        }
+        self.wait(stop).await
+    }
+
+    /// Lifts the limits for unauthenticated peers once the peer has authenticated.
+    fn look_at_peer(&mut self) {
+        if self.draining.is_some() || self.unauthenticated.is_none() || !self.handler.knows_peer() {
+            return;
+        }
+        self.unauthenticated = None;
+        if let Some(slot) = &self.slot {
+            self.handler.mark_authenticated(slot);
+        }
+    }
+
+    /// Re-evaluates what the ACLs allow an unauthenticated peer.
+    fn look_at_rules(&mut self) {
+        self.look_at_peer();
+        if self.draining.is_some() || self.handler.knows_peer() {
+            return;
+        }
+        let access = self.handler.anonymous_access();
+        if self.unauthenticated.as_ref().is_none_or(|known| known.access != access) {
+            self.unauthenticated = Some(Unauthenticated { since: Instant::now(), access });
+        }
+    }
+
+    /// Whether the peer must authenticate before it can do anything else.
+    fn has_to_log_in(&self) -> bool {
+        self.unauthenticated.as_ref().is_some_and(|peer| peer.access == AnonymousAccess::None)
+    }
+
+    /// Rejects an oversized frame from an unauthenticated peer before memory is allocated for it.
+    fn check_unauthenticated_frame(&self) -> Result<(), Closed> {
+        let most = match self.unauthenticated.as_ref().map(|peer| peer.access) {
+            Some(AnonymousAccess::None) => UNAUTHENTICATED_FRAME_BYTES_MAX,
+            Some(AnonymousAccess::Read) => READER_FRAME_BYTES_MAX,
+            Some(AnonymousAccess::Write) | None => return Ok(()),
+        };
+        let claimed = claimed_bytes(&self.buffer.received).unwrap_or(0);
+        if claimed <= most {
+            return Ok(());
+        }
+        let reason = format!(
+            "an unauthenticated client sent a request of {claimed} bytes; the limit before \
+             authentication is {most}"
+        );
+        Err(Closed::BadFrame(reason))
+    }
+
+    /// Whether a draining connection must stay open. Requests that the peer sent before it closed
+    /// are still executed.
+    fn has_work(&self) -> bool {
+        !self.in_flight.is_empty()
+            || self.owes_bytes()
+            || self.owes_last_pushes()
+            || (self.intake.is_waiting() && matches!(self.draining, Some(Closed::ByPeer)))
+    }
+
+    /// Whether there are bytes waiting to be sent.
+    fn owes_bytes(&self) -> bool {
+        !self.send_queue.is_empty() || self.stream.owes_bytes()
+    }
+
+    /// Whether subscriptions have yet to notify the peer of the shutdown.
+    fn owes_last_pushes(&self) -> bool {
+        matches!(self.draining, Some(Closed::Stopping)) && self.handler.owes_last_pushes()
+    }
+
+    /// Whether a request may begin now.
+    fn can_begin(&self) -> bool {
+        let is_next = match &self.waiting {
+            Some(request) => self.unanswered.admits(self.handler.order(request)),
+            None => self.undecoded,
+        };
+        is_next && self.takes_requests()
+    }
+
+    /// Whether the limits allow one more request. Requests that the peer sent before it closed are
+    /// still executed.
+    fn takes_requests(&self) -> bool {
+        let limits =
+            if self.has_to_log_in() { self.limits.before_authentication() } else { self.limits };
+        matches!(self.draining, None | Some(Closed::ByPeer))
+            && self.paused_until.is_none()
+            && self.in_flight.len() < limits.requests_max
+            && self.in_flight_bytes + self.send_queue.len_bytes() < limits.memory_bytes_max
+            && self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX
+            && (!self.usage.is_over_budget(&self.memory) || self.handler.is_node())
+    }
+
+    fn count_requests(&mut self) {
+        self.usage
+            .set_requests(self.in_flight_bytes + self.in_flight.len() * REQUEST_OVERHEAD_BYTES);
+    }
+
+    /// Starts the received requests in order, as far as the limits allow.
+    async fn begin_requests(&mut self) -> Result<(), Closed> {
+        while self.can_begin() {
+            self.check_unauthenticated_frame()?;
+            let Some(request) =
+                self.waiting.take().map_or_else(|| self.decode(), |it| Ok(Some(it)))?
+            else {
+                self.undecoded = false;
+                return Ok(());
+            };
+            let order = self.handler.order(&request);
+            if !self.unanswered.admits(order) {
+                self.waiting = Some(request);
+                return Ok(());
+            }
+            let started = self.handler.begin(request).await;
+            let leases = self.intake.take_leases();
+            if let Started::Reply { held_bytes, pending } = started {
+                let (held_bytes, pending) = holding(held_bytes, pending, leases);
+                self.in_flight_bytes += held_bytes;
+                self.unanswered.started(order);
+                self.in_flight.push(order, held_bytes, pending);
+                self.count_requests();
+            }
+        }
+        Ok(())
+    }
+
+    /// Decodes the next request, if it is admitted and complete.
+    fn decode(&mut self) -> Result<Option<D::Request>, Closed> {
+        if !self.intake.admits(&mut self.handler, &self.buffer.received, &self.memory) {
+            return Ok(None);
+        }
+        let request = self.handler.decode(&mut self.buffer.received);
+        let request = request.map_err(|FramingError(reason)| Closed::BadFrame(reason))?;
+        if request.is_some() {
+            self.intake.decoded(&mut self.buffer);
+        }
+        Ok(request)
+    }
+
+    /// Moves completed responses, in order, and then pushes to the send queue until it is full.
+    fn collect_replies(&mut self) {
+        while self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX {
+            let Some(outcome) = self.in_flight.try_next() else { break };
+            self.accept(outcome);
+        }
+        while self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX {
+            match self.pushes.try_recv() {
+                Ok(push) => self.accept_push(push),
+                Err(_empty) => break,
+            }
+        }
+        if !self.timings.is_empty() {
+            self.handler.sends(&self.timings);
+            self.timings.clear();
+        }
+    }
+
+    fn accept_push(&mut self, reply: Reply) {
+        if reply.closes.is_some() {
+            self.accept(Answered { order: Order::Beside, held_bytes: 0, reply });
+        } else {
+            self.send_queue.push(reply);
+        }
+    }
+
+    fn accept(&mut self, Answered { order, held_bytes, mut reply }: Answered) {
+        self.in_flight_bytes -= held_bytes;
+        self.unanswered.answered(order);
+        if let Some(reason) = reply.closes.take() {
+            (self.in_flight, self.in_flight_bytes, self.unanswered) = Default::default();
+            self.draining = Some(reason);
+        }
+        if !reply.pause.is_zero() {
+            let until = Instant::now() + reply.pause;
+            self.paused_until = self.paused_until.max(Some(until));
+        }
+        self.timings.extend(reply.timing);
+        self.send_queue.push(reply);
+    }
+
+    /// Waits for the next event.
+    async fn wait(&mut self, stop: Pin<&mut impl Future<Output = Closed>>) -> Result<(), Closed> {
+        let has_place = self.waiting.is_none() || self.buffer.received.len() < READ_AHEAD_BYTES_MAX;
+        let reads = self.draining.is_none()
+            && self.takes_requests()
+            && has_place
+            && !self.intake.is_waiting();
+        let may_borrow = !self.has_to_log_in() && !self.intake.is_upload();
+        let has_room = self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX;
+        // Rare events come first, then reads. Every turn collects and sends ready responses anyway,
+        // and a subscription that always has a push ready could otherwise starve the read of its
+        // own cancel frame.
+        let deadlines = [self.paused_until, self.intake.check_at(), self.usage.check_at()];
+        let deadline = deadlines.into_iter().flatten().min();
+        let deadline_passes = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await };
+        let owes_bytes = self.owes_bytes();
+        let (mut reader, writer) = self.stream.split();
+        tokio::select! {
+            biased;
+            reason = stop, if self.draining.is_none() => {
+                let is_evicted = matches!(reason, Closed::Evicted);
+                let has_lapsed = is_evicted && self.unauthenticated.is_none();
+                self.draining = Some(if has_lapsed { Closed::Lapsed } else { reason });
+            }
+            _ = self.ticks.interval.tick() => self.tick()?,
+            granted = self.intake.granted(), if self.intake.is_waiting() => {
+                self.intake.resume(granted, &mut self.buffer);
+                self.undecoded = true;
+            }
+            () = deadline_passes, if deadline.is_some() => self.pass_deadline()?,
+            read = self.buffer.read(&mut reader, may_borrow), if reads => self.has_read(read?),
+            outcome = self.in_flight.next(), if has_room => self.accept(outcome),
+            Some(push) = self.pushes.recv(), if has_room => self.accept_push(push),
+            writable = writer.writable(), if owes_bytes => writable?,
+        }
+        Ok(())
+    }
+
+    /// Ends a quota pause, and checks the peer's throughput if others wait for its memory.
+    fn pass_deadline(&mut self) -> Result<(), Closed> {
+        let now = Instant::now();
+        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        if is_due(self.paused_until) {
+            self.paused_until = None;
+        }
+        if is_due(self.intake.check_at()) {
+            let arrived_bytes = self.buffer.received.len() + self.stream.unread_bytes();
+            self.intake.check_speed(arrived_bytes, &self.memory)?;
+        }
+        if is_due(self.usage.check_at()) {
+            // If the broker is busy, the socket may have been writable for a while.
+            self.send_queue.send(&mut self.stream, &self.memory.responses)?;
+            let checked = self.usage.check_speed(&self.send_queue, &self.memory);
+            return if self.handler.is_node() { Ok(()) } else { checked };
+        }
+        Ok(())
+    }
+
+    fn has_read(&mut self, bytes: usize) {
+        if bytes == 0 {
+            // This may be a half-close, so in-flight requests still get their responses.
+            self.draining = Some(Closed::ByPeer);
+            return;
+        }
+        self.backlog.has_read(self.buffer.received.len());
+        self.undecoded = true;
+        self.ticks.received = true;
+    }
+
+    /// Enforces the send, idle and authentication timeouts, and frees the buffer of a quiet connection.
+    fn tick(&mut self) -> Result<(), Closed> {
+        self.look_at_rules();
+        self.handler.tick();
+        let waited =
+            self.unauthenticated.as_ref().map_or(Duration::ZERO, |peer| peer.since.elapsed());
+        if self.has_to_log_in() && waited >= AUTHENTICATION_TIMEOUT {
+            return Err(Closed::Unauthenticated);
+        }
+        if self.memory.uploads.waiting() > 0 && !self.handler.is_node() {
+            let is_stalled = !self.ticks.received && self.stream.unread_bytes() == 0;
+            let wait_max = self.limits.send_timeout * MEMORY_WAIT_SEND_TIMEOUTS;
+            self.intake.check_memory_wait(wait_max, &self.buffer, is_stalled)?;
+        }
+        let owes_bytes = self.owes_bytes();
+        let ticks = &mut self.ticks;
+        let stalled = owes_bytes && !self.send_queue.take_progress();
+        ticks.stalled = if stalled { ticks.stalled + 1 } else { 0 };
+        if ticks.stalled >= ticks.stalled_max {
+            return Err(Closed::NeverReads);
+        }
+        if let Some(reason) = &self.draining {
+            ticks.draining += 1;
+            if ticks.draining > DRAIN_TICKS_MAX {
+                tracing::debug!(%reason, in_flight = self.in_flight.len(), "closed with requests in flight");
+                return Err(self.draining.take().unwrap_or(Closed::ByPeer));
+            }
+        }
+        let received = std::mem::take(&mut ticks.received);
+        let idle = !received
+            && self.paused_until.is_none()
+            && !self.intake.is_waiting()
+            && self.in_flight.is_empty()
+            && !self.handler.has_subscriptions();
+        ticks.idle = if idle { ticks.idle + 1 } else { 0 };
+        if !received {
+            self.buffer.release();
+        }
+        if ticks.idle > ticks.idle_max { Err(Closed::Idle) } else { Ok(()) }
+    }
+}
+
+/// The value of the first frame's length prefix, which excludes the prefix itself.
+fn claimed_bytes(received: &[u8]) -> Option<usize> {
+    received.first_chunk::<LENGTH_FIELD_BYTES>().map(|length| u32::from_be_bytes(*length) as usize)
+}
+
+/// Makes a request hold its `leases` until its response is ready. Also returns the bytes that they
+/// do not cover.
+fn holding(held_bytes: usize, pending: Pending, leases: Vec<Lease>) -> (usize, Pending) {
+    match pending {
+        Pending::Ready(reply) => (held_bytes + reply.heap_bytes, Pending::Ready(reply)),
+        waiting if leases.is_empty() => (held_bytes, waiting),
+        Pending::Waiting(reply) => {
+            let held_bytes = held_bytes.saturating_sub(leases.iter().map(Lease::bytes).sum());
+            let reply = async move {
+                let _leases = leases;
+                reply.await
+            };
+            (held_bytes, Pending::Waiting(Box::pin(reply)))
+        }
+    }
+}

@@ -1,4 +1,0 @@
-//! See `broker/src/fuzz.rs`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| tidemark_broker::fuzz::token_keys(data));

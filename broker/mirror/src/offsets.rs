@@ -1,0 +1,407 @@
+//! Copies the committed offsets of the source's groups.
+
+pub mod removed;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures_util::future::{join_all, try_join_all};
+use tidemark_controller::{Image, MirrorPhase, names::quote};
+use tidemark_coordinator::{
+    groups::{GroupResponse, MirrorOffsets},
+    limits::{GROUP_NAME_BYTES_MAX, OFFSET_METADATA_BYTES_MAX},
+};
+use tidemark_mirror_core::{
+    kafka::{GroupOffset, Limit, ListGroups, OffsetFetch, SourceGroup, Wanted, code},
+    rights::Right,
+};
+use tidemark_node::coordinators::{
+    groups::GroupCall,
+    topics::{GROUPS, partition_of},
+};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
+    limits::REQUEST_PARTITIONS_MAX,
+    messages::{
+        CopyProgress, GroupPatterns, MirrorOffsetsRequest, MirrorOffsetsResponse, OffsetToCommit,
+    },
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    Mirrors,
+    client::{Client, copied_partitions},
+    connection::{PIPELINED_MAX, error_name},
+    lock,
+    progress::gather,
+    some_of,
+    supervisor::{Findings, supervisor},
+};
+
+/// How long offsets wait for the records that the source had when they were read.
+const RECORDS_TIMEOUT: Duration = Duration::from_mins(1);
+/// A longer wait for a transaction is reported.
+const REPORTED_WAIT: Duration = Duration::from_secs(5);
+const RECORDS_PAUSE: Duration = Duration::from_millis(200);
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
+/// The size of one request to a coordinator, and of an offset in it without its metadata.
+const REQUEST_BYTES: usize = 300 << 10;
+const OFFSET_BYTES: usize = 40;
+/// Most offsets of one reading, at about 100 bytes each.
+const READING_BYTES_MAX: usize = 256 << 20;
+const CHOOSE_GROUPS: &str = "choose the mirror's groups with --groups or --exclude-groups";
+
+/// The offsets of the source's groups in some partitions.
+pub(super) struct Reading<K> {
+    number: u64,
+    pub(super) groups: BTreeMap<String, Vec<(K, GroupOffset)>>,
+    /// Those that have members at the source.
+    pub(super) active: BTreeSet<String>,
+    /// What keeps offsets from being copied.
+    pub(super) problems: Vec<String>,
+    /// Copied offsets that the source no longer has.
+    removed: Vec<(String, TopicPartition)>,
+}
+
+/// How group offsets wait for records.
+#[derive(Debug, Default)]
+pub(super) struct Wait {
+    /// The duration of the last wait.
+    pub(super) took: Duration,
+    pub(super) warning: Option<String>,
+    /// The first offsets of transactions that have outlasted a wait, and get no other.
+    overdue: BTreeMap<TopicPartition, Offset>,
+}
+
+pub(super) async fn read<K: Clone>(
+    mirrors: &Mirrors,
+    client: &mut Client,
+    partitions: &[(K, i32, Wanted)],
+    patterns: &GroupPatterns,
+    requires_stable: bool,
+) -> Result<Reading<K>, String> {
+    let mut keys: BTreeMap<&str, BTreeMap<u32, &K>> = BTreeMap::new();
+    for (key, _, wanted) in partitions {
+        keys.entry(&wanted.topic).or_default().insert(wanted.partition, key);
+    }
+    let number = mirrors.readings.fetch_add(1, Ordering::Relaxed);
+    let (groups, active, problems, removed) = Default::default();
+    let mut reading = Reading { number, groups, active, problems, removed };
+    let (mut failed, mut bytes) = (BTreeMap::<String, BTreeSet<String>>::new(), 0);
+    let mut answered = BTreeSet::new();
+    for broker in client.brokers() {
+        let mut listed = client.call(broker, ListGroups).await?;
+        listed.retain(|it| it.protocol_type != "share" && patterns.includes(&it.name));
+        for some in listed.chunks(PIPELINED_MAX) {
+            let calls: Vec<_> =
+                some.iter().map(|it| OffsetFetch::new(&it.name, requires_stable)).collect();
+            for (group, topics) in some.iter().zip(client.call_all(broker, &calls).await?) {
+                if topics.is_ok() && !answered.insert(group.name.clone()) {
+                    client.distrust_metadata();
+                    return Err(format!(
+                        "two brokers of the source coordinate group {}; if that lasts, stop the one \
+                         that is cut off from its cluster",
+                        quote(&group.name)
+                    ));
+                }
+                if topics.as_ref().is_err_and(|it| *it == code::GROUP_AUTHORIZATION_FAILED) {
+                    client.missing_rights.add(Right::DescribeGroup, &group.name);
+                }
+                match reading.add(group, topics, &keys) {
+                    Ok(added) => bytes += added,
+                    Err(why) => drop(failed.entry(why).or_default().insert(quote(&group.name))),
+                }
+            }
+            if bytes > READING_BYTES_MAX {
+                return Err("the source has too many group offsets; use several mirrors".to_owned());
+            }
+        }
+    }
+    let describe =
+        |(why, groups)| format!("the offsets of group {} are not copied: {why}", some_of(groups));
+    reading.problems = failed.into_iter().map(describe).collect();
+    Ok(reading)
+}
+
+impl<K: Clone> Reading<K> {
+    pub(super) fn members_warning(&self) -> Option<String> {
+        (!self.active.is_empty()).then(|| {
+            let groups = some_of(&self.active);
+            format!(
+                "group {groups} has members at the source; what they commit after the promotion \
+                 is not copied"
+            )
+        })
+    }
+
+    /// Returns the size of what it has added.
+    fn add(
+        &mut self,
+        group: &SourceGroup,
+        topics: Result<Vec<(String, Vec<GroupOffset>)>, i16>,
+        keys: &BTreeMap<&str, BTreeMap<u32, &K>>,
+    ) -> Result<usize, String> {
+        let explain = |error| match error {
+            code::GROUP_AUTHORIZATION_FAILED => {
+                format!("grant the ACL `Describe` at the source, or {CHOOSE_GROUPS}")
+            }
+            code::UNSTABLE_OFFSET_COMMIT => "a transaction with offsets is open".to_owned(),
+            error => format!("the source returned {}", error_name(error)),
+        };
+        let mut offsets = Vec::new();
+        for (topic, partitions) in topics.map_err(explain)? {
+            let Some(keys) = keys.get(topic.as_str()) else { continue };
+            for one in partitions {
+                let Some(key) = keys.get(&one.partition) else { continue };
+                if one.error != 0 {
+                    return Err(explain(one.error));
+                }
+                offsets.extend(one.offset.is_some().then(|| (K::clone(key), one)));
+            }
+        }
+        if offsets.is_empty() {
+            return Ok(0);
+        }
+        let has_long_metadata =
+            offsets.iter().any(|(_, it)| it.metadata.len() > OFFSET_METADATA_BYTES_MAX);
+        if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.name.len()) || has_long_metadata {
+            return Err(format!(
+                "ids have 1 to {GROUP_NAME_BYTES_MAX} bytes here, and metadata at most \
+                 {OFFSET_METADATA_BYTES_MAX}; {CHOOSE_GROUPS}"
+            ));
+        }
+        let bytes = offsets.iter().map(|(_, it)| 2 * OFFSET_BYTES + it.metadata.len()).sum();
+        self.active.extend(group.has_members.then(|| quote(&group.name)));
+        self.groups.insert(group.name.clone(), offsets);
+        Ok(bytes)
+    }
+}
+
+/// One round. Offsets are stored once the copy has decided all records that the source had when they
+/// were read, so that an application's input position is never ahead of its output.
+pub(super) async fn copy(
+    mirrors: &Mirrors,
+    name: &str,
+    client: &mut Client,
+    epoch: LeaderEpoch,
+) -> Result<Findings, String> {
+    let (image, began) = (mirrors.node.image(), Instant::now());
+    let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
+    let partitions = copied_partitions(&image, &Arc::clone(&client.cluster), copying);
+    let patterns = &image.require_mirror(name).map_err(|failure| failure.message)?.config.groups;
+    let mut reading = read(mirrors, client, &partitions, patterns, false).await?;
+    let mut findings = Findings { problems: reading.problems.clone(), ..Findings::default() };
+    let waited_for = if reading.groups.is_empty() { &[][..] } else { &partitions };
+    let ends = client.limits(waited_for, Limit::HighWatermark).await?;
+    let ends = ends.into_iter().filter_map(|(id, end)| Some((id, end.ok()?))).collect();
+    let progress = await_records(mirrors, name, &ends).await;
+    let unread = removed::find(mirrors, name, client, &mut reading, &partitions, &progress).await;
+    // A failure to remove offsets does not delay the others.
+    let unread = unread.unwrap_or_else(Some);
+    findings.warnings.extend(unread.filter(|_| findings.problems.is_empty()));
+    findings.warnings.extend(store(mirrors, name, epoch, reading, &progress).await?);
+    lock(&mirrors.state(name).report).offsets_read_at = Some(began);
+    Ok(findings)
+}
+
+/// Waits until the copy is decided up to these ends, or for a minute. Nothing tells whose output an open
+/// transaction is, so all groups wait for it.
+async fn await_records(
+    mirrors: &Mirrors,
+    name: &str,
+    ends: &BTreeMap<TopicPartition, Offset>,
+) -> BTreeMap<TopicPartition, CopyProgress> {
+    let (began, state) = (Instant::now(), mirrors.state(name));
+    loop {
+        let progress = gather(mirrors, name).await.partitions;
+        let (image, mut is_behind, mut open) = (mirrors.node.image(), false, BTreeMap::new());
+        for (id, end) in ends {
+            let is_copied = image.mirrored(id.topic_id).is_some() && image.halted(*id).is_none();
+            match progress.get(id) {
+                _ if !is_copied => {}
+                Some(it) if it.last_stable_offset >= *end => {}
+                Some(it) if it.high_watermark >= *end => {
+                    open.insert(*id, it.last_stable_offset);
+                }
+                _ => is_behind = true,
+            }
+        }
+        let places = some_of(open.keys().filter_map(|id| {
+            Some(format!("{}/{}", image.topic_by_id(id.topic_id)?.name, id.partition))
+        }));
+        let is_over = {
+            let wait = &mut lock(&state.report).offsets_wait;
+            let has_new = open.iter().any(|(id, first)| wait.overdue.get(id) != Some(first));
+            wait.took = began.elapsed();
+            let is_over = (!is_behind && !has_new) || wait.took >= RECORDS_TIMEOUT;
+            let ahead = "so group offsets may be ahead of their applications' output";
+            if is_over {
+                wait.warning = match (is_behind, open.is_empty()) {
+                    (true, _) => Some(format!("the copy is over a minute behind, {ahead}")),
+                    (false, false) => Some(format!(
+                        "a transaction in {places} has been open for over a minute, {ahead}"
+                    )),
+                    (false, true) => None,
+                };
+                wait.overdue = open;
+            } else if has_new && wait.took >= REPORTED_WAIT {
+                wait.warning = Some(format!(
+                    "the offsets of all groups wait up to a minute for a transaction in {places}"
+                ));
+            }
+            is_over
+        };
+        if is_over {
+            return progress;
+        }
+        sleep(RECORDS_PAUSE).await;
+    }
+}
+
+/// Stores offsets, each at most at its partition's high watermark. Returns a warning if groups have
+/// their own.
+pub(super) async fn store(
+    mirrors: &Mirrors,
+    name: &str,
+    epoch: LeaderEpoch,
+    reading: Reading<TopicPartition>,
+    progress: &BTreeMap<TopicPartition, CopyProgress>,
+) -> Result<Option<String>, String> {
+    let (node, image) = (&mirrors.node, mirrors.node.image());
+    let capped = |(partition, one): (TopicPartition, GroupOffset)| {
+        let progress = progress.get(&partition).filter(|it| it.is_following)?;
+        let offset = one.offset?.min(progress.high_watermark);
+        Some(OffsetToCommit { partition, offset, leader_epoch: None, metadata: one.metadata })
+    };
+    let (sequence, index) = ((epoch, reading.number), image.metadata_index());
+    let empty = MirrorOffsetsRequest::new(name.to_owned(), sequence, index, Vec::new());
+    let mut requests = BTreeMap::new();
+    for (group, offsets) in reading.groups {
+        let mut name_bytes = group.len();
+        for offset in offsets.into_iter().filter_map(capped) {
+            let bytes = OFFSET_BYTES + offset.metadata.len() + std::mem::take(&mut name_bytes);
+            let request = request_for(&image, &mut requests, &empty, &group, bytes)?;
+            if request.groups.last().is_none_or(|(last, _)| *last != group) {
+                request.groups.push((group.clone(), Vec::new()));
+            }
+            request.groups.last_mut().expect("one was pushed").1.push(offset);
+        }
+    }
+    for (group, partition) in reading.removed {
+        let bytes = OFFSET_BYTES + group.len();
+        request_for(&image, &mut requests, &empty, &group, bytes)?.removed.push((group, partition));
+    }
+    let send = async |(broker, requests): (BrokerId, Requests)| {
+        let mut local = Vec::new();
+        for (_, request) in requests {
+            let response = if broker == node.id {
+                receive(mirrors, request).await?
+            } else {
+                node.control.peers().call(broker, &request, COORDINATOR_TIMEOUT).await?
+            };
+            local.extend(response.local_groups);
+        }
+        Ok::<_, Failure>(local)
+    };
+    let local = try_join_all(requests.into_iter().map(send)).await;
+    let local = local.map_err(|failure| format!("cannot store group offsets: {failure}"))?;
+    let local: BTreeSet<_> = local.iter().flatten().map(|group| quote(group)).collect();
+    Ok((!local.is_empty()).then(|| {
+        format!(
+            "these groups are used here, and keep offsets that differ from the source's; \
+             `tidemark group delete` replaces them with the source's: {}",
+            some_of(local)
+        )
+    }))
+}
+
+/// The requests to one broker, each with its size.
+type Requests = Vec<(usize, MirrorOffsetsRequest)>;
+
+/// A request to the group's coordinator that has room for `bytes` more.
+fn request_for<'a>(
+    image: &Image,
+    requests: &'a mut BTreeMap<BrokerId, Requests>,
+    empty: &MirrorOffsetsRequest,
+    group: &str,
+    bytes: usize,
+) -> Result<&'a mut MirrorOffsetsRequest, String> {
+    // A group's coordinator is found like a mirror's supervisor.
+    let (broker, _) = supervisor(image, group).ok_or("a group has no coordinator here")?;
+    let requests = requests.entry(broker).or_default();
+    if requests.last().is_none_or(|(size, _)| *size >= REQUEST_BYTES) {
+        requests.push((0, empty.clone()));
+    }
+    let (size, request) = requests.last_mut().expect("one was pushed");
+    *size += bytes;
+    Ok(request)
+}
+
+/// Passes offsets to this broker's coordinators, unless a later reading has reached them.
+pub async fn receive(
+    mirrors: &Mirrors,
+    request: MirrorOffsetsRequest,
+) -> Result<MirrorOffsetsResponse, Failure> {
+    const { assert!(REQUEST_BYTES / OFFSET_BYTES < REQUEST_PARTITIONS_MAX) };
+    let MirrorOffsetsRequest { name, sequence, metadata_index, groups, removed, .. } = request;
+    let storing = async {
+        mirrors.node.image_from(metadata_index).await?.require_mirror(&name)?;
+        let state = mirrors.state(&name);
+        let (mut newest, mut answers) = (state.newest_reading.lock().await, Vec::new());
+        let image = mirrors.node.image();
+        let is_current = supervisor(&image, &name).is_some_and(|(_, epoch)| epoch == sequence.0);
+        let Some(topic) = image.topic(GROUPS).filter(|_| is_current && sequence >= *newest) else {
+            return Err(Failure::new(ErrorCode::StaleRequest, "newer offsets have been stored"));
+        };
+        *newest = sequence;
+        let since_ms = |id: TopicPartition| {
+            let state = image.mirrored(id.topic_id).filter(|it| it.mirror == name)?;
+            (state.phase == MirrorPhase::Copying).then_some(state.since_ms)
+        };
+        let since = |one: OffsetToCommit| since_ms(one.partition).map(|ms| (one, ms));
+        let stored = groups.into_iter().map(|(group, offsets)| {
+            MirrorOffsets::new(group, offsets.into_iter().filter_map(since).collect())
+        });
+        let mut calls: Vec<_> = stored.collect();
+        for (group, id) in removed {
+            let Some(since_ms) = since_ms(id) else { continue };
+            if calls.last().is_none_or(|last| last.group != group) {
+                calls.push(MirrorOffsets::new(group, Vec::new()));
+            }
+            let call = calls.last_mut().expect("one was pushed");
+            call.removed.push(id);
+            call.removed_since_ms = call.removed_since_ms.min(since_ms);
+        }
+        for offsets in calls {
+            let group = offsets.group.clone();
+            let asked = mirrors
+                .coordinators
+                .groups
+                .begin(partition_of(topic, &group), GroupCall::Mirror(offsets));
+            let answer = asked.await;
+            answers.push(async move { (group, answer.await) });
+        }
+        drop(newest);
+        let mut response = MirrorOffsetsResponse::default();
+        for (group, answer) in join_all(answers).await {
+            let GroupResponse::CommitOffsets(outcomes) = answer? else { continue };
+            let (own, other): (Vec<_>, Vec<_>) = outcomes
+                .into_iter()
+                .filter_map(Result::err)
+                .partition(|it| *it == ErrorCode::GroupNotEmpty);
+            if let Some(code) = other.first() {
+                return Err(Failure::new(
+                    *code,
+                    format!("group {} refuses an offset", quote(&group)),
+                ));
+            }
+            response.local_groups.extend((!own.is_empty()).then_some(group));
+        }
+        Ok(response)
+    };
+    let late = |_| Err(Failure::new(ErrorCode::Timeout, "a group coordinator has not responded"));
+    timeout(COORDINATOR_TIMEOUT, storing).await.unwrap_or_else(late)
+}

@@ -1,0 +1,165 @@
+//! Finds the copied offsets that the source no longer has.
+//!
+//! A group is also missing from the source's list while its coordinator is down, or when an ACL hides
+//! it. An offset is therefore removed only after its coordinator has confirmed that it is gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use tidemark_controller::{MirrorPhase, names::quote};
+use tidemark_mirror_core::kafka::{Limit, OffsetFetch, Wanted};
+use tidemark_node::coordinators::{topics::GROUPS, watch::led};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, TopicPartition,
+    messages::{CopyProgress, ListMirrorOffsetsRequest, ListMirrorOffsetsResponse},
+};
+
+use super::{COORDINATOR_TIMEOUT, Reading};
+use crate::{Mirrors, client::Client, some_of};
+
+/// Entries of one page, each with a group id of up to 1 KiB.
+const PAGE_OFFSETS: usize = 2_000;
+/// Kafka's error for a group that does not exist, or is of a type without offsets.
+const GROUP_ID_NOT_FOUND: i16 = 69;
+
+/// Partitions by group.
+type Offsets = BTreeMap<String, Vec<TopicPartition>>;
+
+/// A page of the offsets that a mirror may replace at this broker's coordinators.
+pub async fn list(
+    mirrors: &Mirrors,
+    request: ListMirrorOffsetsRequest,
+) -> Result<ListMirrorOffsetsResponse, Failure> {
+    let (image, mut response) = (mirrors.node.image(), ListMirrorOffsetsResponse::default());
+    image.require_mirror(&request.name)?;
+    for partition in led(&mirrors.node, GROUPS) {
+        let (image, request) = (image.clone(), request.clone());
+        let page = mirrors.coordinators.groups.visit(partition, move |machine| {
+            let since_ms = |topic| {
+                let state = image.mirrored(topic).filter(|it| it.mirror == request.name)?;
+                (state.phase == MirrorPhase::Copying).then_some(state.since_ms)
+            };
+            let after = request.after.as_ref().map(|(group, id)| (group.as_str(), *id));
+            let offsets = machine.state().replaceable_offsets(&since_ms, after);
+            offsets
+                .take(PAGE_OFFSETS + 1)
+                .map(|(group, id)| (group.to_owned(), id))
+                .collect::<Vec<_>>()
+        });
+        response.offsets.extend(page.await?);
+    }
+    response.offsets.sort();
+    response.has_more = response.offsets.len() > PAGE_OFFSETS;
+    response.offsets.truncate(PAGE_OFFSETS);
+    Ok(response)
+}
+
+/// The offsets in this cluster that the reading lacks, in the partitions that it was for.
+async fn missing(
+    mirrors: &Mirrors,
+    name: &str,
+    reading: &Reading<TopicPartition>,
+    partitions: &BTreeMap<TopicPartition, &(TopicPartition, i32, Wanted)>,
+) -> Result<Offsets, Failure> {
+    let node = &mirrors.node;
+    let read: BTreeSet<_> = reading
+        .groups
+        .iter()
+        .flat_map(|(group, offsets)| offsets.iter().map(move |(id, _)| (group.as_str(), *id)))
+        .collect();
+    let ask = async |broker: BrokerId| {
+        let (mut found, mut after) = (Vec::new(), None);
+        loop {
+            let request = ListMirrorOffsetsRequest::new(name.to_owned(), after);
+            let page = if broker == node.id {
+                list(mirrors, request).await
+            } else {
+                node.control.peers().call(broker, &request, COORDINATOR_TIMEOUT).await
+            };
+            let page = match page {
+                // A broker of an earlier release cannot remove offsets either.
+                Err(failure) if failure.code == ErrorCode::UnsupportedApi => return Ok(found),
+                page => page?,
+            };
+            after = page.offsets.last().filter(|_| page.has_more).cloned();
+            found.extend(page.offsets.into_iter().filter(|(group, id)| {
+                partitions.contains_key(id) && !read.contains(&(group.as_str(), *id))
+            }));
+            if after.is_none() {
+                return Ok::<_, Failure>(found);
+            }
+        }
+    };
+    let image = node.image();
+    let coordinators = image.topic(GROUPS).into_iter().flat_map(|topic| &topic.partitions);
+    let brokers: BTreeSet<_> = coordinators.filter_map(|it| it.leader).collect();
+    let mut missing = Offsets::new();
+    for (group, id) in try_join_all(brokers.into_iter().map(ask)).await?.into_iter().flatten() {
+        missing.entry(group).or_default().push(id);
+    }
+    Ok(missing)
+}
+
+/// Adds the offsets to remove to the reading. Returns a finding about the groups that were copied
+/// before, and that the reading lacks although the source may still have them.
+pub(crate) async fn find(
+    mirrors: &Mirrors,
+    name: &str,
+    client: &mut Client,
+    reading: &mut Reading<TopicPartition>,
+    partitions: &[(TopicPartition, i32, Wanted)],
+    progress: &BTreeMap<TopicPartition, CopyProgress>,
+) -> Result<Option<String>, String> {
+    let partitions: BTreeMap<_, _> = partitions.iter().map(|it| (it.0, it)).collect();
+    let missing = missing(mirrors, name, reading, &partitions).await;
+    let missing = missing.map_err(|failure| format!("cannot list the group offsets: {failure}"))?;
+    let image = mirrors.node.image();
+    let patterns = &image.require_mirror(name).map_err(|failure| failure.message)?.config.groups;
+    let (mut unconfirmed, mut gone): (Offsets, Offsets) =
+        missing.into_iter().partition(|(group, _)| patterns.includes(group));
+    let mut unread = BTreeSet::new();
+    // Only the coordinator responds without an error.
+    for broker in client.brokers() {
+        let groups: Vec<_> = unconfirmed.keys().cloned().collect();
+        let calls: Vec<_> = groups.iter().map(|group| OffsetFetch::new(group, true)).collect();
+        for (group, topics) in groups.iter().zip(client.call_all(broker, &calls).await?) {
+            let topics = match topics {
+                Ok(topics) => topics,
+                Err(GROUP_ID_NOT_FOUND) => Vec::new(),
+                Err(_) => continue,
+            };
+            let all = topics.iter().flat_map(|(topic, all)| all.iter().map(move |it| (topic, it)));
+            let present: BTreeSet<_> = all
+                .filter(|(_, it)| it.offset.is_some() || it.error != 0)
+                .map(|(topic, it)| (topic.as_str(), it.partition))
+                .collect();
+            let (found, absent): (Vec<_>, Vec<_>) = unconfirmed
+                .remove(group)
+                .into_iter()
+                .flatten()
+                .partition(|id| present.contains(&(&*partitions[id].2.topic, id.partition)));
+            unread.extend((!found.is_empty()).then(|| group.clone()));
+            gone.insert(group.clone(), absent);
+        }
+    }
+    // The offsets of a topic that was deleted meanwhile are gone too, but its copy needs them.
+    let affected: BTreeSet<_> = gone.values().flatten().collect();
+    let affected: Vec<_> = affected.into_iter().map(|id| partitions[id].clone()).collect();
+    let ends = client.limits(&affected, Limit::HighWatermark).await?;
+    let continues = |id: &TopicPartition| {
+        let copy = progress.get(id).filter(|it| it.is_following);
+        copy.is_some_and(|copy| ends[id].as_ref().is_ok_and(|end| *end >= copy.high_watermark))
+    };
+    for (group, ids) in gone {
+        reading.removed.extend(ids.into_iter().filter(continues).map(|id| (group.clone(), id)));
+    }
+    unread.extend(unconfirmed.into_keys());
+    Ok((!unread.is_empty()).then(|| {
+        format!(
+            "the source does not list the offsets of group {}, so their copies may be outdated; \
+             check its coordinator and the ACL `Describe`, or use `tidemark mirror alter {name} \
+             --exclude-groups`",
+            some_of(unread.iter().map(|group| quote(group)))
+        )
+    }))
+}

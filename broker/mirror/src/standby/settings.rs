@@ -1,0 +1,239 @@
+//! Copies the settings of share groups and Streams groups. Those that were made or changed here stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidemark_controller::{ChangeGroupSettings, Image, Submission, names::quote};
+use tidemark_coordinator::limits::GROUP_NAME_BYTES_MAX;
+use tidemark_mirror_core::{
+    kafka::{Config, GroupConfigs, ListConfiguredGroups, Refusable, code},
+    rights::Right,
+};
+use tidemark_node::{coordinators::group_settings::find, inventory::State};
+use tidemark_protocol::messages::{StateRequest, StateResponse, TopicSettings, state_digest};
+use tokio::time::Instant;
+
+use super::{
+    Definition, KAFKA_INTERVAL, Mode, Obstacle, Round, is_in_use, queue_store, unexpected,
+};
+use crate::{CONTROLLER_TIMEOUT, connection::error_name, some_of};
+
+/// An entry beside a group's settings, which clients can neither set nor see: the digests of the source
+/// and of the settings as they were copied.
+pub(crate) const COPIED: &str = "mirror.copied";
+/// Groups whose settings one request asks Kafka for.
+pub(super) const DESCRIBED_MAX: usize = 500;
+
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    revision: Option<u64>,
+    kafka_read_at: Option<Instant>,
+    groups: BTreeMap<String, TopicSettings>,
+    /// Why further groups may have settings.
+    hidden: Option<String>,
+    /// The names of Kafka's settings that do not exist here, or not with their values.
+    unsupported: BTreeSet<String>,
+}
+
+pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
+    memory.read(round).await?;
+    let (image, origin) = (round.mirrors.node.image(), format!("{:x} ", round.origin()));
+    let none = TopicSettings::new();
+    let is_copy =
+        |given: &TopicSettings| given.get(COPIED).is_some_and(|it| it.starts_with(&origin));
+    let may_remove = memory.hidden.is_none() && !image.is_partly_promoted(round.name);
+    let gone = image.configured_groups().filter(|(group, given)| {
+        may_remove && is_copy(given) && !memory.groups.contains_key(*group)
+    });
+    let gone = gone.map(|(group, _)| (group, &none));
+    let wanted = memory.groups.iter().map(|(group, theirs)| (&**group, theirs)).chain(gone);
+    let (mut changes, mut kept) = (Vec::new(), BTreeSet::new());
+    for (group, theirs) in wanted.filter(|(group, _)| round.config.groups.includes(group)) {
+        let ours = image.group_settings(group).unwrap_or(&none);
+        match change(ours, theirs, &origin, round.config.copies_access) {
+            Some(wanted) => changes.push(ChangeGroupSettings::new(group.to_owned(), wanted)),
+            None => drop(kept.insert(quote(group))),
+        }
+    }
+    changes.retain(|it| !it.is_in(&image) && (1..=GROUP_NAME_BYTES_MAX).contains(&it.group.len()));
+    if !changes.is_empty() && round.mode != Mode::Check && is_in_use(&image) {
+        // The workers of such a group run here, whatever becomes of the group at the source.
+        for one in queue_store::export_all(round.mirrors).await? {
+            if one.topics.iter().any(|(id, _)| image.mirrored(*id).is_none()) {
+                let ours = image.group_settings(&one.group).map(visible).unwrap_or_default();
+                let theirs = memory.groups.get(&one.group).map(visible).unwrap_or_default();
+                let dropped = changes.extract_if(.., |it| it.group == one.group).count();
+                kept.extend((dropped > 0 && ours != theirs).then(|| quote(&one.group)));
+            }
+        }
+    }
+    report(round, memory, kept);
+    if round.mode == Mode::Check || changes.is_empty() {
+        return Ok(());
+    }
+    round.confirm(memory).await?;
+    let node = &round.mirrors.node;
+    for change in changes {
+        let submission = Submission::ChangeGroupSettings(change.clone());
+        let images = node.images.clone();
+        let is_done = |image: &Image| change.is_in(image);
+        node.control.submit_until(&submission, images, is_done, CONTROLLER_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+fn visible(given: &TopicSettings) -> TopicSettings {
+    given.clone().into_iter().filter(|(name, _)| find(name).is_ok()).collect()
+}
+
+/// What makes a group's settings the source's. `None`: they differ, and were made here. The entries that
+/// say who configured dead letters lend those users' rights, so they are only copied with the ACLs.
+fn change(
+    ours: &TopicSettings,
+    theirs: &TopicSettings,
+    origin: &str,
+    copies_access: bool,
+) -> Option<BTreeMap<String, Option<String>>> {
+    let (present, wanted) = (visible(ours), visible(theirs));
+    let mark = |settings: &TopicSettings| format!("{origin}{:x}", state_digest(settings));
+    if !present.is_empty() && ours.get(COPIED) != Some(&mark(&present)) {
+        if present != wanted {
+            return None;
+        }
+        // Two mirrors would otherwise take turns.
+        if ours.get(COPIED).is_some_and(|it| !it.starts_with(origin)) {
+            return Some(BTreeMap::new());
+        }
+    }
+    let is_followed = |name: &&String| copies_access || wanted.is_empty() || find(name).is_ok();
+    let names = ours.keys().chain(theirs.keys()).filter(is_followed);
+    let value = |name: &String| theirs.get(name).filter(|_| !wanted.is_empty()).cloned();
+    let mut changes: BTreeMap<_, _> = names.map(|name| (name.clone(), value(name))).collect();
+    changes.insert(COPIED.to_owned(), (!wanted.is_empty()).then(|| mark(&wanted)));
+    Some(changes)
+}
+
+fn report(round: &mut Round<'_>, memory: &Memory, kept: BTreeSet<String>) {
+    let warnings = &mut round.findings.warnings;
+    if !kept.is_empty() {
+        warnings.push(format!(
+            "these groups keep other settings than the source has, because they were configured or are \
+             used here: {}",
+            some_of(kept)
+        ));
+    }
+    if !memory.unsupported.is_empty() {
+        let names = some_of(&memory.unsupported);
+        warnings.push(format!("these group settings, or their values, do not exist here: {names}"));
+    }
+    warnings.extend(memory.hidden.iter().map(|why| {
+        format!(
+            "not copying all group settings, so `read_committed` workers may get aborted jobs: {why}; \
+             grant that ACL at the source"
+        )
+    }));
+}
+
+impl Definition for Memory {
+    const STATE: State = State::GroupSettings;
+
+    async fn read(&mut self, round: &mut Round<'_>) -> Result<(), Obstacle> {
+        match round.ask(StateRequest::GroupSettings { known: round.known(self.revision) }).await? {
+            Some(StateResponse::GroupSettings { revision, groups, hidden }) => {
+                let hidden = (hidden > 0).then(|| {
+                    round.client.missing_rights.add(Right::DescribeGroupConfigs, "*");
+                    format!("the source's user lacks `DescribeConfigs` on {hidden} groups")
+                });
+                let (revision, groups) = (Some(revision), groups.into_iter().collect());
+                *self = Self { revision, groups, hidden, ..Self::default() };
+            }
+            Some(StateResponse::Unchanged) => {}
+            Some(_) => return Err(unexpected()),
+            None => {
+                let is_recent = self.kafka_read_at.is_some_and(|at| at.elapsed() < KAFKA_INTERVAL);
+                if !is_recent || round.mode != Mode::Follow {
+                    *self = read_kafka(round).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.groups == other.groups
+    }
+}
+
+async fn read_kafka(round: &mut Round<'_>) -> Result<Memory, Obstacle> {
+    let mut memory = Memory { kafka_read_at: Some(Instant::now()), ..Memory::default() };
+    let listed =
+        round.client.call_optional(Refusable::new(ListConfiguredGroups::default())).await?;
+    let mut groups = match listed {
+        Some(Ok(groups)) => groups,
+        Some(Err(code)) => {
+            round.client.missing_rights.add(Right::DescribeClusterConfigs, "");
+            let error = error_name(code);
+            memory.hidden = Some(format!("{error}, for lack of `DescribeConfigs` on the cluster"));
+            Vec::new()
+        }
+        // Before 4.1, Kafka has no share groups for production.
+        None => Vec::new(),
+    };
+    groups.retain(|group| round.config.groups.includes(group));
+    let mut denied = Vec::new();
+    for some in groups.chunks(DESCRIBED_MAX) {
+        for (group, configs) in round.client.call_any(GroupConfigs::new(some)).await? {
+            let configs = configs.unwrap_or_else(|code| {
+                if code == code::GROUP_AUTHORIZATION_FAILED {
+                    round.client.missing_rights.add(Right::DescribeGroupConfigs, &group);
+                    denied.push(quote(&group));
+                }
+                memory.hidden = Some(format!("{} for group {}", error_name(code), quote(&group)));
+                Vec::new()
+            });
+            let mut given = TopicSettings::new();
+            for Config { name, value, .. } in configs.into_iter().filter(|it| !it.is_default) {
+                match value.map(|value| find(&name).and_then(|it| it.canonical(&value))) {
+                    Some(Ok(value)) => drop(given.insert(name, value)),
+                    Some(Err(_)) => drop(memory.unsupported.insert(quote(&name))),
+                    None => {}
+                }
+            }
+            memory.groups.extend((!given.is_empty()).then_some((group, given)));
+        }
+    }
+    if !denied.is_empty() {
+        let groups = some_of(denied);
+        memory.hidden =
+            Some(format!("the source's user lacks `DescribeConfigs` on group {groups}"));
+    }
+    Ok(memory)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::queue::setting::DELIVERY_LIMIT;
+
+    use super::*;
+
+    fn follow(ours: &mut TopicSettings, limit: Option<&str>) -> bool {
+        let theirs =
+            limit.map(|it| (DELIVERY_LIMIT.to_owned(), it.to_owned())).into_iter().collect();
+        let Some(changes) = change(ours, &theirs, "1 ", false) else { return false };
+        ours.retain(|name, _| !changes.contains_key(name));
+        ours.extend(changes.into_iter().filter_map(|(name, value)| Some((name, value?))));
+        visible(ours) == theirs
+    }
+
+    #[test]
+    fn settings_follow_the_source_until_they_are_changed_here() {
+        let mut ours = TopicSettings::new();
+        assert!(
+            follow(&mut ours, Some("3")) && follow(&mut ours, Some("4")) && follow(&mut ours, None)
+        );
+        assert_eq!(ours, TopicSettings::new());
+        assert!(follow(&mut ours, Some("3")));
+        ours.insert(DELIVERY_LIMIT.to_owned(), "9".to_owned());
+        assert!(!follow(&mut ours, Some("4")) && !follow(&mut ours, None));
+        assert!(follow(&mut ours, Some("9")) && follow(&mut ours, Some("2")));
+    }
+}

@@ -1,0 +1,161 @@
+//! Restricts internode requests to the nodes of the cluster.
+//!
+//! These requests can write metadata or read all of it. Once the cluster enforces ACLs, a node
+//! authenticates with its certificate. Until then its claim is trusted, which only keeps out
+//! clients that send such a request by mistake.
+
+use tidemark_connection::{ProtocolHandler as _, Started};
+use tidemark_controller::{Command, FeatureLevel};
+use tidemark_node::Node;
+use tidemark_protocol::{
+    ErrorCode, Failure, NodeId,
+    api::Api,
+    frame::Frame,
+    messages::{
+        ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, Introduction,
+        NodeStatusRequest, Operation, QuorumHelloRequest, ReplicateRequest,
+    },
+};
+use tidemark_security::{
+    access::{CLUSTER, Caller, Identity},
+    audit::Action,
+};
+
+use crate::{
+    NativeHandler,
+    admission::{Refusal, Senders},
+};
+
+/// Handles `introduce`: records the feature level that the client supports, and marks it as a node
+/// if it names this cluster.
+pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
+    let introduction = frame.message::<Introduction>();
+    if let Ok(Introduction { feature_level, .. }) = &introduction {
+        handler.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or(FeatureLevel::V2);
+    }
+    match introduction {
+        Ok(request) if request.cluster_id == handler.broker.cluster_id => {
+            handler.is_introduced = true;
+            handler.introduced_without_certificate = !handler.broker.demands_certificates();
+            let Caller { identity, peer_ip, .. } = handler.broker.caller();
+            if handler.introduced_without_certificate || *identity == Identity::Node(request.node) {
+                handler.process = handler.broker.control.peers().introduced(&request, *peer_ip);
+            }
+        }
+        Ok(request) => {
+            let (node, client) = (request.node, handler.broker.caller().peer_ip);
+            tracing::info!(
+                node, %client, cluster = request.cluster_id,
+                "a node of another cluster is connecting to this one; check its `controllers` \
+                 setting for this broker's address"
+            );
+        }
+        Err(error) => tracing::warn!(%error, "cannot decode a node's handshake"),
+    }
+    Started::Silent
+}
+
+/// Refuses a request that only nodes may send unless the client is one, and audits the denial. A
+/// copy of a node is refused too, as is a node that claims another id than its certificate has.
+pub(super) fn require_node(
+    handler: &NativeHandler,
+    api: Api,
+    senders: Senders,
+    frame: &Frame,
+) -> Result<(), Refusal> {
+    let refuse = |message: String| {
+        let failure = Failure::new(ErrorCode::NotAuthorized, message);
+        Err(Refusal::Fail(handler.broker.deny(Action::NodeRequest, api.name(), failure)))
+    };
+    if let Some(copy) = handler.process.as_ref().filter(|process| process.is_copy())
+        && let Some(copies) = handler.broker.control.peers().addresses().copies()
+    {
+        let reason = copies.refuse(copy.node, handler.broker.caller().peer_ip);
+        return Err(Failure::new(ErrorCode::DuplicateBroker, reason).into());
+    }
+    if let Identity::Node(certified) = handler.broker.caller().identity {
+        let Some(named) = sender(api, frame).filter(|named| *named != certified) else {
+            return Ok(());
+        };
+        let client = handler.broker.caller().peer_ip;
+        let message = format!(
+            "the certificate at {client} belongs to node {certified}, but {} came from node \
+             {named}: give each node its own `node_id` and `data_dir`",
+            api.name()
+        );
+        tracing::warn!("{message}");
+        return refuse(message);
+    }
+    if handler.introduced_without_certificate && handler.broker.demands_certificates() {
+        // If the node has a certificate, it uses it for its next connection. It would never give up
+        // this one, because it cannot notice that messages without a response are dropped.
+        let reason = "a node has connected without a certificate, and the cluster demands one now";
+        return Err(Refusal::Close(reason));
+    }
+    let cure = if handler.broker.demands_certificates() {
+        "they need its `cluster.pem`: set `security_dir` on the requesting node"
+    } else if handler.is_introduced
+        || (senders == Senders::NodesOfAnyRelease
+            && may_be_of_first_release(&handler.broker, api, frame))
+    {
+        return Ok(());
+    } else {
+        "the client did not identify itself as a node; docs/protocol.md lists the client APIs"
+    };
+    // An administrator writes markers to end a transaction that no coordinator knows any more.
+    if api == Api::WriteMarkers
+        && handler.broker.require_rules(&handler.broker.caller().identity).is_ok()
+        && handler.broker.require(Operation::Alter, CLUSTER).is_ok()
+    {
+        return Ok(());
+    }
+    refuse(format!("only nodes of this cluster may send {}, and {cure}", api.name()))
+}
+
+/// Whether the client is a node, or may be one of the first release, which does not introduce itself.
+pub(super) fn may_be_node(handler: &NativeHandler) -> bool {
+    handler.is_node() || handler.broker.image().first_release_broker().is_some()
+}
+
+/// The node id that a request names as its sender. Returns `None` if the request names none or
+/// cannot be decoded, in which case its handler refuses it.
+fn sender(api: Api, frame: &Frame) -> Option<NodeId> {
+    match api {
+        Api::QuorumHello => Some(frame.message::<QuorumHelloRequest>().ok()?.node),
+        Api::Heartbeat => Some(frame.message::<HeartbeatRequest>().ok()?.broker_id),
+        Api::FetchMetadata => Some(frame.message::<FetchMetadataRequest>().ok()?.node),
+        Api::NodeStatus => Some(frame.message::<NodeStatusRequest>().ok()?.node),
+        Api::Replicate => Some(frame.message::<ReplicateRequest>().ok()?.broker_id),
+        Api::ControllerCommand => {
+            let request: ControllerCommandRequest = frame.message().ok()?;
+            match Command::decode(&request.command).ok()? {
+                Command::RegisterBroker(registration) => Some(registration.broker_id),
+                _ => None,
+            }
+        }
+        _ => None,
+    }
+}
+
+/// Whether a request from a client that has not introduced itself may come from a node of the first
+/// release, which sends no introduction.
+fn may_be_of_first_release(node: &Node, api: Api, frame: &Frame) -> bool {
+    let image = node.image();
+    let is_registered = image.first_release_broker().is_some();
+    let has_other_controllers =
+        node.config.controllers.keys().any(|controller| image.broker(*controller).is_none());
+    if api == Api::ControllerCommand && !is_registered && !has_other_controllers {
+        // No such broker is registered, and no controller outside the list of brokers could forward
+        // its clients' commands. So the only possible command is a broker's registration.
+        return sender(api, frame).is_some();
+    }
+    let is_new_cluster = image.brokers().next().is_none();
+    // A node of the first release cannot read the metadata of a cluster that has users or ACLs.
+    let may_be_joining = !image.access().is_used() && leads_to_registration(api);
+    is_registered || is_new_cluster || may_be_joining || api == Api::QuorumHello
+}
+
+/// Whether a node sends this request before it is registered as a broker.
+fn leads_to_registration(api: Api) -> bool {
+    matches!(api, Api::QuorumMessage | Api::ControllerCommand | Api::FetchMetadata)
+}

@@ -1,0 +1,42 @@
+//! Derives a replica's role from a metadata image. These are pure functions; `assignments` sends
+//! the results to the shards.
+
+use tidemark_controller::{FeatureLevel, Image, Partition, Topic, plan};
+use tidemark_partitions::{candidacy::AcceptedLoss, shard::storage_durability};
+use tidemark_protocol::{BrokerId, TopicPartition};
+use tidemark_replication::{Assignment, Config, ReplicaBroker};
+
+/// What `image` says about a partition.
+pub(crate) fn assignment(image: &Image, partition: &Partition) -> Assignment {
+    let member = |member: plan::ReplicaBroker| ReplicaBroker {
+        id: member.id,
+        broker_epoch: member.broker_epoch,
+        eligible: member.eligible,
+    };
+    Assignment {
+        leader: partition.leader,
+        leader_epoch: partition.leader_epoch,
+        partition_epoch: partition.partition_epoch,
+        replicas: plan::replica_brokers(image, partition).into_iter().map(member).collect(),
+        isr: partition.isr.clone(),
+        elr: partition.elr.clone(),
+    }
+}
+
+/// Which loss of committed records `image` records as accepted.
+pub(crate) fn accepted_loss(image: &Image, partition: TopicPartition) -> AcceptedLoss {
+    if image.feature_level() < FeatureLevel::V4 {
+        return AcceptedLoss::Unrecorded;
+    }
+    AcceptedLoss::Recorded(image.loss_epoch(partition))
+}
+
+/// What a replica on `broker_id` is configured to.
+pub(crate) fn config(broker_id: BrokerId, topic: &Topic, replica_lag_ms: u64) -> Config {
+    Config {
+        broker_id,
+        durability: storage_durability(topic.config.durability),
+        min_insync_replicas: topic.config.min_insync_replicas,
+        replica_lag_ms,
+    }
+}

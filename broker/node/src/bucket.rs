@@ -1,0 +1,271 @@
+//! A node's bucket, and the status of its backup. The crate `tidemark-backup` copies and restores.
+
+pub mod link;
+mod metered;
+pub mod original;
+pub mod status;
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::Read as _,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use tidemark_bucket::{BackupKey, Bucket, CloudStore};
+use tidemark_controller::{BucketConfig, Image, Topic};
+use tidemark_partitions::remote::Cache;
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic,
+    messages::RecordTrimsRequest,
+};
+use tidemark_runtime::{
+    config::NodeConfig, disk::Disk, memory::Memory, metrics::Metrics, tasks::Tasks,
+};
+use tidemark_storage::DataDir;
+use tokio::sync::{Notify, oneshot};
+
+use self::{
+    link::Link,
+    metered::{Metered, Unusable},
+};
+
+/// Most trims that wait for the next cut.
+const TRIMS_WAITING_MAX: usize = 100_000;
+const KEY_BYTES_MAX: u64 = 64 << 10;
+
+/// The only internal topic that is copied. A restore begins without open transactions.
+pub const GROUPS_TOPIC: &str = tidemark_partitions::GROUPS_TOPIC;
+/// An operator who has not asked again for this long is no longer waiting for a check.
+const CHECK_PATIENCE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub struct BucketHandle {
+    pub bucket: Bucket,
+    pub cache: Arc<Cache>,
+    pub link: Link,
+    pub timing: Timing,
+    /// From `bucket_key_file`, or why that cannot be used.
+    pub key: Option<Result<BackupKey, String>>,
+    offloads_when_full: Option<bool>,
+    pub disk: Disk,
+    pub data_dir: PathBuf,
+    /// On a controller: where its metadata log ended when the process started.
+    pub stored_index: Option<u64>,
+    /// Held by the one partition whose objects are being read back.
+    pub verifying: tokio::sync::Mutex<()>,
+    /// Makes the copier look at its partitions now.
+    pub wake: Notify,
+    pub wake_catalog: Notify,
+    state: Mutex<NodeState>,
+}
+
+/// What concerns no single partition.
+#[derive(Debug, Default)]
+pub struct NodeState {
+    /// Why the store has not passed its check.
+    pub check_problem: Option<String>,
+    /// Whether it has. Reads do not wait for that.
+    pub is_writable: bool,
+    pub catalog_problem: Option<String>,
+    /// Why this node or another seems to have a different bucket or key.
+    pub sharing_problem: Option<String>,
+    pub key_problem: Option<String>,
+    /// When this node last saw the controller's cut in its bucket.
+    pub cut_seen_at: Option<Instant>,
+    /// The id of the last cut writer that is known to use this node's store.
+    pub cut_writer: String,
+    /// When a cut that this node had seen was last found missing. All sweeps are due then.
+    pub lost_at: Option<Instant>,
+    /// When each broker last saw an object of this one.
+    pub shared_at: BTreeMap<BrokerId, Instant>,
+    /// When a sweep last found that a restored topic of each other cluster keeps deleted objects.
+    pub claimants: BTreeMap<String, Instant>,
+    /// The cluster's cut, as far as this node knows it.
+    pub cut_ms: TimestampMs,
+    /// No partition that this broker leads had a later leader at this time.
+    pub unreplaced_ms: TimestampMs,
+    /// On the active controller's node.
+    pub cut: Option<CutStatus>,
+    /// The same for the consistent cut, with the reason why its last attempt has failed.
+    pub consistent: Option<CutStatus>,
+    pub consistent_problem: Option<String>,
+    /// How long the last consistent cut has paused appends.
+    pub cut_pause: Duration,
+    /// When the last attempt began that an operator need not wait beyond.
+    pub consistent_checked: Option<Instant>,
+    /// The id of the consistent cut for which this broker is paused, and the commits of its decisions.
+    pub cut_commits: (u64, Vec<oneshot::Receiver<()>>),
+    /// The trims for the next cut, each with the response to its leader.
+    pub trims: Vec<(RecordTrimsRequest, oneshot::Sender<()>)>,
+    /// Partitions led here with trims that their manifests lack.
+    pub trimmed_partitions: usize,
+    /// A time before the last scan, which has sampled or skipped every partition that was led here.
+    pub scanned_ms: TimestampMs,
+    /// On the active controller's node: the metadata index that the catalog has, and when that was the
+    /// newest.
+    pub cataloged: Option<(u64, Instant)>,
+    /// When an operator last asked for everything to be copied.
+    pub copy_asked: Option<Instant>,
+    /// An operator waits for a check of all objects that begins after this.
+    pub check_asked: Option<Instant>,
+    /// On the active controller's node: when it last began to write the catalog and the cut for that.
+    pub metadata_checked: Option<Instant>,
+}
+
+impl NodeState {
+    /// Whether an operator is waiting for a later check than the one that began at `checked`.
+    pub fn awaits_check(&self, checked: Option<Instant>, now: Instant) -> bool {
+        let is_waiting = |asked| now.saturating_duration_since(asked) < CHECK_PATIENCE;
+        checked < self.check_asked && self.copy_asked.is_some_and(is_waiting)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct CutStatus {
+    /// When the clock showed the time of the cut in the bucket, or later if nothing has changed since. Until
+    /// the first cut, this is when the node became the active controller.
+    pub current_at: Instant,
+    /// A restore has all that was committed before this, whichever clock has dated it.
+    pub covered_at: Option<Instant>,
+}
+
+/// The intervals that follow from `bucket_lag`.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    pub lag: Duration,
+    /// How often high watermarks are sampled.
+    pub tick: Duration,
+    /// Records wait this long for their upload. The rest of the lag is left for the wait for a step,
+    /// the upload itself and the next cut.
+    pub upload: Duration,
+    /// Between a partition's regular commits.
+    pub commit: Duration,
+    /// Between the cuts of an idle cluster, which a restore could otherwise not tell from a stalled one.
+    pub idle_cut: Duration,
+    /// Between sweeps, and so for how long an unreferenced object is kept at least.
+    pub grace: Duration,
+    pub keep_deleted: Duration,
+}
+
+impl Timing {
+    fn of(config: &NodeConfig) -> Self {
+        let lag = config.bucket_lag;
+        let grace = (lag * 12).clamp(Duration::from_secs(10), Duration::from_hours(1));
+        Self {
+            lag,
+            tick: (lag / 16).clamp(Duration::from_millis(20), Duration::from_secs(1)),
+            upload: lag.saturating_sub((lag / 4).min(Duration::from_secs(50).max(lag / 6))),
+            commit: (lag / 8).min(Duration::from_secs(10)),
+            idle_cut: lag.clamp(Duration::from_secs(5), grace),
+            grace,
+            keep_deleted: config.bucket_keep_deleted,
+        }
+    }
+}
+
+/// What the bucket's cache shares with the rest of its node.
+#[derive(Clone, Copy)]
+pub struct NodeResources<'a> {
+    pub memory: &'a Arc<Memory>,
+    pub metrics: &'a Metrics,
+    pub tasks: &'a Tasks,
+}
+
+impl BucketHandle {
+    pub fn new(
+        bucket: Bucket,
+        data_dir: &DataDir<Disk>,
+        stored_index: Option<u64>,
+        config: &NodeConfig,
+        NodeResources { memory, metrics, tasks }: NodeResources<'_>,
+    ) -> Self {
+        let bucket = bucket.wrapped(|store| Arc::new(Metered { store, metrics: metrics.clone() }));
+        Self {
+            cache: Cache::new(bucket.clone(), Arc::clone(memory), metrics.clone(), tasks.clone()),
+            link: Link::new(bucket.object_bytes()),
+            bucket,
+            timing: Timing::of(config),
+            key: read_key(config),
+            offloads_when_full: config.bucket_offload_when_full,
+            disk: data_dir.disk().clone(),
+            data_dir: data_dir.root().to_owned(),
+            stored_index,
+            verifying: tokio::sync::Mutex::default(),
+            wake: Notify::new(),
+            wake_catalog: Notify::new(),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Whether a nearly full disk drops records of topics that have not enabled tiering.
+    pub fn offloads_when_full(&self, image: &Image) -> bool {
+        self.offloads_when_full.unwrap_or(image.founding_level().is_none())
+    }
+
+    /// Whether it does so only because the cluster is older than the setting.
+    pub fn offloads_unasked(&self, image: &Image) -> bool {
+        self.offloads_when_full.is_none() && self.offloads_when_full(image)
+    }
+
+    pub fn key(&self) -> Option<&BackupKey> {
+        self.key.as_ref()?.as_ref().ok()
+    }
+
+    /// Has the next cut include these trims. The future ends when the bucket has it.
+    pub fn record_trims(
+        &self,
+        request: RecordTrimsRequest,
+    ) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let (mut state, (done, recorded)) = (self.state(), oneshot::channel());
+        if state.cut.is_some() && state.trims.len() < TRIMS_WAITING_MAX {
+            state.trims.push((request, done));
+            self.wake_catalog.notify_one();
+        }
+        let failed = |_| Failure::new(ErrorCode::NotReady, "this node cannot write the cut now");
+        async move { recorded.await.map_err(failed) }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, NodeState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn read_key(config: &NodeConfig) -> Option<Result<BackupKey, String>> {
+    let (path, mut content) = (config.bucket_key_file.as_ref()?, Vec::new());
+    let read = fs::File::open(path).and_then(|it| it.take(KEY_BYTES_MAX).read_to_end(&mut content));
+    let key = read.map_err(|error| error.to_string());
+    let key = key.and_then(|_| BackupKey::new(&content).map_err(|error| error.to_string()));
+    Some(key.map_err(|why| {
+        format!("cannot use `bucket_key_file` {}: {why}; then restart tidemarkd", path.display())
+    }))
+}
+
+/// The configured bucket. If it cannot be opened, every request fails with the reason: a node serves
+/// its local data whatever is wrong with the store.
+pub fn open(config: &NodeConfig, cluster_id: &str) -> Option<Bucket> {
+    let url = config.bucket_url.as_ref()?;
+    if let Some(directory) = url.directory() {
+        // Not its parents, so that an unmounted disk is an error. Opening reports a failure.
+        drop(fs::create_dir(directory));
+    }
+    Some(match CloudStore::open(url) {
+        Ok(store) => Bucket::new(original::protect(Arc::new(store), cluster_id)),
+        Err(error) => Bucket::new(Arc::new(Unusable(error))),
+    })
+}
+
+/// Whether partitions of this name can be in the bucket.
+pub fn is_copyable(topic: &str) -> bool {
+    !is_internal_topic(topic) || [GROUPS_TOPIC, REGISTRY_TOPIC].contains(&topic)
+}
+
+pub fn is_copied(topic: &Topic) -> bool {
+    is_copyable(&topic.name) && BucketConfig::of(&topic.given).is_copied
+}
+
+pub fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}

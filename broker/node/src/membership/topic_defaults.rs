@@ -1,0 +1,129 @@
+//! Publishes this broker's `topic_defaults` in the metadata. The controller puts a value into effect
+//! once all brokers have published it.
+
+use std::{sync::Arc, time::Duration};
+
+use tidemark_controller::{
+    BrokerRun, ChangeTopicDefaults, DefaultSource, Image, Submission, TOPIC_DEFAULTS, TopicDefaults,
+};
+use tidemark_protocol::{
+    Failure,
+    messages::{AuditChange, AuditEvent, AuditOutcome, TopicSettings},
+};
+use tidemark_runtime::{long_scan::long_scan, tasks::Shutdown};
+use tidemark_security::audit::{Action, AuditLog, node_actor};
+use tokio::time::{sleep, timeout};
+
+use crate::Node;
+
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// While agreed values conflict with a topic, which can last for days. Each attempt looks at every topic.
+const CONFLICT_PAUSE: Duration = Duration::from_secs(15);
+/// Failures after which the reason is logged. The first ones are normal while a cluster starts.
+const FAILURES_TOLERATED: u32 = 5;
+/// How long a starting broker waits for its values to be published before it reports that it is ready.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// Most topics that one log line names.
+const TOPICS_NAMED_MAX: usize = 20;
+
+enum Outcome {
+    Submitted,
+    /// The controller would change nothing.
+    Unchanged,
+}
+
+/// Runs until `shutdown`: the removal of another broker can complete an agreement.
+pub async fn run(node: Arc<Node>, audit_log: Arc<AuditLog>, shutdown: Shutdown) {
+    shutdown.or_stop(keep_published(&node, &audit_log)).await;
+}
+
+/// Waits briefly for the publication, so that the first clients of a new cluster get its defaults.
+pub async fn published(node: &Node) {
+    drop(timeout(START_TIMEOUT, node.images.clone().wait_for(|it| is_settled(node, it))).await);
+}
+
+fn is_settled(node: &Node, image: &Image) -> bool {
+    !image.has_feature(&TOPIC_DEFAULTS)
+        || image.has_configured_defaults(node.id, &node.config.topic_defaults)
+}
+
+async fn keep_published(node: &Node, audit_log: &AuditLog) {
+    let (mut images, mut failures) = (node.images.clone(), 0);
+    if registered(node).await.is_ok_and(|(_, image)| !image.has_feature(&TOPIC_DEFAULTS))
+        && !node.config.topic_defaults.is_empty()
+    {
+        tracing::warn!("`topic_defaults` waits for `tidemark cluster upgrade`: {TOPIC_DEFAULTS}");
+    }
+    while images.wait_for(|image| !is_settled(node, image)).await.is_ok() {
+        match publish(node, audit_log).await {
+            Ok(Outcome::Submitted) => failures = 0,
+            Ok(Outcome::Unchanged) if is_settled(node, &node.image()) => {}
+            Ok(Outcome::Unchanged) => sleep(CONFLICT_PAUSE).await,
+            Err(failure) => {
+                failures += 1;
+                if failures == FAILURES_TOLERATED {
+                    tracing::warn!(%failure, "`topic_defaults` is not in effect yet; retrying");
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// This run of the broker, and metadata that has its registration.
+async fn registered(node: &Node) -> Result<(BrokerRun, Arc<Image>), Failure> {
+    let run = BrokerRun { broker_id: node.id, broker_epoch: node.registered_epoch().await? };
+    // The registration is the entry with that index.
+    Ok((run, node.image_from(run.broker_epoch + 1).await?))
+}
+
+async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> {
+    let (run, before) = registered(node).await?;
+    let configured = node.config.topic_defaults.clone();
+    let change = ChangeTopicDefaults::Publish { run, configured };
+    if long_scan(before.topic_count(), || before.has_defaults_change(&change)) {
+        return Ok(Outcome::Unchanged);
+    }
+    let submission = Submission::ChangeTopicDefaults(change.clone());
+    let is_done = |image: &Image| image.has_defaults_change(&change);
+    node.control.submit_until(&submission, node.images.clone(), is_done, ATTEMPT_TIMEOUT).await?;
+    log_outcome(node, audit_log, &before, &node.image());
+    Ok(Outcome::Submitted)
+}
+
+fn audit_event(node: &Node, old: &TopicSettings, new: &TopicSettings) -> AuditEvent {
+    let (actor, action) = (node_actor(node.id), Action::ClusterDefaults.name());
+    let mut event = AuditEvent::new(actor, action, "cluster", AuditOutcome::Success);
+    event.reason = Some("all brokers have these values in `topic_defaults`".to_owned());
+    for name in TopicDefaults::settings().map(|setting| setting.name) {
+        let (old, new) = (old.get(name).cloned(), new.get(name).cloned());
+        event.changes.extend((old != new).then(|| AuditChange::new(name.to_owned(), old, new)));
+    }
+    event
+}
+
+fn log_outcome(node: &Node, audit_log: &AuditLog, before: &Image, after: &Image) {
+    let [old, new] =
+        [before, after].map(|it| it.topic_defaults().set_in(DefaultSource::Configuration));
+    if old != new {
+        audit_log.record(audit_event(node, old, new));
+        let at_risk: Vec<_> = before.topics_at_risk(after).map(|(it, _)| &*it.name).collect();
+        if !at_risk.is_empty() {
+            let (count, topics) = (at_risk.len(), &at_risk[..at_risk.len().min(TOPICS_NAMED_MAX)]);
+            tracing::warn!(count, ?topics, "topics keep fewer records under the new defaults");
+        }
+    }
+    let dynamic = after.topic_defaults().set_in(DefaultSource::Dynamic);
+    for (name, configured) in &node.config.topic_defaults {
+        if let Some(value) = dynamic.get(name).filter(|value| *value != configured) {
+            tracing::warn!(
+                "the dynamic default {name}={value} overrides `topic_defaults`; `tidemark cluster \
+                 defaults --unset {name}` removes it"
+            );
+        }
+    }
+    for warning in after.configured_defaults_warnings() {
+        tracing::info!("{warning}");
+    }
+}

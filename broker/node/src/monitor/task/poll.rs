@@ -1,0 +1,130 @@
+//! Asks the other nodes for their status. Each has its own connection, so a silent one delays no other.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use tidemark_cluster::peer::Peer;
+use tidemark_protocol::{
+    ErrorCode, Failure, NodeId,
+    messages::{MetadataRequest, NodeStatusRequest, NodeStatusResponse},
+};
+use tidemark_runtime::tasks::Shutdown;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    Node,
+    monitor::{clocks::agreed_time, peers::Report},
+};
+
+/// Runs until `shutdown`.
+pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
+    let interval = Duration::from_millis(node.monitor.timing.poll_ms());
+    let (mut images, mut rounds) = (node.images.clone(), node.monitor.round.subscribe());
+    let (mut polled, mut polls) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        let brokers: Vec<_> = node.image().brokers().map(|it| it.id).collect();
+        for id in brokers.into_iter().chain(node.config.controllers.keys().copied()) {
+            if !polled.contains(&id) && is_wanted(&node, id) {
+                polled.insert(id);
+                polls.push(poll(&node, id));
+            }
+        }
+        tokio::select! {
+            biased;
+            () = shutdown.started() => return,
+            Some(id) = polls.next() => {
+                polled.remove(&id);
+            }
+            Ok(()) = images.changed() => {}
+            Ok(()) = rounds.changed() => {}
+            () = sleep(interval) => {}
+        }
+    }
+}
+
+/// A fenced broker may be gone for good, so it is asked only while it asks this node. A copy of a node
+/// leaves the original cluster alone.
+fn is_wanted(node: &Node, id: NodeId) -> bool {
+    let is_live = match node.image().broker(id) {
+        Some(broker) => !broker.fenced || node.monitor.evidence().peers.is_calling(id),
+        None => false,
+    };
+    id != node.id && (is_live || node.config.controllers.contains_key(&id)) && !node.may_be_copy()
+}
+
+/// Returns `id` when that node is no longer wanted.
+async fn poll(node: &Node, id: NodeId) -> NodeId {
+    let Node { monitor, clock, .. } = node;
+    let (mut rounds, mut link, mut last_round) = (monitor.round.subscribe(), None, 0);
+    while is_wanted(node, id) {
+        let (round, mut request) = (*rounds.borrow_and_update(), NodeStatusRequest::default());
+        request.node = node.id;
+        request.checks_now = std::mem::replace(&mut last_round, round) != round;
+        request.unreachable = monitor.evidence().peers.unreachable(monitor.timing);
+        monitor.evidence().peers.asked(id, clock.monotonic_ms());
+        let report = Box::pin(ask(node, id, &mut link, &request)).await;
+        record(node, id, round, report.ok());
+        // The next request is due either way.
+        drop(timeout(Duration::from_millis(monitor.timing.poll_ms()), rounds.changed()).await);
+    }
+    monitor.evidence().peers.forget(id);
+    id
+}
+
+fn record(node: &Node, id: NodeId, round: u64, report: Option<Report>) {
+    let Node { monitor, clock, .. } = node;
+    let (peers, now_ms) = (&mut monitor.evidence().peers, clock.monotonic_ms());
+    peers.answered(id, round, report);
+    let reports = || peers.reports(now_ms, monitor.timing.stall_ms).map(|(_, report)| report);
+    if let agreed @ Some(_) = agreed_time(now_ms, clock.system_ms(), reports()) {
+        clock.set_agreed(agreed);
+    } else if let Some(latest_ms) = reports().filter_map(|it| it.time_ms(now_ms)).max() {
+        clock.set_latest(latest_ms);
+    }
+    monitor.polled.send_replace(());
+}
+
+struct Link {
+    peer: Peer,
+    is_earlier_release: bool,
+}
+
+/// Keeps the connection in `kept` only if the node responds.
+async fn ask(
+    node: &Node,
+    id: NodeId,
+    kept: &mut Option<Link>,
+    request: &NodeStatusRequest,
+) -> Result<Report, Failure> {
+    let mut link = match kept.take().filter(|it| !it.peer.is_closed()) {
+        Some(link) => link,
+        None => Link { peer: node.connect_to(id).await?.0, is_earlier_release: false },
+    };
+    let asked_ms = node.clock.monotonic_ms();
+    let status =
+        link.status(request, Duration::from_millis(node.monitor.timing.silence_ms())).await?;
+    let is_earlier_release = kept.insert(link).is_earlier_release;
+    Ok(Report { status, asked_ms, received_ms: node.clock.monotonic_ms(), is_earlier_release })
+}
+
+impl Link {
+    async fn status(
+        &mut self,
+        request: &NodeStatusRequest,
+        wait: Duration,
+    ) -> Result<NodeStatusResponse, Failure> {
+        if !self.is_earlier_release {
+            match self.peer.call(request, wait).await {
+                Err(failure) if failure.code == ErrorCode::UnsupportedApi => {}
+                outcome => return outcome,
+            }
+            self.is_earlier_release = true;
+        }
+        let (metadata, _payload) = self.peer.ask(&MetadataRequest::NO_TOPICS, wait).await?;
+        let mut status = NodeStatusResponse::default();
+        status.metadata_index = metadata.metadata_index;
+        status.is_sender_fenced =
+            metadata.brokers.iter().all(|it| it.id != request.node || it.fenced);
+        Ok(status)
+    }
+}

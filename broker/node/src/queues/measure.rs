@@ -1,0 +1,147 @@
+//! The current state of a share group's partitions, which its coordinator asks their leaders for.
+//!
+//! The question carries the coordinator's fences and stored state. It thus also tells leaders of a reset,
+//! and has them open queues whose dead letters are unwritten although no worker is left.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tidemark_protocol::{
+    BrokerId, Failure,
+    messages::{
+        Isolation, MeasureQueuesRequest, MeasureQueuesResponse, QueuePartition, QueueStall,
+    },
+};
+use tidemark_runtime::tasks::Shutdown;
+use tokio::time::{sleep, timeout};
+
+use super::{Queue, Queues, settings_of};
+use crate::coordinators::{topics::GROUPS, watch::led};
+
+/// Longest wait for a leader.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How often coordinators look for unwritten dead letters.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The fence and the stored state of partitions.
+pub type Stored = Vec<(u64, QueuePartition)>;
+
+/// Serves [`MeasureQueuesRequest`] at a leader.
+pub fn here(queues: &Queues, request: MeasureQueuesRequest) -> MeasureQueuesResponse {
+    let (group, mut response) = (&request.group, MeasureQueuesResponse::default());
+    let isolation = settings_of(&queues.shared.node, &queues.shared.node.image(), group).isolation;
+    let measure = |(fence, stored): (u64, QueuePartition)| {
+        one(queues, group, isolation, fence, stored.clone())
+            .unwrap_or_else(|failure| without_leader(stored, &failure.message))
+    };
+    response.partitions = request.partitions.into_iter().map(measure).collect();
+    response
+}
+
+fn one(
+    queues: &Queues,
+    group: &str,
+    isolation: Isolation,
+    fence: u64,
+    mut stored: QueuePartition,
+) -> Result<QueuePartition, Failure> {
+    let view = queues.shared.node.find_partition(stored.partition)?;
+    view.leader_epoch(None)?;
+    if let Some(queue) = queues.find(group, view.id) {
+        queue.require_fence(fence);
+    }
+    // The letters of a mirrored partition are the source's to write, until it is promoted.
+    let is_copy = queues.shared.node.image().mirrored(view.id.topic_id).is_some();
+    let is_needed = stored.records.archiving > 0 && !is_copy;
+    let queue = is_needed.then(|| queues.get(group, &view).ok()).flatten();
+    let queue = queue.or_else(|| queues.find(group, view.id));
+    let (current, trouble) = queue.as_ref().map(|queue| queue.describe()).unwrap_or_default();
+    let mut described = if let Some(current) = current {
+        current
+    } else {
+        let (start, end) = (view.log_start_offset(), view.latest_offset()?);
+        stored.records.available += end.saturating_sub(stored.frontier.max(start));
+        (stored.start_offset, stored.end_offset) = (stored.start_offset.max(start), Some(end));
+        stored
+    };
+    if let (Some(stall), Some(queue)) = (&mut described.stall, &queue) {
+        name_longest_key(stall, queue);
+    }
+    let (stable, end) = (view.last_stable_offset(), view.high_watermark());
+    let is_undecided =
+        isolation == Isolation::ReadCommitted && (stable..end).contains(&described.frontier);
+    let undecided = is_undecided.then(|| {
+        let message =
+            format!("records wait for the open transaction at offset {stable}; see `txn list`");
+        QueueStall::new("transaction", message)
+    });
+    described.stall = trouble.or(described.stall).or(undecided);
+    Ok(described)
+}
+
+fn name_longest_key(stall: &mut QueueStall, queue: &Arc<Queue>) {
+    if ["waiting", "memory"].contains(&&*stall.reason)
+        && let Ok(Some((count @ 2.., offset))) = queue.step(|machine, _| machine.longest_key())
+    {
+        stall.message =
+            format!("{}; {count} records have the key of offset {offset}", stall.message);
+    }
+}
+
+fn without_leader(mut stored: QueuePartition, why: &str) -> QueuePartition {
+    stored.stall = Some(QueueStall::new("leader", format!("the leader has not responded: {why}")));
+    stored
+}
+
+/// Asks the leaders. Where one does not answer, the result is the stored state. It is sorted by partition.
+pub async fn anywhere(queues: &Queues, group: &str, stored: Stored) -> Vec<QueuePartition> {
+    let (node, mut by_leader) = (&queues.shared.node, BTreeMap::<Option<BrokerId>, Stored>::new());
+    let image = node.image();
+    for one in stored {
+        let leader = image.partition(one.1.partition).and_then(|partition| partition.leader);
+        by_leader.entry(leader).or_default().push(one);
+    }
+    let asked = by_leader.into_iter().map(async |(leader, stored)| {
+        let request = MeasureQueuesRequest::new(group.to_owned(), stored);
+        let why = match leader {
+            None => "there is none".to_owned(),
+            Some(leader) if leader == node.id => return here(queues, request).partitions,
+            Some(leader) => {
+                let asking = node.control.peers().call(leader, &request, TIMEOUT);
+                match timeout(TIMEOUT, asking).await {
+                    Ok(Ok(response)) => return response.partitions,
+                    Ok(Err(failure)) => failure.message,
+                    Err(_elapsed) => format!("broker {leader} is silent"),
+                }
+            }
+        };
+        request.partitions.into_iter().map(|(_, stored)| without_leader(stored, &why)).collect()
+    });
+    let mut all: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    all.sort_by_key(|one| one.partition);
+    all
+}
+
+/// Until shutdown, reminds leaders of the unwritten dead letters of the groups coordinated here.
+pub async fn remind_leaders(queues: Arc<Queues>, shutdown: Shutdown) {
+    let rounds = async {
+        loop {
+            sleep(REMINDER_INTERVAL).await;
+            for coordinator in led(&queues.shared.node, GROUPS) {
+                let found = queues.shared.coordinators.groups.visit(coordinator, |machine| {
+                    let groups = machine.state().share_groups().filter(|(_, it)| it.is_archiving());
+                    let archiving = groups.map(|(name, group)| {
+                        let stored = group.partitions().filter(|(_, it)| it.records.archiving > 0);
+                        (name.to_owned(), stored.collect::<Stored>())
+                    });
+                    archiving.collect::<Vec<_>>()
+                });
+                // An error means that the coordinator is loading or has moved.
+                for (group, stored) in found.await.unwrap_or_default() {
+                    anywhere(&queues, &group, stored).await;
+                }
+            }
+        }
+    };
+    let _stopped: Option<()> = shutdown.or_stop(rounds).await;
+}

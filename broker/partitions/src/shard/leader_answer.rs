@@ -1,0 +1,104 @@
+//! A leader's answer, as a follower's stream prepares it for the shard.
+
+use bytes::Bytes;
+use tidemark_protocol::{
+    BrokerId, Offset, TopicPartition,
+    batch::{Batch, BatchError, batches},
+    messages::{ReplicaPush, ReplicaRefusal},
+};
+use tidemark_runtime::disk::Log;
+use tidemark_storage::disk::FileSlice;
+use tidemark_tiering::boundary::Start;
+
+use super::partition::Partition;
+use crate::loss_reports::decode_end;
+
+/// A leader's answer for one partition.
+#[derive(Debug)]
+pub struct LeaderAnswer {
+    pub(super) leader: BrokerId,
+    pub(super) push: ReplicaPush,
+    /// Whole batches with valid checksums, or what is wrong with the first invalid one.
+    pub(super) batches: Result<Vec<Batch>, String>,
+    /// The unconfirmed end that the follower has to store before its position counts.
+    pub(super) unconfirmed_end: Option<Offset>,
+    deleted_below: Option<Offset>,
+}
+
+impl LeaderAnswer {
+    /// Splits the payload into batches and checks them. That takes time, so it is no work of
+    /// the shard's. `headers_crc`: what the leader says of them; `None` from one of the first release.
+    pub fn new(
+        leader: BrokerId,
+        push: ReplicaPush,
+        payload: Bytes,
+        headers_crc: Option<u32>,
+    ) -> Self {
+        let mut answer = Self {
+            leader,
+            push,
+            batches: Ok(Vec::new()),
+            unconfirmed_end: None,
+            deleted_below: None,
+        };
+        if headers_crc.is_some_and(|crc| crc != FileSlice::from(payload.clone()).headers_crc()) {
+            let problem = "the batches differ from those that the leader read: they were corrupted in transit, or the leader has since truncated its log";
+            answer.batches = Err(problem.to_owned());
+        } else if let Some(ReplicaRefusal::Error { .. }) = push.refusal {
+            answer.unconfirmed_end = decode_end(&payload);
+        } else {
+            let checked = batches(payload).map(|batch| {
+                let batch = batch?;
+                batch.verify_crc()?;
+                Ok(batch)
+            });
+            let checked: Result<_, BatchError> = checked.collect();
+            answer.batches = checked.map_err(|error| error.to_string());
+        }
+        answer
+    }
+
+    /// Adds the reason for the leader's log start.
+    pub fn explained(self, deleted_below: Option<Offset>) -> Self {
+        Self { deleted_below, ..self }
+    }
+
+    /// The leader's start, as far as this answer has it.
+    pub(super) fn start(&self) -> Start {
+        let local = match self.push.refusal {
+            None => self.push.log_start_offset,
+            Some(ReplicaRefusal::OutOfRange { log_start_offset, .. }) => log_start_offset,
+            Some(_) => return Start::default(),
+        };
+        Start { local, deleted_below: self.deleted_below }
+    }
+
+    pub fn partition(&self) -> TopicPartition {
+        self.push.partition
+    }
+
+    /// Whether it may make the follower do more to its log than append: truncate, start over, record
+    /// removals or a doubt, or delete segments. Each of these waits for an fsync.
+    pub(super) fn may_block(&self, partition: &Partition) -> bool {
+        let log = &partition.log;
+        let ReplicaPush { refusal, removals_end, log_start_offset, .. } = self.push;
+        match refusal {
+            Some(ReplicaRefusal::Diverging { .. } | ReplicaRefusal::OutOfRange { .. }) => true,
+            Some(ReplicaRefusal::Error { .. }) => self.unconfirmed_end.is_some(),
+            None => {
+                removals_end > log.log_end_offset()
+                    || log_start_offset > log.log_start_offset()
+                    || partition.lacks_deletion(self.start())
+                    || self.batches.as_ref().is_ok_and(|it| cut_batch(log, it).is_some())
+            }
+        }
+    }
+}
+
+/// The first offset of the first batch, if the log is empty and starts among that batch's records.
+pub(super) fn cut_batch(log: &Log, batches: &[Batch]) -> Option<Offset> {
+    let (header, start) = (batches.first()?.header, log.log_start_offset());
+    let is_inside = header.base_offset < start && start < header.next_offset();
+    (is_inside && header.record_count > 0 && start == log.log_end_offset())
+        .then_some(header.base_offset)
+}

@@ -1,0 +1,4 @@
+//! See `broker/security/src/fuzz.rs`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| tidemark_security::fuzz::token_keys(data));

@@ -1,0 +1,76 @@
+//! PLAIN (RFC 4616): the client sends its password.
+
+use std::{fmt, sync::Arc};
+
+use tidemark_controller::access::Access;
+use tidemark_protocol::messages::Mechanism;
+
+use super::{
+    Accepted, End, Reason, Refused, Step,
+    known::{self, Found},
+    malformed, refuse,
+};
+use crate::access::Identity;
+
+/// A password that is still to be compared.
+pub struct PasswordCheck {
+    user: Arc<str>,
+    password: Vec<u8>,
+    found: Found,
+}
+
+/// Passwords do not belong into logs.
+impl fmt::Debug for PasswordCheck {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("PasswordCheck").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Reads the only message: whom to act as, who logs in, and the password, with a zero byte after the first two.
+///
+/// librdkafka and Java leave the first part empty, kafka-python and aiokafka repeat the user there.
+pub(super) fn read(message: &[u8], access: &Access) -> Step {
+    let parts: Vec<_> = message.split(|byte| *byte == 0).collect();
+    let [acts_as, user, password] = parts[..] else {
+        return malformed(
+            "a PLAIN message must contain a user name and a password, each after a NUL byte",
+        );
+    };
+    let Ok(user) = std::str::from_utf8(user) else {
+        return malformed("the user's name is not UTF-8");
+    };
+    if !acts_as.is_empty() && acts_as != user.as_bytes() {
+        return refuse(Some(known::recorded_name(access, user)), Reason::ForAnother);
+    }
+    // Any of the two will do, and this one costs less.
+    let mechanisms = [Mechanism::ScramSha256, Mechanism::ScramSha512];
+    let found = known::find(access, user, &mechanisms);
+    let password = password.to_vec();
+    Step::End(End::Check(PasswordCheck { user: user.into(), password, found }))
+}
+
+impl PasswordCheck {
+    /// Stands for the password and for what it is compared with, which changes with the user. Only for maps in memory.
+    pub(super) fn tag(&self, key: &[u8]) -> Vec<u8> {
+        let stored_key: &[u8] = &self.found.verifier.stored_key;
+        let text = [stored_key, self.user.as_bytes(), b"\0", &self.password];
+        Mechanism::ScramSha256.hmac(key, &text.concat())
+    }
+
+    /// For a password that was right before.
+    pub(super) fn accept(self) -> Accepted {
+        let identity = Identity::User(self.user, Arc::new(self.found.verifier));
+        Accepted { identity, last: Vec::new(), until_ms: None }
+    }
+
+    /// Takes as long for a user that does not exist.
+    pub fn run(self) -> Result<Accepted, Refused> {
+        let is_right = self.found.verifier.accepts_password(&self.password);
+        let reason = match (self.found.is_known, is_right) {
+            (true, true) => return Ok(self.accept()),
+            (true, false) => Reason::WrongPassword,
+            (false, _) => Reason::UnknownUser,
+        };
+        Err(Refused { user: Some(self.found.name), reason })
+    }
+}

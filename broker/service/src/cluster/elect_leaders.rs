@@ -1,0 +1,130 @@
+//! Elects leaders now: the preferred replica, a named one, or the most complete one that is alive.
+
+use std::collections::BTreeMap;
+
+use tidemark_cluster::{controller_client::UNDECODABLE, peers::pause};
+use tidemark_controller::{
+    Answer, Command, Image,
+    command::{self, ElectLeaders},
+};
+use tidemark_node::elections::{self, Rule};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, TopicPartition,
+    ids::AUDIT_TOPIC,
+    limits::REQUEST_PARTITIONS_MAX,
+    messages::{
+        ElectLeadersRequest, ElectLeadersResponse, Election, Operation, PlanElectionsRequest,
+        PlanElectionsResponse,
+    },
+};
+use tidemark_security::access::CLUSTER;
+use tokio::time::{Instant, sleep};
+
+use crate::{Guarded, audit, timeout, wrong_answer};
+
+type Elected = Vec<(TopicPartition, Result<BrokerId, Failure>)>;
+
+pub async fn elect_leaders(
+    broker: Guarded,
+    request: ElectLeadersRequest,
+) -> Result<ElectLeadersResponse, Failure> {
+    let is_routine = request.partitions.is_empty() && request.election != Election::Unclean;
+    let mut response = audit::cluster::elect(&broker, request, elect).await?;
+    if is_routine && let Some(audit) = broker.image().topic(AUDIT_TOPIC) {
+        // The client cannot find its name in the list of topics.
+        response.partitions.retain(|(id, _)| id.topic_id != audit.id);
+    }
+    Ok(response)
+}
+
+async fn elect(
+    broker: Guarded,
+    request: ElectLeadersRequest,
+) -> Result<ElectLeadersResponse, Failure> {
+    broker.require(Operation::Alter, CLUSTER)?;
+    let election = match (request.election, request.to) {
+        (Election::Preferred, None) => command::Election::Preferred,
+        (Election::Transfer, Some(to)) => command::Election::Transfer { to },
+        (Election::Unclean, Some(_)) if request.partitions.is_empty() => {
+            return Err(invalid("an unclean election of a given broker must name its partitions"));
+        }
+        (Election::Unclean, to) => match elect_unclean(&broker, &request).await {
+            // The active controller is of an earlier release, and cannot compare logs.
+            Err(failure) if failure.message.contains(UNDECODABLE) => match to {
+                None => command::Election::Unclean,
+                Some(_) => {
+                    return Err(invalid("upgrade the active controller to choose the broker"));
+                }
+            },
+            outcome => return outcome.map(|partitions| ElectLeadersResponse { partitions }),
+        },
+        (Election::Transfer, None) => {
+            return Err(invalid("a leadership transfer requires a target broker"));
+        }
+        (Election::Preferred, Some(_)) => {
+            return Err(invalid("a preferred leader election takes no target broker"));
+        }
+    };
+    let partitions = (!request.partitions.is_empty()).then_some(request.partitions);
+    let command = Command::ElectLeaders(ElectLeaders { election, partitions });
+    let answer = broker.change_metadata(command, request.timeout_ms).await?;
+    let Answer::LeadersElected(elected) = answer else { return Err(wrong_answer(&answer)) };
+    Ok(ElectLeadersResponse { partitions: elected.partitions })
+}
+
+pub async fn plan_elections(
+    broker: Guarded,
+    request: PlanElectionsRequest,
+) -> Result<PlanElectionsResponse, Failure> {
+    broker.require(Operation::Describe, CLUSTER)?;
+    if request.partitions.len() > PlanElectionsRequest::PARTITIONS_MAX {
+        let max = PlanElectionsRequest::PARTITIONS_MAX;
+        return Err(invalid(&format!("a request can name at most {max} partitions; split it")));
+    }
+    let mut response = PlanElectionsResponse::default();
+    response.partitions = elections::plan(&broker, &request.partitions).await;
+    Ok(response)
+}
+
+async fn elect_unclean(
+    broker: &Guarded,
+    request: &ElectLeadersRequest,
+) -> Result<Elected, Failure> {
+    let deadline = Instant::now() + timeout(request.timeout_ms);
+    let is_for_all = request.partitions.is_empty();
+    let ids = if is_for_all { without_leader(&broker.image()) } else { request.partitions.clone() };
+    let (mut outcomes, mut pending) = (BTreeMap::new(), ids.clone());
+    for attempt in 1.. {
+        let wait = deadline.saturating_duration_since(Instant::now());
+        let elected =
+            elections::elect(broker, &pending, Rule::Unclean { to: request.to }, wait).await?;
+        outcomes.extend(pending.iter().copied().zip(elected));
+        pending.retain(|id| outcomes[id].as_ref().is_err_and(|it| it.code == ErrorCode::NotReady));
+        if pending.is_empty() || Instant::now() + pause(attempt, broker.id) >= deadline {
+            break;
+        }
+        sleep(pause(attempt, broker.id)).await;
+    }
+    let image = broker.image();
+    let outcome = |id: TopicPartition| {
+        let partition = image.partition(id).filter(|it| image.has_writable_leader(it));
+        // A partition that has a leader needs no other, unless the request names one.
+        let leader =
+            partition.and_then(|it| it.leader).filter(|it| request.to.is_none_or(|to| to == *it));
+        (id, outcomes[&id].clone().or_else(|failure| leader.ok_or(failure)))
+    };
+    Ok(ids.into_iter().map(outcome).filter(|(_, outcome)| outcome.is_ok() || !is_for_all).collect())
+}
+
+/// The partitions without a leader that accepts records, as many as fit into one request.
+fn without_leader(image: &Image) -> Vec<TopicPartition> {
+    let all = image.topics_by_id().flat_map(|topic| {
+        let offline = (0..).zip(&topic.partitions).filter(|(_, it)| !image.has_writable_leader(it));
+        offline.map(|(partition, _)| TopicPartition { topic_id: topic.id, partition })
+    });
+    all.take(REQUEST_PARTITIONS_MAX).collect()
+}
+
+fn invalid(message: &str) -> Failure {
+    Failure::new(ErrorCode::InvalidRequest, message)
+}
