@@ -3,4 +3,5 @@
 mod corruption;
 mod data_directory;
 mod durability;
+mod killed_clusters;
 mod offline_export;

@@ -40,7 +40,7 @@ def enter_namespaces() -> None:
 class Node:
     def __init__(self, cluster: "Cluster", number: int) -> None:
         self.cluster, self.number = cluster, number
-        self.port = PORT + number
+        self.port = cluster.base_port + number
         self.address = f"{HOST}:{self.port}"
         # The directory that a test can mount a file system on.
         self.volume = cluster.directory / str(number)
@@ -106,8 +106,9 @@ def freeze(nodes: Iterable[Node]) -> None:
 
 
 class Cluster:
-    def __init__(self, programs: Path, directory: Path, logs: Path, size: int = 3) -> None:
+    def __init__(self, programs: Path, directory: Path, logs: Path, size: int = 3, base_port: int = PORT) -> None:
         self.programs, self.directory, self.logs = programs, directory, logs
+        self.base_port = base_port
         logs.mkdir(parents=True, exist_ok=True)
         self.nodes: Sequence[Node] = [Node(self, number) for number in range(1, size + 1)]
         self.brokers = ",".join(node.address for node in self.nodes)
