@@ -1,8 +1,8 @@
-"""A cluster of an earlier release with a `file://` bucket is restored, upgraded, lost and restored again. Prints `ok` at the end.
+"""A cluster of the previous release with a `file://` bucket is restored, upgraded, lost and restored again. Ends with `ok`.
 
-    python3 tests/python/bucket/upgrade_with_bucket.py target/release target/long/f786c966/target/debug/tidemarkd --level 3
+    python3 tests/python/bucket/upgrade_with_bucket.py target/release PREVIOUS/tidemarkd --level 3
 
-It needs confluent-kafka and boto3; `.ci/long bucket` installs those and builds the earlier releases.
+It needs confluent-kafka and boto3; `.ci/long bucket` installs those and builds the previous release.
 """
 
 import argparse
@@ -30,6 +30,8 @@ from suite import DEADLINE_S
 from tiering import FROM_BUCKET
 
 NODES = 3
+# The first upgraded broker has the cluster raised to this level, where it stays.
+UPGRADED_LEVEL = 5
 BATCH_BYTES, SEGMENT_BYTES, LOCAL_BYTES = 32 << 10, 128 << 10, 256 << 10
 LOCAL_RECORDS = LOCAL_BYTES // VALUE_BYTES
 SMALL_SEGMENTS = (f"segment.bytes={SEGMENT_BYTES}", f"max_batch_bytes={2 * BATCH_BYTES}")
@@ -260,6 +262,7 @@ def upgrade(cluster: Cluster, programs: Path, tiered: Stream) -> None:
             assert process.wait(PATIENCE_S) == 0, f"node {node} has not stopped gracefully"
             cluster.start(node)
             cluster.cli("cluster", "health", "--wait", "2m")
+            assert feature_level(cluster) == UPGRADED_LEVEL
             await_offloaded(cluster, tiered.topic, tiered.end)
 
 
@@ -307,7 +310,7 @@ def lose(cluster: Cluster) -> None:
         shutil.rmtree(cluster.data_dir(node))
 
 
-def run(programs: Path, earlier: Path, level: int, directory: Path) -> None:
+def run(programs: Path, previous: Path, level: int, directory: Path) -> None:
     began = time.monotonic()
 
     def report(step: str) -> None:
@@ -317,18 +320,18 @@ def run(programs: Path, earlier: Path, level: int, directory: Path) -> None:
     bucket.mkdir()
     # The rig takes both programs from one directory, and its commands are those of the current CLI.
     mixed.mkdir()
-    (mixed / "tidemarkd").symlink_to(earlier)
+    (mixed / "tidemarkd").symlink_to(previous)
     (mixed / "tidemark").symlink_to(programs / "tidemark")
     # A directory needs no server, proxy or credentials.
     store = Store("file", 0, {}, lambda: contextlib.nullcontext({}), [])
     site = Site(mixed, directory, store, Proxy(store.port, store.turn), {}, bucket.as_uri(), [], [])
 
-    with site.cluster("upgraded", NODES, log_level="info") as cluster:
+    with site.cluster("upgraded", NODES, log_level="info", initial_feature_level=str(level)) as cluster:
         contents = fill(cluster)
         contents.check(cluster)
-        assert feature_level(cluster) == level, f"the earlier release is not at feature level {level}"
+        assert feature_level(cluster) == level, f"the previous release is not at feature level {level}"
         copy_bucket(cluster, bucket, copy)
-        report("the earlier release has written, compacted, offloaded and trimmed")
+        report("the previous release has written, compacted, offloaded and trimmed")
 
         elsewhere = dataclasses.replace(site, programs=programs, url=copy.as_uri())
         with elsewhere.cluster("from-copy", NODES, log_level="info") as restored:
@@ -343,8 +346,8 @@ def run(programs: Path, earlier: Path, level: int, directory: Path) -> None:
         check_disks_stay_bounded(cluster, contents.tiered)
         contents.commit(cluster, "after-upgrade", {contents.tiered.topic: contents.tiered.end - 1})
         contents.check(cluster)
-        assert feature_level(cluster) == level, "the feature level has risen"
-        report(f"it keeps offloading at feature level {level}")
+        assert feature_level(cluster) == UPGRADED_LEVEL, "the feature level has risen further"
+        report(f"it keeps offloading at feature level {UPGRADED_LEVEL}")
         lose(cluster)
 
     with site.cluster("after-loss", NODES, log_level="info") as restored:
@@ -356,12 +359,12 @@ def run(programs: Path, earlier: Path, level: int, directory: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
-    parser.add_argument("earlier", type=Path, help="the tidemarkd of an earlier release")
-    parser.add_argument("--level", type=int, required=True, help="the feature level of that release")
+    parser.add_argument("previous", type=Path, help="the tidemarkd of the previous release")
+    parser.add_argument("--level", type=int, required=True, help="the feature level before the upgrade, 3 or higher")
     arguments = parser.parse_args()
     faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
     with scenario_directory() as directory:
-        run(arguments.programs.resolve(), arguments.earlier.resolve(strict=True), arguments.level, directory)
+        run(arguments.programs.resolve(), arguments.previous.resolve(strict=True), arguments.level, directory)
     print("ok")
 
 

@@ -38,7 +38,7 @@ def run(scenarios: Mapping[str, Callable[[Site], None]], description: str | None
     parser.add_argument("scenarios", choices=scenarios, nargs="+")
     parser.add_argument("--jars", default="", help="for `others`: the class path of tests/java/registry")
     parser.add_argument("--seeds", type=int, default=40, help="for `generated_widely` and `upgraded`: how many schemas")
-    parser.add_argument("--previous", type=Path, help="for `upgraded`: the programs of f786c966")
+    parser.add_argument("--previous", type=Path, help="for `upgraded`: the programs of the previous release")
     arguments = parser.parse_args()
     for scenario in arguments.scenarios:
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)

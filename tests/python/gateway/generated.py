@@ -29,8 +29,8 @@ Field = descriptor_pb2.FieldDescriptorProto
 Records = dict[str, bytes]
 
 
-def compiled(site: Site, seeds: range, has_services: bool = True) -> list[ProtoFile]:
-    files = [ProtoFile(seed, has_services) for seed in seeds]
+def compiled(site: Site, seeds: range) -> list[ProtoFile]:
+    files = [ProtoFile(seed) for seed in seeds]
     stubs.generate(site.directory, {f"{it.module}.proto": it.text for it in files})
     return files
 
@@ -212,8 +212,7 @@ def upgraded(site: Site) -> None:
         ]
 
     assert site.previous, "`.ci/long serializers` runs this scenario"
-    # That release refuses most services.
-    files = compiled(site, range(1000, 1000 + site.seeds), has_services=False)
+    files = compiled(site, range(1000, 1000 + site.seeds))
     with dataclasses.replace(site, programs=site.previous.resolve()).nodes("upgraded") as nodes:
         for topic in (f"{file.module}-{writer}" for file in files for writer in ("text", "python", "javascript")):
             nodes.create_topic(topic)

@@ -19,14 +19,14 @@ extend google.protobuf.FieldOptions {{ string note = {number}; }}
 
 
 class ProtoFile:
-    def __init__(self, seed: int, has_service: bool) -> None:
+    def __init__(self, seed: int) -> None:
         self.random, self.serials = random.Random(seed), itertools.count()
         self.module, self.package = f"generated{seed}", f"org.example.shop.v{seed}"
         # By the full name of the message.
         self.values: dict[str, dict[str, Any]] = {}
         messages = [self.message(self.package, 0) for _ in range(self.random.randint(1, 2))]
         self.text = HEADER.format(package=self.package, number=50_000 + seed) + "\n".join(messages)
-        self.text += f"\n{self.service()}" if has_service else ""
+        self.text += f"\n{self.service()}"
 
     def name(self, prefix: str) -> str:
         return f"{prefix}{next(self.serials)}"

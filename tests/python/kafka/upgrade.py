@@ -123,8 +123,6 @@ restarts: list[int] = []
 threads = [threading.Thread(target=write), threading.Thread(target=lambda: restarts.append(copy()))]
 for thread in threads:
     thread.start()
-# An earlier release can leave a member without its partitions if the coordinator changes while it begins: see
-# `OffsetFetch` in `docs/kafka.md`.
 while not all(member.read for readers in members.values() for member in readers):
     time.sleep(0.1)
 print("reads", flush=True)

@@ -39,8 +39,9 @@ class Child:
 class Rig:
     directory: Path
     programs: Path
-    # The programs of the release before these.
-    previous: Path
+    # The programs of the release before these, and of the oldest that the manual names as a source.
+    previous: Path | None
+    oldest_source: Path | None
     stack: contextlib.ExitStack
 
     def start(self, name: str, command: list[str]) -> Child:

@@ -18,7 +18,6 @@ from mirror_rig import Rig
 from moved_address import dns, failover_consumers, switch
 from source_kinds import kafka_2_6, kafka_3_9, kafka_4_4, oauth
 from standby import failover, failover_behind, failover_unanswered
-from third_party import ROOT
 from upgraded_mirror import upgrade
 from way_back import way_back
 
@@ -53,12 +52,16 @@ def show_logs(directory: Path) -> None:
         print(f"--- {log.relative_to(directory)}", *lines[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
 
 
+def absolute(path: str) -> Path:
+    return Path(path).resolve()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
+    parser.add_argument("programs", type=absolute, help="the directory with tidemark and tidemarkd")
     parser.add_argument("scenarios", nargs="*", help=f"some of: {', '.join(SCENARIOS)} [default: all]")
-    previous = ROOT / "target/long/f786c966/target/debug"
-    parser.add_argument("--previous", type=Path, default=previous, help="the programs of f786c966, for `upgrade`")
+    parser.add_argument("--previous", type=absolute, help="for `upgrade`: the programs of the previous release")
+    parser.add_argument("--oldest-source", type=absolute, help="for `upgrade`: the programs of release 0.3.0")
     parser.add_argument("--keep", type=Path, help="a directory in which data and logs are kept")
     arguments = parser.parse_args()
     if unknown := set(arguments.scenarios) - SCENARIOS.keys():
@@ -69,7 +72,7 @@ def main() -> None:
             kept = arguments.keep and tempfile.mkdtemp(prefix=f"{name}-", dir=arguments.keep)
             directory = Path(kept or stack.enter_context(tempfile.TemporaryDirectory())).resolve()
             try:
-                SCENARIOS[name](Rig(directory, arguments.programs.resolve(), arguments.previous.resolve(), stack))
+                SCENARIOS[name](Rig(directory, arguments.programs, arguments.previous, arguments.oldest_source, stack))
             except BaseException:
                 show_logs(directory)
                 raise

@@ -1,4 +1,4 @@
-"""A mirror that the previous release has created, in a cluster that is then upgraded."""
+"""A mirror that the previous release has created at feature level 3, in a cluster that is then upgraded."""
 
 import json
 
@@ -8,7 +8,7 @@ from cutover import Reader, orders
 from mirror_rig import Rig
 from third_party import kafka_go
 
-# Promoted by the previous release, and by this one before the feature level is raised.
+# Promoted by the previous release at level 3, and in a cluster of two releases.
 EARLY, MIDDLE = "early", "middle"
 # With these flags, leaders move only when a node is killed. They do not return to their preferred brokers minutes later, which
 # would move a coordinator and so fail a commit of kafka-go. And on a busy machine, a broker that is merely slow keeps them.
@@ -16,9 +16,10 @@ STEADY_LEADERS = {"leader-balance-interval": "7d", "broker-session-timeout": "15
 
 
 def upgrade(rig: Rig) -> None:
-    """The mirror continues and can be promoted, and earlier promotions no longer deliver their control record to kafka-go."""
-    source = Tidemark(rig.directory / "source", rig.previous, rig.stack, STEADY_LEADERS, is_secured=False)
-    target = Tidemark(rig.directory / "target", rig.previous, rig.stack, STEADY_LEADERS)
+    """The mirror continues and can be promoted, and no promotion delivers its control record to kafka-go."""
+    assert rig.previous and rig.oldest_source, "this scenario needs --previous and --oldest-source"
+    source = Tidemark(rig.directory / "source", rig.oldest_source, rig.stack, STEADY_LEADERS, is_secured=False)
+    target = Tidemark(rig.directory / "target", rig.previous, rig.stack, {**STEADY_LEADERS, "initial-feature-level": "3"})
     target.add_user("shop", "--admin")
     old, new = {"bootstrap.servers": ",".join(source.brokers), "log_level": 2}, target.librdkafka("shop")
     for topic, config in {**TOPICS, EARLY: {}, MIDDLE: {}}.items():
@@ -35,17 +36,25 @@ def upgrade(rig: Rig) -> None:
         records = read(new, topic)
         return Reader(rig, kafka_go(), new, topic, group, len(records)).surplus(records)
 
-    assert surplus(EARLY, "before"), "the previous release is expected to deliver its control record"
-    target.programs = rig.programs
-    with load(old):
-        for node in NODES:
+    def feature_level() -> int:
+        return int(json.loads(target.cli("cluster", "info", "-o", "json"))["feature_level"])
+
+    def upgrade_node(node: int) -> None:
+        with load(old):
             target.kill(node)
             target.start(node)
             await_in_sync(new)
-    assert not (found := surplus(EARLY, "after")), f"kafka-go has received {found}"
+        assert feature_level() == 5
+
+    assert feature_level() == 3
+    target.programs = rig.programs
+    upgrade_node(NODES[0])
     target.cli("mirror", "promote", "east", "--topics", MIDDLE)
     write(new, MIDDLE, orders("own"))
-    assert not (found := surplus(MIDDLE, "middle")), f"kafka-go has received {found}"
+    for node in NODES[1:]:
+        upgrade_node(node)
+    for topic in (EARLY, MIDDLE):
+        assert not (found := surplus(topic, f"after-{topic}")), f"kafka-go has received {found}"
 
     with load(old):
         target.cli("cluster", "upgrade", "--yes")

@@ -127,21 +127,19 @@ def new_broker(site: Site, arguments: argparse.Namespace) -> None:
 
 
 def mixed(site: Site, _: argparse.Namespace) -> None:
+    """Balancing and `leader_racks` work as soon as the first node of a cluster at feature level 3 is upgraded."""
     assert site.previous, "this scenario needs --previous"
-    with cluster(site, "abc", old=(1, 2, 3)) as nodes:
+    with cluster(site, "abc", old=(1, 2, 3), initial_feature_level="3", leader_balance_interval="1s") as nodes:
         nodes.create_topic("orders", partitions=6)
-        for node in (1, 2, 3):
-            print(nodes.cli("cluster", "balancer", "--on", fails=True), file=sys.stderr)
-            print(nodes.cli("topic", "alter", "orders", "--set", "leader_racks=a", fails=True), file=sys.stderr)
-            nodes.cli("partition", "balance", "--dry-run", TIDEMARK_BROKERS=nodes.address(1))
+        for node, rack in zip((1, 2, 3), "bca", strict=True):
             nodes.kill(node)
             nodes.old = nodes.old[1:]
             nodes.start(node)
             nodes.leader("orders")
-        wait_until("the upgrade", lambda: nodes.run("cluster", "upgrade", "--yes").returncode == 0)
-        nodes.cli("cluster", "balancer", "--on", "--interval", "200ms")
-        nodes.cli("topic", "alter", "orders", "--set", "leader_racks=a")
-        await_state(nodes, "balanced", "limited")
+            nodes.cli("cluster", "balancer", "--on", "--interval", "200ms")
+            nodes.cli("topic", "alter", "orders", "--set", f"leader_racks={rack}")
+            await_leader(nodes, "orders", nodes.racks.index(rack) + 1)
+            await_state(nodes, "balanced", "limited")
 
 
 SCENARIOS = {it.__name__: it for it in (preferred_rack, restored, new_broker, mixed)}
@@ -151,7 +149,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
     parser.add_argument("scenarios", choices=SCENARIOS, nargs="+")
-    parser.add_argument("--previous", type=Path, help="the programs of a release below feature level 4, for `mixed`")
+    parser.add_argument("--previous", type=Path, help="the programs of the previous release, for `mixed`")
     parser.add_argument("--mib", type=int, default=32, help="the size of the topic before the new broker joins")
     parser.add_argument("--rate", type=int, default=50, help="records of 4 KiB per second")
     parser.add_argument("--baseline", type=float, default=3, help="seconds for which the latency is measured before")

@@ -1,8 +1,8 @@
-//! `upgrade`: performs a rolling upgrade under load from an earlier release to the current source,
-//! downgrades, and upgrades again. It then raises the feature level, which must lock out the
-//! earlier release, and checks that acknowledged records survived.
+//! `upgrade`: performs a rolling upgrade under load from the previous release to the current source,
+//! rolls back, and upgrades again. It then raises the feature level, which must lock out the
+//! previous release, and checks that acknowledged records survived.
 //!
-//! Not part of `cargo test`: it needs the earlier release's binary. After each node, the
+//! Not part of `cargo test`: it needs the previous release's binary. After each node, the
 //! mixed-version cluster runs for a while with injected faults. The history checker verifies what
 //! the native clients observed, and `upgrade.py` does so for librdkafka.
 #![expect(clippy::print_stdout, reason = "this program prints a report")]
@@ -15,6 +15,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
+use serde_json::Value;
 use tidemark_client::{AccessChanges, NewTopic};
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 use tidemark_tests::{
@@ -29,16 +30,20 @@ use tidemark_tests::{
 const PARTITIONS: u32 = 3;
 const LEDGER: &str = "ledger";
 const TOPICS: [&str; 3] = [LEDGER, "numbers", "copies"];
-const ADDRESS_RANGE: &str = "127.0.0.0/8";
+/// The highest feature level of the previous release, and the lowest at which the current source serves.
+const PREVIOUS_LEVEL: u8 = 5;
+/// The level of the current source, which the previous release does not support.
+const NEXT_LEVEL: u8 = 6;
 
 /// Upgrades a cluster of three nodes under load and checks that no acknowledged record is lost.
 #[derive(Parser)]
 struct Arguments {
-    /// The `tidemarkd` of the earlier release.
-    earlier: PathBuf,
-    /// The feature level of the earlier release. From 2 on, the cluster has an ACL and a quota from
-    /// the start. From 3 it also has an ACL for a CIDR block and a share group's settings.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
+    /// The `tidemarkd` of the previous release.
+    previous: PathBuf,
+    /// The cluster's feature level before the upgrade. From 2 on, the cluster has an ACL and a quota
+    /// from the start. From 3 it also has an ACL for a CIDR block and a share group's settings.
+    #[arg(long, default_value_t = PREVIOUS_LEVEL)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(PREVIOUS_LEVEL)))]
     level: u8,
     /// The number of faults before the first node is upgraded, and after each change of a node's
     /// version.
@@ -51,14 +56,15 @@ struct Arguments {
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    let earlier = arguments.earlier.canonicalize().context("the earlier release")?;
+    let previous = arguments.previous.canonicalize().context("the previous release")?;
     // The packages are installed first, because the cluster's network namespace has no route to the
     // package index.
     let mut script = python("kafka/upgrade.py", &["confluent-kafka==2.16.2"])?;
     let config = ClusterConfig {
-        program: Some(earlier.clone()),
+        program: Some(previous.clone()),
         ..ClusterConfig::nodes(3).network(Kind::Namespaces)
     };
+    let config = config.flag("initial-feature-level", &arguments.level.to_string());
     cluster::with(config, |cluster| {
         for topic in TOPICS {
             let topic = NewTopic::new(topic).partitions(PARTITIONS).replication_factor(3);
@@ -72,8 +78,7 @@ fn main() -> Result<()> {
             cluster.cli().done(&["quota", "set", "--client-id", "reports", "--consume", "10MiB"]);
         }
         if arguments.level >= 3 {
-            allow_from(cluster, ADDRESS_RANGE)?;
-            configure_queue(cluster, 2);
+            allow_from(cluster, "127.0.0.0/8")?;
         }
         let workload =
             Workload::start(cluster.client_config(), WorkloadConfig::new(LEDGER, PARTITIONS))?;
@@ -84,8 +89,9 @@ fn main() -> Result<()> {
         let mut said = BufReader::new(client.stdout.as_mut().context("piped")?).lines();
         said.next().context("the consumer groups did not start to read")??;
         let faults = Faults::new(arguments.seed, LEDGER);
-        let upgraded =
-            Run { cluster, workload: &workload, faults, arguments: &arguments }.all(&earlier);
+        let mut run =
+            Run { cluster, workload: &workload, faults, arguments: &arguments, attempts: None };
+        let upgraded = run.all(&previous);
         // This closes the script's input, which makes it stop producing and verify what it has
         // consumed.
         let output = client.wait_with_output()?;
@@ -113,52 +119,48 @@ fn allow_from(cluster: &Cluster, host: &str) -> Result<()> {
     cluster.ask(async |admin| Ok(admin.change_access(changes).await?.remove(0)?))
 }
 
-/// Writes a record that the metadata log stores differently at levels 3 and 4.
-fn configure_queue(cluster: &Cluster, attempts: u32) {
-    cluster.cli().done(&["group", "alter", "jobs", "--attempts", &attempts.to_string()]);
-}
-
 struct Run<'a> {
     cluster: &'a mut Cluster,
     workload: &'a Workload,
     faults: Faults,
     arguments: &'a Arguments,
+    /// The latest delivery limit of the share group `jobs`.
+    attempts: Option<u32>,
 }
 
 impl Run<'_> {
-    fn all(&mut self, earlier: &Path) -> Result<()> {
+    fn all(&mut self, previous: &Path) -> Result<()> {
+        if self.arguments.level >= 3 {
+            self.configure_queue()?;
+        }
         self.inject_round()?;
-        self.roll(None)?;
         self.expect_level(self.arguments.level)?;
-        self.roll(Some(earlier))?;
         self.roll(None)?;
-        self.expect_level(self.arguments.level)?;
-        self.lock_out(earlier)
+        self.roll(Some(previous))?;
+        self.roll(None)?;
+        self.lock_out(previous)
     }
 
-    /// Raises the feature level above that of the earlier release.
-    fn lock_out(&mut self, earlier: &Path) -> Result<()> {
-        self.await_reports()?;
-        allow_from(self.cluster, ADDRESS_RANGE).context("use a feature of level 3")?;
-        self.expect_level(self.arguments.level.max(3))?;
-        self.inject_round()?;
+    /// Raises the feature level above that of the previous release.
+    fn lock_out(&mut self, previous: &Path) -> Result<()> {
         self.await_in_sync()?;
         self.await_reports()?;
-        self.cluster.ask(async |admin| Ok(admin.raise_feature_level(5).await?))?;
-        self.expect_level(5)?;
-        configure_queue(self.cluster, 3);
+        self.cluster.cli().done(&["cluster", "upgrade", "--yes"]);
+        self.expect_level(NEXT_LEVEL)?;
+        self.configure_queue()?;
         self.inject_round()?;
+        let refusal = format!("format version {NEXT_LEVEL}");
         for node in self.cluster.ids() {
             self.await_in_sync()?;
             self.cluster.terminate(node)?;
-            let output = self.cluster.start_refused(node, earlier)?;
+            let output = self.cluster.start_refused(node, previous)?;
             let said = String::from_utf8_lossy(&output.stderr);
-            let is_refused = !output.status.success() && said.contains("format version 5");
-            ensure!(is_refused, "the earlier release does not refuse node {node}: {said}");
+            let is_refused = !output.status.success() && said.contains(&refusal);
+            ensure!(is_refused, "the previous release does not refuse node {node}: {said}");
             self.cluster.start_node(node)?;
         }
-        println!("at level 5 the earlier release refuses every data directory");
-        Ok(())
+        println!("at level {NEXT_LEVEL} the previous release refuses every data directory");
+        self.configure_queue()
     }
 
     /// Restarts each node with `program`, or with the current build if it is `None`. The active
@@ -173,29 +175,40 @@ impl Run<'_> {
             self.await_in_sync()?;
             let restarted = self.cluster.restart_with(node, program);
             restarted.with_context(|| format!("{verb} node {node}"))?;
+            // The first upgraded broker has the level raised before it serves.
+            self.expect_level(PREVIOUS_LEVEL)?;
             let pause = self.workload.await_progress(TIMEOUT)?;
             println!("node {node} is {verb}d; writes resumed after {pause:?}");
             self.inject_round()?;
-            if self.arguments.level >= 3 {
-                configure_queue(self.cluster, 4 + node);
-            }
+            self.configure_queue()?;
             if !left.is_empty() {
-                self.expect_refusals()?;
+                self.expect_refusal()?;
             }
+            self.expect_level(PREVIOUS_LEVEL)?;
         }
         Ok(())
     }
 
-    /// A cluster of two releases must stay at the level of the earlier one.
-    fn expect_refusals(&self) -> Result<()> {
-        if self.arguments.level < 3 {
-            let refused = allow_from(self.cluster, ADDRESS_RANGE).err();
-            println!("  refused: {}", refused.context("a mixed cluster has used level 3")?);
+    /// A cluster of two releases must stay at the level of the previous one.
+    fn expect_refusal(&self) -> Result<()> {
+        self.await_reports()?;
+        let raised =
+            self.cluster.ask(async |admin| Ok(admin.raise_feature_level(NEXT_LEVEL).await?));
+        println!("  refused: {}", raised.err().context("a mixed cluster has raised its level")?);
+        Ok(())
+    }
+
+    /// Writes a record that the metadata log stores differently at levels 3 and 4, and checks that
+    /// the one before has survived.
+    fn configure_queue(&mut self) -> Result<()> {
+        let attempts = self.attempts.map_or(6, |last| last + 1);
+        let arguments =
+            ["group", "alter", "jobs", "--attempts", &attempts.to_string(), "-o", "json"];
+        let altered = self.cluster.cli().done(&arguments).json();
+        if let Some(last) = self.attempts.replace(attempts) {
+            let before = altered["changes"][0]["before"].as_str();
+            ensure!(before == Some(&last.to_string()), "the limit was not {last}: {altered}");
         }
-        let next = self.arguments.level.max(3) + 1;
-        let refused =
-            self.cluster.ask(async |admin| Ok(admin.raise_feature_level(next).await?)).err();
-        println!("  refused: {}", refused.context("a mixed cluster has raised its level")?);
         Ok(())
     }
 
@@ -218,15 +231,19 @@ impl Run<'_> {
     /// The level rises only while the active controller hears from all nodes, and writes resume before that.
     fn await_reports(&self) -> Result<()> {
         eventually("every node to report its level", || {
-            let levels = self.cluster.ask(async |admin| Ok(admin.feature_levels().await?))?;
-            Ok(levels.is_some_and(|it| it.nodes.iter().all(|node| node.supported.is_some())))
+            let info = self.cluster_info();
+            let nodes = info["supported_levels"].as_array().context("the supported levels")?;
+            Ok(nodes.iter().all(|node| !node["level"].is_null()))
         })
     }
 
     fn expect_level(&self, expected: u8) -> Result<()> {
-        let levels = self.cluster.ask(async |admin| Ok(admin.feature_levels().await?))?;
-        let level = levels.context("the cluster reports no level")?.cluster;
-        ensure!(level == expected, "the feature level is {level}, not {expected}");
+        let level = &self.cluster_info()["feature_level"];
+        ensure!(*level == expected, "the feature level is {level}, not {expected}");
         Ok(())
+    }
+
+    fn cluster_info(&self) -> Value {
+        self.cluster.cli().done(&["cluster", "info", "-o", "json", "--timeout", "1m"]).json()
     }
 }
