@@ -33,8 +33,7 @@ pub struct Checkpoint {
     #[serde(default)]
     pub summary: Option<Summary>,
     /// Exclusive end of the records that the replica knows to be committed, and the leader epoch in
-    /// which it learned that. The caller sets it, from feature level 4 on.
-    #[doc(hidden)]
+    /// which it learned that. The caller sets it.
     #[serde(default)]
     pub committed: Option<(Offset, LeaderEpoch)>,
     /// How far compaction has come. It holds only for exactly the segments in `sealed`.

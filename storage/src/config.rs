@@ -90,6 +90,3 @@ pub struct AppendOutcome {
     /// Newest timestamp of the batches.
     pub max_timestamp_ms: TimestampMs,
 }
-
-#[doc(hidden)]
-pub use crate::compat::Appended;

@@ -123,7 +123,6 @@ pub struct Checkpoints {
 
 impl Checkpoints {
     /// Whether the checkpoint file was corrupt, outdated, or missing although there were logs.
-    #[doc(hidden)]
     pub fn is_lost(&self) -> bool {
         self.is_lost
     }
@@ -382,11 +381,6 @@ impl<D: Disk> DataDir<D> {
     /// Size and free space of the file system.
     pub fn space(&self) -> Result<Space, DiskError> {
         self.disk.space(&self.root)
-    }
-
-    /// [`Self::recover`] on the calling thread.
-    pub fn load_checkpoints(&self) -> Result<Checkpoints, OpenError> {
-        self.recover(1)
     }
 
     /// Whether the marker of a clean shutdown exists, which it does only until the recovery.

@@ -32,16 +32,9 @@ use rustix::io::Errno;
 pub(crate) use overlay::OverlayDisk;
 pub use real::{Capabilities, MappedFile, RealDisk, RealLock};
 #[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub use sim::Refusals;
-#[cfg(feature = "simulation")]
-pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
+pub use sim::{FaultCounts, Faults, Refusals, SimDisk, SimFile, SimLock};
 pub(crate) use slice::{BatchStart, Verifier};
 pub use slice::{FileSlice, Tally};
-
-#[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub use crate::compat::Mishaps;
 
 /// Bytes of a page: the unit in which a power loss keeps or loses data, and the smallest unit of the
 /// page cache. File formats depend on it, so it is the same on machines with larger memory pages.
@@ -265,7 +258,6 @@ impl DiskError {
 
     /// Whether stored bytes cannot be read back: the device or the file system reports an error, or
     /// the file has become shorter. Unlike a lack of memory or descriptors, this is damage.
-    #[doc(hidden)]
     pub fn is_unreadable(&self) -> bool {
         use Operation::{List, Open, Read, Stat};
         let Self::Io { operation: Read | Open | Stat | List, source, .. } = self else {

@@ -29,7 +29,6 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether stored data is corrupt or unreadable, so that another attempt would fail too.
-    #[doc(hidden)]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { .. } | Self::Disk(DiskError::TooLarge { .. }) => true,

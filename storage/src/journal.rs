@@ -118,7 +118,6 @@ struct Frame<D: Disk> {
 
 /// How much of a journal is in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JournalUsage {
     /// The size of all its files.
     pub allocated_bytes: u64,
@@ -320,7 +319,6 @@ pub struct CommitJob<D: Disk> {
 
 /// What a [`CommitJob`] made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Committed {
     pub sequence: u64,
     pub entries: usize,

@@ -14,12 +14,10 @@
 mod checked;
 pub mod checkpoint;
 mod compaction;
-mod compat;
 pub mod config;
 pub mod data_dir;
 mod directories;
 pub mod disk;
-#[doc(hidden)]
 pub mod envelope;
 pub mod epochs;
 pub mod error;
@@ -47,20 +45,11 @@ pub use epochs::{EpochEnd, EpochHistory, EpochStart};
 pub use error::{AppendError, FlushError, OpenError, ReadError, StorageError};
 pub use journal::{CommitJob, Committed, Journal, JournalUsage, Replayed};
 pub use log::{
-    CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats, Extent, FlushJob,
-    FlushOutcome, JournalReceipt, Journaled, Log, LogReader, ReadOutcome, Recovery, Residency,
-    RetentionStats, Scrubbed, SummaryJob, delete_log_dir,
-};
-#[doc(hidden)]
-pub use log::{
-    CompactionState, EpochLimit, RebuildPolicy, RepairError, RepairJob, RepairOutcome, RepairStep,
-    WriteCacheMemory, WritePolicy,
+    CompactionBounds, CompactionJob, CompactionOutcome, CompactionState, CompactionStats,
+    EpochLimit, Extent, FlushJob, FlushOutcome, JournalReceipt, Journaled, Log, LogReader,
+    ReadOutcome, RebuildPolicy, Recovery, RepairError, RepairJob, RepairOutcome, RepairStep,
+    Residency, RetentionStats, Scrubbed, SummaryJob, WriteCacheMemory, WritePolicy, delete_log_dir,
 };
 pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;
 pub use summary::{SUMMARY_BYTES_MAX, Summary};
-
-#[doc(hidden)]
-pub use crate::compat::{
-    Appended, Compacted, CompactionDone, Deleted, FlushDone, is_nobodys_log_dir,
-};

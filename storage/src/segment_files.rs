@@ -157,10 +157,7 @@ impl<D: Disk> SegmentFiles<D> {
         // After a panic a holder may be missing from the list. Its file then stays open longer.
         self.open.clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-#[doc(hidden)]
-impl<D: Disk> SegmentFiles<D> {
     /// Lets logs cache batches in `memory`. Without it, every append is written at once.
     #[must_use]
     pub fn with_write_cache(self, memory: Arc<WriteCacheMemory>) -> Self {

@@ -14,3 +14,4 @@ mod restore;
 mod schemas;
 mod tiering;
 mod times;
+mod unrecorded_election;

@@ -214,7 +214,7 @@ impl Step<'_> {
         let (now, mark, deleted_to) = (self.now(), Mark::new(0, job.decided.1, end), next.start);
         let committed = Arc::clone(self.writer.manifest());
         next.complete_ms = self.complete_ms(&committed);
-        next.start_over_at(start, now);
+        next.start_over(start, now);
         for mut entry in job.into_entries() {
             entry.set_marks(&[mark]);
             next.push(entry);

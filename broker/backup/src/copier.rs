@@ -363,7 +363,7 @@ impl Step<'_> {
             self.is_housekeeping =
                 self.is_due(Work::Sweep, Instant::now() >= self.copier.housekeeping_at);
             // The backup expires like deleted records. Copying begins again at the log start.
-            next.start_over_at(0, self.now());
+            next.start_over(0, self.now());
             next.complete_ms = 0;
             self.copier.jobs = Jobs::default();
             self.copier.lead(|it| {
@@ -470,7 +470,7 @@ impl Step<'_> {
             let kept = timing.keep_deleted + timing.grace * CUT_GRACES;
             let wall_ms = handle.state().cut_ms.max(now.wall_ms.saturating_sub(millis(kept)));
             let before = Moment::new(store_ms, wall_ms);
-            match next.expire_history_before(&handle.bucket, self.writer.dir(), before).await {
+            match next.expire_history(&handle.bucket, self.writer.dir(), before).await {
                 // The sweep finds that manifest page too.
                 Err(error) if error.is_damage() => {}
                 expired => expired?,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use tidemark_bucket::{Entry, Manifest, Moment, Retention};
-use tidemark_controller::{FeatureLevel, settings::TopicDurability};
+use tidemark_controller::settings::TopicDurability;
 use tidemark_node::bucket::millis;
 use tidemark_partitions::shard::Command;
 use tidemark_protocol::{ErrorCode, Failure, Offset, batch::BatchHeader};
@@ -28,10 +28,10 @@ impl Step<'_> {
                  `tidemark topic restore --at` can still recover them"
             );
             if common > next.start {
-                next.supersede_at(now);
+                next.supersede(now);
                 next.truncate(&self.context.handle.bucket, common).await?;
             } else {
-                next.start_over_at(view.remote.tiering().floor.max(local_start), now);
+                next.start_over(view.remote.tiering().floor.max(local_start), now);
             }
         }
         if let Some(start) = view.start().deleted_below.filter(|start| *start > next.start) {
@@ -87,10 +87,7 @@ impl Step<'_> {
     fn may_have_lost(&self, manifest: &Manifest) -> bool {
         let Self { image, topic, .. } = self;
         let Some(last) = manifest.entries.last() else { return true };
-        // Below that level the metadata does not record unclean elections. A single node has none.
-        let is_unrecorded = image.feature_level() < FeatureLevel::V4 && image.brokers().len() > 1;
         image.loss_epoch(self.view().id).is_some_and(|epoch| epoch > last.last_epoch)
-            || is_unrecorded
             || topic.config.durability == TopicDurability::Memory
             || image.mirror_state(topic.id).is_some()
     }

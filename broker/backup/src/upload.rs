@@ -297,7 +297,7 @@ fn build(
         };
         let copy =
             |to: &mut [u8]| part.bytes.copy_front(to).map_err(|it| Stop::from(unreadable(it)));
-        builder.extend_from((builder.end(), part.bytes.len()), copy, &part.aborted)?;
+        builder.extend(builder.end(), part.bytes.len(), copy, &part.aborted)?;
     }
     if builder.end() == base {
         return Err(Stop::Outdated);

@@ -79,7 +79,7 @@ impl Step<'_> {
             // Every manifest page has just been read, and these are all their entries.
             needed.extend(manifest.chapters.iter().chain(&inspected.present));
         }
-        match self.copier.sweeper.sweep_listed(bucket, self.writer, listed, &needed).await {
+        match self.copier.sweeper.sweep(bucket, self.writer, listed, &needed).await {
             // Nothing is deleted while it is unknown what is needed.
             Err(error) if error.is_damage() => {
                 let mut next = Manifest::clone(self.writer.manifest());

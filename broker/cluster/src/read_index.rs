@@ -1,7 +1,7 @@
 //! Raft's `ReadIndex`: finds an index that covers all metadata that was committed before the call.
 //!
 //! A controller that has been replaced may not know it yet. So its log end counts only if a majority of
-//! the voters are still in its term afterwards. The requests are ones that all releases serve.
+//! the voters are still in its term afterwards.
 
 use std::time::Duration;
 

@@ -34,7 +34,6 @@ mod sessions;
 mod share;
 pub mod signed_offset;
 pub mod state;
-#[doc(hidden)]
 pub mod streams;
 mod subscription;
 
@@ -42,14 +41,12 @@ use std::sync::Arc;
 
 use tidemark_protocol::{ErrorCode, Failure, Offset};
 
-#[doc(hidden)]
-pub use self::share::{SavedQueue, SavedQueues};
 pub use self::{
     assignor::Assignor,
     config::GroupConfig,
     offsets::MirrorOffsets,
     request::*,
-    share::{ShareGroup, ShareGroups, ShareHeartbeat, ShareMembership},
+    share::{SavedQueue, SavedQueues, ShareGroup, ShareGroups, ShareHeartbeat, ShareMembership},
     state::State,
 };
 use self::{
@@ -473,10 +470,7 @@ impl GroupCoordinator {
     fn inspector(&self) -> Inspector<'_> {
         Inspector::new(&self.context)
     }
-}
 
-#[doc(hidden)]
-impl GroupCoordinator {
     /// Whether one of its records gets the [`record::TOPIC_EXISTS_HEADER`].
     pub fn deletes_in_existing_topic(&self, record: &Record) -> bool {
         let exists = |topic_id| self.context.topics.get(topic_id).is_some();

@@ -22,12 +22,10 @@
 //! Reading order: [`record`], [`decision`], [`topics`], [`groups`], [`transactions`],
 //! [`producer_state`], [`registry`].
 
-mod compat;
 pub mod deadlines;
 pub mod decision;
 pub mod groups;
 pub mod limits;
-#[doc(hidden)]
 pub mod memory;
 pub mod pattern;
 pub mod producer_ids;

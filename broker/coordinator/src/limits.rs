@@ -42,7 +42,6 @@ pub(crate) const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
 /// Most active tasks of a Streams group. The targets of all members have to fit one decision.
 pub(crate) const TASKS_MAX: usize = 20_000;
 /// Most standby replicas of a task.
-#[doc(hidden)]
 pub const STANDBY_REPLICAS_MAX: u32 = 8;
 /// Longest host in the endpoint of a Streams member. Every DNS name fits.
 pub(crate) const ENDPOINT_HOST_BYTES_MAX: usize = 255;

@@ -2,7 +2,6 @@
 
 /// The estimated size of a coordinator's state, and what its limit has caused since the last report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemoryUse {
     pub bytes: usize,
     /// Requests that were refused, wholly or in part.

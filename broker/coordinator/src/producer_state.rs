@@ -218,10 +218,7 @@ impl ProducerStates {
             self.log.remove(producer_id);
         }
     }
-}
 
-#[doc(hidden)]
-impl ProducerStates {
     /// Like [`Self::forget_producers`], but keeps the idempotent producers whose ids are at least
     /// `kept_from`, so that a retry of a copied batch is recognized. Their next batch may have any
     /// sequence number, because the source may have acknowledged batches that were never copied.

@@ -9,7 +9,6 @@ mod catalog;
 mod delete;
 mod export;
 mod follow;
-#[doc(hidden)]
 pub mod id_blocks;
 mod plan;
 mod read;
@@ -23,12 +22,11 @@ use tidemark_protocol::{
     subject,
 };
 
-pub use self::state::RegistryState;
 use self::{add::Addition, record::Change};
-#[doc(hidden)]
 pub use self::{
     catalog::Catalog,
     plan::{Plan, Reach},
+    state::RegistryState,
 };
 use crate::{Decision, LoadError, Record, Token, decision::Reply};
 

@@ -40,8 +40,6 @@ pub struct Topics {
     by_id: SharedMap<TopicId, Arc<Topic>>,
     by_name: SharedMap<Arc<str>, TopicId>,
     readers: Option<Arc<dyn Readers>>,
-    has_first_release: bool,
-    batches_assignments: bool,
 }
 
 /// Whose subscription it is.
@@ -59,20 +57,17 @@ pub trait Readers: Debug + Send + Sync {
     fn version(&self) -> usize;
 
     /// Lets [`Self::changed_since`] of later rules see these.
-    #[doc(hidden)]
     fn as_any(&self) -> Option<&dyn Any> {
         None
     }
 
     /// For whom these rules may answer differently than earlier ones.
-    #[doc(hidden)]
     fn changed_since(&self, _before: &dyn Readers) -> ChangedReaders {
         ChangedReaders::All
     }
 }
 
 /// The users whose right to read some topic may have changed.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum ChangedReaders {
     All,
@@ -91,10 +86,7 @@ impl ChangedReaders {
 
 impl PartialEq for Topics {
     fn eq(&self, other: &Self) -> bool {
-        self.by_id == other.by_id
-            && self.readers_version() == other.readers_version()
-            && self.has_first_release == other.has_first_release
-            && self.batches_assignments == other.batches_assignments
+        self.by_id == other.by_id && self.readers_version() == other.readers_version()
     }
 }
 
@@ -105,21 +97,6 @@ impl Topics {
     #[must_use]
     pub fn with_readers(self, readers: Option<Arc<dyn Readers>>) -> Self {
         Self { readers, ..self }
-    }
-
-    /// Whether a broker may be of the first release, which refuses classic members in a group with
-    /// server-side assignment. Any broker may come to coordinate any group.
-    #[must_use]
-    pub fn with_first_release(self, has_first_release: bool) -> Self {
-        Self { has_first_release, ..self }
-    }
-
-    pub(crate) fn batches_assignments(&self) -> bool {
-        self.batches_assignments
-    }
-
-    pub(crate) fn has_first_release(&self) -> bool {
-        self.has_first_release
     }
 
     pub(crate) fn may_read(&self, reader: Reader<'_>, topic: &str) -> bool {
@@ -142,15 +119,6 @@ impl Topics {
     /// In the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.iter().filter_map(|(_, id)| self.get(*id))
-    }
-}
-
-#[doc(hidden)]
-impl Topics {
-    /// Whether every broker can take over a consumer group whose assignment is pending.
-    #[must_use]
-    pub fn with_batched_assignments(self, batches_assignments: bool) -> Self {
-        Self { batches_assignments, ..self }
     }
 
     /// Adds or replaces a topic. A changed clone shares the others.

@@ -469,10 +469,7 @@ impl TransactionCoordinator {
             wake_at_ms: self.deadlines.next_ms(),
         }
     }
-}
 
-#[doc(hidden)]
-impl TransactionCoordinator {
     /// Applies [`TransactionConfig::ended_kept_ms`] also to ids that have had no transaction yet.
     pub fn keep_new_ids(&mut self) {
         self.keeps_new_ids = true;

@@ -3,6 +3,5 @@
 pub(super) mod admin;
 pub(super) mod classic;
 pub(super) mod consumer;
-pub(super) mod negative_offsets;
 pub(super) mod offsets;
 pub(super) mod streams;

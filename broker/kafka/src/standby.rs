@@ -86,7 +86,7 @@ pub(super) fn begin(handler: &KafkaHandler, Request { correlation, body }: Reque
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use tidemark_mirror_core::kafka::{ReadState, encode};
+    use tidemark_mirror_core::kafka::{CLIENT_ID, ReadState, encode};
 
     use super::*;
 
@@ -94,7 +94,7 @@ mod tests {
         #[test]
         fn a_request_is_read_once_it_is_whole_and_no_damage_panics(at: usize, byte: u8) {
             let request = StateRequest::Users { known: Some(7) };
-            let whole = BytesMut::from(encode(&ReadState::new(request.clone()), 0, 42));
+            let whole = BytesMut::from(encode(CLIENT_ID, &ReadState::new(request.clone()), (0, 42)));
             let at = at % whole.len();
             prop_assert!(matches!(decode(&mut whole[..at].into()), None | Some(Ok(None))));
             let mut buffer = whole.clone();

@@ -31,10 +31,7 @@ use uuid::Uuid;
 
 use crate::{
     Context, TIMEOUT_MS, code_by_id,
-    groups::{
-        negative_offsets::make_storable,
-        offsets::{member, to_commit, unless_new},
-    },
+    groups::offsets::{member, to_commit, unless_new},
     partition,
     reply::refused,
 };
@@ -100,7 +97,6 @@ pub(super) async fn commit_offsets(
             to_commit(partition, one.committed_offset, one.committed_leader_epoch, metadata)
         }));
     }
-    make_storable(&context.broker, &request.group_id, &mut commits).await;
     let count = commits.len();
     let instance = request.group_instance_id.as_deref();
     let commit = CommitTransactionalOffsetsRequest {

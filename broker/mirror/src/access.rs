@@ -161,13 +161,6 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
              ACLs for {ANONYMOUS}"
         ));
     }
-    if !image.has_mirror_history() {
-        warnings.push(
-            "below feature level 4, a promotion does not restore Write ACLs that the source has \
-             removed or denied; fence the source after it, or run `tidemark cluster upgrade`"
-                .to_owned(),
-        );
-    }
     warnings
 }
 
@@ -255,7 +248,6 @@ pub(super) async fn copy(
     // nothing explicitly had no ACLs to copy before its fence.
     let is_first = image.copied_access(mirror).is_none()
         && source.rules.iter().any(|it| it.permission == Permission::Allow);
-    let records_fences = image.has_mirror_history() && !is_first;
     if !plan.changes.is_empty() && !is_first {
         let has_same = async |mut client: Client| {
             let other = read(&mut client, &image).await?;
@@ -265,10 +257,10 @@ pub(super) async fn copy(
     }
     for some in plan.changes.chunks(CHANGES_MAX) {
         let (mirror, changes) = (mirror.to_owned(), some.to_vec());
-        let change = if records_fences {
-            ChangeMirror::FollowAccess { mirror, changes, now_ms: mirrors.node.clock.wall_ms() }
-        } else {
+        let change = if is_first {
             ChangeMirror::Access { mirror, changes }
+        } else {
+            ChangeMirror::FollowAccess { mirror, changes, now_ms: mirrors.node.clock.wall_ms() }
         };
         let failed = |failure| format!("cannot store the source's ACLs and quotas: {failure}");
         mirrors.submit(change).await.map_err(failed)?;
@@ -284,7 +276,7 @@ pub(super) async fn adopt(
     client: &mut Client,
 ) -> Result<(), String> {
     let image = mirrors.node.image();
-    if !image.has_mirror_history() || image.mirror(name).is_none_or(|it| !it.config.copies_access) {
+    if image.mirror(name).is_none_or(|it| !it.config.copies_access) {
         return Ok(());
     }
     // Only the first copy takes the source's DENY ACLs for permanent ones.

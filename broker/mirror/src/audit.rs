@@ -38,7 +38,7 @@ pub(crate) async fn run(
     let verdict = match audit {
         Audit::Records(last) => records(&mut sides, last).await?,
         Audit::PurgedKeys => deleted_keys(&mut sides, DeletedKeys::proven(), rate).await?,
-        _ => deleted_keys(&mut sides, DeletedKeys::default(), rate).await?,
+        Audit::DeletedKeys => deleted_keys(&mut sides, DeletedKeys::default(), rate).await?,
     };
     sides.close();
     Ok(verdict)

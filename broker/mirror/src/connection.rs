@@ -165,7 +165,7 @@ impl Connection {
         };
         let mut requests = Vec::new();
         for (call, (version, correlation)) in numbered() {
-            requests.extend_from_slice(&kafka::encode_as(client_id, call, (version, correlation)));
+            requests.extend_from_slice(&kafka::encode(client_id, call, (version, correlation)));
             self.correlation = correlation.wrapping_add(1);
         }
         let address = self.address.clone();
@@ -180,7 +180,7 @@ impl Connection {
             let may_cut = C::KEY == Fetch::KEY && calls.len() == 1;
             let (frame, is_whole) = self.receive(may_cut).await.map_err(|error| failed(&error))?;
             self.traffic_bytes += frame.len() as u64;
-            let (response, throttle_ms) = kafka::decode_throttled(call, numbers, frame);
+            let (response, throttle_ms) = kafka::decode(call, numbers, frame);
             if throttle_ms > 0 && self.versions.throttles_clients() {
                 let at =
                     Instant::now() + Duration::from_millis(throttle_ms.into()).min(THROTTLE_MAX);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_controller::{FeatureLevel, Image, names::quote};
+use tidemark_controller::{Image, names::quote};
 use tidemark_mirror_core::kafka::{Call, DescribeAcls, DescribeQuotas, ListUsers};
 use tidemark_node::inventory::State;
 use tidemark_protocol::messages::{ChangeMirrorResponse, MirrorConfig};
@@ -110,20 +110,12 @@ async fn inspect(
         State::ProducerIds => {
             let has = |topic: &str| client.cluster.topics.contains_key(topic);
             TRANSACTION_TOPICS.into_iter().any(has).then(|| {
-                let upgrade = if image.feature_level() < FeatureLevel::V4 {
-                    "; run `tidemark cluster upgrade` before the promotion, or Flink jobs with an \
-                     exactly-once sink cannot restore their savepoints"
-                } else {
-                    ""
-                };
-                format!(
-                    "transactional ids are not copied; restart transactional producers when they \
-                     move here{upgrade}"
-                )
+                "transactional ids are not copied; restart transactional producers when they move here"
+                    .to_owned()
             })
         }
         State::Users => {
-            let mut users = names(client, ListUsers::default()).await?;
+            let mut users = names(client, ListUsers).await?;
             users.retain(|user| !image.access().users.contains_key(user));
             quoted(users).map(|users| {
                 format!("users are not copied without --access and a Tidemark source; create them with `tidemark user create`: {users}")

@@ -351,8 +351,7 @@ impl<'a> Promotion<'a> {
         let ids: Vec<_> = chosen.iter().map(|(topic, _)| topic.id).collect();
         let is_ending = self.options.topics.is_empty();
         let events: Vec<_> = fences.changes().iter().map(|it| (self.audit)(&image, it)).collect();
-        let begun =
-            mirrors.submit(self.beginning(&image, (!is_ending).then(|| ids.clone()), now_ms)).await;
+        let begun = mirrors.submit(self.beginning((!is_ending).then(|| ids.clone()), now_ms)).await;
         for end in events {
             end(begun.as_ref().err());
         }
@@ -394,22 +393,14 @@ impl<'a> Promotion<'a> {
         fences
     }
 
-    /// The change that begins the promotion, in the form of the cluster's feature level.
-    fn beginning(
-        &self,
-        image: &Image,
-        topics: Option<Vec<TopicId>>,
-        now_ms: TimestampMs,
-    ) -> ChangeMirror {
+    /// The change that begins the promotion.
+    fn beginning(&self, topics: Option<Vec<TopicId>>, now_ms: TimestampMs) -> ChangeMirror {
         let (mirror, is_forced) = (self.name.to_owned(), self.options.force);
         match self.options.restored_writes.clone() {
             RestoredWrites::Users(users) => {
                 ChangeMirror::Facts(FactChange::BeginPromotion { mirror, topics, users, now_ms })
             }
-            _ if image.has_mirror_history() => {
-                ChangeMirror::Promote { mirror, topics, is_forced, now_ms }
-            }
-            _ => ChangeMirror::BeginPromotion { mirror, topics },
+            _ => ChangeMirror::Promote { mirror, topics, is_forced, now_ms },
         }
     }
 

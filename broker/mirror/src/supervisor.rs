@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use tidemark_controller::{
     ChangeMirror, Image, MirrorPhase,
-    mirror_facts::{FACTS, FactChange, Seal},
+    mirror_facts::{FactChange, Seal},
 };
 use tidemark_node::coordinators::topics::{GROUPS, partition_of};
-use tidemark_protocol::{BrokerId, LeaderEpoch, TopicId, TopicPartition};
+use tidemark_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -215,18 +215,12 @@ async fn complete_promotions(mirrors: &Mirrors, name: &str) -> Infallible {
                     it.is_sealed.then_some(seal)
                 };
                 let seals: Option<Vec<_>> = (0..topic.partition_count()).map(seal).collect();
-                changes.extend(seals.map(|seals| end_of_promotion(&image, topic.id, seals)));
+                let end = seals.map(|seals| FactChange::EndPromotion { topic: topic.id, seals });
+                changes.extend(end.map(ChangeMirror::Facts));
             }
             let submitted = stream::iter(changes).map(|change| mirrors.submit(change));
             submitted.buffer_unordered(CHANGES_IN_FLIGHT).for_each(async |_| ()).await;
         }
         sleep(PROMOTION_PAUSE).await;
     }
-}
-
-fn end_of_promotion(image: &Image, topic: TopicId, seals: Vec<Seal>) -> ChangeMirror {
-    if image.has_feature(&FACTS) {
-        return ChangeMirror::Facts(FactChange::EndPromotion { topic, seals });
-    }
-    ChangeMirror::EndPromotion { topic, epochs: seals.iter().map(|it| it.leader_epoch).collect() }
 }

@@ -8,8 +8,7 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use tidemark_controller::{
     ChangeMirror, CreateTopic, FollowTopic, Image, MirrorPhase, SourceSetting,
-    mirror_facts::{FACTS, FactChange},
-    settings, settings_of_copy,
+    mirror_facts::FactChange, settings, settings_of_copy,
 };
 use tidemark_mirror_core::{
     kafka::{Config, DescribeConfigs, SourceCluster, SourceTopic, code},
@@ -107,17 +106,11 @@ pub(super) fn source_settings(configs: &[Config]) -> Vec<SourceSetting<'_>> {
     known.map(|(it, value)| (it.name.as_str(), value, it.is_default)).collect()
 }
 
-/// The settings that a source's topic inherits and that have a default here. The list is empty in a
-/// cluster without defaults, whose controller may be of an earlier release.
+/// The settings that a source's topic inherits and that have a default here.
 fn inherited(image: &Image, configs: &[Config]) -> Vec<String> {
     let configs = configs.iter().filter(|it| it.is_inherited || it.is_default);
-    let mut names = Vec::new();
-    if !image.topic_defaults().is_empty() {
-        let known = configs.filter_map(|it| Some(settings::find(&it.name).ok()?.name));
-        names
-            .extend(known.filter(|it| image.topic_defaults().get(it).is_some()).map(str::to_owned));
-    }
-    names
+    let known = configs.filter_map(|it| Some(settings::find(&it.name).ok()?.name));
+    known.filter(|it| image.topic_defaults().get(it).is_some()).map(str::to_owned).collect()
 }
 
 /// The settings for the copy of a topic, or why it cannot be copied.
@@ -261,9 +254,6 @@ async fn note_epochs(
     cluster: &SourceCluster,
 ) -> Result<(), String> {
     let image = mirrors.node.image();
-    if !image.has_feature(&FACTS) {
-        return Ok(());
-    }
     let highest = image.topics_of_mirror(mirror).filter_map(|(topic, _)| {
         let epochs = cluster.topics.get(&topic.name)?.partitions.iter().map(|it| it.leader_epoch);
         Some((topic.id, epochs.max()?.try_into().ok()?))

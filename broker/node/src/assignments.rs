@@ -15,10 +15,9 @@ use tidemark_controller::{
     plan::{self, LocalPartition},
 };
 use tidemark_partitions::{
-    candidacy::AcceptedLoss, loss_reports::is_only_source, registry::PartitionRegistry,
-    shard::Assigned, view::PartitionView,
+    loss_reports::is_only_source, registry::PartitionRegistry, shard::Assigned, view::PartitionView,
 };
-use tidemark_protocol::{BrokerId, TopicPartition};
+use tidemark_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use tidemark_replication::Assignment;
 
 pub use self::task::AssignmentsTask;
@@ -62,19 +61,19 @@ pub(crate) struct Opening {
     pub assignment: Option<Assignment>,
     /// With the index of its metadata.
     pub tiering: (u64, Tiering),
-    pub(crate) accepted_loss: AcceptedLoss,
+    pub(crate) loss_epoch: Option<LeaderEpoch>,
     pub(crate) is_mirrored: bool,
-    pub(crate) skipped_epochs: tidemark_protocol::LeaderEpoch,
+    pub(crate) skipped_epochs: LeaderEpoch,
 }
 
 impl Opening {
     fn new(image: &Image, placed: LocalPartition) -> Self {
         let assignment = Some(roles::assignment(image, &placed.partition));
         let tiering = (image.metadata_index(), image.tiering(placed.id));
-        let accepted_loss = roles::accepted_loss(image, placed.id);
+        let loss_epoch = image.loss_epoch(placed.id);
         let is_mirrored = image.mirrored(placed.id.topic_id).is_some();
         let skipped_epochs = image.skipped_epochs(placed.id);
-        Self { placed, assignment, tiering, accepted_loss, is_mirrored, skipped_epochs }
+        Self { placed, assignment, tiering, loss_epoch, is_mirrored, skipped_epochs }
     }
 }
 
@@ -108,14 +107,7 @@ impl Assignments {
             return None;
         }
         let before = std::mem::replace(&mut self.followed, image.clone());
-        let mut difference = plan::difference(&before, image, self.broker_id);
-        if before.feature_level() != image.feature_level() {
-            // The level decides which protections apply, so every replica gets its assignment again.
-            let is_held =
-                |id| before.partition(id).is_some_and(|it| it.replicas.contains(&self.broker_id));
-            difference.assign = plan::difference(&Image::default(), image, self.broker_id).open;
-            difference.assign.retain(|placed| is_held(placed.id));
-        }
+        let difference = plan::difference(&before, image, self.broker_id);
         let mut changes = Changes {
             deleted_topics: difference.deleted_topics,
             delete: difference.delete,
@@ -127,7 +119,7 @@ impl Assignments {
                 Some(view) => {
                     view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
                     view.remote.set_skipped_epochs(image.skipped_epochs(placed.id));
-                    view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
+                    view.candidacy.set_loss_epoch(image.loss_epoch(placed.id));
                     let is_only_source = is_only_source(&placed.partition, self.broker_id);
                     let is_mirrored = image.mirrored(placed.id.topic_id).is_some();
                     view.unconfirmed.set_mirrored(is_mirrored);

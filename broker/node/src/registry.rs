@@ -1,14 +1,13 @@
 //! This broker's access to the schema registry: it sends calls to the coordinator, wherever that is, and
 //! caches schemas. See `docs/design/schema-registry.md`.
 
-mod barrier;
 mod cache;
 mod candidate;
 
 use std::{sync::Arc, time::Duration};
 
 use tidemark_cluster::peers::pause;
-use tidemark_controller::{Image, settings::REGISTRY};
+use tidemark_controller::Image;
 use tidemark_coordinator::registry::RegistryState;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure,
@@ -17,9 +16,9 @@ use tidemark_protocol::{
         CatalogEntry, CatalogPage, RegistryCall, RegistryResponse, RegistryStoreRequest, StoreCall,
     },
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::{barrier::Barrier, cache::Cached};
+use self::cache::Cached;
 pub use self::{cache::Admission, candidate::Candidate};
 use crate::{
     Node,
@@ -28,20 +27,21 @@ use crate::{
 
 /// The registry has one partition, because ids are unique across subjects.
 const PARTITION: u32 = 0;
+/// The index is then asked for again, because a new active controller may have truncated the log.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct Registry {
     node: Arc<Node>,
     coordinators: Arc<Coordinators>,
     cached: std::sync::Mutex<Cached>,
-    barrier: Barrier,
 }
 
 impl Registry {
     pub fn new(coordinators: Arc<Coordinators>) -> Self {
         let node = Arc::clone(&coordinators.node);
         let cached = Cached::new(&node.memory.schemas).into();
-        Self { node, coordinators, cached, barrier: Barrier::default() }
+        Self { node, coordinators, cached }
     }
 
     pub async fn call(
@@ -125,9 +125,11 @@ impl Registry {
         let (node, wait) = (&*self.node, deadline.saturating_duration_since(Instant::now()));
         if node.image().topic(REGISTRY_TOPIC).is_none() {
             if is_write(call) {
-                self.create(wait).await?;
+                let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+                ensure(node, REGISTRY_TOPIC, wait_ms).await?;
             } else {
-                self.barrier.pass(node, wait).await?;
+                // Another broker may just have created the topic.
+                catch_up(node).await?;
                 if node.image().topic(REGISTRY_TOPIC).is_none() {
                     return RegistryState::default().read(call);
                 }
@@ -148,13 +150,14 @@ impl Registry {
             _ = is_replaced => Err(not_ready("its coordinator has moved")),
         }
     }
+}
 
-    /// The first write ends downgrades, because older releases would take the topic for a user's.
-    async fn create(&self, wait: Duration) -> Result<(), Failure> {
-        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        self.node.require_feature(&REGISTRY, wait_ms).await?;
-        ensure(&self.node, REGISTRY_TOPIC, wait_ms).await.map(drop)
-    }
+/// Returns once this node has all metadata that was committed before the call.
+async fn catch_up(node: &Node) -> Result<(), Failure> {
+    let not_ready = |message| Failure::new(ErrorCode::NotReady, message);
+    let index = node.control.read_index().await.map_err(|failure| not_ready(failure.message))?;
+    let caught_up = timeout(CATCH_UP_TIMEOUT, node.image_from(index)).await;
+    caught_up.map_err(|_| not_ready("this node's metadata is behind".to_owned()))?.map(drop)
 }
 
 fn leader(image: &Image) -> Option<BrokerId> {

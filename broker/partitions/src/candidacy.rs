@@ -11,16 +11,6 @@ use tidemark_protocol::{LeaderEpoch, Offset};
 /// Value of `Candidacy::refused_truncation` while no truncation is refused.
 const NOT_REFUSING: u64 = 0;
 
-/// Whether the metadata records the elections that may have lost committed records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AcceptedLoss {
-    /// The cluster's feature level is too low.
-    #[default]
-    Unrecorded,
-    /// The leader epoch of the last such election, if there was one.
-    Recorded(Option<LeaderEpoch>),
-}
-
 /// The part of a [`PartitionView`](crate::view::PartitionView) that concerns elections.
 #[derive(Debug, Default)]
 pub struct Candidacy {
@@ -28,7 +18,7 @@ pub struct Candidacy {
     /// The offset plus one.
     refused_truncation: AtomicU64,
     replicated_log_start: AtomicU64,
-    accepted_loss: Mutex<AcceptedLoss>,
+    loss_epoch: Mutex<Option<LeaderEpoch>>,
 }
 
 impl Candidacy {
@@ -63,12 +53,13 @@ impl Candidacy {
         self.replicated_log_start.store(offset, Ordering::Release);
     }
 
-    pub fn accepted_loss(&self) -> AcceptedLoss {
-        *self.accepted_loss.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The leader epoch of the last election that may have lost committed records.
+    pub(crate) fn loss_epoch(&self) -> Option<LeaderEpoch> {
+        *self.loss_epoch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes effect with the assignment from the same metadata.
-    pub fn set_accepted_loss(&self, loss: AcceptedLoss) {
-        *self.accepted_loss.lock().unwrap_or_else(PoisonError::into_inner) = loss;
+    pub fn set_loss_epoch(&self, epoch: Option<LeaderEpoch>) {
+        *self.loss_epoch.lock().unwrap_or_else(PoisonError::into_inner) = epoch;
     }
 }

@@ -25,7 +25,6 @@ pub type Holder = u64;
 
 /// The time of a call, on both clocks.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Now {
     /// A clock that never runs backwards. Locks use it.
     pub mono_ms: u64,

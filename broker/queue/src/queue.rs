@@ -53,7 +53,6 @@ pub struct Ticket(u64);
 
 /// Changes for the coordinator to store, all or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Write {
     pub frontier: Offset,
     pub pages: Vec<QueuePage>,

@@ -25,7 +25,6 @@ const SKEW_MS: TimestampMs = 1_000;
 
 /// What to look for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScanRequest {
     pub from: Offset,
     /// The scan ends early when it has found this many entries.
@@ -42,7 +41,6 @@ pub struct ScanRequest {
 
 /// Whole batches from a log, beginning with the one that holds the first offset.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Batches {
     pub bytes: Bytes,
     /// They are separate so that the bytes need not be paged in.
@@ -53,7 +51,6 @@ pub struct Batches {
 
 /// Consecutive records with the same key and due time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Found {
     pub offsets: Range<Offset>,
     /// A hash. A collision only puts two keys in one order.
@@ -63,7 +60,6 @@ pub struct Found {
 
 /// The result of a scan. Offsets that it covers and does not list have nothing to deliver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Scan {
     pub covered: Range<Offset>,
     pub found: Vec<Found>,

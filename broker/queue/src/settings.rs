@@ -17,7 +17,6 @@ pub const LOCK_MS: RangeInclusive<u64> = 1_000..=12 * HOUR_MS;
 
 /// One setting.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Setting {
     pub name: &'static str,
     /// Empty if there is none, or if it is a setting of the broker.
@@ -28,7 +27,6 @@ pub struct Setting {
 
 /// The values of a setting.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Kind {
     Number(RangeInclusive<u64>),
     Switch,
@@ -36,12 +34,10 @@ pub enum Kind {
     Start,
     Topic,
     /// Words with commas between them.
-    #[doc(hidden)]
     List,
 }
 
 /// A row of a table of settings.
-#[doc(hidden)]
 pub const fn row(
     name: &'static str,
     default: &'static str,
@@ -96,7 +92,6 @@ pub const SETTINGS: &[Setting] = &[
 
 /// Where a group starts in a topic that is new to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Start {
     Earliest,
     Latest,
@@ -106,7 +101,6 @@ pub enum Start {
 
 /// A group's settings, parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "each is a setting")]
 pub struct Settings {
     pub lock_ms: u64,
@@ -174,7 +168,6 @@ impl Settings {
     }
 
     /// What workers are told.
-    #[doc(hidden)]
     pub fn policy(&self) -> QueuePolicy {
         let mut policy = QueuePolicy::default();
         policy.delivery_limit = self.delivery_limit;

@@ -7,7 +7,6 @@ use tidemark_protocol::{LeaderEpoch, Offset};
 
 /// The records below `offset` were committed, and fsynced on every in-sync replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Committed {
     pub offset: Offset,
     /// The leader epoch in which the replica learned this.
@@ -22,8 +21,6 @@ impl Committed {
 
 #[derive(Debug, Default)]
 pub(crate) struct CommitGuard {
-    /// Whether the metadata records accepted losses. Otherwise no truncation can be judged.
-    is_enabled: bool,
     known: Option<Committed>,
 }
 
@@ -37,19 +34,18 @@ impl CommitGuard {
     }
 
     /// Forgets what was committed before `loss_epoch`, whose leader may lack committed records.
-    pub(crate) fn enable(&mut self, loss_epoch: Option<LeaderEpoch>) {
-        self.is_enabled = true;
-        self.known = self.known.filter(|known| Some(known.epoch) >= loss_epoch);
+    pub(crate) fn accept_loss(&mut self, loss_epoch: LeaderEpoch) {
+        self.known = self.known.filter(|known| known.epoch >= loss_epoch);
     }
 
     pub(crate) fn advance(&mut self, committed: Committed) {
-        if self.is_enabled && self.known.is_none_or(|known| known.offset < committed.offset) {
+        if self.known.is_none_or(|known| known.offset < committed.offset) {
             self.known = Some(committed);
         }
     }
 
     /// Whether a log that ends at `log_end` would lose committed records by a truncation to `offset`.
     pub(crate) fn forbids(&self, offset: Offset, log_end: Offset) -> bool {
-        self.is_enabled && self.known.is_some_and(|known| offset < known.offset.min(log_end))
+        self.known.is_some_and(|known| offset < known.offset.min(log_end))
     }
 }

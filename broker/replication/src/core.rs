@@ -19,26 +19,13 @@ pub(crate) struct Core {
     pub(crate) round: u64,
     /// The time of the last step.
     pub(crate) now_ms: u64,
-    /// See [`crate::Replica::repaired_by_caller`].
-    pub(crate) is_repaired_by_caller: bool,
-    /// See [`crate::Replica::pipelined`].
-    pub(crate) is_pipelined: bool,
 }
 
 impl Core {
     pub(crate) fn new(config: Config) -> Self {
         assert!(config.min_insync_replicas >= 1, "nothing would be replicated: {config:?}");
         let committed = CommitGuard::default();
-        Self {
-            config,
-            log: LogState::default(),
-            committed,
-            high_watermark: 0,
-            round: 0,
-            now_ms: 0,
-            is_repaired_by_caller: false,
-            is_pipelined: false,
-        }
+        Self { config, log: LogState::default(), committed, high_watermark: 0, round: 0, now_ms: 0 }
     }
 
     /// Exclusive end of what this replica holds as durably as the topic asks.

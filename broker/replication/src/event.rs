@@ -328,7 +328,6 @@ pub struct FollowerStatus {
 /// A leader knows nothing from before its epoch, so the lag of a follower that was already behind
 /// or down then is a lower bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LagOrigin {
     /// The follower's last reported log end, or else the leader's when it began to track the
     /// follower.
@@ -336,6 +335,3 @@ pub struct LagOrigin {
     /// When the follower last had the whole log, or else when the leader began to track it.
     pub at_ms: u64,
 }
-
-#[doc(hidden)]
-pub use crate::compat::{AnswerTo, Member};

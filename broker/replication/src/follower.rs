@@ -49,7 +49,6 @@ pub(crate) struct Follower {
 
 /// What a follower does with damaged records that cannot be repaired in place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fallback {
     /// It keeps them, and fetches.
     Keep,
@@ -105,14 +104,12 @@ impl Follower {
     ) -> Self {
         let state = FollowerState::Silent;
         let is_copy = is_empty(&core.log);
-        let trusts_leader = !core.is_repaired_by_caller;
-        let fallback = trusts_leader.then_some(Fallback::Truncate { verified_from: 0 });
         let mut follower = Self {
             leader,
             epoch,
             state,
             failures: 0,
-            fallback,
+            fallback: None,
             membership,
             has_reported: false,
             is_diverging: false,

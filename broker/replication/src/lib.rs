@@ -11,7 +11,6 @@
 //! refuses to truncate).
 
 mod committed;
-mod compat;
 mod core;
 pub mod event;
 mod follower;
@@ -21,16 +20,12 @@ mod parked;
 mod progress;
 pub mod replica;
 
+pub use committed::Committed;
 pub use event::{
     Answer, Assignment, Config, Effect, EpochEnd, Event, FetchId, Fetched, FollowerFetch,
     FollowerStatus, IsrChange, LagOrigin, LogState, ProduceOutcome, Produced, Receipt,
     ReplicaBroker, ReplicaId, Settings, StorageDurability, Token,
 };
+pub use follower::Fallback;
 pub use parked::PARKED_PRODUCES_MAX;
 pub use replica::Replica;
-
-#[doc(hidden)]
-pub use self::{committed::Committed, follower::Fallback};
-
-#[doc(hidden)]
-pub use crate::compat::{AnswerTo, Member};

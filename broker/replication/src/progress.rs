@@ -187,7 +187,7 @@ impl Progress {
     }
 
     /// Ends its open fetch if it has not reported the log start that it was sent, and returns the
-    /// round. Followers of earlier releases report it only with their next fetch.
+    /// round.
     pub(crate) fn expire_fetch(&mut self, now_ms: u64) -> Option<u64> {
         self.fetch_expires_ms().filter(|expires_ms| now_ms >= *expires_ms)?;
         (self.last_fetch, self.log_start_sent_ms) = (LastFetch::Refused, None);
@@ -322,8 +322,7 @@ impl Progress {
     /// The log has grown. Returns the round of its last fetch, if that is answered and it is worth
     /// sending the new batches before the next.
     pub(crate) fn serve_ahead(&mut self, core: &Core) -> Option<u64> {
-        let is_due = core.is_pipelined
-            && matches!(self.last_fetch, LastFetch::Served { .. })
+        let is_due = matches!(self.last_fetch, LastFetch::Served { .. })
             && self.is_in_sync()
             && self.round_trip_ms >= Some(DISTANT_MS);
         is_due.then(|| {

@@ -333,10 +333,7 @@ impl Replica {
             "watermark went back: {self:?}"
         );
     }
-}
 
-#[doc(hidden)]
-impl Replica {
     /// What this replica knows to be committed. It belongs into the log's checkpoint.
     pub fn committed(&self) -> Option<Committed> {
         self.core.committed.known()
@@ -347,11 +344,10 @@ impl Replica {
         self.core.committed.restore(committed);
     }
 
-    /// Makes this replica refuse to truncate records that were committed in `loss_epoch` or later.
-    /// That is the epoch of the partition's last unclean election. Call it before each
-    /// [`Event::Assigned`] whose metadata records such elections.
-    pub fn protect_committed(&mut self, loss_epoch: Option<LeaderEpoch>) {
-        self.core.committed.enable(loss_epoch);
+    /// Lets this replica truncate the records that were committed before `loss_epoch`, the epoch of the
+    /// partition's last unclean election. Call it before each [`Event::Assigned`] of such a partition.
+    pub fn accept_loss(&mut self, loss_epoch: LeaderEpoch) {
+        self.core.committed.accept_loss(loss_epoch);
     }
 
     /// The offset to which the leader wants this follower to truncate, if that would remove
@@ -375,24 +371,8 @@ impl Replica {
         self.leader().is_some_and(|leader| leader.is_caught_up(&self.core, fetch))
     }
 
-    /// A replica whose caller repairs damaged records and calls [`Self::repair_tried`]. Any other
-    /// takes its leader's copy for intact.
-    #[must_use]
-    pub fn repaired_by_caller(mut self) -> Self {
-        self.core.is_repaired_by_caller = true;
-        self
-    }
-
-    /// A replica whose caller can send batches before the follower asks for them. As the leader, it
-    /// repeats the [`Effect::Serve`] of a distant follower's last fetch whenever the log has grown.
-    #[must_use]
-    pub fn pipelined(mut self) -> Self {
-        self.core.is_pipelined = true;
-        self
-    }
-
-    /// Whether this replica would refuse to truncate its log to `offset`; see
-    /// [`Self::protect_committed`].
+    /// Whether this replica would refuse to truncate its log to `offset`, because that would remove
+    /// committed records whose loss is not [accepted](Self::accept_loss).
     pub fn is_protected(&self, offset: Offset) -> bool {
         self.core.committed.forbids(offset, self.core.log.log_end_offset)
     }

@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tidemark_bucket::{
-    BackupKey, Bucket, BucketError, Catalog, Cut, Entry, Listed, Manifest, Object, Retention,
-    Store, Sweeper, Writer, consistent::ConsistentCut, import, layout, restore, verify,
+    BackupKey, Bucket, BucketError, Catalog, Cut, Entry, Listed, Manifest, Moment, Object,
+    Retention, Store, Sweeper, Writer, consistent::ConsistentCut, import, layout, restore, verify,
 };
 use tidemark_protocol::{Offset, TopicId, TopicPartition, batch::crc32c, messages::AbortedRecords};
 
@@ -49,7 +49,7 @@ pub fn manifest(data: &[u8]) -> bool {
 async fn read(bucket: &Bucket, manifest: &Manifest) {
     std::hint::black_box((manifest.size_bytes(), manifest.max_timestamp()));
     drop(bucket.referenced(DIR, manifest).await);
-    drop(verify::partition(bucket, DIR, true).await);
+    drop(verify::partition(bucket, DIR, 0, true).await);
     for offset in [0, manifest.start, manifest.end, Offset::MAX] {
         drop(bucket.entries_from(manifest, offset).await);
     }
@@ -76,15 +76,15 @@ async fn lead(bucket: &Bucket, first_edit: usize) -> Result<(), BucketError> {
         match edit % 4 {
             0 => {
                 next.forget_damaged_history(bucket, DIR).await?;
-                next.expire_history(bucket, DIR, 15_000).await?;
+                next.expire_history(bucket, DIR, Moment::new(15_000, i64::MAX)).await?;
             }
-            1 => next.raise_start(middle, NOW_MS),
+            1 => next.delete_below(middle, Moment::new(NOW_MS, 0), false),
             2 => {
-                next.supersede(NOW_MS);
+                next.supersede(Moment::new(NOW_MS, 0));
                 next.truncate(bucket, middle).await?;
             }
             _ if next.end < i64::MAX.cast_unsigned() => {
-                next.reopen(100, 1_000, 0);
+                next.take_small(100, 1_000, 0);
                 let mut entry = Entry::default();
                 (entry.object, entry.bytes) = (format!("{DIR}/new.log"), 1 << 20);
                 (entry.base, entry.end) = (next.end, next.end + 1);
@@ -94,7 +94,8 @@ async fn lead(bucket: &Bucket, first_edit: usize) -> Result<(), BucketError> {
         }
         writer.commit(next).await?;
     }
-    Sweeper::default().sweep(bucket, &mut writer).await
+    let listed = bucket.list(DIR).await?;
+    Sweeper::default().sweep(bucket, &mut writer, listed, &[]).await
 }
 
 /// The content of a catalog.
@@ -124,8 +125,8 @@ pub fn cut(data: &[u8]) -> bool {
     drop(Cut::decode("cut", data));
     if let Ok(cut) = ConsistentCut::decode("cut", &sealed(data)) {
         for position in cut.topics.values().flatten() {
-            let mut wanted = restore::Wanted::default();
-            wanted.consistent = Some((&cut, position));
+            let consistent = Some((&cut, position));
+            let wanted = restore::Wanted { consistent, ..restore::Wanted::default() };
             let bucket = Bucket::new(Arc::new(Objects(Mutex::default())));
             let plan = now(restore::plan(&bucket, DIR, wanted)).expect("this store never fails");
             assert!(plan.damage.is_some() || position.start == position.end, "no record is there");

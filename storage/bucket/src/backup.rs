@@ -14,11 +14,10 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::TopicId;
 
-use crate::{Bucket, BucketError, Catalog, Cut, Intact, Listed, Manifest, layout};
+use crate::{Bucket, BucketError, Catalog, Cut, Intact, Listed, Manifest, layout, old_data};
 
 /// The newest catalog and cut of one cluster that can be read.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Backup {
     /// `None` only with `catalog_damage`.
     pub catalog: Option<Catalog>,
@@ -123,9 +122,9 @@ fn may_show_records(Listed { name, .. }: &Listed) -> bool {
 /// Whether a partition that the catalog lacks has records, and nothing shows that its topic was deleted.
 /// `signs` are its objects that [may show records](may_show_records).
 fn has_later_records(manifest: &Manifest, signs: &[&Listed], catalog: &Catalog, cut: &Cut) -> bool {
-    let mut data = signs.iter().filter(|it| layout::is_data(&it.name));
     if let Some(index) = manifest.existed_at_index {
-        let has_records = !manifest.entries.is_empty() || data.next().is_some();
+        let has_records =
+            !manifest.entries.is_empty() || signs.iter().any(|it| layout::is_data(&it.name));
         return has_records && index > catalog.metadata_index.max(cut.compared_index);
     }
     let last = manifest.entries.last();
@@ -133,11 +132,7 @@ fn has_later_records(manifest: &Manifest, signs: &[&Listed], catalog: &Catalog, 
         // A restore uploads at most the markers that end its transactions. The rest is a leader's.
         return signs.iter().any(|it| last.is_none_or(|last| last.object != it.name));
     }
-    // An earlier release has left only times. A copy of the bucket may not keep those of the store.
-    match last.and_then(|it| it.marks.last()).zip(cut.at_ms) {
-        Some((mark, cut_ms)) => mark.until_ms > cut_ms,
-        None => data.any(|it| it.modified_ms >= catalog.written_ms),
-    }
+    old_data::has_later_records(manifest, signs, catalog, cut)
 }
 
 fn partition_of(object: &Listed) -> &str {

@@ -188,7 +188,6 @@ impl Bucket {
     }
 
     /// Like [`Self::manifest`], with an older one if the newest is corrupt.
-    #[doc(hidden)]
     pub async fn intact_manifest(&self, dir: &str) -> Result<Intact<Manifest>, BucketError> {
         chain::newest_intact(self, &layout::manifests(dir), Manifest::decode).await
     }

@@ -17,6 +17,7 @@ use crate::{
     chain::{self, Chain},
     document, layout,
     manifest::is_default,
+    old_data,
 };
 
 /// Catalogs that are kept, for readers that are in progress and for people.
@@ -27,7 +28,6 @@ const VERSIONS_MAX: usize = 32;
 const INTERRUPTIONS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Catalog {
     /// When it was written, by the store's clock.
     #[serde(skip)]
@@ -47,25 +47,19 @@ pub struct Catalog {
     pub interval_ms: u64,
     /// The cluster's `bucket_lag`. `None`: an earlier release wrote the catalog, so it lacks the
     /// fields below, and the cluster's cuts are outdated.
-    #[doc(hidden)]
     #[serde(default)]
     pub lag_ms: Option<u64>,
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub group_settings: BTreeMap<String, TopicSettings>,
-    #[doc(hidden)]
     #[serde(default)]
     pub are_acls_enforced: bool,
     /// The users' verifiers, encrypted with a [`crate::BackupKey`].
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub credentials: Option<String>,
     /// The cluster-wide topic defaults in effect.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub topic_defaults: TopicSettings,
     /// The names of those that were set dynamically.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub dynamic_topic_defaults: BTreeSet<String>,
     /// Earlier defaults, oldest first, each with the time at which they were seen replaced, by a
@@ -83,13 +77,11 @@ pub struct Catalog {
     #[serde(default, skip_serializing_if = "is_default")]
     interruptions: Vec<Range<TimestampMs>>,
     /// From this time on, it has all interruptions. `None`: an earlier release wrote the catalog.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub followed_since_ms: Option<TimestampMs>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CatalogTopic {
     #[serde(with = "hyphenated")]
     pub id: TopicId,
@@ -99,19 +91,16 @@ pub struct CatalogTopic {
     /// Its own settings, and those that it inherits from the cluster's defaults.
     pub settings: TopicSettings,
     /// The names of the inherited ones.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub inherited: BTreeSet<String>,
     /// By the store's clock.
     pub deleted_ms: Option<TimestampMs>,
     /// `None` if it is not deleted, or an earlier release has written a catalog since.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub deletion: Option<Deletion>,
     /// Whether it has been deleted for so long that its objects are being deleted.
     pub is_expired: bool,
     /// It was created after this time, by a broker's clock; 0 if unknown.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub absent_ms: TimestampMs,
     /// When it was first seen with these partitions and settings, by a broker's clock; 0 if unknown.
@@ -124,7 +113,6 @@ pub struct CatalogTopic {
 
 /// How far the backup of a topic was when it was deleted, by a broker's clock. Later cuts do not cover it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 #[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub struct Deletion {
     /// The last cut that covered the topic, or 0.
@@ -182,10 +170,7 @@ impl CatalogTopic {
         let ends = self.earlier.iter().skip(1).map(|it| it.since_ms).chain([self.since_ms]);
         self.earlier.iter().zip(ends)
     }
-}
 
-#[doc(hidden)]
-impl CatalogTopic {
     /// Records its [`Deletion`].
     pub fn set_deletion(&mut self, copied_ms: TimestampMs, seen_ms: TimestampMs) -> &mut Deletion {
         self.deletion.insert(Deletion { copied_ms, seen_ms, skew_ms: 0 })
@@ -301,10 +286,7 @@ impl Catalog {
         }
         found
     }
-}
 
-#[doc(hidden)]
-impl Catalog {
     /// Replaces the topic defaults, and keeps the old ones in their history.
     pub fn set_topic_defaults(&mut self, defaults: TopicSettings, now_ms: TimestampMs) {
         if defaults != self.topic_defaults {
@@ -359,7 +341,7 @@ impl Catalog {
         bucket: &Bucket,
         cluster_id: &str,
     ) -> Result<(Cut, Option<BucketError>), BucketError> {
-        if self.lag_ms.is_none() {
+        if old_data::lacks_cut(self) {
             return Ok((Cut::default(), None));
         }
         let Intact { document, damage, .. } = Cut::load(bucket, cluster_id).await?;
@@ -382,8 +364,7 @@ impl Catalog {
 
     /// Records a period in which the metadata may have changed unseen. It may be empty.
     pub fn add_interruption(&mut self, mut period: Range<TimestampMs>) {
-        if self.followed_since_ms.is_none() && self.metadata_index > 0 {
-            // Nothing shows until when an earlier release has followed the metadata.
+        if old_data::lacks_interruptions(self) {
             self.followed_since_ms = Some(period.end);
             return;
         }

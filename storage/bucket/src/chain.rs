@@ -36,7 +36,6 @@ pub(crate) async fn newest(
 
 /// The newest document of a chain that can be read.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Intact<T> {
     /// With the time at which it was written, by the store's clock.
     pub document: Option<(T, TimestampMs)>,

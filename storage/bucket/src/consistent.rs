@@ -15,7 +15,6 @@ use crate::{Bucket, BucketError, Intact, chain, document, layout};
 const DELETED_TOGETHER: usize = 8;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ConsistentCut {
     /// From its name.
     #[serde(skip)]

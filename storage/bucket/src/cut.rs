@@ -24,7 +24,6 @@ const COMMITS_PER_CLEANUP: u64 = 100;
 pub type Trims = Vec<(TimestampMs, Offset)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Cut {
     /// Unique to each attempt to commit. It begins with [`CutWriter::id`].
     pub(crate) writer: String,
@@ -32,7 +31,6 @@ pub struct Cut {
     /// first copy is complete. `None`: some brokers run an earlier release.
     pub at_ms: Option<TimestampMs>,
     /// Whether the clock has been set back before `at_ms`, so that records with earlier times may be missing.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_ahead: bool,
     /// The greatest difference between the clocks of two nodes, and when it was seen.
@@ -44,7 +42,6 @@ pub struct Cut {
     #[serde(default)]
     pub catalog_index: u64,
     /// That catalog has all topics of the metadata at this index too. It is not written again if it is the same.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub compared_index: u64,
     /// By topic id.
@@ -52,7 +49,6 @@ pub struct Cut {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TopicCut {
     /// The number of each partition's newest manifest. Empty in a cluster with very many partitions.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -4,7 +4,6 @@ use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch};
 
 /// The messages contain no credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BucketError {
     /// The URL, or the credentials in the environment, cannot be used.
     #[error("{0}")]
@@ -36,7 +35,6 @@ impl BucketError {
     }
 
     /// Whether an object is missing or corrupt, so that trying again does not help.
-    #[doc(hidden)]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Missing { .. } | Self::Corrupt { .. })
     }
@@ -45,7 +43,6 @@ impl BucketError {
         Self::Corrupt { name: name.to_owned(), problem: problem.into() }
     }
 
-    #[doc(hidden)]
     pub fn missing(name: &str) -> Self {
         Self::Missing { name: name.to_owned() }
     }

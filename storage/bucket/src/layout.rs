@@ -37,7 +37,6 @@ pub fn catalog(cluster_id: &str) -> String {
 }
 
 /// The object by which a broker recognizes the store that it has used before.
-#[doc(hidden)]
 pub fn in_use(cluster_id: &str) -> String {
     format!("{cluster_id}/in-use")
 }
@@ -54,7 +53,6 @@ pub(crate) fn receipts(cluster_id: &str, source_id: &str, part: &str) -> String 
     format!("{cluster_id}/restored/{source_id}/{part}")
 }
 
-#[doc(hidden)]
 pub fn is_data(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, extension)| extension == "log")
 }

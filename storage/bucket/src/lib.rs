@@ -7,14 +7,12 @@
 //!
 //! Reading order: [`Store`], [`layout`], [`Manifest`], [`Writer`], [`Sweeper`], [`restore`].
 
-#[doc(hidden)]
 pub mod backup;
 mod bucket;
 mod catalog;
 mod chain;
 mod check;
 mod cloud;
-#[doc(hidden)]
 pub mod consistent;
 mod cut;
 mod document;
@@ -25,9 +23,8 @@ pub mod layout;
 mod manifest;
 mod marks;
 mod object;
-#[doc(hidden)]
+mod old_data;
 pub mod producers;
-#[doc(hidden)]
 pub mod receipts;
 pub mod restore;
 mod retention;
@@ -39,20 +36,16 @@ mod writer;
 pub use self::{
     bucket::Bucket,
     catalog::{Catalog, CatalogTopic, CatalogWriter},
+    chain::Intact,
     cloud::{BucketUrl, CloudStore},
+    cut::{Cut, CutWriter, TopicCut, Trims},
     error::BucketError,
-    manifest::{Entry, Manifest},
+    key::BackupKey,
+    manifest::{Entry, Manifest, Moment},
+    marks::Mark,
     object::{Object, ObjectBuilder},
     retention::Retention,
     store::{Listed, Store},
     sweep::Sweeper,
     writer::Writer,
-};
-#[doc(hidden)]
-pub use self::{
-    chain::Intact,
-    cut::{Cut, CutWriter, TopicCut, Trims},
-    key::BackupKey,
-    manifest::Moment,
-    marks::Mark,
 };

@@ -24,7 +24,6 @@ const MARKS_MAX: usize = 256;
 
 /// A data object, or a manifest page: a separate document with older entries, which keeps manifests small.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Entry {
     pub object: String,
     /// The offsets that count. The object may hold more.
@@ -42,26 +41,21 @@ pub struct Entry {
     pub last_epoch: LeaderEpoch,
     /// The greatest timestamp of the last batch, unless compaction has removed records of it. Copies of a
     /// data directory can reach the same epoch with different records, and this tells them apart.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_timestamp: Option<TimestampMs>,
     /// The aborted transactions with records in a data object.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aborted: Vec<AbortedRecords>,
     /// Empty if an earlier release wrote it. A page has one for all its entries.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub marks: Vec<Mark>,
     /// Compaction may have removed records of it because of later ones below this offset.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub compacted_to: Offset,
     /// Whether its records were deleted before they were copied. Its object has only empty batches.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_gap: bool,
     /// Whether a data object has batches of transactions. Earlier releases did not record it.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_transactional: bool,
 }
@@ -73,7 +67,6 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// The pages and then the entries cover the offsets up to `end` without a gap. Those below `start`
 /// are deleted, and kept only for restores to an earlier time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Manifest {
     /// From its name. 0: the partition has no manifest.
     #[serde(skip)]
@@ -86,7 +79,7 @@ pub struct Manifest {
     pub topic: String,
     pub start: Offset,
     pub end: Offset,
-    /// The manifest pages, oldest first. The released format calls them chapters.
+    /// The manifest pages, oldest first. The stored format calls them chapters.
     pub chapters: Vec<Entry>,
     /// Empty only if there are no pages either.
     pub entries: Vec<Entry>,
@@ -97,30 +90,24 @@ pub struct Manifest {
     /// For how long an object outlives the last manifest that lists it.
     pub grace_ms: u64,
     /// By the leader's clock, it has all records that were committed before this time.
-    #[doc(hidden)]
     #[serde(default)]
     pub complete_ms: TimestampMs,
     /// By the leader's clock, what was deleted or replaced before this time is forgotten.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) history_ms: TimestampMs,
     /// By the store's clock, when the last pass began that read all objects.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub verified_ms: TimestampMs,
     /// When the pass in progress began, and the offset that it has reached.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub verifying: Option<(TimestampMs, Offset)>,
     /// The bases of some entries whose objects were found missing or corrupt.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub damaged: BTreeSet<Offset>,
     /// The offsets with which a restore created the partition.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub restored: Option<Range<Offset>>,
     /// The index of metadata that had the topic. `None` until a leader of this release has taken over.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub existed_at_index: Option<u64>,
 }
@@ -221,13 +208,6 @@ impl Manifest {
         self.entries.push(entry);
     }
 
-    /// Removes the small entries at the end that an upload of `bytes` more should include again, so
-    /// that objects stay few. A byte is then sent about once for each doubling of its object. Returns
-    /// the earliest `since_ms` among them.
-    pub fn reopen(&mut self, bytes: u64, bytes_max: u64, from: Offset) -> Option<TimestampMs> {
-        self.take_small(bytes, bytes_max, from).first().map(|first| first.since_ms)
-    }
-
     /// Removes the offsets from `end` on, which is the end of a batch and at least the first offset.
     pub async fn truncate(&mut self, bucket: &Bucket, end: Offset) -> Result<(), BucketError> {
         if let Some(at) = self.chapters.iter().position(|page| page.end >= end) {
@@ -264,11 +244,10 @@ impl Manifest {
         }
         Ok(())
     }
-}
 
-#[doc(hidden)]
-impl Manifest {
-    /// Like [`Self::reopen`], and returns the entries in order.
+    /// Removes the small entries at the end that an upload of `bytes` more should include again, so
+    /// that objects stay few. A byte is then sent about once for each doubling of its object. Returns
+    /// them in order.
     pub fn take_small(&mut self, mut bytes: u64, bytes_max: u64, from: Offset) -> Vec<Entry> {
         let (from, mut taken, mut marks) = (from.max(self.start), Vec::new(), 0);
         while let Some(last) = self.entries.pop_if(|last| {

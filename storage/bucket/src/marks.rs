@@ -9,7 +9,6 @@ use crate::Entry;
 /// Covers the offsets from the end of the mark before it, or from the base of its entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
-#[non_exhaustive]
 pub struct Mark {
     /// None of its records was committed before this time. 0 if that is unknown.
     pub since_ms: TimestampMs,
@@ -38,7 +37,6 @@ impl From<Mark> for Stored {
     }
 }
 
-#[doc(hidden)]
 impl Entry {
     /// Keeps those of these ascending marks that cover its offsets, or none if they end too early.
     pub fn set_marks(&mut self, marks: &[Mark]) {

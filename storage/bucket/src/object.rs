@@ -41,30 +41,19 @@ impl ObjectBuilder {
         if is_open { bytes_max.saturating_sub(self.content.len()) } else { 0 }
     }
 
-    /// Appends `bytes` of whole batches, which `copy` provides, and verifies the copy: the source may
-    /// be a mapped file that changes. After an error the builder is useless.
-    pub fn extend<E: From<BatchError>>(
-        &mut self,
-        bytes: usize,
-        copy: impl FnOnce(&mut [u8]) -> Result<(), E>,
-        aborted: &[AbortedRecords],
-    ) -> Result<(), E> {
-        self.extend_from((0, bytes), copy, aborted)
-    }
-
     /// The entry, which has no name yet, and the content. See [`Entry::since_ms`].
     pub fn finish(self, since_ms: TimestampMs, copied_ms: TimestampMs) -> (Entry, Bytes) {
         let (bytes, crc32c) = (self.content.len() as u64, crc32c(&self.content));
         (Entry { bytes, crc32c, since_ms, copied_ms, ..self.entry }, self.content.into())
     }
-}
 
-#[doc(hidden)]
-impl ObjectBuilder {
-    /// Like [`Self::extend`], without the leading batches that end at or below `from`.
-    pub fn extend_from<E: From<BatchError>>(
+    /// Appends `bytes` of whole batches, which `copy` provides, and verifies the copy: the source may
+    /// be a mapped file that changes. Leading batches that end at or below `from` are left out. After an
+    /// error the builder is useless.
+    pub fn extend<E: From<BatchError>>(
         &mut self,
-        (from, bytes): (Offset, usize),
+        from: Offset,
+        bytes: usize,
         copy: impl FnOnce(&mut [u8]) -> Result<(), E>,
         aborted: &[AbortedRecords],
     ) -> Result<(), E> {
@@ -111,7 +100,6 @@ impl ObjectBuilder {
 
 impl Entry {
     /// Whether this batch of a log, which has the entry's last offset, can be the entry's last batch.
-    #[doc(hidden)]
     pub fn may_end_with(&self, header: &BatchHeader) -> bool {
         let both = self.last_timestamp.zip(uncompacted_timestamp(header));
         both.is_none_or(|(ours, theirs)| ours == theirs && header.next_offset() == self.end)

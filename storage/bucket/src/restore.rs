@@ -9,15 +9,13 @@ use bytes::Bytes;
 use tidemark_protocol::{Offset, TimestampMs, batch::Batch, messages::CutPosition};
 use tokio::time::Instant;
 
-use crate::{Bucket, BucketError, Entry, Intact, Manifest, consistent::ConsistentCut, layout};
-
-/// How far a time by the store's clock may be behind: stores report whole seconds.
-const CLOCK_SLACK_MS: TimestampMs = 2_000;
+use crate::{
+    Bucket, BucketError, Entry, Intact, Manifest, Moment, consistent::ConsistentCut, layout,
+    old_data,
+};
 
 /// Which state of a partition is wanted. The default is everything that its manifest has.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Wanted<'a> {
     /// The records end as of this time.
     pub at_ms: Option<TimestampMs>,
@@ -32,7 +30,6 @@ pub struct Wanted<'a> {
 }
 
 /// Until when a plan has every committed record. A time is 0 if none is known.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// As far as the partition was copied: until this time, or until a later cut.
@@ -45,9 +42,7 @@ pub enum Reach {
 }
 
 /// A partition as it would be restored.
-#[doc(hidden)]
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Plan {
     /// It has no history.
     pub state: Manifest,
@@ -73,19 +68,7 @@ pub struct Plan {
     read_number: u64,
 }
 
-/// The records of a partition as of a time, or else all that were copied. The result has no history.
-pub async fn state_at(
-    bucket: &Bucket,
-    dir: &str,
-    at_ms: Option<TimestampMs>,
-) -> Result<Manifest, BucketError> {
-    let Plan { state, damage, .. } =
-        plan(bucket, dir, Wanted { at_ms, cut_ms: at_ms, ..Wanted::default() }).await?;
-    damage.map_or(Ok(state), Err)
-}
-
 /// Fails only if the store does, or a newer release wrote the backup.
-#[doc(hidden)]
 pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan, BucketError> {
     let read_at = Instant::now();
     let Intact { document, number, mut damage } = bucket.intact_manifest(dir).await?;
@@ -122,9 +105,9 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
     Ok(plan)
 }
 
-/// Whether an event was later than `at_ms`. Earlier releases stored only the time of the store.
+/// Whether an event was later than `at_ms`.
 fn is_later(wall_ms: TimestampMs, store_ms: TimestampMs, at_ms: TimestampMs) -> bool {
-    at_ms < if wall_ms == 0 { store_ms.saturating_add(CLOCK_SLACK_MS) } else { wall_ms }
+    at_ms < old_data::latest_ms(wall_ms, store_ms)
 }
 
 impl Plan {
@@ -182,7 +165,7 @@ impl Plan {
         let (start, newest) = (start_at(cut_ms), start_at(at_ms.unwrap_or(TimestampMs::MAX)));
         self.undone_to = Some(newest).filter(|newest| *newest > start);
         if start > state.end {
-            state.start_over(start, 0);
+            state.start_over(start, Moment::default());
         }
         state.start = start;
     }

@@ -6,7 +6,6 @@ use crate::{Bucket, BucketError, Entry, Manifest};
 
 /// How much of a partition is kept. `None`: no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Retention {
     pub ms: Option<u64>,
     pub bytes: Option<u64>,

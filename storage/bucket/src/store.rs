@@ -10,7 +10,6 @@ use crate::BucketError;
 
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Listed {
     pub name: String,
     pub bytes: u64,

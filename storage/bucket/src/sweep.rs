@@ -24,22 +24,14 @@ impl Sweeper {
     }
 
     /// The clusters whose restored topics have kept the last sweep from deleting objects.
-    #[doc(hidden)]
     pub fn claimants(&self) -> impl Iterator<Item = &str> {
         self.claimants.iter().map(String::as_str)
     }
 
-    /// Sweeps a partition whose writer has no upload in progress. Call it only when it is due.
-    pub async fn sweep(&mut self, bucket: &Bucket, writer: &mut Writer) -> Result<(), BucketError> {
-        let listed = bucket.list(writer.dir()).await?;
-        self.sweep_listed(bucket, writer, listed, &[]).await
-    }
-
-    /// Like [`Self::sweep`], by a new listing of the partition. It spares the objects of `needed`,
-    /// such as uploads that are not committed yet. A manifest page among them is not read again, so its
-    /// entries must be among them too.
-    #[doc(hidden)]
-    pub async fn sweep_listed(
+    /// Sweeps a partition by a new listing of it. Call it only when it is due. It spares the objects of
+    /// `needed`, such as uploads that are not committed yet. A manifest page among them is not read again,
+    /// so its entries must be among them too.
+    pub async fn sweep(
         &mut self,
         bucket: &Bucket,
         writer: &mut Writer,
@@ -74,7 +66,6 @@ impl Sweeper {
 
     /// Like [`Self::purge`], for a topic that no catalog names. Its manifests outlast its records, because only
     /// they show that it was deleted and not lost. No restore can be reading them.
-    #[doc(hidden)]
     pub async fn purge_unlisted(&mut self, bucket: &Bucket, dir: &str) -> Result<(), BucketError> {
         let mut listed = bucket.list(dir).await?;
         if !listed.iter().any(|it| layout::is_data(&it.name)) {

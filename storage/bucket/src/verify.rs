@@ -8,7 +8,6 @@ use crate::{Bucket, BucketError, Entry, Intact, Listed, Manifest, layout};
 
 /// What [`partition`] has found.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Verified {
     pub objects: u64,
     pub bytes: u64,
@@ -16,9 +15,7 @@ pub struct Verified {
 }
 
 /// The entries of a manifest, compared with a listing.
-#[doc(hidden)]
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Inspected {
     /// Those whose objects exist with their sizes.
     pub present: Vec<Entry>,
@@ -26,17 +23,13 @@ pub struct Inspected {
     pub damaged: Vec<(Entry, BucketError)>,
 }
 
-/// Checks that each object of the newest manifest exists with its size. With `is_deep`, also
-/// downloads it and verifies its checksum and those of its batches. Fails only if the store does.
-pub async fn partition(bucket: &Bucket, dir: &str, is_deep: bool) -> Result<Verified, BucketError> {
-    partition_from(bucket, (dir, 0), is_deep).await
-}
-
-/// Like [`partition`], whose newest manifest must have at least this number.
-#[doc(hidden)]
-pub async fn partition_from(
+/// Checks that the newest manifest has at least the number `number_min`, and that each of its objects exists
+/// with its size. With `is_deep`, also downloads the object and verifies its checksum and those of its
+/// batches. Fails only if the store does.
+pub async fn partition(
     bucket: &Bucket,
-    (dir, number_min): (&str, u64),
+    dir: &str,
+    number_min: u64,
     is_deep: bool,
 ) -> Result<Verified, BucketError> {
     let mut verified = Verified::default();
@@ -66,7 +59,6 @@ pub async fn partition_from(
 
 /// The error if a manifest newer than `number` has existed. A leader uploads objects only after its
 /// first manifest.
-#[doc(hidden)]
 pub fn lost_manifest(
     dir: &str,
     (number, number_min): (u64, u64),
@@ -81,7 +73,6 @@ pub fn lost_manifest(
 
 /// Compares a manifest with a listing of its partition that is no older, and lists the directories that
 /// it was restored from.
-#[doc(hidden)]
 pub async fn inspect(
     bucket: &Bucket,
     manifest: &Manifest,
@@ -124,7 +115,6 @@ fn check_size(entry: &Entry, found: Option<u64>) -> Result<(), BucketError> {
 
 /// Fails if the store refuses to download a data object, which a listing does not show. The download ends
 /// before its content, so it finds no corruption.
-#[doc(hidden)]
 pub async fn probe(bucket: &Bucket, entry: &Entry) -> Result<(), BucketError> {
     match bucket.store().get(entry.object.clone(), 0).await {
         Ok(None) => Err(BucketError::missing(&entry.object)),
@@ -134,7 +124,6 @@ pub async fn probe(bucket: &Bucket, entry: &Entry) -> Result<(), BucketError> {
 }
 
 /// Downloads a data object, and verifies its checksum and those of its batches.
-#[doc(hidden)]
 pub async fn read(bucket: &Bucket, dir: &str, entry: &Entry) -> Result<(), BucketError> {
     let object = bucket.object(dir, entry).await?;
     let checked = object.batches(entry.base, entry.end).try_for_each(|batch| batch.verify_crc());

@@ -77,10 +77,7 @@ impl Writer {
     pub fn now_ms(&self) -> TimestampMs {
         self.chain.now_ms()
     }
-}
 
-#[doc(hidden)]
-impl Writer {
     /// Continues from what [`Bucket::intact_manifest`] has found. Fails if a later leader wrote it.
     pub fn resume(
         bucket: &Bucket,

@@ -108,10 +108,6 @@ fn rewrite_marker(
     if horizon > rules.now_ms || batches == Batches::Going || end > rules.cleaned_end {
         return Ok(same(waiting(horizon)));
     }
-    if !rules.removes_markers {
-        // No pass is due for its sake: that one might have to keep it too.
-        return Ok(same(Tombstones { delete_horizon: None, ..waiting(horizon) }));
-    }
     if end > rules.removals_max {
         return Ok(same(Tombstones { held_end: Some(end), ..none }));
     }

@@ -53,8 +53,6 @@ pub(crate) struct Rules<'a> {
     /// Records of aborted transactions are removed, whatever their keys are.
     pub aborted: &'a [AbortedRange],
     pub last_batches: &'a LastBatches,
-    /// Whether transaction markers are dropped after their delete horizon, like tombstones.
-    pub removes_markers: bool,
     /// `latest` was made from the records below this offset. Batches after it do not change.
     pub latest_end: Offset,
     /// For a tombstone below this offset no older record of its key is left. It may be dropped
@@ -86,7 +84,8 @@ pub(crate) struct Tombstones {
     /// The offset after the last one that was kept although its delete horizon has passed. The next
     /// pass is due when all of these may be dropped.
     pub held_end: Option<Offset>,
-    /// The earliest delete horizon of a marker, whether it has passed or not.
+    /// The earliest delete horizon of a marker. `delete_horizon` includes it, except in a checkpoint of an
+    /// earlier release.
     pub marker_horizon: Option<TimestampMs>,
 }
 
@@ -342,7 +341,6 @@ mod tests {
             latest,
             aborted: &[],
             last_batches: &NO_PRODUCERS,
-            removes_markers: false,
             latest_end,
             cleaned_end,
             removals_max,

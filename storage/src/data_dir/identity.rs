@@ -20,7 +20,6 @@ fn read_intact<D: Disk>(disk: &D, path: &Path) -> Option<Vec<u8>> {
     state_file::decode::<DataDirIdentity>(Kind::Format, &bytes).is_ok().then_some(bytes)
 }
 
-#[doc(hidden)]
 impl<D: Disk> LockedDataDir<D> {
     /// Replaces a missing, corrupt or unreadable `format` by its copy, if that is intact.
     pub(super) fn restore_format(&self) -> Result<(), DiskError> {
@@ -61,7 +60,6 @@ impl<D: Disk> LockedDataDir<D> {
 
 impl<D: Disk> DataDir<D> {
     /// Updates the copy from which a damaged `format` is restored.
-    #[doc(hidden)]
     pub fn copy_identity(&self) -> Result<(), DiskError> {
         let path = self.root.join(COPY_FILE);
         match read_intact(&self.disk, &self.root.join(FORMAT_FILE)) {

@@ -39,7 +39,6 @@ impl<D: Disk> DataDir<D> {
 
     /// Like [`Self::recover`], but a journal with damaged files is replayed as far as it is intact.
     /// For a node whose logs can be completed from other nodes.
-    #[doc(hidden)]
     pub fn recover_salvaging(&self, threads: usize) -> Result<Checkpoints, OpenError> {
         self.recover_with(threads, true)
     }

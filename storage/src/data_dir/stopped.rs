@@ -35,7 +35,6 @@ pub struct StoppedDataDir {
 
 /// What a data directory has of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoredTopic {
     pub name: String,
     pub id: TopicId,

@@ -92,18 +92,18 @@ fn checkpoints_are_loaded_and_only_a_closed_directory_is_clean() {
     dir.write_checkpoints(&[(LOG, checkpoint(5))]).unwrap();
     drop(dir);
     let dir = open(temp.path());
-    let mut checkpoints = dir.load_checkpoints().unwrap();
+    let mut checkpoints = dir.recover(1).unwrap();
     assert!(!checkpoints.is_clean());
     assert_eq!(checkpoints.metadata_index(), 0);
     assert_eq!(checkpoints.take_logs().remove(&LOG), Some(checkpoint(5)));
     dir.close(&[(LOG, checkpoint(9))], Some(7), 12).unwrap();
     let dir = open(temp.path());
-    let mut checkpoints = dir.load_checkpoints().unwrap();
+    let mut checkpoints = dir.recover(1).unwrap();
     assert!(checkpoints.is_clean());
     assert_eq!((checkpoints.clean_epoch(), checkpoints.metadata_index()), (Some(7), 12));
     let closed = checkpoints.take_logs().remove(&LOG);
     assert_eq!(closed, Some(Checkpoint { clean: true, ..checkpoint(9) }));
-    let again = dir.load_checkpoints().unwrap();
+    let again = dir.recover(1).unwrap();
     assert!(!again.is_clean(), "the marker is deleted");
 }
 
@@ -121,13 +121,13 @@ fn older_checkpoints_do_not_bring_back_a_forgotten_log() {
         if write_again {
             dir.write_checkpoints(&both).unwrap();
         }
-        let mut checkpoints = dir.load_checkpoints().unwrap();
+        let mut checkpoints = dir.recover(1).unwrap();
         assert!(checkpoints.take_logs().into_keys().eq([OTHER]));
     }
     // Checkpoints that are taken from then on are of another log in the same place.
     dir.begin_checkpoints();
     dir.write_checkpoints(&both).unwrap();
-    assert_eq!(dir.load_checkpoints().unwrap().len(), 2);
+    assert_eq!(dir.recover(1).unwrap().len(), 2);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_damaged_checkpoint_file_counts_as_missing() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[20] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let checkpoints = dir.load_checkpoints().unwrap();
+    let checkpoints = dir.recover(1).unwrap();
     assert!(checkpoints.is_empty() && checkpoints.is_lost());
 }
 
@@ -147,11 +147,11 @@ fn a_damaged_checkpoint_file_counts_as_missing() {
 fn a_missing_checkpoint_file_is_lost_once_there_are_logs() {
     let temp = tempfile::tempdir().unwrap();
     let dir = open(temp.path());
-    assert!(!dir.load_checkpoints().unwrap().is_lost());
+    assert!(!dir.recover(1).unwrap().is_lost());
     std::fs::create_dir_all(dir.log_dir("orders", 0)).unwrap();
-    assert!(!dir.load_checkpoints().unwrap().is_lost(), "the first start has written one");
+    assert!(!dir.recover(1).unwrap().is_lost(), "the first start has written one");
     std::fs::remove_file(temp.path().join(CHECKPOINT_FILE)).unwrap();
-    assert!(dir.load_checkpoints().unwrap().is_lost());
+    assert!(dir.recover(1).unwrap().is_lost());
 }
 
 #[test]
@@ -162,9 +162,9 @@ fn a_new_checkpoint_file_does_not_hide_the_loss_of_the_last_one() {
     std::fs::create_dir_all(&log_dir).unwrap();
     std::fs::write(temp.path().join(CHECKPOINT_FILE), "garbage").unwrap();
     dir.forget_checkpoints(&[LOG]).unwrap();
-    assert!(dir.load_checkpoints().unwrap().is_lost());
+    assert!(dir.recover(1).unwrap().is_lost());
     dir.write_checkpoints(&[]).unwrap();
-    assert!(!dir.load_checkpoints().unwrap().is_lost());
+    assert!(!dir.recover(1).unwrap().is_lost());
 
     let files = crate::SegmentFiles::new(dir.disk().clone(), 2);
     let (identity, config) = (crate::LogIdentity { partition: LOG }, crate::LogConfig::default());

@@ -65,7 +65,6 @@ impl RealDisk {
 
     /// This disk without any fsync, for data that is deleted before the machine can lose it. A crash of
     /// the process still loses nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_fsync(self) -> Self {
         Self { skips_fsync: true, ..self }

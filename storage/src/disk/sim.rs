@@ -257,10 +257,7 @@ impl SimDisk {
             capacity_bytes,
         )
     }
-}
 
-#[doc(hidden)]
-impl SimDisk {
     /// Makes reads of these bytes fail until they are written again, as bad sectors do. A slice of
     /// them panics, because a mapping would raise SIGBUS. Panics if there are no such bytes.
     pub fn make_unreadable(&self, path: &Path, range: Range<u64>) {

@@ -166,7 +166,6 @@ impl FileSlice {
     }
 
     /// Keeps only the first `len` bytes.
-    #[doc(hidden)]
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
         self.tally = None;

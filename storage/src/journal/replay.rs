@@ -30,7 +30,6 @@ const STATE_BYTES_MAX: usize = 64 << 10;
 
 /// What the replay of a journal did. All zero after a clean shutdown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Replayed {
     pub frames: u64,
     /// The size of the entries in those frames.
@@ -52,7 +51,6 @@ impl Replayed {
     }
 
     /// Whether entries may have been lost.
-    #[doc(hidden)]
     pub fn is_damaged(&self) -> bool {
         self.corrupt_frames > 0 || self.has_lost_files
     }

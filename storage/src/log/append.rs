@@ -43,7 +43,6 @@ impl<D: Disk> Log<D> {
     }
 
     /// Like [`Self::append`], which always writes through.
-    #[doc(hidden)]
     pub fn append_with(
         &mut self,
         policy: WritePolicy,
@@ -105,7 +104,6 @@ impl<D: Disk> Log<D> {
     }
 
     /// Like [`Self::append_as_follower`], which always writes through.
-    #[doc(hidden)]
     pub fn append_as_follower_with(
         &mut self,
         policy: WritePolicy,

@@ -78,8 +78,6 @@ pub struct CompactionJob<D: Disk> {
     keys_max: usize,
     aborted: Vec<AbortedRange>,
     producer_ids: Vec<i64>,
-    has_expired_markers: bool,
-    removes_markers: bool,
 }
 
 /// Neighbouring segments, and the one that replaces them.
@@ -164,22 +162,11 @@ impl<D: Disk> CompactionJob<D> {
         self
     }
 
-    /// Whether the last pass has left transaction markers that are old enough for
-    /// [`Self::removing_markers`] by now.
-    pub fn has_expired_markers(&self) -> bool {
-        self.has_expired_markers
-    }
-
-    /// Removes transaction markers `delete_retention_ms` after the last record of their
-    /// transaction, and raises [`Log::removals_end`] past them. The caller must have stopped telling
-    /// readers of the aborted transactions below [`Log::cleaned_end`].
-    #[must_use]
-    pub fn removing_markers(mut self) -> Self {
-        self.removes_markers = true;
-        self
-    }
-
     /// Writes new files beside the old ones. It changes no records, but quarantines damage that it finds.
+    ///
+    /// The new files lack the transaction markers whose last record went `delete_retention_ms` ago, and
+    /// [`Log::removals_end`] rises past them. The caller must have stopped telling readers of the aborted
+    /// transactions below [`Log::cleaned_end`].
     pub fn run(self) -> Result<CompactionOutcome<D>, StorageError> {
         self.run_reserving(Gate::OPEN.0)
     }
@@ -251,7 +238,6 @@ impl<D: Disk> CompactionJob<D> {
             latest: &latest,
             aborted: &self.aborted,
             last_batches: &last_batches,
-            removes_markers: self.removes_markers,
             latest_end,
             cleaned_end: self.cleaned_end,
             removals_max: self.removals_max,
@@ -374,7 +360,7 @@ impl<D: Disk> Log<D> {
         let dirty = bytes(&segments[cleaned..]);
         let Tombstones { delete_horizon, held_end, marker_horizon, .. } =
             self.compaction.cleaned.tombstones;
-        let expired = delete_horizon.is_some_and(|horizon| horizon <= now_ms)
+        let expired = delete_horizon.into_iter().chain(marker_horizon).any(|it| it <= now_ms)
             || held_end.is_some_and(|end| end <= removals_max);
         let is_worth_while = || {
             u128::from(dirty) * 1_000_000
@@ -403,8 +389,6 @@ impl<D: Disk> Log<D> {
             keys_max: KEYS_MAX,
             aborted: Vec::new(),
             producer_ids: Vec::new(),
-            has_expired_markers: marker_horizon.is_some_and(|horizon| horizon <= now_ms),
-            removes_markers: false,
         })
     }
 

@@ -104,7 +104,6 @@ impl<D: Disk> FlushJob<D> {
     }
 
     /// Hands the batches to the device without waiting for it, so that several jobs overlap on one thread.
-    #[doc(hidden)]
     pub fn begin_write_back(&self) {
         self.parts.iter().for_each(|part| part.file.file.begin_write_back(part.range.clone()));
     }

@@ -47,7 +47,6 @@ impl<D: Disk> Shared<D> {
     }
 }
 
-#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// Records durably that the log may lack records after its present end.
     pub fn mark_incomplete(&mut self, cause: String) -> Result<(), DiskError> {
@@ -83,7 +82,6 @@ impl<D: Disk> Log<D> {
     }
 }
 
-#[doc(hidden)]
 impl<D: Disk> LogReader<D> {
     /// Whether the log may lack records that it once stored after [`Self::damaged_from`].
     pub fn is_incomplete(&self) -> bool {

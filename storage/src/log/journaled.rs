@@ -20,7 +20,6 @@ use crate::{
 
 /// The result of [`Log::write_to_journal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Journaled {
     /// An entry waits for its commit.
     Queued(JournalReceipt),

@@ -33,7 +33,6 @@ pub(super) struct Offloaded {
     stored: Option<Record>,
 }
 
-#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// What [`Self::record_offloaded`] was last given. `0..0` if that is unknown.
     pub fn offloaded(&self) -> Range<Offset> {

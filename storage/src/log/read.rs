@@ -365,10 +365,7 @@ impl<D: Disk> LogReader<D> {
             None => Ok(Offset::MAX),
         }
     }
-}
 
-#[doc(hidden)]
-impl<D: Disk> LogReader<D> {
     /// All ranges that are known to be corrupt on disk, including those that memory still has.
     pub fn ranges_to_repair(&self) -> Vec<Range<Offset>> {
         quarantine::all(&self.shared)

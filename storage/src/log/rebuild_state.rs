@@ -48,7 +48,6 @@ use crate::{
 
 /// What [`Log::open_rebuilding`] may assume about a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RebuildPolicy {
     /// Other replicas have the acknowledged records.
     pub has_peers: bool,
@@ -63,7 +62,6 @@ pub struct RebuildPolicy {
 
 /// The partition's leader epoch according to the metadata. No batch can have a higher one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EpochLimit {
     Current(LeaderEpoch),
     /// The metadata may be older than the log.
@@ -120,7 +118,6 @@ impl<D: Disk> Log<D> {
     /// Like [`Self::open`], but corrupt or missing state files are derived again. Where that is not
     /// certain, the log opens as damaged. Without peers it then fails instead if records would be
     /// discarded, and the error names the cure.
-    #[doc(hidden)]
     pub fn open_rebuilding(
         files: &SegmentFiles<D>,
         dir: &Path,

@@ -34,7 +34,6 @@ const NEW_INDEX_FILE: &str = "repair.index.tmp";
 
 /// How far compaction has changed a log. It decides whether batches of two replicas may be mixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CompactionState {
     /// No record is superseded by one below this offset, and none below it is aborted.
     pub cleaned_end: Offset,
@@ -50,7 +49,6 @@ impl CompactionState {
 
 /// Why a [`RepairJob`] cannot continue. The log is unchanged.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RepairError {
     #[error("its batches are unusable: {0}")]
     Invalid(String),
@@ -82,7 +80,6 @@ struct Target<D: Disk> {
     stored_end: Offset,
 }
 
-#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// How far compaction has changed this log.
     pub fn compaction_state(&self) -> CompactionState {

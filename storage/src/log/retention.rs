@@ -160,7 +160,6 @@ impl<D: Disk> Log<D> {
     }
 
     /// The log start that [`Self::apply_retention`] would set.
-    #[doc(hidden)]
     pub fn retained_start(&self, last_stable_offset: Offset, now_ms: u64) -> Offset {
         if !self.config.cleanup.delete {
             return self.log_start_offset();

@@ -70,7 +70,6 @@ impl<D: Disk> Log<D> {
     }
 
     /// The log start that a crash cannot undo. It is lower than the log start after a failed trim.
-    #[doc(hidden)]
     pub fn durable_log_start_offset(&self) -> Offset {
         let start = self.log_start_offset();
         if self.unrecorded_start == Some(start) { self.recorded_start } else { start }

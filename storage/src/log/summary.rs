@@ -114,10 +114,7 @@ impl<D: Disk> Log<D> {
             && end_offset <= self.log_end_offset()
             && self.truncations.lowest_since(truncations).is_none_or(|lowest| lowest >= end_offset)
     }
-}
 
-#[doc(hidden)]
-impl<D: Disk> Log<D> {
     /// Stores a summary even if a later one is stored, which a truncation is about to invalidate.
     ///
     /// # Panics

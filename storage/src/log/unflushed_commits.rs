@@ -22,7 +22,6 @@ pub(super) struct UnflushedCommits {
 impl<D: Disk> Log<D> {
     /// Says whether batches may be committed before their flush from now on. That includes those that
     /// are already appended, so it makes them survive a crash of the process.
-    #[doc(hidden)]
     pub fn allow_unflushed_commits(&mut self, are_allowed: bool) -> Result<(), DiskError> {
         self.unflushed_commits.are_allowed = are_allowed;
         if are_allowed && self.flushed_offset() < self.log_end_offset() {

@@ -37,7 +37,6 @@ const EMPTY: Offset = Offset::MAX;
 
 /// When an append reaches the segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WritePolicy {
     /// Before the append returns, so it survives the end of the process. So does all before it.
     Through,
@@ -165,7 +164,6 @@ impl WriteCache {
     }
 }
 
-#[doc(hidden)]
 impl<D: Disk> Log<D> {
     /// Bytes of batches that are in the write cache, and not in a segment yet.
     pub fn cached_bytes(&self) -> u64 {

@@ -170,15 +170,8 @@ def protection(site: Site) -> None:
 
 
 def restarts(site: Site) -> None:
-    with site.nodes("restarts", initial_feature_level="3") as nodes:
-        nodes.create_topic("early")
-        assert "cluster upgrade" in nodes.cli("audit", fails=True)
-        wait_until("the log line", lambda: 'resource="early"' in log_of(nodes))
-        assert not (site.directory / "restarts-1/topics" / TOPIC).exists()
-        nodes.cli("cluster", "upgrade", "--yes")
-        found = report(nodes)
-        assert "before the cluster reached feature level 4" in found["gaps"][0], found
-        assert [changes(event) for event in found["events"]] == [{"feature_level": ("3", "5")}]
+    with site.nodes("restarts") as nodes:
+        assert not report(nodes)["gaps"]
         since = ["--since", str(time.time_ns() // 1_000_000 + 1)]
 
         nodes.create_topic("kept")

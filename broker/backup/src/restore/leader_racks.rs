@@ -3,9 +3,7 @@
 
 use std::fmt::Display;
 
-use tidemark_controller::{
-    Image, LeaderRacks, RACK_PREFERENCE, names::quote, settings::LEADER_RACKS,
-};
+use tidemark_controller::{Image, LeaderRacks, names::quote, settings::LEADER_RACKS};
 use tidemark_protocol::messages::TopicSettings;
 
 use super::Restore;
@@ -19,15 +17,12 @@ pub(super) fn adapt(
     settings: &mut TopicSettings,
 ) {
     let racks = LeaderRacks::of(settings);
-    let why = if !image.has_feature(&RACK_PREFERENCE) {
-        RACK_PREFERENCE.to_string()
-    } else if racks.is_empty() || racks.names().any(|rack| image.has_rack(rack)) {
+    if racks.is_empty() || racks.names().any(|rack| image.has_rack(rack)) {
         return;
-    } else {
-        "no broker here has one of these racks".to_owned()
-    };
+    }
     if let Some(value) = settings.remove(LEADER_RACKS) {
         let value = quote(&value);
+        let why = "no broker here has one of these racks";
         restore.report.warn(format!("{owner} is restored without {LEADER_RACKS}={value}: {why}"));
     }
 }

@@ -49,11 +49,14 @@ pub(super) async fn outline(
     let id = TopicPartition { topic_id: topic.id, partition };
     let (from, name) =
         (layout::partition(restore.cluster_id, id), format!("{}/{partition}", topic.name));
-    let mut wanted = Wanted::default();
-    (wanted.at_ms, wanted.cut_ms) = (request.at_ms, restore.cut_ms());
-    (wanted.trims, wanted.number_min) = (cut.trims(id), topic.expected_manifest(cut, partition));
     let empty = CutPosition::default();
-    wanted.consistent = restore.consistent.map(|cut| (cut, cut.position(id).unwrap_or(&empty)));
+    let wanted = Wanted {
+        at_ms: request.at_ms,
+        cut_ms: restore.cut_ms(),
+        trims: cut.trims(id),
+        number_min: topic.expected_manifest(cut, partition),
+        consistent: restore.consistent.map(|cut| (cut, cut.position(id).unwrap_or(&empty))),
+    };
     let mut plan = Box::pin(plan(bucket, &from, wanted)).await?;
     Box::pin(check(restore, &name, &from, &mut plan, is_imported)).await?;
     if let Some((cut, position)) = wanted.consistent {

@@ -3,13 +3,8 @@
 
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod boundary;
-#[doc(hidden)]
 pub mod deletions;
-#[doc(hidden)]
 pub mod retries;
-#[doc(hidden)]
 pub mod rounds;
-#[doc(hidden)]
 pub mod schedule;

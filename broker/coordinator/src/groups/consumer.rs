@@ -128,7 +128,6 @@ impl<'a> ConsumerMembership<'a> {
         // formed.
         let converted = match self.context.classic(name) {
             Some(classic) if classic.member_count() > 0 => {
-                self.check_can_mix(name)?;
                 Some(classic.to_consumer_group(name, &self.context.topics)?)
             }
             _ => None,

@@ -44,7 +44,6 @@ impl Key {
 
 /// The header of a tombstone for offsets or queue progress in a topic that existed when it was written. A
 /// restore of that topic undoes only the other tombstones, which its deletion may have caused.
-#[doc(hidden)]
 pub const TOPIC_EXISTS_HEADER: &str = "topic-exists";
 
 /// The topic in which a record has a group's offset or queue progress.
@@ -295,7 +294,6 @@ impl ProducerFence {
 }
 
 /// Whether the record belongs to a Streams group. [`Key`] does not have the keys of those.
-#[doc(hidden)]
 pub fn is_of_streams_group(record: &Record) -> bool {
     record.key_starts_with(StreamsChange::KEY_PREFIX)
 }
@@ -313,7 +311,7 @@ pub(crate) enum Change {
     Pending(String, ProducerId, TopicPartition, Option<OffsetValue>),
     Seek(String, u64, Option<Seek>),
     Producer(ProducerId, Option<ProducerFence>),
-    /// It has keys of its own, because [`Key`] is exhaustive and released.
+    /// It has keys of its own, which [`Key`] does not include.
     Share(String, ShareChange),
     Streams(String, StreamsChange),
 }

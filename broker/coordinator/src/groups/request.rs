@@ -159,11 +159,8 @@ pub struct JoinedGroup {
     pub member: String,
     /// All members for the leader, empty for others.
     pub members: Vec<JoinedMember>,
-    /// The leader has restarted as `member`. The assignment stays valid, so it must not assign again.
-    /// The same as `previous_leader.is_some()`; programs of the first release read this field.
-    pub skip_assignment: bool,
-    /// With `skip_assignment`, the id that the leader had before. A client that cannot be told to skip
-    /// hears that this id leads.
+    /// The leader's earlier id, if it has restarted as `member`. The assignment stays valid, so it must
+    /// not assign again. A client that cannot be told to skip the assignment hears that this id leads.
     pub previous_leader: Option<String>,
 }
 

@@ -73,7 +73,6 @@ impl Group {
     }
 
     /// `None` unless it is a Streams group.
-    #[doc(hidden)]
     pub fn streams(&self) -> Option<&StreamsGroup> {
         self.streams.as_deref()
     }
@@ -228,7 +227,6 @@ impl State {
     }
 
     /// The offset of the oldest record among the producer's pending offsets.
-    #[doc(hidden)]
     pub fn first_pending_position(&self, producer_id: ProducerId) -> Option<Offset> {
         let pending = self.pending_of(producer_id).into_iter().map(|(group, partition)| {
             let group = self.group(&group).expect("the index says so");

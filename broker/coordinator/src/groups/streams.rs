@@ -41,7 +41,6 @@ use crate::decision::{Now, Token};
 
 /// The heartbeat of a member of a Streams group, with what the broker knows about it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct StreamsHeartbeat {
     pub request: HeartbeatRequest,
     pub client_id: String,
@@ -50,13 +49,10 @@ pub struct StreamsHeartbeat {
     /// this tells the late ones: a client never returns to an earlier connection.
     pub connected_ms: u64,
     pub settings: StreamsSettings,
-    /// Only checks whether the member could join, and writes nothing. The outcome is empty.
-    pub is_trial: bool,
 }
 
 /// A group's own settings. `None` stands for the coordinator's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StreamsSettings {
     pub session_timeout_ms: Option<u64>,
     pub heartbeat_interval_ms: Option<u64>,
@@ -69,7 +65,6 @@ pub struct StreamsSettings {
 
 /// The result of a [`StreamsHeartbeat`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StreamsOutcome {
     pub response: HeartbeatResponse,
     /// Some of the internal topics that do not exist, with their partition counts. The broker creates
@@ -96,7 +91,6 @@ impl<'a> StreamsMembership<'a> {
     }
 }
 
-#[doc(hidden)]
 impl GroupCoordinator {
     /// Decides on a heartbeat. The request is answered like an empty commit, once the outcome may be
     /// shown. There is no outcome if it is refused.

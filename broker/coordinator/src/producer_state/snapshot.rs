@@ -74,10 +74,7 @@ impl ProducerStates {
         log.aborted = aborted;
         Ok(Self { log, ..Self::new() })
     }
-}
 
-#[doc(hidden)]
-impl ProducerStates {
     /// The state from which to replay a log that starts at `offset`: the producers without
     /// transactions, as far as their remembered batches are below it.
     #[must_use]

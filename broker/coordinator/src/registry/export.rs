@@ -72,10 +72,7 @@ impl RegistryState {
         let (subject, digests) = (subject.to_owned(), self.schemas[&id].digests);
         (version, StoreCall::Add { subject, definition, digests, dependencies, basis })
     }
-}
 
-#[doc(hidden)]
-impl RegistryState {
     /// The versions of the subjects `TOPIC-key` and `TOPIC-value` in all contexts, as those of topic `name`,
     /// each with the call that imports it. The versions that they refer to come first, and keep their subjects.
     pub fn imports_of_topic(&self, topic: &str, name: &str) -> Vec<(SchemaVersion, StoreCall)> {

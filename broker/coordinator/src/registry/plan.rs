@@ -21,7 +21,6 @@ const MARKS_MAX: usize = 1_000;
 
 /// Which of the source's changes apply to a subject or a context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reach {
     /// New versions only: applications of this cluster use it.
     Additions,
@@ -32,7 +31,6 @@ pub enum Reach {
 
 /// What differs between the two registries, and what to do about it.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Plan {
     /// To carry out first, in order.
     pub changes: Vec<SchemaChange>,

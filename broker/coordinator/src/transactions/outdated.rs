@@ -41,7 +41,6 @@ impl Transaction {
     }
 }
 
-#[doc(hidden)]
 impl TransactionLoader {
     /// Says that records may be lost which followed those below this offset.
     pub fn distrust_below(&mut self, end: Offset) {
@@ -68,7 +67,6 @@ impl TransactionLoader {
     }
 }
 
-#[doc(hidden)]
 impl TransactionCoordinator {
     /// The producers that are not retired yet, or whose commit could end a later transaction.
     pub fn outdated_producers(&self) -> impl Iterator<Item = ProducerIdentity> {

@@ -146,7 +146,7 @@ fn joined_group(version: i16, joined: JoinedGroup) -> JoinGroupResponse {
     // A group leader that returns must not assign again if its client does not know the field that
     // tells it so.
     let knows = version >= WITH_SKIPPED_ASSIGNMENT;
-    let skips = joined.skip_assignment;
+    let skips = joined.previous_leader.is_some();
     let other = joined.previous_leader.filter(|_| !knows);
     let members = members.filter(|_| other.is_none());
     let leader = other.clone().unwrap_or(joined.leader);

@@ -23,7 +23,6 @@ use tidemark_protocol::{
 use tidemark_service::groups::{kafka_committer, offsets};
 use uuid::Uuid;
 
-use super::negative_offsets::make_storable;
 use crate::{Context, TIMEOUT_MS, code_by_id, distinct, reply::refused};
 
 /// First versions that have these fields.
@@ -50,7 +49,6 @@ pub(crate) async fn commit_offsets(
             to_commit(partition, one.committed_offset, one.committed_leader_epoch, metadata)
         }));
     }
-    make_storable(&context.broker, &request.group_id, &mut commits).await;
     let count = commits.len();
     let commit = CommitOffsetsRequest {
         group: request.group_id.to_string(),

@@ -84,16 +84,15 @@ async fn heartbeat(
     connected_ms: u64,
 ) -> HeartbeatResponse {
     let outcome = async {
-        let mut beat = StreamsHeartbeat::default();
         // Only a topology makes a request that large.
-        beat.request = request.map_err(|error| {
+        let request = request.map_err(|error| {
             Failure::new(ErrorCode::InvalidConfig, format!("the topology is too large: {error}"))
         })?;
-        beat.connected_ms = connected_ms;
+        let mut beat = StreamsHeartbeat { request, connected_ms, ..StreamsHeartbeat::default() };
         shown(context.quota_id()).clone_into(&mut beat.client_id);
         Box::pin(streams::heartbeat(&context.broker, beat)).await
     };
-    let StreamsOutcome { mut response, missing_topics, .. } = match outcome.await {
+    let StreamsOutcome { mut response, missing_topics } = match outcome.await {
         Ok(outcome) => outcome,
         Err(failure) => {
             let mut response = HeartbeatResponse::default();

@@ -35,7 +35,7 @@ pub(crate) fn entries(context: &Context, group: &str) -> Vec<Entry> {
             Kind::Number(_) => ValueType::Long,
             Kind::Switch => ValueType::Boolean,
             Kind::List => ValueType::List,
-            _ => ValueType::String,
+            Kind::OneOf(_) | Kind::Start | Kind::Topic => ValueType::String,
         };
         let doc = setting.doc.to_owned();
         Entry { name, value, source, is_read_only: false, value_type, doc, synonyms }

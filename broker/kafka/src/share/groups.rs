@@ -36,12 +36,16 @@ pub(crate) async fn heartbeat(
     context: Context,
     request: ShareGroupHeartbeatRequest,
 ) -> ShareGroupHeartbeatResponse {
-    let mut beat = ShareHeartbeat::default();
-    (beat.group, beat.member) = (request.group_id.to_string(), request.member_id.to_string());
-    (beat.epoch, beat.rack) = (request.member_epoch, request.rack_id.map(|rack| rack.to_string()));
-    shown(context.client_id.as_deref().unwrap_or_default()).clone_into(&mut beat.client_id);
     let topics = request.subscribed_topic_names;
-    beat.topics = topics.map(|names| names.iter().map(|name| name.to_string()).collect());
+    let beat = ShareHeartbeat {
+        group: request.group_id.to_string(),
+        member: request.member_id.to_string(),
+        epoch: request.member_epoch,
+        rack: request.rack_id.map(|rack| rack.to_string()),
+        client_id: shown(context.client_id.as_deref().unwrap_or_default()).to_owned(),
+        topics: topics.map(|names| names.iter().map(|name| name.to_string()).collect()),
+        ..ShareHeartbeat::default()
+    };
     let membership = match membership::heartbeat(&context.broker, beat, Start::Latest).await {
         Ok(membership) => membership,
         Err(failure) => {

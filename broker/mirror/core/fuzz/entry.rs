@@ -30,8 +30,8 @@ pub fn response(data: &[u8]) {
     read(&ReadState::new(StateRequest::Users { known: None }), &frame);
     read(&ShareStates::new(&[]), &frame);
     read(&EpochEnds::new(&[]), &frame);
-    read(&ListUsers::default(), &frame);
-    read(&ListConfiguredGroups::default(), &frame);
+    read(&ListUsers, &frame);
+    read(&ListConfiguredGroups, &frame);
     read(&OffsetFetch::new("g", false), &frame);
     read(&ListOffsets(&wanted, Limit::Start), &frame);
     let responses = read(&Fetch::new(&wanted, 1, 0), &frame);
@@ -43,7 +43,7 @@ pub fn response(data: &[u8]) {
         // A full request, and an incremental one if the response has opened a session.
         for _ in 0..2 {
             let request = session.request(Fetch::new(&wanted, 1, 0), version);
-            let Ok(response) = decode(&request, (version, 0), frame.clone()) else { break };
+            let Ok(response) = decode(&request, (version, 0), frame.clone()).0 else { break };
             let completed = session.complete(&request, response).ok().flatten();
             assert!(completed.is_none_or(|it| it.partitions.len() <= wanted.len()));
         }
@@ -80,5 +80,5 @@ fn copy(mut fetched: Fetched) {
 }
 
 fn read<C: Call>(call: &C, frame: &Bytes) -> Vec<C::Response> {
-    C::VERSIONS.filter_map(|version| decode(call, (version, 0), frame.clone()).ok()).collect()
+    C::VERSIONS.filter_map(|version| decode(call, (version, 0), frame.clone()).0.ok()).collect()
 }

@@ -9,7 +9,6 @@ use tidemark_protocol::{
 
 /// What two parts of logs have in common.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Comparison {
     /// Records that both have, with the same content.
     pub equal: u64,

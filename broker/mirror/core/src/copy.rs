@@ -37,7 +37,6 @@ const NO_EPOCH: u32 = u32::MAX;
 
 /// What the metadata says about the topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Standing {
     /// When all partitions had everything that the source had then. `None` for an adopted topic
     /// that has yet to catch up.
@@ -46,10 +45,8 @@ pub struct Standing {
     pub tombstones_kept_ms: Option<u64>,
     /// Whether the topic has never been complete. Such a copy continues although it may miss
     /// tombstones, and looks for deleted keys once it has caught up.
-    #[doc(hidden)]
     pub is_first_copy: bool,
     /// Whether the source would answer for another topic of this name, or for a truncated log.
-    #[doc(hidden)]
     pub is_anonymous: bool,
 }
 
@@ -61,7 +58,6 @@ impl Standing {
 
 /// Batches that continue the local log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Append {
     /// Where the log must end.
     pub base_offset: Offset,
@@ -87,7 +83,6 @@ impl Append {
 
 /// The last batch of a copy, as a fetch names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Witness {
     pub offset: Offset,
     /// Enough for the batch as the source has it.
@@ -96,7 +91,6 @@ pub struct Witness {
 
 /// A comparison with the source that needs the records of the local log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Audit {
     /// Headers did not show whether the source has the last batch, which begins at this offset. `None`:
     /// the copy has no records. Nothing is copied until [`PartitionCopy::compared`].
@@ -472,10 +466,7 @@ impl PartitionCopy {
         (self.position, append.skip_to, self.last) = (to, to, None);
         Ok(())
     }
-}
 
-#[doc(hidden)]
-impl PartitionCopy {
     /// The source's log may have been replaced, so the next fetch begins with the last batch.
     pub fn distrust(&mut self) {
         self.verified_in = None;

@@ -4,7 +4,6 @@ use tidemark_protocol::{Offset, batch::BatchError};
 
 /// Why a partition is not copied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Halt {
     #[error("the source has diverged from the copy at or before offset {0}")]
     Diverged(Offset),

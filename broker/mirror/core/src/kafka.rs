@@ -20,27 +20,19 @@ use bytes::{BufMut as _, Bytes};
 pub use self::{
     access::{Acl, DescribeAcls, DescribeQuotas, SourceQuota},
     cluster::{
-        ApiVersions, Config, DescribeConfigs, DescribeLogDirs, Metadata, SaslAuthenticate,
-        SaslHandshake, SourceCluster, SourcePartition, SourceTopic, Versions,
+        ApiVersions, Config, DescribeConfigs, DescribeLogDirs, DescribeQuorum, Metadata,
+        SaslAuthenticate, SaslHandshake, SourceCluster, SourcePartition, SourceTopic, Versions,
     },
     groups::{GroupOffset, ListGroups, OffsetFetch, SourceGroup},
-    records::{Fetch, FetchResponse, Fetched, Limit, ListOffsets, Wanted},
-    wire::{Reader, ResponseError, Writer},
-};
-#[doc(hidden)]
-pub use self::{
-    cluster::DescribeQuorum,
     inventory::{ListConfiguredGroups, ListUsers},
-    records::FetchEach,
+    records::{Fetch, FetchEach, FetchResponse, Fetched, Limit, ListOffsets, Wanted},
     sasl::SaslStep,
     session::{FetchSession, SessionFetch, SessionResponse},
     standby::{EpochEnds, GroupConfigs, GroupStates, ReadState, Refusable, ShareStates},
+    wire::{Reader, ResponseError, Writer},
 };
-#[doc(hidden)]
-pub use crate::compat::{ShareOffsets, StartOffsets};
 
 /// The default client id, and the name of the software.
-#[doc(hidden)]
 pub const CLIENT_ID: &str = "tidemark-mirror";
 
 /// The error codes that a mirror tells apart.
@@ -73,13 +65,7 @@ pub trait Call {
 }
 
 /// A request with its length in front.
-pub fn encode<C: Call>(call: &C, version: i16, correlation: i32) -> Bytes {
-    encode_as(CLIENT_ID, call, (version, correlation))
-}
-
-/// Like [`encode`], with another client id.
-#[doc(hidden)]
-pub fn encode_as<C: Call>(client_id: &str, call: &C, (version, correlation): (i16, i32)) -> Bytes {
+pub fn encode<C: Call>(client_id: &str, call: &C, (version, correlation): (i16, i32)) -> Bytes {
     let mut out = Writer::new(version, false);
     out.put_i32(0);
     out.put_i16(C::KEY);
@@ -95,18 +81,9 @@ pub fn encode_as<C: Call>(client_id: &str, call: &C, (version, correlation): (i1
     out.finish()
 }
 
-/// Reads a response without its length. Fields after those that the call needs are ignored.
+/// Reads a response without its length. Fields after those that the call needs are ignored. Also returns
+/// the throttle time in milliseconds, which a refusal has too.
 pub fn decode<C: Call>(
-    call: &C,
-    numbers: (i16, i32),
-    frame: Bytes,
-) -> Result<C::Response, ResponseError> {
-    decode_throttled(call, numbers, frame).0
-}
-
-/// Like [`decode`]. Also returns the throttle time in milliseconds, which a refusal has too.
-#[doc(hidden)]
-pub fn decode_throttled<C: Call>(
     call: &C,
     (version, correlation): (i16, i32),
     frame: Bytes,

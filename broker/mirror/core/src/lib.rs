@@ -5,26 +5,18 @@
 //! decide whether a partition is drained, where a share group starts, and which rights are missing.
 
 pub mod compare;
-mod compat;
 mod convert;
 mod copy;
-#[doc(hidden)]
 pub mod drain;
 mod halt;
 pub mod kafka;
-#[doc(hidden)]
 pub mod rights;
-#[doc(hidden)]
 pub mod shares;
 mod tombstones;
 
-#[doc(hidden)]
 pub use self::{
     convert::{convert, has_old_format},
-    copy::{Audit, Witness},
-    tombstones::DeletedKeys,
-};
-pub use self::{
-    copy::{Append, PartitionCopy, Standing, parse},
+    copy::{Append, Audit, PartitionCopy, Standing, Witness, parse},
     halt::Halt,
+    tombstones::DeletedKeys,
 };

@@ -12,7 +12,6 @@ use crate::{Tls, hosts::is_loopback};
 const URLS_MAX: usize = 16;
 
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Endpoint {
     /// At least one, without credentials.
     pub urls: Vec<Url>,

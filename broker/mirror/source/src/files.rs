@@ -53,7 +53,7 @@ impl Sources {
         let (path, source) = match (files.find(&java)?, files.find(&own)?) {
             (Some(text), None) => (java, kafka::parse(&text, &mut files)),
             (ignored, Some(text)) => {
-                // 0.3.0 reads only the TOML file.
+                // A mirror that was started with the TOML file keeps its source.
                 let mut source = toml::parse(&text, &mut files);
                 if let Ok(source) = &mut source {
                     source.ignored_file = ignored.map(|_| java);

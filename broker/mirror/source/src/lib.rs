@@ -3,7 +3,6 @@
 //! describes the two forms, Kafka's `client.properties` and TOML.
 //!
 //! This crate reads files and opens no socket. No message repeats a line of a file, or a secret.
-#![doc(hidden)]
 
 mod asn1;
 mod endpoint;

@@ -15,7 +15,6 @@ use crate::{
 
 const CLIENT_ID_BYTES_MAX: usize = 1024;
 
-#[non_exhaustive]
 pub struct Source {
     pub bootstrap: Vec<(String, u16)>,
     pub tls: Option<Tls>,
@@ -40,7 +39,6 @@ pub(crate) enum Form {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
 #[expect(clippy::struct_field_names, reason = "it is the usual name")]
 pub struct Password {
     /// `None`: PLAIN.

@@ -19,7 +19,6 @@ use crate::{
 };
 
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Tls {
     pub config: Arc<ClientConfig>,
     verifier: Arc<Verifier>,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_controller::{FeatureLevel, Image, MirrorPhase, MirroredTopic, mirror_facts::FACTS};
+use tidemark_controller::{Image, MirrorPhase, MirroredTopic};
 use tidemark_mirror_core::{Append, Audit, Halt, PartitionCopy, Standing};
 use tidemark_partitions::view::PartitionView;
 use tidemark_protocol::{
@@ -76,9 +76,7 @@ pub(super) fn standing(image: &Image, id: TopicPartition) -> Standing {
     let state = image.mirrored(id.topic_id);
     let complete_ms = state.and_then(|state| state.complete_ms);
     let mut standing = Standing::new(complete_ms, compacted.map(|it| it.delete_retention_ms));
-    // A leader of an earlier release would not check the keys that its predecessor has left unchecked.
-    standing.is_first_copy = image.feature_level() >= FeatureLevel::V4
-        && state.is_some_and(|state| complete_ms == Some(state.since_ms));
+    standing.is_first_copy = state.is_some_and(|state| complete_ms == Some(state.since_ms));
     standing
 }
 
@@ -163,10 +161,9 @@ impl Copy {
         is_due.then(|| self.ticket())
     }
 
-    /// The findings that the metadata lacks, from feature level 5 on.
+    /// The findings that the metadata lacks.
     pub(super) fn unstored(&mut self, image: &Image) -> Option<Report> {
-        let machine = self.machine.as_mut().filter(|_| image.has_feature(&FACTS))?;
-        machine.reconcile(image.findings(self.view.id))
+        self.machine.as_mut()?.reconcile(image.findings(self.view.id))
     }
 
     pub(super) fn begin_storing(&mut self, image: &Image) -> Option<(Ticket, Report)> {

@@ -4,11 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use tidemark_controller::{
-    Image,
-    mirror_facts::{FACTS, FactChange},
-    names::quote,
-};
+use tidemark_controller::{Image, mirror_facts::FactChange, names::quote};
 use tidemark_coordinator::registry::{Catalog, Plan, Reach};
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -54,7 +50,7 @@ pub(crate) async fn reserve_ids(mirrors: &Mirrors, source: &Catalog) -> Result<(
     reserve(mirrors, source, true).await.map(drop)
 }
 
-/// Returns a warning if no ids are left. Earlier releases know these calls too.
+/// Returns a warning if no ids are left.
 async fn reserve(
     mirrors: &Mirrors,
     source: &Catalog,
@@ -90,7 +86,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
             None => memory.reserved_for = Some(revision),
         }
     }
-    if round.mode != Mode::Check && round.mirrors.node.image().has_feature(&FACTS) {
+    if round.mode != Mode::Check {
         let since_ms = read.is_err().then(|| round.mirrors.node.clock.wall_ms());
         let mirror = round.name.to_owned();
         round.mirrors.store(FactChange::UnreadSchemas { mirror, since_ms }).await?;

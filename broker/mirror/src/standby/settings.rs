@@ -165,8 +165,7 @@ impl Definition for Memory {
 
 async fn read_kafka(round: &mut Round<'_>) -> Result<Memory, Obstacle> {
     let mut memory = Memory { kafka_read_at: Some(Instant::now()), ..Memory::default() };
-    let listed =
-        round.client.call_optional(Refusable::new(ListConfiguredGroups::default())).await?;
+    let listed = round.client.call_optional(Refusable::new(ListConfiguredGroups)).await?;
     let mut groups = match listed {
         Some(Ok(groups)) => groups,
         Some(Err(code)) => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_controller::{COPIED_USERS, ChangeMirror, Image, access::CHANGES_MAX, names::quote};
+use tidemark_controller::{ChangeMirror, Image, access::CHANGES_MAX, names::quote};
 use tidemark_mirror_core::kafka::{ListUsers, ReadState, Refusable};
 use tidemark_node::inventory::State;
 use tidemark_protocol::messages::{Mechanism, StateRequest, StateResponse, Verifier};
@@ -73,9 +73,6 @@ impl Definition for Memory {
                 "they need a Tidemark source, and TLS with a verified certificate",
             ));
         }
-        if !node.image().has_feature(&COPIED_USERS) {
-            return Err(unavailable(&format!("{COPIED_USERS}; run `tidemark cluster upgrade`")));
-        }
         match round.ask(StateRequest::Users { known: round.known(self.revision) }).await? {
             Some(StateResponse::Users { revision, users }) => {
                 *self = Self { revision: Some(revision), users: users.into_iter().collect() };
@@ -130,7 +127,7 @@ async fn report_missing(round: &mut Round<'_>, why: &str) -> Result<(), Obstacle
     if round.mode == Mode::Follow {
         return Ok(());
     }
-    let listed = round.client.call_optional(Refusable::new(ListUsers::default())).await?;
+    let listed = round.client.call_optional(Refusable::new(ListUsers)).await?;
     let Some(Ok(mut users)) = listed else { return Err(Obstacle::Unavailable(why.to_owned())) };
     // Kafka lists only those with SCRAM, so users that were created for a migration would be named too.
     if round.client.version(&ReadState::new(StateRequest::Promotions)).await?.is_ok() {

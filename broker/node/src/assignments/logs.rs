@@ -156,7 +156,7 @@ impl Logs<'_> {
             placed: LocalPartition { id, topic, partition },
             assignment,
             tiering,
-            accepted_loss,
+            loss_epoch,
             is_mirrored,
             skipped_epochs,
         } = opening;
@@ -176,7 +176,7 @@ impl Logs<'_> {
         if self.has_bucket && !is_internal_topic(&topic.name) {
             view.remote.set_has_bucket();
         }
-        view.candidacy.set_accepted_loss(accepted_loss);
+        view.candidacy.set_loss_epoch(loss_epoch);
         view.traffic.start(self.clock.monotonic_ms());
         let view = Arc::new(view);
         let replica = roles::config(self.broker_id, &topic, self.replica_lag_ms);

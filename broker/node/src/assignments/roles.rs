@@ -1,9 +1,9 @@
 //! Derives a replica's role from a metadata image. These are pure functions; `assignments` sends
 //! the results to the shards.
 
-use tidemark_controller::{FeatureLevel, Image, Partition, Topic, plan};
-use tidemark_partitions::{candidacy::AcceptedLoss, shard::storage_durability};
-use tidemark_protocol::{BrokerId, TopicPartition};
+use tidemark_controller::{Image, Partition, Topic, plan};
+use tidemark_partitions::shard::storage_durability;
+use tidemark_protocol::BrokerId;
 use tidemark_replication::{Assignment, Config, ReplicaBroker};
 
 /// What `image` says about a partition.
@@ -21,14 +21,6 @@ pub(crate) fn assignment(image: &Image, partition: &Partition) -> Assignment {
         isr: partition.isr.clone(),
         elr: partition.elr.clone(),
     }
-}
-
-/// Which loss of committed records `image` records as accepted.
-pub(crate) fn accepted_loss(image: &Image, partition: TopicPartition) -> AcceptedLoss {
-    if image.feature_level() < FeatureLevel::V4 {
-        return AcceptedLoss::Unrecorded;
-    }
-    AcceptedLoss::Recorded(image.loss_epoch(partition))
 }
 
 /// What a replica on `broker_id` is configured to.

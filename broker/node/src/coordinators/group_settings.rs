@@ -68,13 +68,13 @@ pub fn find(name: &str) -> Result<&'static Setting, Failure> {
 pub fn of_streams_group(image: &Image, group: &str) -> StreamsSettings {
     let text = |name: &str| image.group_settings(group)?.get(name).filter(|it| !it.is_empty());
     let number = |name: &str| text(name)?.parse::<u64>().ok();
-    let mut settings = StreamsSettings::default();
-    settings.session_timeout_ms = number(STREAMS_SESSION_TIMEOUT);
-    settings.heartbeat_interval_ms = number(STREAMS_HEARTBEAT_INTERVAL);
-    settings.initial_delay_ms = number(STREAMS_INITIAL_DELAY);
-    settings.assignment_interval_ms = number(ASSIGNMENT_INTERVAL);
-    settings.standby_replicas = text(STANDBY_REPLICAS).and_then(|it| it.parse().ok()).unwrap_or(0);
     let tags = text(TAGS).into_iter().flat_map(|tags| tags.split(','));
-    settings.required_tags = tags.map(str::to_owned).collect();
-    settings
+    StreamsSettings {
+        session_timeout_ms: number(STREAMS_SESSION_TIMEOUT),
+        heartbeat_interval_ms: number(STREAMS_HEARTBEAT_INTERVAL),
+        initial_delay_ms: number(STREAMS_INITIAL_DELAY),
+        assignment_interval_ms: number(ASSIGNMENT_INTERVAL),
+        standby_replicas: text(STANDBY_REPLICAS).and_then(|it| it.parse().ok()).unwrap_or(0),
+        required_tags: tags.map(str::to_owned).collect(),
+    }
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tidemark_controller::{FeatureLevel, Image};
+use tidemark_controller::Image;
 use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
     groups::{
@@ -158,9 +158,6 @@ impl Coordinator for GroupCoordinator {
         for topic in changed {
             topics.insert(topic_view(image, topic, has_racks));
         }
-        let topics = topics
-            .with_first_release(image.first_release_broker().is_some())
-            .with_batched_assignments(image.feature_level() >= FeatureLevel::V5);
         Arc::new(topics.with_readers(readers(image.access())))
     }
 

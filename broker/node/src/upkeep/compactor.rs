@@ -4,7 +4,6 @@
 use std::{any::Any, sync::Arc};
 
 use futures_util::FutureExt;
-use tidemark_controller::{Feature, FeatureLevel};
 use tidemark_partitions::shard::Command;
 use tidemark_protocol::{TopicPartition, is_internal_topic};
 use tidemark_runtime::{
@@ -19,10 +18,6 @@ use tokio::{
 };
 
 use crate::Node;
-
-/// An earlier release that opens the log again would trust a summary from before the removal.
-const MARKER_REMOVAL: Feature = Feature::new(FeatureLevel::V3, "removing transaction markers");
-const RAISE_LEVEL_TIMEOUT_MS: u32 = 2_000;
 
 /// What a key takes in the table of a pass.
 const KEY_BYTES: usize = 19;
@@ -79,15 +74,6 @@ fn compacted(node: &Node, lane: Lane) -> Vec<TopicPartition> {
     ids.collect()
 }
 
-/// Raises the feature level only when there is a marker to remove: until then a downgrade works.
-async fn may_remove_markers(node: &Node, is_needed: bool) -> bool {
-    if !is_needed {
-        return node.image().has_feature(&MARKER_REMOVAL);
-    }
-    let raised = node.require_feature(&MARKER_REMOVAL, RAISE_LEVEL_TIMEOUT_MS).await;
-    raised.inspect_err(|failure| tracing::info!(%failure, "compaction keeps markers")).is_ok()
-}
-
 async fn compact(node: &Node, lane: Lane, partition: TopicPartition) {
     let Some(view) = node.partitions.get(partition) else { return };
     if !node.retention_permit().is_complete(partition)
@@ -96,11 +82,8 @@ async fn compact(node: &Node, lane: Lane, partition: TopicPartition) {
         return;
     }
     let begun = view.shard.ask(|reply| Command::BeginCompaction { partition, reply }).await;
-    let Ok(Some(mut job)) = begun else { return };
+    let Ok(Some(job)) = begun else { return };
     let was_intact = view.reader.damaged_from().is_none();
-    if may_remove_markers(node, job.has_expired_markers()).await {
-        job = job.removing_markers();
-    }
     let pool = &node.memory.compaction;
     let table = pool.charge(lane.table_bytes(pool.capacity_bytes()));
     let job = job.with_keys_max(table.bytes() / KEY_BYTES);

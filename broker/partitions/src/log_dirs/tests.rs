@@ -52,7 +52,7 @@ fn start(disk: &SimDisk) -> Outcome<(DataDir<Disk>, LogDirs, Checkpoints)> {
         DataDirIdentity { cluster_id: "c".to_owned(), node_id: 1, directory_id: [7; 16] };
     let locked = LockedDataDir::lock(Disk::from(disk.clone()), Path::new("/data"), "a test")?;
     let data_dir = locked.open(identity)?;
-    let checkpoints = data_dir.load_checkpoints()?;
+    let checkpoints = data_dir.recover(1)?;
     let orphans =
         OrphanedLogs::new(data_dir.disk().clone(), data_dir.root(), data_dir.topics_dir());
     let files = SegmentFiles::new(data_dir.disk().clone(), 16);

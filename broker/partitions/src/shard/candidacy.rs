@@ -5,7 +5,7 @@ use tidemark_replication::Assignment;
 use tidemark_tiering::boundary::Start;
 
 use super::{Shard, partition::Partition};
-use crate::{candidacy::AcceptedLoss, problems::ProblemKind};
+use crate::problems::ProblemKind;
 
 impl Shard {
     /// The logs without their broker epoch. `None`: the partition is not here, or has no role yet.
@@ -61,8 +61,8 @@ impl Partition {
         if assignment.isr.contains(&self.replica.config().broker_id) {
             self.view.candidacy.set_clean(true);
         }
-        if let AcceptedLoss::Recorded(loss_epoch) = self.view.candidacy.accepted_loss() {
-            self.replica.protect_committed(loss_epoch);
+        if let Some(loss_epoch) = self.view.candidacy.loss_epoch() {
+            self.replica.accept_loss(loss_epoch);
         }
     }
 

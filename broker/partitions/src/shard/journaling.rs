@@ -87,7 +87,7 @@ impl Partition {
                 committer.check_space();
                 false
             }
-            _ => false,
+            Journaled::Bypassed => false,
         }
     }
 

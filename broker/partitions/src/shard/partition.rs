@@ -74,7 +74,7 @@ impl Partition {
         view: Arc<PartitionView>,
         replica: tidemark_replication::Config,
     ) -> Self {
-        let replica = Replica::new(replica).repaired_by_caller().pipelined();
+        let replica = Replica::new(replica);
         view.set_aborted(producers.aborted());
         view.set_gaps(producers.gaps());
         view.remote.set_unknown_producers_end(producers.unknown_end());

@@ -4,7 +4,7 @@ use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition};
 use tidemark_replication::{FollowerFetch, StorageDurability};
 
 use super::{Shard, partition::Partition};
-use crate::{GROUPS_TOPIC, TRANSACTIONS_TOPIC, candidacy::AcceptedLoss, unconfirmed::due_end};
+use crate::{GROUPS_TOPIC, TRANSACTIONS_TOPIC, unconfirmed::due_end};
 
 impl Shard {
     /// Ends the doubt if an operator has deleted the report, or the leader has stored all markers.
@@ -45,9 +45,7 @@ impl Partition {
     /// Whether no leader has continued this log since an unclean election. With `durability=memory`
     /// every crash of all replicas counts as one, and the topic is meant to need no operator then.
     fn follows_accepted_loss(&self, durability: StorageDurability) -> bool {
-        let AcceptedLoss::Recorded(loss_epoch) = self.view.candidacy.accepted_loss() else {
-            return false;
-        };
+        let loss_epoch = self.view.candidacy.loss_epoch();
         durability == StorageDurability::Disk && self.log.epochs().latest() < loss_epoch
     }
 

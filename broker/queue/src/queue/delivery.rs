@@ -19,7 +19,6 @@ const DUE_RECORDS_MAX: u64 = 8_192;
 
 /// What a fetch asks for.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Demand {
     pub holder: Holder,
     pub records_max: u64,
@@ -36,7 +35,6 @@ impl Demand {
 
 /// What a fetch has got.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Acquisition {
     /// In ascending order.
     pub ranges: Vec<AcquiredRange>,

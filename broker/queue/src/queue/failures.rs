@@ -16,7 +16,6 @@ use crate::{
 
 /// A record that needs a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Failed {
     pub offset: Offset,
     pub deliveries: u16,
@@ -112,13 +111,11 @@ impl Queue {
             && matches!(state, None | Some(State::Archiving { .. } | State::Parked))
     }
 
-    #[doc(hidden)]
     pub fn is_delayed(&self, offset: Offset) -> bool {
         self.unfinished.get(offset).is_some_and(|it| matches!(it.state, State::Delayed { .. }))
     }
 
     /// Makes those of the records due that are delayed. They keep their delivery counts.
-    #[doc(hidden)]
     pub fn end_delays(&mut self, offsets: &[Offset]) {
         for &offset in offsets {
             if let Some(Entry { state: State::Delayed { .. }, deliveries }) =

@@ -17,7 +17,6 @@ use crate::{
 
 /// Numbers of records, by what has happened to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Counters {
     pub delivered: u64,
     pub accepted: u64,

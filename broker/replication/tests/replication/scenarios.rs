@@ -72,8 +72,6 @@ struct Player {
 impl Player {
     fn new(line: &Line<'_>) -> Self {
         let replica = Replica::new(line.config());
-        let replica = if line.has("repair") { replica.repaired_by_caller() } else { replica };
-        let replica = if line.has("pipelined") { replica.pipelined() } else { replica };
         let (log, history) = (LogState::default(), EpochHistory::default());
         Self { replica, assignment: None, log, history }
     }
@@ -90,8 +88,8 @@ impl Player {
                 let is_known = self.replica.is_watermark_known();
                 return vec![if is_known { "yes" } else { "no" }.to_owned()];
             }
-            "protect" => {
-                self.replica.protect_committed(line.has("loss").then(|| line.small("loss")));
+            "accept_loss" => {
+                self.replica.accept_loss(line.small("epoch"));
                 return Vec::new();
             }
             "restore" => {

@@ -351,7 +351,7 @@ metrics! {
     MIRROR_OFFSETS_AGE = Kind::Gauge, "tidemark_mirror_offsets_age_seconds" ["mirror"]
         "How long ago the stored group offsets were read from the source. Only the mirror's supervisor reports it.";
     MIRROR_SCHEMAS_UNREAD = Kind::Gauge, "tidemark_mirror_schemas_unread_seconds" ["mirror"]
-        "For how long the source's schemas could not be read, or 0. Only the mirror's supervisor reports it, from feature level 5.";
+        "For how long the source's schemas could not be read, or 0. Only the mirror's supervisor reports it.";
     MIRROR_PROBLEMS = Kind::Gauge, "tidemark_mirror_problems" ["mirror"]
         "Partitions led here that are not being copied, and problems of the supervisor.";
     MIRROR_BYTES = Kind::Counter, "tidemark_mirror_copied_bytes_total" ["mirror"]

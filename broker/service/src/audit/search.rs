@@ -41,16 +41,6 @@ pub async fn search(
     broker.require_current()?;
     broker.attempting(Action::AuditSearch, CLUSTER_NAME).require(Operation::Alter, CLUSTER)?;
     check(&request.query)?;
-    let level = broker.image().feature_level();
-    if level < store::LEVEL {
-        let message = format!(
-            "the audit log can be searched from feature level {}, but the cluster is at level \
-             {level}; until `tidemark cluster upgrade` raises it, events are only in the logs of \
-             the nodes, with the target `audit`",
-            store::LEVEL
-        );
-        return Err(Failure::new(ErrorCode::InvalidRequest, message));
-    }
     let (stored_end, gaps) =
         if request.from.is_none() { flush_all(&broker).await } else { (0, Vec::new()) };
     let image = broker.image();
@@ -69,8 +59,9 @@ const BEFORE_UPGRADE: &str =
     "events from before the cluster reached feature level 4 are only in the logs of the nodes";
 const DELETED_MEANWHILE: &str = "retention has deleted events during the search";
 
+/// Whether the cluster has run without an audit topic.
 fn was_upgraded(image: &Image) -> bool {
-    image.founding_level().is_none_or(|level| level < store::LEVEL)
+    image.founding_level().is_none()
 }
 
 /// Refuses a misspelled action, which would look like one that has never happened.

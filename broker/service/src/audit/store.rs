@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_controller::{AlterTopic, Command, FeatureLevel, Image};
+use tidemark_controller::{AlterTopic, Command, Image};
 use tidemark_node::{coordinators::topics::ensure_with, timeout};
 use tidemark_partitions::{
     shard::{self, AppendRequest},
@@ -24,8 +24,6 @@ use tokio::sync::oneshot;
 use super::{search, writer};
 use crate::{broker::Broker, list_offsets};
 
-/// The first level at which every node knows the topic and its name.
-pub(super) const LEVEL: FeatureLevel = FeatureLevel::V4;
 const TIMEOUT_MS: u32 = 5_000;
 /// Retention deletes whole segments, so each holds about this share of what is retained.
 const SEGMENTS: u64 = 16;

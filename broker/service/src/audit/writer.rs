@@ -98,8 +98,6 @@ async fn write_all(broker: &Broker, data_dir: &Directory, mut resumed: u64) {
                 store::apply_retention(broker).await;
                 store::record_heartbeat(broker).await;
             }
-        } else if broker.image().feature_level() < store::LEVEL {
-            log.complete(count, None);
         } else {
             match write(broker, events).await {
                 Ok(stored_end) => log.complete(count, Some(stored_end)),

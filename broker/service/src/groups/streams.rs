@@ -1,6 +1,6 @@
 //! Heartbeats and descriptions of Streams groups.
 
-use tidemark_controller::{Image, STREAMS_GROUPS, names::check_topic_name};
+use tidemark_controller::{Image, names::check_topic_name};
 use tidemark_coordinator::groups::streams::{StreamsHeartbeat, StreamsOutcome, check_topology};
 use tidemark_node::coordinators::group_settings::of_streams_group;
 use tidemark_protocol::{
@@ -10,9 +10,6 @@ use tidemark_protocol::{
 };
 
 use crate::{Guarded, group as named, topic};
-
-/// Longest wait for the feature level to be raised.
-const FEATURE_TIMEOUT_MS: u32 = 10_000;
 
 /// Has a member join, stay or leave. An invalid topology is refused with `InvalidConfig`.
 pub async fn heartbeat(
@@ -27,13 +24,6 @@ pub async fn heartbeat(
     }
     beat.host = broker.caller().peer_ip.to_string();
     beat.settings = of_streams_group(&image, &beat.request.group_id);
-    if beat.request.topology.is_some() && !image.has_feature(&STREAMS_GROUPS) {
-        // The level cannot be lowered again, so a join that is refused must not raise it.
-        let mut trial = beat.clone();
-        trial.is_trial = true;
-        Box::pin(broker.coordinators.streams_heartbeat(trial, needs.clone())).await?;
-        broker.require_feature(&STREAMS_GROUPS, FEATURE_TIMEOUT_MS).await?;
-    }
     broker.coordinators.streams_heartbeat(beat, needs).await
 }
 

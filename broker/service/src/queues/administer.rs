@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_controller::SHARE_GROUPS;
 use tidemark_node::{
     coordinators::topics::partition_of_group,
     queues::measure::{self, Stored},
@@ -16,7 +15,7 @@ use tidemark_protocol::{
 };
 use tidemark_security::audit::Action;
 
-use super::{membership::FEATURE_TIMEOUT_MS, redrive::require_redrive, require_group};
+use super::{redrive::require_redrive, require_group};
 use crate::{Guarded, audit};
 
 /// Serves [`DescribeQueueRequest`], without topics that the caller may not see.
@@ -59,7 +58,6 @@ async fn reset_starts(
     starts: Vec<(TopicPartition, Offset)>,
 ) -> Result<(), Failure> {
     require_group(broker, &broker.image(), Operation::Read, group)?;
-    broker.require_feature(&SHARE_GROUPS, FEATURE_TIMEOUT_MS).await?;
     let (name, needs) = (group.to_owned(), starts.iter().map(|(id, _)| *id).collect());
     let reset =
         broker.coordinators.decide_on_shares(group, needs, move |it| it.reset(&name, &starts));

@@ -9,8 +9,8 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use tidemark_controller::{Image, SHARE_GROUPS};
-use tidemark_coordinator::groups::{JOIN_EPOCH, ShareHeartbeat, ShareMembership};
+use tidemark_controller::Image;
+use tidemark_coordinator::groups::{ShareHeartbeat, ShareMembership};
 use tidemark_node::queues::settings_of;
 use tidemark_protocol::{
     BrokerId, Failure, Offset, TopicPartition,
@@ -25,8 +25,6 @@ use tokio::time::timeout;
 use super::require_group;
 use crate::{Guarded, list_offsets::list_offsets, topic};
 
-/// Longest wait for the feature level to be raised.
-pub(super) const FEATURE_TIMEOUT_MS: u32 = 10_000;
 /// Longest wait for the offsets of a leader. librdkafka gives up on a heartbeat after its interval.
 const OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The heartbeat interval while some partition has no start.
@@ -40,9 +38,6 @@ pub async fn heartbeat(
 ) -> Result<ShareMembership, Failure> {
     let (image, group) = (broker.image(), beat.group.clone());
     let needs = admit(broker, &image, &group, beat.topics.iter().flatten())?;
-    if beat.epoch == JOIN_EPOCH {
-        broker.require_feature(&SHARE_GROUPS, FEATURE_TIMEOUT_MS).await?;
-    }
     let settings = settings_of(broker, &image, &group);
     beat.host = broker.caller().peer_ip.to_string();
     beat.session_timeout_ms = settings.session_timeout_ms;
@@ -73,7 +68,6 @@ pub async fn queue_heartbeat(
     let (topics, mut response) = (BTreeSet::from_iter(topics), QueueHeartbeatResponse::default());
     let Some(member) = member else {
         let needs = admit(&broker, &broker.image(), &group, &topics)?;
-        broker.require_feature(&SHARE_GROUPS, FEATURE_TIMEOUT_MS).await?;
         let name = group.clone();
         let unstarted = broker
             .coordinators
@@ -81,9 +75,9 @@ pub async fn queue_heartbeat(
         start_group(&broker, &group, &unstarted.await?, start).await?;
         return Ok(response);
     };
-    let mut beat = ShareHeartbeat::default();
-    (beat.group, beat.member, beat.epoch, beat.client_id) = (group, member, epoch, client_id);
-    beat.topics = Some(topics);
+    let topics = Some(topics);
+    let beat =
+        ShareHeartbeat { group, member, epoch, client_id, topics, ..ShareHeartbeat::default() };
     let membership = heartbeat(&broker, beat, start).await?;
     response.epoch = membership.epoch;
     response.heartbeat_interval_ms =
@@ -125,7 +119,7 @@ async fn start_group(
         Start::Ago(ms) => {
             (OffsetQuery::Timestamp, broker.clock.wall_ms().saturating_sub_unsigned(ms).max(0))
         }
-        _ => (OffsetQuery::Latest, 0),
+        Start::Latest => (OffsetQuery::Latest, 0),
     };
     let mut by_leader = BTreeMap::<BrokerId, Vec<_>>::new();
     for &partition in partitions {

@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use tidemark_controller::FeatureLevel;
 use tidemark_node::{
     Node,
     bucket::{BucketHandle, is_copied},
@@ -165,9 +164,7 @@ async fn record_in_cut(
     epoch: LeaderEpoch,
     start: Offset,
 ) -> Option<()> {
-    // Earlier releases read no cut.
-    let is_possible = node.image().feature_level() >= FeatureLevel::V4
-        && bucket.state().trimmed_partitions < BATCHED_PARTITIONS_MAX;
+    let is_possible = bucket.state().trimmed_partitions < BATCHED_PARTITIONS_MAX;
     let is_remote = view.remote.tiering().is_remote;
     let trims = view.remote.lead(Some(epoch), |it| it.deletions.for_cut(start, is_remote))??;
     let request = RecordTrimsRequest::new(view.id, trims);

@@ -1,8 +1,6 @@
 //! Offsets that Kafka's clients commit without a group member, as tools and `assign()` do.
 
 use futures_util::future::join_all;
-use tempfile::TempDir;
-use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{
     ErrorCode,
     kafka::messages::{
@@ -11,9 +9,7 @@ use tidemark_protocol::{
         offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
         offset_fetch_request::OffsetFetchRequestTopic,
     },
-    messages::{
-        DeleteRecordsPartition, DeleteRecordsRequest, DescribeLagRequest, FetchOffsetsRequest,
-    },
+    messages::{DescribeLagRequest, FetchOffsetsRequest},
 };
 use tidemark_runtime::{disk::FaultyDisk, health::Reason};
 use tokio::time::Instant;
@@ -102,48 +98,20 @@ async fn negative_offsets_are_stored_and_native_clients_see_no_offset() {
     broker.stop().await;
 }
 
-/// Three brokers with one record deleted from the topic. The first is the group's coordinator.
-async fn cluster(disks: &[(TempDir, FaultyDisk); 3], port: usize) -> Vec<TestBroker> {
-    let mut brokers =
-        TestBroker::start_cluster(disks, port, &[("initial_feature_level", "1")]).await;
-    let partition = brokers[0].connect().await.create_topic(TOPIC, 1).await;
-    let leader = brokers[0].inner().image().partition(partition).unwrap().leader.unwrap();
-    let mut native = brokers[leader as usize - 1].connect().await;
-    native.produce(partition, batch(&["deleted", "kept"])).await.unwrap();
-    let partitions = vec![DeleteRecordsPartition { partition, before_offset: Some(1) }];
-    native.ask(&DeleteRecordsRequest { timeout_ms: 10_000, partitions }).await.unwrap();
-
-    let find = FindCoordinatorRequest::default().with_key(text(GROUP));
-    let mut client = Kafka::connect(brokers[0].address).await;
-    let found: FindCoordinatorResponse = client.call(ApiKey::FindCoordinator, 3, &find).await;
-    // The broker that comes last is neither the coordinator nor the leader.
-    brokers
-        .sort_by_key(|one| (i32::from(one.address.port()) != found.port, one.inner().id != leader));
-    brokers
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn every_broker_returns_a_negative_offset() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
-    let brokers = cluster(&disks, 21_900).await;
+    let mut brokers = TestBroker::start_cluster(&disks, 21_900, &[]).await;
+    brokers[0].connect().await.create_topic(TOPIC, 1).await;
+    let find = FindCoordinatorRequest::default().with_key(text(GROUP));
+    let mut client = Kafka::connect(brokers[0].address).await;
+    let found: FindCoordinatorResponse = client.call(ApiKey::FindCoordinator, 3, &find).await;
+    // The coordinator comes first.
+    brokers.sort_by_key(|one| i32::from(one.address.port()) != found.port);
     assert_eq!(commit(&mut Kafka::connect(brokers[0].address).await, -2).await, 0);
-    assert_eq!(brokers[0].inner().image().feature_level(), FeatureLevel::V3);
     for broker in &brokers {
         assert_eq!(committed(&mut Kafka::connect(broker.address).await).await, -2);
     }
-    join_all(brokers.into_iter().map(TestBroker::stop)).await;
-}
-
-/// A node that is down may come back with an earlier release.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_reset_to_the_log_start_works_while_the_feature_level_cannot_rise() {
-    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
-    let mut brokers = cluster(&disks, 21_910).await;
-    brokers.pop().unwrap().stop().await;
-    let mut client = Kafka::connect(brokers[0].address).await;
-    assert_eq!((commit(&mut client, -2).await, committed(&mut client).await), (0, 1));
-    assert_eq!((commit(&mut client, -1001).await, committed(&mut client).await), (0, -1));
-    assert!(brokers[0].inner().image().feature_level() < FeatureLevel::V3);
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 

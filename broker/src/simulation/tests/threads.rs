@@ -38,8 +38,7 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
     let locked = LockedDataDir::lock(Disk::from(disk), Path::new(ROOT), "a test").unwrap();
     let data_dir = Arc::new(locked.open(identity()).unwrap());
     let partitions =
-        PartitionRegistry::load(&data_dir, data_dir.load_checkpoints().unwrap().take_logs())
-            .unwrap();
+        PartitionRegistry::load(&data_dir, data_dir.recover(1).unwrap().take_logs()).unwrap();
     let (clock, health, tasks) = (Clock::start(), Health::starting(), Tasks::new(Shutdown::new()));
     let metrics = Metrics::new(clock.clone(), health.clone());
     let disk_watch = DiskWatch::new(ROOT.into(), 0, health.clone());

@@ -75,20 +75,6 @@ async fn look_up(admin: &Admin, name: &str) -> Result<Option<MirrorStatus>, CliE
     Ok(described.into_iter().find(|it| it.name == name))
 }
 
-/// Whether the cluster has feature level 5, from which on the metadata stores the facts of mirrors.
-async fn has_facts(admin: &Admin) -> Result<bool, AdminError> {
-    Ok(admin.feature_levels().await?.is_some_and(|levels| levels.cluster >= 5))
-}
-
-/// Brokers of earlier releases cannot decode the requests that need that level.
-async fn require_facts(admin: &Admin, what: &str) -> Result<(), CliError> {
-    if has_facts(admin).await? {
-        return Ok(());
-    }
-    Err(CliError::new(Exit::Conflict, format!("feature level 5 is required for {what}"))
-        .with_hint("upgrade all nodes, and run `tidemark cluster upgrade`"))
-}
-
 async fn find(admin: &Admin, name: &str) -> Result<MirrorStatus, CliError> {
     look_up(admin, name).await?.ok_or_else(|| {
         CliError::new(Exit::NotFound, format!("there is no mirror `{name}`"))

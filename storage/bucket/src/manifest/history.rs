@@ -14,8 +14,7 @@ pub(super) const HISTORY_MAX: usize = 256;
 const EXACT_STARTS: usize = 64;
 
 /// A time on two clocks. History expires by the store's, and is restored by the leader's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
     pub store_ms: TimestampMs,
     /// 0 if it is unknown.
@@ -53,11 +52,6 @@ pub(crate) struct Superseded {
 }
 
 impl Manifest {
-    /// Deletes the records below `start`, if that is above the present start.
-    pub fn raise_start(&mut self, start: Offset, now_ms: TimestampMs) {
-        self.delete_below(start, Moment::new(now_ms, 0), false);
-    }
-
     /// Joins the two shortest neighbouring periods in favour of the lower start: a restore gets more,
     /// never less. The first period never grows, so that it expires.
     fn thin_out_starts(&mut self) {
@@ -71,37 +65,14 @@ impl Manifest {
         }
     }
 
-    /// Empties the manifest and continues at `offset`.
-    pub fn start_over(&mut self, offset: Offset, now_ms: TimestampMs) {
-        self.start_over_at(offset, Moment::new(now_ms, 0));
-    }
-
-    /// Keeps the committed manifest for restores, before records of it are replaced.
-    pub fn supersede(&mut self, now_ms: TimestampMs) {
-        self.supersede_at(Moment::new(now_ms, 0));
-    }
-
     fn forget_before(&mut self, wall_ms: TimestampMs, store_ms: TimestampMs) {
         self.history_ms = self.history_ms.max(if wall_ms == 0 { store_ms } else { wall_ms });
     }
 
-    /// Forgets what was deleted or replaced before `before_ms`, so that a sweep deletes its objects.
-    pub async fn expire_history(
-        &mut self,
-        bucket: &Bucket,
-        dir: &str,
-        before_ms: TimestampMs,
-    ) -> Result<(), BucketError> {
-        self.expire_history_before(bucket, dir, Moment::new(before_ms, TimestampMs::MAX)).await
-    }
-}
-
-#[doc(hidden)]
-impl Manifest {
-    /// Like [`Self::raise_start`], for a deletion at `at.wall_ms`.
+    /// Deletes the records below `start`, if that is above the present start.
     pub fn delete_below(&mut self, start: Offset, at: Moment, is_trim: bool) {
         if start > self.end {
-            self.start_over_at(start, at);
+            self.start_over(start, at);
         } else if start > self.start {
             let Moment { store_ms: until_ms, wall_ms } = at;
             self.starts.push(PastStart { start: self.start, until_ms, wall_ms, is_trim });
@@ -110,14 +81,16 @@ impl Manifest {
         }
     }
 
-    pub fn start_over_at(&mut self, offset: Offset, now: Moment) {
-        self.supersede_at(now);
+    /// Empties the manifest and continues at `offset`.
+    pub fn start_over(&mut self, offset: Offset, now: Moment) {
+        self.supersede(now);
         (self.start, self.end) = (offset, offset);
         (self.chapters, self.entries, self.starts) = (Vec::new(), Vec::new(), Vec::new());
         (self.verifying, self.damaged) = (None, BTreeSet::new());
     }
 
-    pub fn supersede_at(&mut self, Moment { store_ms: at_ms, wall_ms }: Moment) {
+    /// Keeps the committed manifest for restores, before records of it are replaced.
+    pub fn supersede(&mut self, Moment { store_ms: at_ms, wall_ms }: Moment) {
         let is_kept = self.superseded.last().is_some_and(|last| last.number == self.number);
         if !self.entries.is_empty() && !is_kept {
             if self.superseded.len() == HISTORY_MAX {
@@ -148,14 +121,14 @@ impl Manifest {
     /// Begins a backup whose earlier records were deleted by `deleted_ms`, before they were copied. A
     /// restore to an earlier time reports that, unless it can use a replaced manifest.
     pub fn begin_at(&mut self, offset: Offset, deleted_ms: TimestampMs, now: Moment) {
-        self.start_over_at(offset, now);
+        self.start_over(offset, now);
         if self.superseded.is_empty() {
             self.forget_before(deleted_ms, now.store_ms);
         }
     }
 
-    /// Like [`Self::expire_history`], for what is that old on both clocks.
-    pub async fn expire_history_before(
+    /// Forgets what was deleted or replaced by `before` on both clocks, so that a sweep deletes its objects.
+    pub async fn expire_history(
         &mut self,
         bucket: &Bucket,
         dir: &str,

@@ -8,7 +8,7 @@ use tidemark_protocol::{
 };
 
 use super::Plan;
-use crate::{Bucket, BucketError, Mark, ObjectBuilder, consistent::ConsistentCut, layout};
+use crate::{Bucket, BucketError, Mark, Moment, ObjectBuilder, consistent::ConsistentCut, layout};
 
 impl Plan {
     /// Call it while the state is the newest manifest.
@@ -34,7 +34,7 @@ impl Plan {
         let CutPosition { start, end, manifest, .. } = *position;
         self.left_out = self.state.end.saturating_sub(end.max(self.state.start));
         if start == end {
-            self.state.start_over(end, 0);
+            self.state.start_over(end, Moment::default());
             return Ok(());
         }
         self.history_ms = Some(self.state.history_ms).filter(|history_ms| cut.at_ms < *history_ms);
@@ -52,7 +52,7 @@ impl Plan {
             self.history_ms.get_or_insert(cut.at_ms);
         }
         if first.max(start) >= end.min(state.end) {
-            state.start_over(end, 0);
+            state.start_over(end, Moment::default());
             return Ok(());
         }
         state.start = first.max(start);
@@ -114,7 +114,7 @@ impl Plan {
             Ok::<_, BatchError>(())
         };
         let mut object = ObjectBuilder::new(position.end, content.len());
-        let added = object.extend(content.len(), copy, &aborted.copied().collect::<Vec<_>>());
+        let added = object.extend(0, content.len(), copy, &aborted.copied().collect::<Vec<_>>());
         added.expect("the markers are valid batches in order");
         let (mut entry, content) = object.finish(0, cut.at_ms);
         entry.marks = vec![Mark::new(cut.at_ms, cut.at_ms, entry.end)];

@@ -2,8 +2,7 @@
 
 use tidemark_protocol::{Offset, TimestampMs};
 
-use super::CLOCK_SLACK_MS;
-use crate::{Bucket, BucketError, Entry, Manifest};
+use crate::{Bucket, BucketError, Entry, Manifest, old_data};
 
 #[derive(Debug, Default)]
 pub(super) struct End {
@@ -58,7 +57,7 @@ async fn first_later(
 ) -> Result<End, BucketError> {
     let may_be_later = |span: &&Entry| {
         let is_earlier = if span.marks.is_empty() {
-            span.copied_ms.saturating_add(CLOCK_SLACK_MS) <= at_ms
+            old_data::store_time_max(span.copied_ms) <= at_ms
         } else {
             span.marks.iter().all(|mark| mark.until_ms <= at_ms)
         };

@@ -4,7 +4,8 @@ use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter, Manifes
 use tidemark_protocol::{TopicId, messages::TopicSettings};
 
 use crate::rig::{
-    DIR, Fault, GRACE_MS, PAGE_ENTRIES, append, assert_holds, bucket, lead, sweep, upload,
+    DIR, Fault, GRACE_MS, PAGE_ENTRIES, append, assert_holds, bucket, lead, sweep, sweep_once,
+    upload,
 };
 
 #[tokio::test(start_paused = true)]
@@ -73,7 +74,7 @@ async fn a_stalled_leader_that_reuses_a_deleted_number_cannot_confirm_or_sweep()
     append(&bucket, &mut stalled, 1).await;
     let mut sweeper = tidemark_bucket::Sweeper::default();
     for _ in 0..2 {
-        let refused = sweeper.sweep(&bucket, &mut stalled).await;
+        let refused = sweep_once(&mut sweeper, &bucket, &mut stalled).await;
         assert!(matches!(refused, Err(BucketError::Conflict { .. })));
     }
     assert_holds(&bucket, DIR, 0..6).await;
@@ -126,7 +127,7 @@ async fn a_trickle_of_records_makes_few_objects_and_is_sent_few_times() {
     let mut sent = 0;
     for end in 1..=255 {
         let mut next = Manifest::clone(writer.manifest());
-        next.reopen(crate::rig::batch(0, 0, None).len() as u64, bucket.object_bytes(), 0);
+        next.take_small(crate::rig::batch(0, 0, None).len() as u64, bucket.object_bytes(), 0);
         let batches: Vec<_> = (next.end..end).map(|at| crate::rig::batch(at, 0, None)).collect();
         sent += batches.len();
         let (entry, content) = crate::rig::object(next.end, &batches, &[], (0, 0));

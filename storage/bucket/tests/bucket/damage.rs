@@ -1,14 +1,14 @@
 //! Lost and corrupt objects are reported, and a restore gets what is left.
 
-use tidemark_bucket::{BucketError, Manifest, layout, restore::state_at, verify};
+use tidemark_bucket::{BucketError, Manifest, Moment, layout, verify};
 
-use crate::rig::{DIR, append, assert_holds, assert_reads, bucket, lead, planned};
+use crate::rig::{DIR, append, assert_holds, assert_reads, bucket, lead, planned, state_at};
 
 #[tokio::test(start_paused = true)]
 async fn a_partition_without_manifests_is_damaged_and_not_empty() {
     let (bucket, store) = bucket();
     let problems = async |number_min| {
-        verify::partition_from(&bucket, (DIR, number_min), false).await.unwrap().problems
+        verify::partition(&bucket, DIR, number_min, false).await.unwrap().problems
     };
     assert_eq!(problems(0).await, []);
     assert!(matches!(problems(1).await[..], [BucketError::Missing { .. }]));
@@ -46,7 +46,7 @@ async fn without_the_newest_manifest_a_restore_gets_the_one_before_and_says_so()
         assert_eq!(plan.complete_ms, Some(5_000));
         let damage = plan.damage.unwrap();
         assert!(damage.to_string().contains(&name), "{damage}");
-        let verified = verify::partition_from(&bucket, (DIR, number), true).await.unwrap();
+        let verified = verify::partition(&bucket, DIR, number, true).await.unwrap();
         assert_eq!(verified.problems, [damage]);
     }
 }
@@ -77,7 +77,7 @@ async fn the_listing_of_a_sweep_shows_what_is_missing_and_it_can_be_replaced() {
         next.replace(&bucket, DIR, vec![again]).await.unwrap();
     }
     writer.commit(next).await.unwrap();
-    assert_eq!(verify::partition(&bucket, DIR, true).await.unwrap().problems, []);
+    assert_eq!(verify::partition(&bucket, DIR, 0, true).await.unwrap().problems, []);
     assert_holds(&bucket, DIR, 0..24).await;
 }
 
@@ -88,7 +88,7 @@ async fn a_lost_earlier_manifest_shortens_the_history() {
     append(&bucket, &mut writer, 2).await;
     let (earlier, now_ms) = (writer.name(), writer.now_ms());
     let mut next = Manifest::clone(writer.manifest());
-    next.start_over(4, now_ms);
+    next.start_over(4, Moment::new(now_ms, 0));
     writer.commit(next).await.unwrap();
     store.remove(&earlier);
     let before = async || planned(&bucket, |wanted| wanted.at_ms = Some(now_ms - 1)).await;

@@ -1,14 +1,13 @@
 //! Retention, restores to an earlier time, imports and verification.
 
 use tidemark_bucket::{
-    BucketError, Manifest, Object, Retention, import,
-    restore::{borrow, state_at},
-    verify,
+    BucketError, Manifest, Moment, Object, Retention, import, restore::borrow, verify,
 };
 use tidemark_protocol::{batch::NO_PRODUCER_ID, messages::AbortedRecords};
 
 use crate::rig::{
-    DIR, append, assert_reads, batch, bucket, expire, lead, object, pass, sweep, trim, upload,
+    DIR, append, assert_reads, batch, bucket, expire, lead, object, pass, state_at, sweep, trim,
+    upload,
 };
 
 #[tokio::test(start_paused = true)]
@@ -101,7 +100,7 @@ async fn a_long_history_is_thinned_out_and_never_restores_less() {
     writer.commit(upload(&bucket, &writer, &[0; 600]).await).await.unwrap();
     let (mut next, began_ms) = (Manifest::clone(writer.manifest()), store.now_ms());
     let time = |start: u64| began_ms + 10_000 * i64::try_from(start).unwrap();
-    (1..600).for_each(|start| next.raise_start(start, time(start)));
+    (1..600).for_each(|start| next.delete_below(start, Moment::new(time(start), 0), false));
     assert!(next.encode().len() < 16 << 10);
     writer.commit(next).await.unwrap();
     for start in (0..600).step_by(37) {
@@ -143,7 +142,7 @@ async fn verification_names_each_missing_or_corrupt_object() {
     // The base offset, which the checksum of a batch does not cover.
     store.edit(&names[2], |content| content[7] ^= 1);
     for (is_deep, count) in [(false, 2), (true, 3)] {
-        let problems = verify::partition(&bucket, DIR, is_deep).await.unwrap().problems;
+        let problems = verify::partition(&bucket, DIR, 0, is_deep).await.unwrap().problems;
         assert!(matches!(problems[0], BucketError::Missing { .. }));
         assert_eq!(problems.len(), count);
         assert!(problems.iter().zip(&names).all(|(it, name)| it.to_string().contains(name)));

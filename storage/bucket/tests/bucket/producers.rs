@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidemark_bucket::{BucketError, Sweeper, producers};
 
-use crate::rig::{DIR, GRACE_MS, append, bucket, lead, pass, trim};
+use crate::rig::{DIR, GRACE_MS, append, bucket, lead, pass, sweep_once, trim};
 
 const FIXTURE: Bytes =
     Bytes::from_static(include_bytes!("../../../../tests/data/producers-1.batch"));
@@ -24,7 +24,7 @@ async fn the_newest_snapshot_is_loaded_and_kept_until_its_records_are_deleted() 
         trim(&mut writer, start).await;
         for _ in 0..2 {
             pass(GRACE_MS).await;
-            sweeper.sweep(&bucket, &mut writer).await.unwrap();
+            sweep_once(&mut sweeper, &bucket, &mut writer).await.unwrap();
         }
         assert_eq!(store.names(&format!("{DIR}/producers")).len(), kept);
     }

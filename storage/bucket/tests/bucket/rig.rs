@@ -12,7 +12,8 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tidemark_bucket::{
-    Bucket, BucketError, Entry, Listed, Manifest, ObjectBuilder, Store, Sweeper, Writer, layout,
+    Bucket, BucketError, Entry, Listed, Manifest, Moment, ObjectBuilder, Store, Sweeper, Writer,
+    layout,
     restore::{Plan, Wanted, plan},
 };
 use tidemark_protocol::{
@@ -215,7 +216,7 @@ pub(crate) fn object(
         to.copy_from_slice(&content);
         Ok::<_, BatchError>(())
     };
-    builder.extend(content.len(), copy, aborted).unwrap();
+    builder.extend(0, content.len(), copy, aborted).unwrap();
     builder.finish(since_ms, copied_ms)
 }
 
@@ -251,25 +252,47 @@ pub(crate) async fn planned<'a>(bucket: &Bucket, edit: impl FnOnce(&mut Wanted<'
     plan(bucket, DIR, wanted).await.unwrap()
 }
 
+/// The records of a partition as of a time, or else all that were copied.
+pub(crate) async fn state_at(
+    bucket: &Bucket,
+    dir: &str,
+    at_ms: Option<TimestampMs>,
+) -> Result<Manifest, BucketError> {
+    let wanted = Wanted { at_ms, cut_ms: at_ms, ..Wanted::default() };
+    let Plan { state, damage, .. } = plan(bucket, dir, wanted).await?;
+    damage.map_or(Ok(state), Err)
+}
+
 /// Deletes the records below `start`.
 pub(crate) async fn trim(writer: &mut Writer, start: Offset) {
     let mut next = Manifest::clone(writer.manifest());
-    next.raise_start(start, writer.now_ms());
+    next.delete_below(start, Moment::new(writer.now_ms(), 0), false);
     writer.commit(next).await.unwrap();
 }
 
 /// Forgets all that has been deleted.
 pub(crate) async fn expire(bucket: &Bucket, writer: &mut Writer) {
     let mut next = Manifest::clone(writer.manifest());
-    next.expire_history(bucket, writer.dir(), writer.now_ms()).await.unwrap();
+    let before = Moment::new(writer.now_ms(), TimestampMs::MAX);
+    next.expire_history(bucket, writer.dir(), before).await.unwrap();
     writer.commit(next).await.unwrap();
+}
+
+/// Sweeps by a new listing.
+pub(crate) async fn sweep_once(
+    sweeper: &mut Sweeper,
+    bucket: &Bucket,
+    writer: &mut Writer,
+) -> Result<(), BucketError> {
+    let listed = bucket.list(writer.dir()).await?;
+    sweeper.sweep(bucket, writer, listed, &[]).await
 }
 
 /// Sweeps often enough to delete all that can be.
 pub(crate) async fn sweep(bucket: &Bucket, writer: &mut Writer) {
     let mut sweeper = Sweeper::default();
     for _ in 0..3 {
-        sweeper.sweep(bucket, writer).await.unwrap();
+        sweep_once(&mut sweeper, bucket, writer).await.unwrap();
         pass(GRACE_MS).await;
     }
 }

@@ -7,7 +7,8 @@ use tidemark_bucket::{
 };
 
 use crate::rig::{
-    DIR, Fault, GRACE_MS, append, assert_holds, bucket, expire, lead, pass, sweep, trim, upload,
+    DIR, Fault, GRACE_MS, append, assert_holds, bucket, expire, lead, pass, sweep, sweep_once,
+    trim, upload,
 };
 
 const CHILD: &str = "new/topics/b/0";
@@ -30,13 +31,13 @@ async fn an_object_is_deleted_by_the_second_sweep_that_finds_it_unreferenced() {
     trim(&mut writer, 11).await;
     expire(&bucket, &mut writer).await;
     let before = store.names(DIR);
-    sweeper.sweep(&bucket, &mut writer).await.unwrap();
+    sweep_once(&mut sweeper, &bucket, &mut writer).await.unwrap();
     assert_eq!(store.names(DIR), before);
     let grace = std::time::Duration::from_millis(GRACE_MS);
     assert!(!sweeper.is_due(grace));
     pass(GRACE_MS).await;
     assert!(sweeper.is_due(grace));
-    sweeper.sweep(&bucket, &mut writer).await.unwrap();
+    sweep_once(&mut sweeper, &bucket, &mut writer).await.unwrap();
     assert_eq!(store.names(DIR), bucket.referenced(DIR, writer.manifest()).await.unwrap());
     assert_eq!(bucket.entries(writer.manifest()).await.unwrap()[0].base, 10);
     assert_holds(&bucket, DIR, 11..40).await;
@@ -87,7 +88,7 @@ async fn a_restore_of_a_restore_outlives_both_of_its_sources() {
         purge(&bucket, dir).await;
     }
     assert_holds(&bucket, GRANDCHILD, 0..40).await;
-    let verified = verify::partition(&bucket, GRANDCHILD, true).await.unwrap();
+    let verified = verify::partition(&bucket, GRANDCHILD, 0, true).await.unwrap();
     assert_eq!((verified.objects, verified.problems), (20, Vec::new()));
     for dir in ["newer/topics/c", "new/topics/b", "old/topics/a"] {
         purge(&bucket, dir).await;
@@ -100,13 +101,13 @@ async fn the_claim_of_an_interrupted_restore_delays_one_sweep() {
     let (bucket, store) = bucket();
     let (mut source, mut sweeper) = (lead(&bucket, DIR, 1).await, Sweeper::default());
     append(&bucket, &mut source, 2).await;
-    sweeper.sweep(&bucket, &mut source).await.unwrap();
+    sweep_once(&mut sweeper, &bucket, &mut source).await.unwrap();
     store.inject(&[Fault::Lost]);
     borrow(&bucket, DIR, CHILD, None).await.unwrap_err();
     let before = store.names(DIR);
-    sweeper.sweep(&bucket, &mut source).await.unwrap();
+    sweep_once(&mut sweeper, &bucket, &mut source).await.unwrap();
     assert_eq!(store.names(DIR), before);
-    sweeper.sweep(&bucket, &mut source).await.unwrap();
+    sweep_once(&mut sweeper, &bucket, &mut source).await.unwrap();
     assert_eq!(store.names(DIR), bucket.referenced(DIR, source.manifest()).await.unwrap());
 }
 
@@ -161,7 +162,7 @@ async fn a_sweep_names_the_clusters_that_keep_deleted_objects() {
     for (start, claimants) in [(1, &[][..]), (4, &["new"])] {
         trim(&mut source, start).await;
         expire(&bucket, &mut source).await;
-        sweeper.sweep(&bucket, &mut source).await.unwrap();
+        sweep_once(&mut sweeper, &bucket, &mut source).await.unwrap();
         assert_eq!(sweeper.claimants().collect::<Vec<_>>(), claimants);
     }
 }
@@ -174,7 +175,7 @@ async fn a_sweep_deletes_nothing_while_a_page_is_unreadable() {
     store.edit(&writer.manifest().chapters[0].object, |content| content.truncate(50));
     let before = store.names(DIR);
     for _ in 0..2 {
-        let refused = sweeper.sweep(&bucket, &mut writer).await;
+        let refused = sweep_once(&mut sweeper, &bucket, &mut writer).await;
         assert!(matches!(refused, Err(BucketError::Corrupt { .. })));
     }
     assert_eq!(store.names(DIR), before);

@@ -42,7 +42,7 @@ async fn delete(writer: &mut Writer, start: Offset, wall_ms: TimestampMs, is_tri
 async fn rewrite(bucket: &Bucket, writer: &mut Writer, wall_ms: TimestampMs) {
     let mut next = Manifest::clone(writer.manifest());
     let (end, now_ms) = (next.end, writer.now_ms());
-    next.start_over_at(0, Moment::new(now_ms, wall_ms));
+    next.start_over(0, Moment::new(now_ms, wall_ms));
     let (mut entry, content) = object(0, &[batch(end - 1, 0, None)], &[], (0, now_ms));
     entry.compacted_to = end;
     entry.set_marks(&[Mark::new(0, wall_ms, end)]);

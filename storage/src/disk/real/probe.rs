@@ -14,7 +14,6 @@ const PROBE_FILE: &str = "probe.tmp";
 
 /// What works in a directory. Logs work without any of it: each call has a fallback.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Capabilities {
     /// The type of the file system, such as `ext4`, or its magic number.
     pub file_system: String,

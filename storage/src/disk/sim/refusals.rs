@@ -16,7 +16,6 @@ pub struct Refusals {
     pub is_full: bool,
 }
 
-#[doc(hidden)]
 impl SimDisk {
     /// Changes which operations fail from now on. A fork of the disk refuses none.
     pub fn refuse(&self, refusals: Refusals) {

@@ -94,7 +94,6 @@ impl<'a, D: Disk> VerifyingWalk<'a, D> {
     }
 }
 
-#[doc(hidden)]
 impl<D: Disk> LogReader<D> {
     /// Reads from one segment, from a boundary on. `None` if it has nothing at or after the offset.
     pub(super) fn read_cold(

@@ -30,7 +30,6 @@ pub(in crate::log) fn cause<D: Disk>(segment: &Segment<D>) -> String {
     }
 }
 
-#[doc(hidden)]
 impl<D: Disk> LogReader<D> {
     /// What this process has last found wrong with the log. Meaningful only while
     /// [`Self::damaged_from`] returns an offset.

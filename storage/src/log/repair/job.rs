@@ -66,7 +66,6 @@ pub struct RepairJob<D: Disk> {
 
 /// What a [`RepairJob`] has done or needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RepairStep {
     /// It has copied this many bytes of the log's own batches.
     Copied(usize),

@@ -83,7 +83,7 @@ fn run(
                 job.add(bytes, wanted.end, peer.compaction_state())?;
             }
             RepairStep::Copied(_) => {}
-            _complete => break,
+            RepairStep::Complete => break,
         }
     }
     let outcome = (job.remaining().start, job.cleaned_end(), fetched);

@@ -236,8 +236,7 @@ impl ClassicMembership<'_> {
         if is_stable && keeps_protocol {
             self.write_generation(&name);
             let mut joined = self.context.classic_mut(&name).join_response(&id);
-            joined.skip_assignment = joined.leader == joined.member;
-            joined.previous_leader = joined.skip_assignment.then(|| old.to_owned());
+            joined.previous_leader = (joined.leader == joined.member).then(|| old.to_owned());
             return Some(GroupResponse::JoinGroup(joined));
         }
         let active = self.context.classic_mut(&name).members.get_mut(&id).expect("inserted above");
@@ -277,7 +276,6 @@ impl ClassicGroup {
             leader,
             member: id.to_owned(),
             members,
-            skip_assignment: false,
             previous_leader: None,
         }
     }

@@ -31,20 +31,6 @@ use crate::{
 };
 
 impl ConsumerMembership<'_> {
-    /// Refuses to begin with both protocols in one group while its next coordinator may be a broker that
-    /// turns the classic members away for good.
-    pub(super) fn check_can_mix(&self, name: &str) -> Result<(), Failure> {
-        if !self.context.topics.has_first_release() {
-            return Ok(());
-        }
-        let message = format!(
-            "group {name:?} cannot mix classic and consumer protocol members yet, because a node \
-             runs an earlier version; upgrade all nodes first, and remove those that are \
-             permanently gone"
-        );
-        Err(Failure::new(ErrorCode::GroupProtocolMismatch, message))
-    }
-
     pub(in crate::groups) fn join_mixed(
         &mut self,
         now: Now,
@@ -53,9 +39,6 @@ impl ConsumerMembership<'_> {
     ) -> Outcome {
         let name = join.group.clone();
         let group = self.context.state.group(&name).expect("the caller found its members");
-        if group.members.values().all(|member| member.classic.is_none()) {
-            self.check_can_mix(&name)?;
-        }
         let subscribed = self.check_subscription(group, &join)?;
         let kind = self.mixed_join_kind(group, &join)?;
         let needs_id =
@@ -82,7 +65,6 @@ impl ConsumerMembership<'_> {
             leader: String::new(),
             member: id,
             members: Vec::new(),
-            skip_assignment: false,
             previous_leader: None,
         })))
     }

@@ -99,9 +99,7 @@ impl ConsumerMembership<'_> {
             self.context.write(Change::Target(name.to_owned(), member, Some(target)));
         }
         self.context.complete_assignment(name);
-        if let Cause::Members(now) = cause
-            && self.context.topics.batches_assignments()
-        {
+        if let Cause::Members(now) = cause {
             self.context.start_interval(now, name, size, self.context.assignment_interval_ms);
         }
     }

@@ -20,17 +20,14 @@ use crate::{
 
 /// A group's offsets in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MirrorOffsets {
     pub group: String,
     /// Each with the time at which its topic became a copy. The group's own commits since then stay.
     pub offsets: Vec<(OffsetToCommit, TimestampMs)>,
     /// Partitions in which the source has no offset. Only copied offsets are removed.
-    #[doc(hidden)]
     pub removed: Vec<TopicPartition>,
     /// When the first of their topics became a copy. A group that has committed here since then, or has members
     /// here, keeps all its offsets.
-    #[doc(hidden)]
     pub removed_since_ms: TimestampMs,
 }
 
@@ -40,7 +37,6 @@ impl MirrorOffsets {
     }
 }
 
-#[doc(hidden)]
 impl State {
     /// The groups and partitions whose offsets a mirror replaces, in order and beyond `after`.
     /// `since_ms` tells when a topic became a copy, if it is one.

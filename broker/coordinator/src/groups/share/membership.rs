@@ -30,7 +30,6 @@ const SHARED_SESSION_MS: u64 = 60_000;
 
 /// The heartbeat of a member of a share group: it joins, stays or leaves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShareHeartbeat {
     pub group: String,
     pub member: String,
@@ -49,7 +48,6 @@ pub struct ShareHeartbeat {
 
 /// The response to a [`ShareHeartbeat`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShareMembership {
     pub epoch: i32,
     pub heartbeat_interval_ms: u64,

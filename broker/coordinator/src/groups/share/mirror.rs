@@ -13,7 +13,6 @@ use super::{ShareGroup, ShareGroups, record::ShareChange};
 /// Most exported pages of a partition. With the longest ranges, they fit the header of a frame.
 const EXPORTED_PAGES_MAX: usize = 2_048;
 
-#[doc(hidden)]
 impl ShareGroup {
     /// Its progress in all partitions, without pages.
     pub fn export(&self, name: &str) -> GroupQueues {
@@ -58,7 +57,6 @@ impl ShareGroup {
     }
 }
 
-#[doc(hidden)]
 impl ShareGroups<'_> {
     /// Replaces progress with that of a mirror's source, where it still has the origin that the mirror has
     /// seen. It stops at the first refusal, because a part relies on those before it.

@@ -1,4 +1,4 @@
-//! The records of share groups in a coordinator's log. They belong to feature level 3.
+//! The records of share groups in a coordinator's log.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +57,7 @@ pub(crate) struct Head {
     /// How many partitions the topic had when the group started here. Later ones start at their
     /// beginning.
     pub(crate) topic_partitions: u32,
-    /// Tells a mirror whether it may replace the progress. `None`: written by an earlier release.
+    /// Tells a mirror whether it may replace the progress. `None`: written before 0.5.0.
     #[serde(default)]
     pub(crate) origin: Option<QueueOrigin>,
 }
@@ -68,8 +68,8 @@ pub(crate) struct Page {
     pub(crate) ranges: Vec<StoredRange>,
 }
 
-/// The redriven letters behind a pending one. Earlier releases refuse unknown keys, so this has the key of
-/// a [`Page`] and begins like one. They take it for an empty page of a past generation, and delete it.
+/// The redriven letters behind a pending one. It has the key of a [`Page`], and begins like an empty
+/// page of a past generation.
 #[derive(Serialize, Deserialize)]
 struct RedrivenPage {
     generation: Offset,

@@ -11,7 +11,6 @@ use tidemark_protocol::{
 use super::{ShareGroup, ShareGroups, record::ShareChange};
 use crate::limits::SHARE_PARTITIONS_MAX;
 
-#[doc(hidden)]
 impl ShareGroup {
     /// All redriven letters, by partition.
     pub fn redriven_letters(&self) -> Vec<(TopicPartition, OffsetSet)> {
@@ -41,7 +40,6 @@ impl ShareGroups<'_> {
     }
 
     /// Notes that these dead letters of the group were redriven.
-    #[doc(hidden)]
     pub fn mark_redriven(
         &mut self,
         name: &str,

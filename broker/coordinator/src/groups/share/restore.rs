@@ -34,7 +34,6 @@ pub struct SavedQueues {
 
 /// A group's progress in one partition.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct SavedQueue {
     pub has_started: bool,
     /// `None` if the group has not started here, or its progress is incomplete.
@@ -167,7 +166,6 @@ fn is_whole(group: &ShareGroup, id: TopicPartition, head: &Head) -> bool {
     count(group.pages_of(id, 0).flat_map(|(_, ranges)| ranges)) == head.records
 }
 
-#[doc(hidden)]
 impl ShareGroups<'_> {
     /// Stores a part of the progress in a restored partition, unless the group has its own there. It can
     /// be repeated.

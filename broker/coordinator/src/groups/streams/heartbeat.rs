@@ -38,9 +38,6 @@ impl StreamsMembership<'_> {
         let request = &beat.request;
         let HeartbeatRequest { group_id: name, member_id: id, member_epoch: epoch, .. } = request;
         check_heartbeat(beat)?;
-        if beat.is_trial {
-            return self.try_join(beat).map(|()| StreamsOutcome::default());
-        }
         self.check_order(beat)?;
         if *epoch < JOIN_EPOCH {
             self.leave(now, beat)?;
@@ -88,15 +85,6 @@ impl StreamsMembership<'_> {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Refuses a member that could not begin a Streams group.
-    fn try_join(&self, beat: &StreamsHeartbeat) -> Result<(), Failure> {
-        let HeartbeatRequest { group_id: name, topology, .. } = &beat.request;
-        self.context.check_group_count(name)?;
-        let has_begun = self.context.streams(name).is_some_and(|group| !group.members.is_empty());
-        let topology = topology.as_ref().filter(|_| !has_begun);
-        topology.map_or(Ok(()), |topology| self.check_beginning(beat, &sorted(topology)))
     }
 
     /// Returns whether the targets have to be updated.

@@ -1,4 +1,4 @@
-//! The records of Streams groups in a coordinator's log. They belong to feature level 4.
+//! The records of Streams groups in a coordinator's log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -191,9 +191,11 @@ proptest! {
         world.check_compacted();
 
         let exported = decide(&mut world, |it| Ok(it.group(GROUP)?.export(GROUP))).unwrap();
-        let mut saved = SavedQueue::default();
-        saved.redriven = exported.topics[0].1.last().unwrap().redriven;
-        saved.redriven_later = exported.redriven_later.first().map(|it| it.1.clone()).unwrap_or_default();
+        let saved = SavedQueue {
+            redriven: exported.topics[0].1.last().unwrap().redriven,
+            redriven_later: exported.redriven_later.first().map(|it| it.1.clone()).unwrap_or_default(),
+            ..SavedQueue::default()
+        };
         // An older client relies on this offset, and must skip no pending letter.
         prop_assert_eq!(saved.redriven.unwrap_or(0), model.first_absent(0));
         decide(&mut world, |shares| shares.start("copy", &[(partition(1, 0), 0)])).unwrap();

@@ -371,16 +371,6 @@ fn a_member_with_an_older_topology_learns_no_topic_names() {
 }
 
 #[test]
-fn a_trial_is_refused_like_a_join_and_writes_nothing() {
-    let (mut world, mut a) = (world_with(topics(2)), Member::new("a"));
-    a.beat.is_trial = true;
-    a.beat(&mut world).unwrap();
-    assert!(world.log.is_empty());
-    world.send(classic_join());
-    assert_eq!(a.beat(&mut world).unwrap_err().code, ErrorCode::GroupProtocolMismatch);
-}
-
-#[test]
 fn a_shutdown_survives_a_failover_and_ends_when_no_member_runs() {
     let (mut world, mut a, mut b) = (world_with(topics(2)), Member::new("a"), Member::new("b"));
     b.beat.request.instance_id = Some("instance".to_owned());
@@ -435,7 +425,7 @@ fn a_new_group_needs_memory_for_its_tasks() {
 
 /// `streams-group-4.records` has a log with every kind of record, from the build that introduced them.
 #[test]
-fn the_records_of_feature_level_4_still_load() {
+fn the_records_of_the_fixture_load() {
     let mut world = world_with(topics(2));
     let (mut a, mut b) = (Member::with_standby("a"), Member::with_standby("b"));
     let request = &mut a.beat.request;

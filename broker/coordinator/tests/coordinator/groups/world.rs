@@ -71,7 +71,6 @@ impl World {
     pub(crate) fn batch_assignments(&mut self, interval_ms: u64) {
         self.assignment_interval_ms = interval_ms;
         self.coordinator.set_assignment_interval(interval_ms);
-        self.set_topics(Topics::clone(&self.topics));
     }
 
     /// Sends a request that is answered at once.
@@ -101,7 +100,7 @@ impl World {
     }
 
     pub(crate) fn set_topics(&mut self, topics: Topics) {
-        self.topics = Arc::new(topics.with_batched_assignments(self.assignment_interval_ms > 0));
+        self.topics = Arc::new(topics);
         let decision = self.coordinator.on_topics(self.topics.clone());
         self.take(decision);
     }

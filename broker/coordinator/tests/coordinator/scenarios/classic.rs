@@ -143,7 +143,7 @@ pub(crate) fn describe(response: &GroupResponse) -> Option<Vec<String>> {
             } else {
                 format!(": {}", members.join(", "))
             };
-            let skip = if joined.skip_assignment { "; nothing to assign" } else { "" };
+            let skip = if joined.previous_leader.is_some() { "; nothing to assign" } else { "" };
             vec![format!(
                 "{} in generation {}, {}, led by {}{members}{skip}",
                 joined.member, joined.generation, joined.protocol, joined.leader

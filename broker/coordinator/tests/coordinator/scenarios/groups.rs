@@ -23,8 +23,8 @@ const EPOCH_MS: i64 = 1_700_000_000_000;
 
 pub(crate) struct Groups {
     config: GroupConfig,
-    /// `None`: assignments are not batched.
-    interval_ms: Option<u64>,
+    /// The least time between two assignments.
+    interval_ms: u64,
     topics: Arc<Topics>,
     coordinator: Option<GroupCoordinator>,
     log: Vec<(Offset, Record)>,
@@ -38,7 +38,7 @@ impl Groups {
     pub(crate) fn new() -> Self {
         Self {
             config: GroupConfig::default(),
-            interval_ms: None,
+            interval_ms: 0,
             topics: Arc::default(),
             coordinator: None,
             log: Vec::new(),
@@ -84,7 +84,7 @@ impl Groups {
         let (config, topics) = (self.config.clone(), self.topics.clone());
         let (mut coordinator, decision) =
             loader.finish(self.end_offset, config, topics, now).unwrap();
-        coordinator.set_assignment_interval(self.interval_ms.unwrap_or(0));
+        coordinator.set_assignment_interval(self.interval_ms);
         self.coordinator = Some(coordinator);
         self.describe_decision(decision)
     }
@@ -96,12 +96,12 @@ impl Runner for Groups {
             Now { mono_ms: words.now_ms, wall_ms: EPOCH_MS + i64::try_from(words.now_ms).unwrap() };
         match words.verb {
             "coordinator" => {
-                (self.config, self.interval_ms) = (config(words), words.number("interval"));
+                self.config = config(words);
+                self.interval_ms = words.number("interval").unwrap_or(0);
                 return Vec::new();
             }
             "topics" => {
-                self.topics =
-                    Arc::new(topics(words).with_batched_assignments(self.interval_ms.is_some()));
+                self.topics = Arc::new(topics(words));
                 let Some(coordinator) = &mut self.coordinator else { return self.load(now) };
                 let decision = coordinator.on_topics(self.topics.clone());
                 return self.describe_decision(decision);
@@ -148,7 +148,6 @@ fn config(words: &Words<'_>) -> GroupConfig {
 }
 
 /// `a=3` is a topic with three partitions. `a=x,y` has one in each of the racks `x` and `y`.
-/// `old_broker`: one is of the first release.
 fn topics(words: &Words<'_>) -> Topics {
     let topic = |word: &&str| {
         let (name, what) = word.split_once('=').unwrap();
@@ -159,8 +158,7 @@ fn topics(words: &Words<'_>) -> Topics {
         let partitions = what.parse().unwrap_or(u32::try_from(racks.len()).unwrap());
         Topic { id: topic_id(name), name: name.to_owned(), partitions, racks }
     };
-    let topics = words.rest.iter().filter(|word| **word != "old_broker");
-    topics.map(topic).collect::<Topics>().with_first_release(words.has("old_broker"))
+    words.rest.iter().map(topic).collect()
 }
 
 fn request(words: &Words<'_>) -> GroupRequest {

@@ -54,7 +54,6 @@ impl KeyChecks {
     }
 }
 
-#[doc(hidden)]
 impl PartitionCopy {
     /// An audit of the keys has found no deleted one below this offset.
     pub fn keys_checked(&mut self, end: Offset) {

@@ -13,7 +13,6 @@ pub struct DescribeAcls;
 
 /// An ACL with Kafka's codes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Acl {
     pub resource: u8,
     pub name: String,
@@ -94,7 +93,6 @@ impl Call for DescribeAcls {
 pub struct DescribeQuotas;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourceQuota {
     pub entity: QuotaEntity,
     pub quota: Quota,

@@ -25,10 +25,7 @@ impl Versions {
         let version = call.version_max().min(*served.end());
         (version >= *C::VERSIONS.start().max(served.start())).then_some(version)
     }
-}
 
-#[doc(hidden)]
-impl Versions {
     /// After a request in version `asked`, the lower one in which the broker must be asked again.
     pub fn retry_in(&self, asked: i16) -> Option<i16> {
         // Before Kafka 2.4, a refusal does not list the versions.
@@ -149,7 +146,6 @@ impl Metadata {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourceCluster {
     pub id: String,
     /// Host and port.
@@ -158,7 +154,6 @@ pub struct SourceCluster {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourceTopic {
     /// `None` before Kafka 2.8.
     pub id: Option<TopicId>,
@@ -168,7 +163,6 @@ pub struct SourceTopic {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourcePartition {
     /// Negative if there is none.
     pub leader: i32,
@@ -254,7 +248,6 @@ impl Call for DescribeQuorum {
 
 /// Asks for the settings of topics, or of the broker that it is sent to.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum DescribeConfigs<'a> {
     Topics(&'a [Arc<str>]),
     Broker(i32),
@@ -262,7 +255,6 @@ pub enum DescribeConfigs<'a> {
 
 /// An effective setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Config {
     pub name: String,
     /// `None` if it is secret or unset.
@@ -270,7 +262,6 @@ pub struct Config {
     /// Whether it is set nowhere.
     pub is_default: bool,
     /// Whether a topic takes it from the settings of its broker or cluster.
-    #[doc(hidden)]
     pub is_inherited: bool,
 }
 

@@ -12,7 +12,6 @@ use super::{Call, Reader, ResponseError, Writer};
 pub struct ListGroups;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourceGroup {
     pub name: String,
     /// Such as `consumer`, `connect`, `share` or `streams`. Empty for one that only stores offsets.
@@ -49,7 +48,6 @@ impl Call for ListGroups {
 
 /// Asks a group's coordinator for all its offsets.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct OffsetFetch<'a> {
     pub group: &'a str,
     /// Whether an offset that an open transaction may replace is an error. Kafka before 2.5 cannot tell.
@@ -63,7 +61,6 @@ impl<'a> OffsetFetch<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupOffset {
     pub partition: PartitionIndex,
     pub offset: Option<Offset>,

@@ -8,7 +8,6 @@ use super::{Call, Reader, ResponseError, Writer};
 
 /// Asks for the names of the users with SCRAM credentials. Kafka serves it since 2.7.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct ListUsers;
 
 impl Call for ListUsers {
@@ -36,7 +35,6 @@ impl Call for ListUsers {
 
 /// Asks for the names of the groups with settings of their own. Kafka serves it since 4.1.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct ListConfiguredGroups;
 
 impl Call for ListConfiguredGroups {

@@ -18,7 +18,6 @@ const CONSUMER: i32 = -1;
 
 /// A partition of the source in a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Wanted {
     pub topic: Arc<str>,
     pub topic_id: Option<TopicId>,
@@ -47,7 +46,6 @@ fn by_topic(partitions: &[Wanted]) -> Vec<&[Wanted]> {
 /// Fetches uncommitted records too, without a session. The source fills the response in the order of
 /// the partitions.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Fetch<'a> {
     pub partitions: &'a [Wanted],
     pub max_bytes: u32,
@@ -153,7 +151,6 @@ impl<'a> Fetch<'a> {
     }
 }
 
-#[doc(hidden)]
 impl Fetch<'_> {
     /// Whether a response in this version has the log starts.
     pub fn has_log_starts(version: i16) -> bool {
@@ -167,7 +164,6 @@ impl Fetch<'_> {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FetchResponse {
     pub throttle_ms: u32,
     /// With the index in the request. A throttled response has none.
@@ -175,7 +171,6 @@ pub struct FetchResponse {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Fetched {
     /// Zero in version 4.
     pub log_start: Offset,
@@ -255,7 +250,6 @@ fn fetched(partition: &mut Reader) -> Result<(Result<Fetched, i16>, bool), Respo
 
 /// A limit of a partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Limit {
     Start,
     LastStable,

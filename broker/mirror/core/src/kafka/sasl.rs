@@ -8,7 +8,6 @@ use super::{Call, Reader, ResponseError, SaslAuthenticate, Writer};
 
 /// One message of a SASL exchange. The last response says for how long the login is valid.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct SaslStep(SaslAuthenticate);
 
 impl SaslStep {

@@ -11,7 +11,6 @@ const ELEMENTS_MAX: usize = 1 << 20;
 const MESSAGE_CHARS_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ResponseError {
     #[error("the response is malformed: {0}")]
     Malformed(&'static str),

@@ -8,7 +8,7 @@ use kafka_protocol::{
     },
     protocol::{Decodable as _, HeaderVersion as _},
 };
-use tidemark_mirror_core::kafka::{Fetch, FetchSession, Wanted, decode, encode};
+use tidemark_mirror_core::kafka::{CLIENT_ID, Fetch, FetchSession, Wanted, decode, encode};
 use tidemark_protocol::{Offset, TopicId};
 
 use crate::wire::{frame, name};
@@ -41,7 +41,7 @@ fn exchange(
     let topic = || ("t".into(), Some(TopicId([0; 16])));
     let wanted: Vec<_> = offsets.iter().map(|it| Wanted::new(topic(), it.0, 0, it.1)).collect();
     let call = session.request(Fetch::new(&wanted, 1000, 0), version);
-    let mut bytes: Bytes = encode(&call, version, 0);
+    let mut bytes: Bytes = encode(CLIENT_ID, &call, (version, 0));
     bytes.advance(4);
     RequestHeader::decode(&mut bytes, FetchRequest::header_version(version)).unwrap();
     let request = FetchRequest::decode(&mut bytes, version).unwrap();
@@ -49,7 +49,7 @@ fn exchange(
     let listed = request.topics.iter().flat_map(|it| &it.partitions).map(|it| it.partition);
     let forgotten = request.forgotten_topics_data.iter().flat_map(|it| it.partitions.clone());
     let sent = ((request.session_id, request.session_epoch), listed.collect(), forgotten.collect());
-    let response = decode(&call, (version, 0), frame(response, version)).unwrap();
+    let response = decode(&call, (version, 0), frame(response, version)).0.unwrap();
     let seen = session.complete(&call, response).unwrap().map(|mut it| {
         it.partitions.sort_by_key(|(at, _)| *at);
         it.partitions.into_iter().map(|(at, it)| (at, it.map(|it| it.high_watermark))).collect()

@@ -10,10 +10,9 @@ use kafka_protocol::{
     protocol::{Decodable, Encodable, HeaderVersion, Message, Request, StrBytes},
 };
 use tidemark_mirror_core::kafka::{
-    ApiVersions, Call, DescribeAcls, DescribeConfigs, DescribeLogDirs, DescribeQuotas, Fetch,
-    Fetched, Limit, ListConfiguredGroups, ListGroups, ListOffsets, ListUsers, Metadata,
-    OffsetFetch, ResponseError, SaslAuthenticate, SaslHandshake, Wanted, decode, decode_throttled,
-    encode,
+    ApiVersions, CLIENT_ID, Call, DescribeAcls, DescribeConfigs, DescribeLogDirs, DescribeQuotas,
+    Fetch, Fetched, Limit, ListConfiguredGroups, ListGroups, ListOffsets, ListUsers, Metadata,
+    OffsetFetch, ResponseError, SaslAuthenticate, SaslHandshake, Wanted, decode, encode,
 };
 use tidemark_protocol::TopicId;
 
@@ -37,13 +36,13 @@ pub(crate) fn frame<R: Encodable + HeaderVersion>(response: &R, version: i16) ->
 /// The request as a broker reads it in each version. An empty response must be readable too.
 fn sent<R: Request<Response: Default>, C: Call>(call: &C) -> Vec<R> {
     let in_version = |version| {
-        let mut bytes = encode(call, version, 0);
+        let mut bytes = encode(CLIENT_ID, call, (version, 0));
         assert_eq!(bytes.get_u32() as usize, bytes.len());
         let header =
             messages::RequestHeader::decode(&mut bytes, R::header_version(version)).unwrap();
         let request = R::decode(&mut bytes, version).unwrap();
         assert_eq!((header.request_api_key, bytes.len()), (R::KEY, 0), "{} {version}", C::NAME);
-        decode(call, (version, 0), frame(&R::Response::default(), version)).unwrap();
+        decode(call, (version, 0), frame(&R::Response::default(), version)).0.unwrap();
         request
     };
     // The crate lacks the versions that Kafka 4.0 has removed.
@@ -73,9 +72,9 @@ fn requests_are_those_of_kafka_in_every_version() {
     sent::<messages::DescribeAclsRequest, _>(&DescribeAcls);
     sent::<messages::DescribeClientQuotasRequest, _>(&DescribeQuotas);
     sent::<messages::ListGroupsRequest, _>(&ListGroups);
-    let users = sent::<messages::DescribeUserScramCredentialsRequest, _>(&ListUsers::default());
+    let users = sent::<messages::DescribeUserScramCredentialsRequest, _>(&ListUsers);
     assert_eq!(users[0].users, None);
-    let groups = sent::<messages::ListConfigResourcesRequest, _>(&ListConfiguredGroups::default());
+    let groups = sent::<messages::ListConfigResourcesRequest, _>(&ListConfiguredGroups);
     assert_eq!(groups[0].resource_types, [32]);
 }
 
@@ -105,12 +104,12 @@ fn metadata_frame(version: i16) -> Bytes {
 fn responses_are_read_in_every_version() {
     for version in Fetch::VERSIONS {
         let read =
-            decode(&Fetch::new(&wanted(), 1, 0), (version, 0), fetch_frame(version)).unwrap();
+            decode(&Fetch::new(&wanted(), 1, 0), (version, 0), fetch_frame(version)).0.unwrap();
         let start = Fetch::has_log_starts(version).into();
         assert_eq!(read.partitions, [(0, Ok(Fetched::new(start, 9, batch(4, 1, "ab"))))]);
     }
     for version in Metadata::VERSIONS {
-        let read = decode(&Metadata::ALL, (version, 0), metadata_frame(version)).unwrap();
+        let read = decode(&Metadata::ALL, (version, 0), metadata_frame(version)).0.unwrap();
         let partition = read.topics["t"].partitions[0];
         assert_eq!(
             (partition.leader, partition.leader_epoch),
@@ -130,7 +129,7 @@ where
 {
     let versions = C::VERSIONS.filter(|version| *version >= R::VERSIONS.min);
     let all = versions.map(|version| {
-        let (read, throttle_ms) = decode_throttled(call, (version, 0), frame(response, version));
+        let (read, throttle_ms) = decode(call, (version, 0), frame(response, version));
         assert_eq!(throttle_ms, if version < throttled_from { 0 } else { 7 }, "{version}");
         read.unwrap()
     });
@@ -198,7 +197,7 @@ fn versions_are_negotiated_and_a_missing_request_is_named() {
         };
         let response = ApiVersionsResponse::default().with_error_code(error);
         let response = response.with_api_keys(apis.iter().map(api).collect());
-        decode(&ApiVersions, (3, 0), frame(&response, version)).unwrap()
+        decode(&ApiVersions, (3, 0), frame(&response, version)).0.unwrap()
     };
     assert_eq!(served(35, &[(18, 0, 2)], 0).retry_in(3), Some(2));
     assert_eq!(served(35, &[], 0).retry_in(3), Some(0));
@@ -217,7 +216,7 @@ fn versions_are_negotiated_and_a_missing_request_is_named() {
 fn a_huge_count_is_refused() {
     let claim = Bytes::from_static(&[0, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff]);
     let refused = ResponseError::Malformed("it has more than 1,048,576 elements");
-    assert_eq!(decode(&ApiVersions, (0, 0), claim).unwrap_err(), refused);
+    assert_eq!(decode(&ApiVersions, (0, 0), claim).0.unwrap_err(), refused);
 }
 
 #[test]

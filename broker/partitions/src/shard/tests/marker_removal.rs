@@ -117,7 +117,7 @@ impl Changelog {
 
     fn compact(&mut self) {
         let job = self.pair[1].ask(|reply| Command::BeginCompaction { partition: ID, reply });
-        let done = job.expect("a pass is due").removing_markers().run().unwrap();
+        let done = job.expect("a pass is due").run().unwrap();
         self.pair[1].tell(Command::InstallCompaction { partition: ID, done });
         self.pair[1].work();
     }
@@ -204,25 +204,6 @@ fn markers_go_a_delete_retention_after_the_last_record_of_their_transaction() {
     assert_eq!(log.markers(1), [kept, last]);
     assert!(log.pair.bytes(1).len() < 1000, "the empty batches between them are merged");
     assert_eq!(log.pair.ends(1).removals_end, last - 1);
-}
-
-#[test]
-fn markers_stay_until_the_feature_level_allows_their_removal() {
-    let mut log = Changelog::new();
-    let markers = [log.transact(b"key", true), log.transact(b"key", true)];
-    let begin = |log: &mut Changelog| {
-        log.pair[1].ask(|reply| Command::BeginCompaction { partition: ID, reply })
-    };
-    for (ms, has_expired_markers) in [(SEGMENT_MS, false), (DELETE_RETENTION_MS, true)] {
-        log.seal_after(ms, b"tick");
-        let job = begin(&mut log).unwrap();
-        assert_eq!(job.has_expired_markers(), has_expired_markers);
-        log.pair[1].tell(Command::InstallCompaction { partition: ID, done: job.run().unwrap() });
-    }
-    assert!(begin(&mut log).is_none(), "they cause no pass after pass");
-    assert_eq!(log.markers(1), markers);
-    log.compact_after(SEGMENT_MS, b"tick");
-    assert_eq!(log.markers(1), markers[1..]);
 }
 
 #[test]

@@ -100,7 +100,7 @@ pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, Cl
     let verifying = stream::iter(partitions).map(async |(cluster, (topic, partition))| {
         let dir = cluster.dir(topic, partition);
         let number_min = topic.expected_manifest(&cluster.cut, partition);
-        let verified = verify::partition_from(bucket, (&dir, number_min), args.deep).await;
+        let verified = verify::partition(bucket, &dir, number_min, args.deep).await;
         verified.map(|verified| (format!("{}/{partition}", topic.name), verified))
     });
     let mut verifying =

@@ -5,7 +5,7 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::messages::MirrorAction;
 
-use super::{explain, list, require_facts};
+use super::{explain, list};
 use crate::{
     exit::{CliError, Exit},
     format::output::{Page, Report, Tone},
@@ -56,7 +56,6 @@ pub(super) async fn run(
     admin: &Admin,
     AcceptArgs { name, topics }: AcceptArgs,
 ) -> Result<Exit, CliError> {
-    require_facts(admin, "`mirror accept`").await?;
     let response = admin.change_mirror(&name, MirrorAction::Accept { topics }).await;
     session
         .output

@@ -19,7 +19,6 @@ use self::replace::Replaced;
 use super::{
     choose, explain, find, list, list_warnings, look_up,
     promote::{self, Promotion},
-    require_facts,
     start::Mirror,
 };
 use crate::{
@@ -291,7 +290,6 @@ pub(super) async fn run(
     admin: &Admin,
     args: &FailBackArgs,
 ) -> Result<Exit, CliError> {
-    require_facts(admin, "`mirror failback`").await?;
     let (mirror, dry_run) = (args.mirror.name.clone(), args.consent.dry_run);
     let known = look_up(admin, &mirror).await?;
     let mut run =

@@ -8,16 +8,13 @@ use std::{
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::{
-    ErrorCode,
-    messages::{
-        ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic, Permission,
-        PromotionOptions, RestoredWrites, Rule,
-    },
+use tidemark_protocol::messages::{
+    ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic, Permission, PromotionOptions,
+    RestoredWrites, Rule,
 };
 
 use super::{
-    RETRY_PAUSE, choose, explain, find, has_facts, list, list_warnings, may_pass, require_facts,
+    RETRY_PAUSE, choose, explain, find, list, list_warnings, may_pass,
     status::{Topic, lags},
 };
 use crate::{
@@ -210,16 +207,6 @@ fn describe_restored(rule: &Rule) -> String {
     format!("{verb} {:?} {operation} {resource} {:?}", rule.user, rule.name.clone() + star)
 }
 
-/// In the form that earlier releases decode, if that suffices.
-fn action(options: &PromotionOptions) -> MirrorAction {
-    let (topics, force) = (options.topics.clone(), options.force);
-    match options.restored_writes {
-        RestoredWrites::Recent if options.dry_run => MirrorAction::CheckPromotion { topics, force },
-        RestoredWrites::Recent => MirrorAction::Promote { topics, force },
-        _ => MirrorAction::PromoteWith(options.clone()),
-    }
-}
-
 /// Repeats the request until nothing blocks it, or time is up. `None`: the topics were promoted, but
 /// the response was lost.
 pub(super) async fn attempt(
@@ -232,7 +219,7 @@ pub(super) async fn attempt(
     let (waiting, mut is_unsure) = (progress::Status::new(), false);
     let is_done = |mirrors: Vec<MirrorStatus>| !mirrors.iter().any(|it| it.name == name);
     loop {
-        match admin.change_mirror(name, action(options)).await {
+        match admin.change_mirror(name, MirrorAction::PromoteWith(options.clone())).await {
             // It has ended its checks, and waits for a confirmation at most.
             Ok(response) if !response.restored_acls.is_empty() => return Ok(Some(response)),
             Ok(response) => match response.blockers.first() {
@@ -253,24 +240,16 @@ pub(super) async fn attempt(
     }
 }
 
-/// Has the broker make the checks of a promotion. `None`: its release cannot.
+/// Has the broker make the checks of a promotion.
 async fn preview(
     admin: &Admin,
     name: &str,
     options: &PromotionOptions,
-) -> Result<Option<ChangeMirrorResponse>, CliError> {
+) -> Result<ChangeMirrorResponse, CliError> {
     let deadline = Instant::now() + PREVIEW_TIME;
     loop {
-        match admin.change_mirror(name, action(options)).await {
-            Ok(response) => return Ok(Some(response)),
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Some(ErrorCode::InvalidRequest | ErrorCode::UnsupportedApi)
-                ) =>
-            {
-                return Ok(None);
-            }
+        match admin.change_mirror(name, MirrorAction::PromoteWith(options.clone())).await {
+            Ok(response) => return Ok(response),
             Err(error) if may_pass(&error) && Instant::now() < deadline => {}
             Err(error) => return Err(explain(error)),
         }
@@ -306,20 +285,13 @@ pub(super) async fn run(
     (options.topics, options.force) = (args.topics.clone(), args.force);
     options.dry_run = args.consent.dry_run;
     if args.restore_no_writes || !args.restore_writes.is_empty() {
-        require_facts(admin, "naming the writes to restore").await?;
         options.restored_writes = named_users(&args.restore_writes);
-    } else if !options.dry_run && has_facts(admin).await.unwrap_or(false) {
+    } else if !options.dry_run {
         options.restored_writes = RestoredWrites::Ask;
     }
     let mut report = Promotion::of(name, args.force, choose(mirror, &args.topics)?);
     if options.dry_run {
-        match preview(admin, name, &options).await? {
-            Some(response) => report = Promotion::new(name, args.force, response),
-            None => report.warnings.push(
-                "the broker runs an earlier release, so nothing was checked for blockers"
-                    .to_owned(),
-            ),
-        }
+        report = Promotion::new(name, args.force, preview(admin, name, &options).await?);
         session.output.print(&report)?;
         return Ok(if report.blockers.is_empty() { Exit::Success } else { Exit::Conflict });
     }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::messages::{MirrorAction, MirrorTopic};
 
-use super::{choose, explain, find, has_facts, list};
+use super::{choose, explain, find, list};
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
@@ -137,12 +137,7 @@ pub(super) async fn resync(
     args: &ResyncArgs,
 ) -> Result<Exit, CliError> {
     let topics = choose(find(admin, &args.name).await?, &args.topics)?;
-    let dropped = (!has_facts(admin).await?).then(|| {
-        "below feature level 5, the new copies lack this cluster's own settings of the topics, such as \
-         `copy_to_bucket` and tiered storage"
-            .to_owned()
-    });
-    let plan = Removal::plan(&args.name, false, topics, Vec::from_iter(dropped), args.consent)?;
+    let plan = Removal::plan(&args.name, false, topics, Vec::new(), args.consent)?;
     if !plan.dry_run {
         // A topic that was promoted while the question was open must stay.
         for topic in choose(find(admin, &args.name).await?, &plan.topics)? {

@@ -218,14 +218,6 @@ pub(super) async fn submit(
     adopt: bool,
     starts: bool,
 ) -> Result<Exit, CliError> {
-    // A broker of an earlier release would ignore the patterns.
-    if !config.groups.is_empty() && admin.feature_levels().await?.is_none_or(|it| it.cluster < 4) {
-        return Err(CliError::new(
-            Exit::Conflict,
-            "feature level 4 is required for group patterns",
-        )
-        .with_hint("upgrade all nodes, and run `tidemark cluster upgrade`"));
-    }
     let action = if starts {
         MirrorAction::Start { config, adopt }
     } else {

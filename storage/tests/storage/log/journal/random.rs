@@ -253,7 +253,9 @@ impl Process {
         match self.node.logs[partition].write_to_journal(&self.node.journal, &mut Vec::new()) {
             Journaled::Queued(receipt) => self.receipts.push_back((partition, receipt)),
             Journaled::Covered => {}
-            _ => (0..3).try_for_each(|_| self.sync(partition))?,
+            Journaled::NoRoom | Journaled::Bypassed => {
+                (0..3).try_for_each(|_| self.sync(partition))?;
+            }
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use tidemark_controller::{FeatureLevel, Image};
+use tidemark_controller::Image;
 use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::VoterId};
 
 use super::{calls::Call, ledger::Ledger};
@@ -116,11 +116,6 @@ impl Pair {
 
     pub(super) fn has_bucket(&self) -> bool {
         self.store.is_some()
-    }
-
-    /// Call it before the first step.
-    pub(super) fn set_initial_level(&mut self, side: Side, level: FeatureLevel) {
-        self.shapes[side as usize].initial_level = level;
     }
 
     /// The newest metadata of a running broker.

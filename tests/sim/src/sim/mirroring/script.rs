@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{
     Offset,
     batch::Record,
     messages::{
         ChangeMirrorRequest, DescribeMirrorsRequest, FetchOffsetsRequest, MirrorAction,
-        MirrorConfig, OffsetQuery, RaiseLevelRequest,
+        MirrorConfig, OffsetQuery,
     },
     partitioner::partition_for_key,
 };
@@ -36,14 +35,6 @@ const GROUPS: &str = "__groups";
 const LOCAL_GROUP: &str = "auditing";
 
 pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result<(), RunError> {
-    // A copy that an earlier release has begun is promoted at its level, or after an upgrade.
-    let level = *pair.core.random.pick(&[
-        FeatureLevel::V3,
-        FeatureLevel::V4,
-        FeatureLevel::V5,
-        FeatureLevel::V5,
-    ]);
-    pair.set_initial_level(Side::West, level);
     let mut workload = Workload::open(pair)?;
     let mut consumer = Consumer::new(PARTITIONS[0]);
     let (mut survivor, mut state) = (Survivor::start(pair)?, State::default());
@@ -70,11 +61,7 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
         offload_copies(pair)?;
     }
     work(&mut workload, pair, seconds * SECOND)?;
-    let has_facts = level == FeatureLevel::V5 || pair.core.chance(700);
-    if has_facts {
-        upgrade(pair, Side::West)?;
-    }
-    disturb(pair, &mut workload, has_facts && is_planned)?;
+    disturb(pair, &mut workload, is_planned)?;
     let early = workload.write(pair, Side::West, PARTITIONS[0], None)?;
     ensure(early.is_err(), "M4", || "a mirrored topic has accepted a client's record".to_owned())?;
 
@@ -89,9 +76,7 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
     check_groups(pair, &workload, is_planned)?;
     let promoted_at = end_of_first(pair, Side::West)?;
     check_local_writes(pair, &mut workload)?;
-    if has_facts {
-        consumer.follow_address(pair, Side::West, promoted_at, is_planned)?;
-    }
+    consumer.follow_address(pair, Side::West, promoted_at, is_planned)?;
     survivor.fail_over(pair)?;
     state.check(pair, is_planned)?;
     if is_planned && pair.core.chance(500) {
@@ -104,11 +89,6 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
 
 fn end_of_first(pair: &mut Pair, side: Side) -> Result<Offset, RunError> {
     pair.retry(("L3", "the end"), |pair| pair.offset(side, PARTITIONS[0], OffsetQuery::Latest))
-}
-
-fn upgrade(pair: &mut Pair, side: Side) -> Result<(), RunError> {
-    let request = RaiseLevelRequest::new(FeatureLevel::LATEST.number(), LONG_TIMEOUT_MS);
-    pair.retry(("L1", "an upgrade"), |pair| pair.call_slow(side, &request)).map(drop)
 }
 
 /// Tiering is each cluster's own setting.

@@ -11,7 +11,7 @@ use super::{
     super::pair::{ID, LOG_DIR, Pair},
     COORDINATOR_EPOCH, marker, part,
 };
-use crate::{candidacy::AcceptedLoss, loss_reports::Loss, shard::Command};
+use crate::{loss_reports::Loss, shard::Command};
 
 /// Time in which a refused follower asks again.
 const PAUSE_MS: u64 = 1_000;
@@ -150,7 +150,7 @@ fn an_incomplete_follower_is_confirmed_before_it_may_join() {
 fn the_winner_of_an_unclean_election_doubts_its_open_transactions() {
     for (loss_epoch, refusal) in [(2, Some(ErrorCode::NotReady)), (1, None)] {
         let mut pair = with_open_transaction();
-        pair[2].view.candidacy.set_accepted_loss(AcceptedLoss::Recorded(Some(loss_epoch)));
+        pair[2].view.candidacy.set_loss_epoch(Some(loss_epoch));
         // It has missed the assignment of the election.
         pair.lead(2, 3, &[2]);
         assert_eq!(pair.try_commit(2), refusal);
