@@ -6,8 +6,6 @@ mod access;
 mod audit;
 mod balancing;
 mod bucket;
-mod copies;
-mod damage;
 mod group_summaries;
 mod groups;
 mod history;
@@ -36,8 +34,8 @@ use tidemark_protocol::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
         CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse,
         DeleteTopicRequest, DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
-        DescribeTopicResponse, HealthFinding, ListedOffset, MetadataRequest, MetadataResponse,
-        TopicMetadata, TopicSettings, TrimRequest,
+        DescribeHealthResponse, DescribeTopicResponse, ListedOffset, MetadataRequest,
+        MetadataResponse, TopicMetadata, TopicSettings, TrimRequest,
     },
 };
 use tokio::time::{Instant, sleep_until};
@@ -319,19 +317,22 @@ impl Admin {
         self.ask_about_itself(broker, &request).await
     }
 
-    /// What a broker finds about the whole cluster. During an upgrade, only some can tell.
-    pub(crate) async fn health_findings(
+    /// The verdict of the broker that has sent `metadata`, which has thereby shown that it responds and
+    /// knows the cluster. If it has gone since, that of any other.
+    pub(crate) async fn describe_health(
         &self,
         metadata: &MetadataResponse,
-    ) -> Result<Vec<HealthFinding>, AdminError> {
+    ) -> Result<DescribeHealthResponse, AdminError> {
         let request = DescribeHealthRequest::default();
-        let mut outcome = self.read(&Target::Any, &request).await;
-        for broker in metadata.brokers.iter().filter(|it| !it.fenced) {
-            if outcome.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::UnsupportedApi)) {
-                outcome = self.read(&Target::Broker(broker.id), &request).await;
+        let sender = metadata.brokers.iter().find(|broker| broker.id == metadata.broker_id);
+        if let Some(sender) = sender.filter(|broker| !broker.fenced) {
+            let target = Target::Broker(sender.id);
+            match self.cluster.ask(&target, &request, Retry::Read, self.deadline()).await {
+                Err(RequestError::Connect(_)) => {}
+                outcome => return Ok(outcome?),
             }
         }
-        Ok(outcome?.findings)
+        self.read(&Target::Any, &request).await
     }
 
     /// Describes the node at `address`, which may be a controller that is no broker.
@@ -509,7 +510,7 @@ impl Admin {
     }
 
     /// A copy for a step of a call that may take `limit` at most.
-    pub(crate) fn begin_step(&self, limit: Duration) -> Self {
+    fn begin_step(&self, limit: Duration) -> Self {
         Self { call_deadline: Some(self.deadline().min(Instant::now() + limit)), ..self.clone() }
     }
 

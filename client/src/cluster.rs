@@ -224,12 +224,7 @@ impl Cluster {
     ) -> Result<Arc<Metadata>, RequestError> {
         let names = topics.iter().map(ToString::to_string).collect();
         let request = MetadataRequest { topics: Some(names), topic_ids: Vec::new() };
-        let ask = |page| async move {
-            match target {
-                Target::Any => self.ask_any(&page, deadline).await,
-                _ => self.ask_one(target, &page, Retry::Read, deadline).await,
-            }
-        };
+        let ask = |page| async move { self.ask_one(target, &page, Retry::Read, deadline).await };
         let answer = pages::metadata(request, ask).await?;
         if answer.metadata_index <= self.metadata().index {
             // A broker without newer metadata may be cut off from the cluster: ask another one next time.
@@ -303,11 +298,7 @@ impl Cluster {
         let mut backoff = self.backoff();
         let mut earlier = None;
         loop {
-            let asked = match (target, retry) {
-                (Target::Any, Retry::Read) => self.ask_any(request, deadline).await,
-                _ => self.ask_one(target, request, retry, deadline).await,
-            };
-            let error = match asked {
+            let error = match self.ask_one(target, request, retry, deadline).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -340,7 +331,8 @@ impl Cluster {
         }
     }
 
-    /// Asks the first broker that accepts a connection.
+    /// Asks the first broker that accepts a connection. A read that any broker can serve does not wait
+    /// for one that hangs.
     async fn ask_one<R: Request>(
         &self,
         target: &Target,
@@ -348,6 +340,9 @@ impl Cluster {
         retry: Retry,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
+        if retry == Retry::Read && self.is_any_broker(target) {
+            return self.ask_any(request, deadline).await;
+        }
         let broker_wait = match retry {
             Retry::Read => Duration::ZERO,
             Retry::Idempotent | Retry::UnlessDone => {
@@ -385,6 +380,17 @@ impl Cluster {
             };
         }
         Err(last.into())
+    }
+
+    /// Whether every broker is as good for `target` as any other. Brokers stand in for a controller that
+    /// is no broker.
+    fn is_any_broker(&self, target: &Target) -> bool {
+        let metadata = self.metadata();
+        match target {
+            Target::Any => true,
+            Target::Controller => metadata.controller.and_then(|id| metadata.broker(id)).is_none(),
+            Target::Broker(_) | Target::Address(_) => false,
+        }
     }
 
     /// Returns when the broker at `address` has been fenced, or has stopped being the controller that

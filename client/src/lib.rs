@@ -61,7 +61,6 @@ mod partitions;
 pub mod placement;
 mod pool;
 mod producer;
-pub mod quantity;
 mod queue;
 mod record;
 mod routes;
@@ -79,9 +78,7 @@ pub use config::ClientConfig;
 pub use consumer::{Consumer, ConsumerConfig, OutOfRange, Position, Transport};
 pub use error::{AdminError, ConnectError, ConsumeError, GroupError, ProduceError, RequestError};
 pub use group::{GroupConfig, GroupConsumer, Rebalance, StartAt};
-#[doc(hidden)]
-pub use health::levels::PROTECTIONS;
-pub use health::{Health, HealthReport};
+pub use health::Health;
 pub use login_file::{LoginFile, LoginFileError};
 pub use partitions::OffsetSpec;
 pub use producer::{

@@ -173,6 +173,11 @@ impl FakeBroker {
         self.state.shared.change_members(|members| members.controller = Some(self.id()));
     }
 
+    /// Makes a node that is no broker the active controller, so that clients cannot connect to it.
+    pub fn use_dedicated_controller(&self) {
+        self.state.shared.change_members(|members| members.controller = Some(BrokerId::MAX));
+    }
+
     /// Marks this broker as fenced, or not, in the metadata. It serves requests either way.
     pub fn fence(&self, fenced: bool) {
         self.state.shared.change_members(|members| {

@@ -23,8 +23,31 @@ fn a_silent_broker_that_is_not_fenced_makes_the_verdict_unknown() -> Result<()> 
         await_verdict(cluster, 2, "unknown")?;
         let health = Cli::new(cluster.broker(2)?).run(&["cluster", "health", "-o", "json"]);
         assert_eq!(health.exits(6).json()["verdict"], "unknown", "{}", health.text());
+        for says in ["node 3 has not reported", "broker 3 is not responding"] {
+            assert!(health.text().contains(says), "{}", health.text());
+        }
         cluster.resume(3)?;
         await_verdict(cluster, 2, "healthy")
+    })
+}
+
+#[test]
+fn health_needs_the_controller_at_once_and_waits_for_a_lost_quorum() -> Result<()> {
+    cluster::with(ClusterConfig::apart(1, 1), |cluster| {
+        let cli = Cli::new(cluster.broker(2)?);
+        cli.done(&["cluster", "health", "--wait", "1m"]);
+        cluster.kill(1)?;
+        // The controller's last report is still recent, and says that all is well.
+        cli.run(&["cluster", "health"]).exits(6);
+        eventually("the cure", || {
+            let health = cli.run(&["cluster", "health", "--wait", "1s"]);
+            Ok(health.exits(6).text().contains("`tidemarkd --recover-quorum`"))
+        })?;
+        let mut waiting = cli.command(&["cluster", "health", "--wait", "1m"]);
+        let mut waiting = waiting.stdout(Stdio::null()).spawn()?;
+        cluster.start_node(1)?;
+        assert!(waiting.wait()?.success());
+        Ok(())
     })
 }
 

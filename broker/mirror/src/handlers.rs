@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidemark_controller::{AccessChange, ChangeMirror, Image};
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -14,6 +15,7 @@ use tidemark_security::access::CLUSTER;
 use tidemark_service::{
     Guarded,
     audit::{self, NONE},
+    cluster::health::MirrorHealth,
     timeout,
 };
 
@@ -109,6 +111,20 @@ pub async fn describe_mirrors(
         Ok(response)
     };
     allowed(&broker, Operation::Describe, request.timeout_ms, describing).await
+}
+
+impl MirrorHealth for Mirrors {
+    fn problem_count(&self) -> usize {
+        progress::problem_count(self)
+    }
+
+    fn describe(
+        self: Arc<Self>,
+        broker: Guarded,
+        request: DescribeMirrorsRequest,
+    ) -> BoxFuture<'static, Result<DescribeMirrorsResponse, Failure>> {
+        Box::pin(describe_mirrors(self, broker, request))
+    }
 }
 
 pub async fn verify_mirror(

@@ -18,7 +18,6 @@ use tidemark_protocol::{
     },
 };
 use tidemark_runtime::metrics::{Scrape, ScrapeSource, table};
-use tidemark_service::cluster::health::own::MirrorHealth;
 use tokio::time::{Instant, sleep};
 
 use crate::{Mirrors, State, findings, lock, some_of, supervisor::supervisor};
@@ -247,11 +246,10 @@ pub(crate) async fn describe(mirrors: &Mirrors) -> DescribeMirrorsResponse {
     response
 }
 
-impl MirrorHealth for Mirrors {
-    fn problem_count(&self) -> usize {
-        let (image, states) = (self.node.image(), lock(&self.states).clone());
-        states.values().map(|state| count_problems(&image, state)).sum()
-    }
+/// The problems of all mirrors on this broker.
+pub(crate) fn problem_count(mirrors: &Mirrors) -> usize {
+    let (image, states) = (mirrors.node.image(), lock(&mirrors.states).clone());
+    states.values().map(|state| count_problems(&image, state)).sum()
 }
 
 impl ScrapeSource for Mirrors {

@@ -3,6 +3,7 @@
 pub mod link;
 mod metered;
 pub mod original;
+pub mod report;
 pub mod status;
 
 use std::{

@@ -9,7 +9,7 @@ pub mod assignments;
 pub mod balancer;
 pub mod bucket;
 pub mod coordinators;
-mod damage;
+pub mod damage;
 pub mod elections;
 pub(crate) mod formation;
 pub mod inventory;

@@ -21,7 +21,7 @@ use std::sync::{
 use tidemark_controller::Partition;
 use tidemark_protocol::{
     NodeId, Offset, TopicPartition,
-    messages::{HealthFinding, NodeStatusResponse},
+    messages::{HealthFinding, NodeCheck, NodeStatusResponse},
     quantity::millis,
 };
 use tidemark_runtime::{config::NodeConfig, disk::waits::DiskWaits};
@@ -81,10 +81,11 @@ impl Withdrawal {
 }
 
 /// What a node has found in its last check of itself.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Checked {
     pub at_ms: u64,
     pub findings: Vec<HealthFinding>,
+    pub facts: NodeCheck,
 }
 
 /// What a node knows about itself and the others.

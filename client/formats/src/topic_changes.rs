@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use tidemark_client::{Admin, TopicChanges, quantity::counted};
+use tidemark_client::{Admin, TopicChanges, protocol::quantity::counted};
 use tidemark_protocol::messages::{SettingValue, TopicMetadata, TopicSettings};
 
 use crate::durations::period;

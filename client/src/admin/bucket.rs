@@ -69,7 +69,7 @@ impl Admin {
         call.backup_of(&call.whole_cluster().await?, DescribeBucketRequest::new(copy_now)).await
     }
 
-    pub(crate) async fn backup_of(
+    async fn backup_of(
         &self,
         metadata: &MetadataResponse,
         request: DescribeBucketRequest,

@@ -28,7 +28,7 @@ impl Admin {
     }
 
     /// Asks the broker that has sent `metadata`.
-    pub(crate) async fn mirrors_of(
+    async fn mirrors_of(
         &self,
         metadata: &MetadataResponse,
     ) -> Result<Vec<MirrorStatus>, AdminError> {

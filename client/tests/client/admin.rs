@@ -38,6 +38,38 @@ async fn health_names_all_silent_brokers_within_one_timeout() {
     }
 }
 
+/// Two brokers whose controller is no broker, and a client that would ask the first of them first.
+async fn with_dedicated_controller() -> ([FakeBroker; 2], Admin) {
+    let first = FakeBroker::start().await.unwrap();
+    let second = first.join().await.unwrap();
+    first.use_dedicated_controller();
+    let admin = Client::connect(quick(&first)).await.unwrap().admin().with_timeout(TIMEOUT);
+    // A client turns away from a broker that keeps it waiting.
+    second.pause(true);
+    admin.metadata(None).await.unwrap();
+    second.pause(false);
+    ([first, second], admin)
+}
+
+#[tokio::test]
+async fn a_read_from_a_dedicated_controller_avoids_a_hung_broker() {
+    let (brokers, admin) = with_dedicated_controller().await;
+    brokers[0].pause(true);
+    assert_eq!(admin.newest_metadata(None).await.unwrap().broker_id, 2);
+}
+
+#[tokio::test]
+async fn health_blames_no_controller_for_a_hung_broker_beside_a_slow_one() {
+    let (brokers, admin) = with_dedicated_controller().await;
+    brokers[0].inject(Api::Metadata, Fault::Delay(Duration::from_millis(750)));
+    brokers[1].pause(true);
+    let health = admin.health().await.unwrap();
+    let problems = health.problems.join("\n");
+    assert!(problems.contains("broker 2 is not responding"), "{problems}");
+    assert!(!problems.contains("controller"), "{problems}");
+    assert_eq!(health.verdict.name(), "unknown");
+}
+
 #[tokio::test]
 async fn a_list_is_partial_after_one_timeout_that_includes_the_metadata() {
     let (brokers, admin) = with_silent_brokers(1).await;

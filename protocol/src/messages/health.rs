@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{DescribeBucketResponse, DescribeDamageResponse, LogDirDescription, QuorumMember};
 use crate::{NodeId, TimestampMs};
 
 /// Whether a cluster serves its clients. The order is from the best to the worst.
@@ -50,25 +51,25 @@ impl From<u8> for Verdict {
     }
 }
 
-/// A problem, a piece of missing evidence, or a note. It names no topic and no group.
+/// A problem, a piece of missing evidence, or a note.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HealthFinding {
     /// The best verdict that it allows: 0 for a note, 1 for missing evidence, and 2 for a problem.
     pub verdict: Verdict,
     pub message: String,
-    /// Whether other requests describe it in more detail.
-    pub is_summary: bool,
+    /// Whether it follows from the metadata or from [`NodeFacts`]. A receiver that has derived it too
+    /// omits it, as the `tidemark` command of release 0.5.0 does.
+    pub is_derivable: bool,
 }
 
 impl HealthFinding {
     pub const fn new(verdict: Verdict, message: String) -> Self {
-        Self { verdict, message, is_summary: false }
+        Self { verdict, message, is_derivable: false }
     }
 
-    /// A problem that other requests describe in more detail.
-    pub const fn summary(message: String) -> Self {
-        Self { verdict: Verdict::Bad, message, is_summary: true }
+    /// A problem that follows from the metadata or from [`NodeFacts`].
+    pub const fn derivable(message: String) -> Self {
+        Self { verdict: Verdict::Bad, message, is_derivable: true }
     }
 }
 
@@ -81,7 +82,18 @@ pub struct DescribeHealthRequest {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeHealthResponse {
+    /// They name only the topics that the caller may describe, and count the others.
     pub findings: Vec<HealthFinding>,
+    /// Moves, drains, the state of the backup, and suggestions. `None`: the node runs release 0.5.0,
+    /// whose findings name no topic at all.
+    #[serde(default)]
+    pub advice: Option<Vec<String>>,
+}
+
+impl DescribeHealthResponse {
+    pub const fn new(findings: Vec<HealthFinding>, advice: Vec<String>) -> Self {
+        Self { findings, advice: Some(advice) }
+    }
 }
 
 /// Asks another node for its status, about once a second.
@@ -119,8 +131,57 @@ pub struct NodeStatusResponse {
     pub synced_ago_ms: Option<u64>,
     /// Whether it has a `bucket_url`.
     pub has_bucket: bool,
-    /// What it has found about itself.
+    /// What it has found about itself. They name no topic and no group.
     pub findings: Vec<HealthFinding>,
     /// How many brokers reach it, but not the sender.
     pub cut_from_sender: u64,
+    /// `None`: it runs release 0.5.0.
+    #[serde(default)]
+    pub facts: Option<NodeFacts>,
+}
+
+/// The state of a node, from which another words its findings for one caller. It can name any topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeFacts {
+    /// The name and the detail of each reason why it is not ready.
+    pub not_ready: Vec<(String, String)>,
+    /// Its data directory, without the topics.
+    pub disk: LogDirDescription,
+    /// Its `controllers` setting.
+    pub controllers: Vec<(NodeId, String)>,
+    /// The copies of nodes that it has refused, one sentence for each.
+    pub copies: Vec<String>,
+    /// `None`: it has not checked itself recently.
+    pub check: Option<NodeCheck>,
+}
+
+/// The outcome of a node's check of its partitions and its controller.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCheck {
+    pub damage: DescribeDamageResponse,
+    /// Its `problems` are in `backup_problems` instead.
+    pub backup: DescribeBucketResponse,
+    pub backup_problems: Vec<BackupProblem>,
+    pub mirror_problems: u64,
+    /// `None`: it is not the active controller, or that has not responded.
+    pub voters: Option<Vec<QuorumMember>>,
+}
+
+/// Why a node fails to back something up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupProblem {
+    /// The topic that the message names.
+    pub topic: Option<String>,
+    pub message: String,
+}
+
+impl BackupProblem {
+    /// The message for a caller who may describe only these topics.
+    pub fn message_for(&self, may_describe: impl Fn(&str) -> bool) -> &str {
+        if self.topic.as_deref().is_none_or(may_describe) {
+            &self.message
+        } else {
+            "the backup of a topic that you may not describe has a problem"
+        }
+    }
 }

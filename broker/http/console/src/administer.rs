@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::{body::Bytes, http::StatusCode};
 use serde::{Deserialize, Serialize};
-use tidemark_client::{Admin, AdminError, NewTopic, TopicChanges, quantity};
+use tidemark_client::{Admin, AdminError, NewTopic, TopicChanges, protocol::quantity};
 use tidemark_controller::{
     DataRisk,
     settings::{self, BUCKET, SCHEMAS, SETTINGS, TopicConfig},

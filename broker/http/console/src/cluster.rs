@@ -44,14 +44,15 @@ struct Broker {
 pub(crate) async fn show(session: Session) -> Outcome {
     let admin = session.admin().await?;
     let may_describe = session.may_describe_cluster();
-    let (metadata, health, verdict) = if may_describe {
-        let report = admin.health_report().await?;
-        (admin.metadata(Some(Vec::new())).await?, report.health, Some(report.verdict.name()))
+    let (metadata, health) = if may_describe {
+        let health = admin.health().await?;
+        (admin.metadata(Some(Vec::new())).await?, health)
     } else {
         let metadata = admin.metadata(None).await?;
-        let partitions = metadata.topics.iter().map(|topic| topic.partitions.len()).sum();
-        let counts = Health { topics: metadata.topics.len(), partitions, ..Health::default() };
-        (metadata, counts, None)
+        let mut counts = Health::default();
+        counts.topics = metadata.topics.len();
+        counts.partitions = metadata.topics.iter().map(|topic| topic.partitions.len()).sum();
+        (metadata, counts)
     };
     let brokers = metadata.brokers.iter();
     let admin = may_describe.then_some(&admin);
@@ -64,7 +65,7 @@ pub(crate) async fn show(session: Session) -> Outcome {
         access: session.console.level().name(),
         user: session.user_name().map(str::to_owned),
         is_healthy: may_describe.then_some(health.problems.is_empty()),
-        verdict,
+        verdict: may_describe.then_some(health.verdict.name()),
         problems: health.problems,
         notes: health.notes,
         topics: health.topics,

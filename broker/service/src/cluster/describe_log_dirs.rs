@@ -26,16 +26,21 @@ pub fn describe_log_dirs(
         Some(from) => sizes(broker, from, PAGE_TOPICS),
         None => sizes(broker, "", usize::MAX),
     };
+    let dir = LogDirDescription { topics, ..data_directory(broker) };
+    let page = request.from_topic.as_ref().map(|_| PageEnd::new(broker.id, next));
+    Ok(PagedLogDirsResponse::new(DescribeLogDirsResponse { dirs: vec![dir] }, page))
+}
+
+/// The data directory, without its topics.
+pub(super) fn data_directory(broker: &Broker) -> LogDirDescription {
     let space = broker.disk_watch.space();
-    let dir = LogDirDescription {
+    LogDirDescription {
         path: broker.disk_watch.dir().display().to_string(),
         state: broker.disk_watch.state().name().to_owned(),
         disk_total_bytes: space.total_bytes,
         disk_free_bytes: space.free_bytes,
-        topics,
-    };
-    let page = request.from_topic.as_ref().map(|_| PageEnd::new(broker.id, next));
-    Ok(PagedLogDirsResponse::new(DescribeLogDirsResponse { dirs: vec![dir] }, page))
+        topics: Vec::new(),
+    }
 }
 
 /// The first `count` topics from the name `from` on, and the cursor of the next one.

@@ -1,55 +1,90 @@
-//! The verdict on the cluster's health. Every node computes it from its metadata and from the status
-//! of the others, and the commands, the console and the metrics all show it.
+//! Collects the evidence on the cluster's health, which [`tidemark_health`] judges. Every node does so
+//! from its metadata and from the status of the others.
 //!
-//! Invariant: the verdict is good only if every unfenced broker and the active controller have
-//! reported within `stall_timeout`, each from a recent [check of itself](own).
+//! Invariant: no step waits for the quorum, and every wait for another node has a time limit.
 
+mod explain;
 pub mod own;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use tidemark_controller::Image;
+use tidemark_health::{Evidence, Members, Report, Rights, Topic, advise, judge};
 use tidemark_node::coordinators::topics::corrections;
 use tidemark_protocol::{
-    Failure, NodeId,
+    Failure,
     messages::{
-        DescribeHealthRequest, DescribeHealthResponse, HealthFinding, NodeStatusRequest,
-        NodeStatusResponse, Operation, Verdict,
+        DescribeHealthRequest, DescribeHealthResponse, DescribeMirrorsRequest,
+        DescribeMirrorsResponse, HealthFinding, NodeStatusRequest, NodeStatusResponse, Operation,
+        Verdict,
     },
 };
 use tidemark_runtime::{clock::OFFSET_MS_MAX, long_scan::long_scan};
 use tidemark_security::access::CLUSTER;
 use tokio::time::timeout;
 
-use crate::{Guarded, broker::Broker, metadata::is_listed};
+use crate::{Guarded, broker::Broker, metadata::is_listed, topic};
 
 /// How long a request waits for the other nodes to check themselves.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What health needs of the mirrors, which are built on this crate.
+pub trait MirrorHealth: Send + Sync {
+    /// The problems of all mirrors on this broker.
+    fn problem_count(&self) -> usize;
+
+    /// Serves the request for this caller.
+    fn describe(
+        self: Arc<Self>,
+        broker: Guarded,
+        request: DescribeMirrorsRequest,
+    ) -> BoxFuture<'static, Result<DescribeMirrorsResponse, Failure>>;
+}
+
+/// Has all nodes check themselves, and judges the outcome.
 pub async fn describe_health(
-    mirrors: Arc<dyn own::MirrorHealth>,
+    mirrors: Arc<dyn MirrorHealth>,
     broker: Guarded,
     _request: DescribeHealthRequest,
 ) -> Result<DescribeHealthResponse, Failure> {
     broker.require(Operation::Describe, CLUSTER)?;
-    let monitor = &broker.monitor;
-    let (mut polled, mut round) = (monitor.polled.subscribe(), 0);
-    monitor.round.send_modify(|last| (*last, round) = (*last + 1, *last + 1));
-    own::check(&broker, &*mirrors).await;
-    let is_complete = || {
-        let mut nodes = witnesses(&broker, &broker.image()).into_iter();
-        nodes.all(|id| monitor.evidence().peers.has_ended(id, round))
-    };
-    let waiting = async { while !is_complete() && polled.changed().await.is_ok() {} };
-    // A node that is late is judged by its last report, if that is recent.
-    timeout(ROUND_TIMEOUT, waiting).await.ok();
-    let mut response = DescribeHealthResponse::default();
-    response.findings = findings(&broker);
-    Ok(response)
+    let began_ms = broker.clock.monotonic_ms();
+    let ((), (), obstacles, mirrors, balancing) = tokio::join!(
+        check_others(&broker),
+        own::check(&broker, &*mirrors),
+        Box::pin(explain::obstacles(&broker)),
+        Box::pin(explain::mirrors(&broker, Arc::clone(&mirrors))),
+        Box::pin(explain::balancing(&broker)),
+    );
+    let defaults = Box::pin(explain::topic_defaults(&broker)).await;
+    let image = trusted_image(&broker);
+    // The image that is judged may be empty, and so allow everything.
+    let rules = broker.image();
+    let may_describe = |name: &str| broker.may(&rules, Operation::Describe, topic(name));
+    Ok(long_scan(image.partition_count() as usize, || {
+        let mut listed = rules.topics().filter(|topic| is_listed(&topic.name));
+        let rights = Rights {
+            may_describe: &may_describe,
+            may_describe_all: listed.all(|topic| may_describe(&topic.name)),
+            may_read_settings: broker.may(&rules, Operation::DescribeConfigs, CLUSTER),
+        };
+        let evidence = Evidence { obstacles, mirrors, ..evidence(&broker, &image, began_ms) };
+        let advice = [advise(&evidence, rights), defaults, balancing].concat();
+        DescribeHealthResponse::new(judge(&evidence, rights), advice)
+    }))
+}
+
+/// All findings about the cluster, from the reports that this node has now. They name no topic.
+pub fn findings(broker: &Broker) -> Vec<HealthFinding> {
+    let image = trusted_image(broker);
+    long_scan(image.partition_count() as usize, || {
+        judge(&evidence(broker, &image, 0), Rights::NONE)
+    })
 }
 
 pub async fn node_status(
-    mirrors: Arc<dyn own::MirrorHealth>,
+    mirrors: Arc<dyn MirrorHealth>,
     broker: Guarded,
     request: NodeStatusRequest,
 ) -> Result<NodeStatusResponse, Failure> {
@@ -66,8 +101,10 @@ pub async fn node_status(
         clock.offset_ms().is_some_and(|ms| ms.unsigned_abs() <= OFFSET_MS_MAX);
     status.synced_ago_ms =
         broker.monitor.disk_waits.synced_ms().map(|ms| now_ms.saturating_sub(ms));
-    status.has_bucket = broker.bucket.is_some();
-    status.findings = own::findings(&broker);
+    let report = own::report(&broker, &Members::of(&image, broker.control.leader()));
+    status.has_bucket = report.has_bucket;
+    status.findings = report.findings;
+    status.facts = report.facts;
     let mut evidence = broker.monitor.evidence();
     status.disk_wait_ms = evidence.disk.longest_wait_ms();
     status.cut_from_sender = evidence.peers.cut_from(sender);
@@ -79,82 +116,63 @@ pub async fn node_status(
     Ok(status)
 }
 
-/// The other nodes without whose reports the verdict is unknown.
-fn witnesses(broker: &Broker, image: &Image) -> BTreeSet<NodeId> {
-    let serving = image.brokers().filter(|it| !it.fenced).map(|it| it.id);
-    serving.chain(broker.control.leader()).filter(|id| *id != broker.id).collect()
+/// Asks the other nodes to check themselves, and waits for those that serve clients.
+async fn check_others(broker: &Broker) {
+    let monitor = &broker.monitor;
+    let mut polled = monitor.polled.subscribe();
+    let mut round = 0;
+    monitor.round.send_modify(|last| {
+        *last += 1;
+        round = *last;
+    });
+    let is_complete = || {
+        let serving = Members::of(&trusted_image(broker), broker.control.leader()).serving();
+        serving
+            .into_iter()
+            .all(|id| id == broker.id || monitor.evidence().peers.has_ended(id, round))
+    };
+    let waiting = async { while !is_complete() && polled.changed().await.is_ok() {} };
+    // The verdict names the nodes that are late.
+    timeout(ROUND_TIMEOUT, waiting).await.ok();
 }
 
-/// All findings about the cluster, from the evidence that this node has now.
-pub fn findings(broker: &Broker) -> Vec<HealthFinding> {
-    let (image, now_ms) = (broker.image(), broker.clock.monotonic_ms());
-    let mut findings = long_scan(image.partition_count() as usize, || in_metadata(&image));
-    findings.extend(corrections(&image).into_iter().map(|command| {
+/// The metadata, unless it may be that of the cluster from which this node was copied.
+fn trusted_image(broker: &Broker) -> Arc<Image> {
+    if broker.may_be_copy() { Arc::default() } else { broker.image() }
+}
+
+/// Takes the reports of the last `stall_timeout`. One that was asked for before `since_ms` is late.
+fn evidence<'a>(broker: &Broker, image: &'a Image, since_ms: u64) -> Evidence<'a> {
+    let members = Members::of(image, broker.control.leader());
+    let mut reports = BTreeMap::from([(broker.id, own::report(broker, &members))]);
+    let now_ms = broker.clock.monotonic_ms();
+    let stall_ms = broker.monitor.timing.stall_ms;
+    for (id, received) in broker.monitor.evidence().peers.reports(now_ms, stall_ms) {
+        let report = Report {
+            findings: received.status.findings.clone(),
+            facts: received.status.facts.clone(),
+            has_bucket: received.status.has_bucket,
+            is_late: received.asked_ms < since_ms,
+        };
+        reports.insert(id, report);
+    }
+    Evidence {
+        judge: broker.id,
+        members,
+        topics: Topic::all_of(image),
+        reports,
+        other_findings: other_findings(image),
+        obstacles: Vec::new(),
+        mirrors: Vec::new(),
+    }
+}
+
+/// What other subsystems find in the metadata. Every caller gets these, so they name only internal topics.
+fn other_findings(image: &Image) -> Vec<HealthFinding> {
+    let mut findings = Vec::new();
+    findings.extend(corrections(image).into_iter().map(|command| {
         let message = format!("an internal topic has an unsafe setting; run `{command}`");
         HealthFinding::new(Verdict::Bad, message)
     }));
-    let controller = broker.control.leader();
-    if controller.is_none() {
-        findings.push(HealthFinding::summary("no controller is active".to_owned()));
-    }
-    findings.extend(own::findings(broker));
-    let mut silent = witnesses(broker, &image);
-    // The nodes that take part in the backup, without and with a bucket.
-    let mut by_bucket = [Vec::new(), Vec::new()];
-    if broker.config.roles.is_broker() || controller == Some(broker.id) {
-        by_bucket[usize::from(broker.bucket.is_some())].push(broker.id);
-    }
-    let evidence = broker.monitor.evidence();
-    for (id, report) in evidence.peers.reports(now_ms, broker.monitor.timing.stall_ms) {
-        let (is_witness, found) = (silent.remove(&id), report.status.findings.iter());
-        findings.extend(found.filter(|it| is_witness || is_telling(it)).cloned());
-        if report.is_earlier_release {
-            let note = format!("node {id} runs an earlier release, which reports no stalls");
-            findings.push(HealthFinding::new(Verdict::Good, note));
-        } else if is_witness {
-            by_bucket[usize::from(report.status.has_bucket)].push(id);
-        }
-    }
-    if let [Some(without), Some(with)] = by_bucket.each_ref().map(|nodes| nodes.first()) {
-        let problem =
-            format!("backup: node {with} has a `bucket_url`, but node {without} has none");
-        findings.push(HealthFinding::summary(problem));
-    }
-    findings.extend(silent.into_iter().map(|id| {
-        let message = format!("node {id} has not reported its status to node {}", broker.id);
-        HealthFinding::new(Verdict::Unknown, message)
-    }));
     findings
-}
-
-/// Whether the finding of a fenced broker or an inactive controller adds to what the metadata and the
-/// active controller say about that node.
-fn is_telling(finding: &HealthFinding) -> bool {
-    !finding.is_summary && finding.verdict != Verdict::Unknown
-}
-
-fn in_metadata(image: &Image) -> Vec<HealthFinding> {
-    let (mut offline, mut below_min, mut under_replicated) = (0, 0, 0);
-    for topic in image.topics() {
-        for partition in &topic.partitions {
-            let is_missing = |id| !partition.isr.contains(id) && !partition.adding.contains(id);
-            if !image.has_writable_leader(partition) {
-                offline += 1;
-            } else if partition.isr.len() < partition.min_insync_replicas(&topic.config) {
-                below_min += 1;
-            } else if is_listed(&topic.name) && partition.replicas.iter().any(is_missing) {
-                under_replicated += 1;
-            }
-        }
-    }
-    let counts = [
-        ("fenced brokers", image.brokers().filter(|it| it.fenced).count()),
-        ("partitions without a leader that accepts writes", offline),
-        ("partitions below min_insync_replicas", below_min),
-        ("under-replicated partitions", under_replicated),
-    ];
-    let found = counts.into_iter().filter(|(_, count)| *count > 0);
-    let empty = (image.brokers().len() == 0).then(|| "no broker has registered".to_owned());
-    let messages = found.map(|(what, count)| format!("{what}: {count}")).chain(empty);
-    messages.map(HealthFinding::summary).collect()
 }

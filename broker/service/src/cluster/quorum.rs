@@ -88,7 +88,18 @@ pub(crate) async fn describe_quorum(
             "this controller has just stepped down",
         ));
     }
-    let (end, addresses) = (status.log_end_index, broker.control.peers().addresses().clone());
+    Ok(DescribeQuorumResponse {
+        leader: broker.id,
+        term: status.term,
+        committed_index: status.committed_index,
+        log_end_index: status.log_end_index,
+        members: members(&broker, &status),
+    })
+}
+
+/// The voters and the learners, as the active controller sees them.
+pub(super) fn members(broker: &Broker, status: &QuorumStatus) -> Vec<QuorumMember> {
+    let (end, addresses) = (status.log_end_index, broker.control.peers().addresses());
     let member = |one: &VoterStatus, is_voter| QuorumMember {
         id: one.id,
         is_voter,
@@ -97,14 +108,7 @@ pub(crate) async fn describe_quorum(
         is_alive: one.id == status.me || one.is_alive,
     };
     let voters = status.voters.iter().map(|one| member(one, true));
-    let learners = status.learners.iter().map(|one| member(one, false));
-    Ok(DescribeQuorumResponse {
-        leader: broker.id,
-        term: status.term,
-        committed_index: status.committed_index,
-        log_end_index: end,
-        members: voters.chain(learners).collect(),
-    })
+    voters.chain(status.learners.iter().map(|one| member(one, false))).collect()
 }
 
 /// Describes the quorum and, if asked, the feature levels of the cluster and its nodes.

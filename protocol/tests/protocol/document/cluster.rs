@@ -285,11 +285,30 @@ fn history(all: &mut Vec<Sample>) {
 }
 
 fn health(all: &mut Vec<Sample>) {
-    let finding = HealthFinding::summary("fenced brokers: 1".to_owned());
+    let finding = HealthFinding::derivable("broker 1 is fenced and serves no requests".to_owned());
     part(all, &finding);
-    let (mut health, mut status) =
-        (DescribeHealthResponse::default(), NodeStatusResponse::default());
-    (health.findings, status.findings) = (vec![finding.clone()], vec![finding]);
+    let problem = BackupProblem { topic: None, message: "the bucket does not exist".to_owned() };
+    part(all, &problem);
+    let check = NodeCheck { backup_problems: vec![problem], ..NodeCheck::default() };
+    part(all, &check);
+    let facts = NodeFacts {
+        not_ready: vec![("starting".to_owned(), "recovering logs".to_owned())],
+        disk: LogDirDescription {
+            path: "/data".to_owned(),
+            state: "ok".to_owned(),
+            disk_total_bytes: 2,
+            disk_free_bytes: 1,
+            topics: Vec::new(),
+        },
+        controllers: vec![(1, "host-1:9092".to_owned())],
+        copies: Vec::new(),
+        check: Some(check),
+    };
+    part(all, &facts);
+    let health = DescribeHealthResponse::new(vec![finding.clone()], Vec::new());
+    let mut status = NodeStatusResponse::default();
+    status.findings = vec![finding];
+    status.facts = Some(facts);
     api(all, &DescribeHealthRequest::default(), health);
     api(all, &NodeStatusRequest::default(), status);
 }

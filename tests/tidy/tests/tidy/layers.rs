@@ -38,6 +38,7 @@ const CRATES: &[Crate] = &[
     row("mirror-core", "broker/mirror/core", &["protocol"]),
     row("source", "broker/mirror/source", &["protocol", "tls"]),
     row("controller", "broker/controller", &["storage"]),
+    row("health", "broker/health", &["controller"]),
     // The running broker
     row("runtime", "broker/runtime", &["bucket", "controller", "coordinator"]),
     row("security", "broker/security", &["runtime", "tls"]),
@@ -45,7 +46,7 @@ const CRATES: &[Crate] = &[
     row("cluster", "broker/cluster", &["security"]),
     row("partitions", "broker/partitions", &["mirror-core", "replication", "runtime", "tiering"]),
     row("node", "broker/node", &["cluster", "formats", "partitions", "queue", "source"]),
-    row("service", "broker/service", &["connection", "node"]),
+    row("service", "broker/service", &["connection", "health", "node"]),
     row("backup", "broker/backup", &["service"]),
     row("mirror", "broker/mirror", &["service"]),
     row("kafka", "broker/kafka", &["mirror"]),
@@ -64,6 +65,7 @@ const PURE: &[&str] = &[
     "broker/coordinator",
     "broker/mirror/core",
     "broker/queue",
+    "broker/health",
     "broker/backup/tiering",
 ];
 

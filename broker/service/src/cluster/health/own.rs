@@ -1,33 +1,28 @@
 //! A node's check of itself: writes commit, coordinators have loaded, the disk responds, and files open.
-//! The findings have counts instead of names, so every user who may describe the cluster gets the same.
+//! Its findings have counts instead of names, because every caller gets them. Names go into its facts.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use tidemark_node::{bucket::status::Status, monitor::Checked};
-use tidemark_protocol::messages::{HealthFinding, Verdict};
-use tidemark_runtime::{
-    clock::OFFSET_MS_MAX, disk::watch::DiskState, long_scan::long_scan, tasks::Shutdown,
-};
+use tidemark_cluster::copies::Copies;
+use tidemark_health::{Members, Report, judge_own};
+use tidemark_node::{bucket::report::BackupReport, monitor::Checked};
+use tidemark_partitions::view::PartitionView;
+use tidemark_protocol::messages::{HealthFinding, NodeCheck, NodeFacts, QuorumMember, Verdict};
+use tidemark_runtime::{clock::OFFSET_MS_MAX, long_scan::long_scan, tasks::Shutdown};
 use tokio::time::{sleep, timeout};
 
-use crate::broker::Broker;
+use super::MirrorHealth;
+use crate::{
+    broker::Broker,
+    cluster::{describe_damage, describe_log_dirs::data_directory, quorum},
+};
 
 /// A check is too old after this many intervals.
 const INTERVALS_MAX: u64 = 2;
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A disk with less free space is a problem.
-const FREE_PERCENT_MIN: u64 = 5;
-/// The backup's lag is a problem beyond twice its target and this much more, as in the alerting rules.
-const LAG_MARGIN: Duration = Duration::from_secs(30);
-
-/// What health needs of the mirrors, which are built on this crate.
-pub trait MirrorHealth: Send + Sync {
-    /// The problems of all mirrors on this broker.
-    fn problem_count(&self) -> usize;
-}
 
 /// Checks once in each `stall_timeout`, until `shutdown`.
 pub async fn run(broker: Arc<Broker>, mirrors: Arc<dyn MirrorHealth>, shutdown: Shutdown) {
@@ -42,15 +37,46 @@ pub async fn run(broker: Arc<Broker>, mirrors: Arc<dyn MirrorHealth>, shutdown: 
 
 /// Runs the checks that visit every partition or ask the controller's thread.
 pub(super) async fn check(broker: &Broker, mirrors: &dyn MirrorHealth) {
-    let quorum = quorum(broker).await;
-    let mut findings = long_scan(broker.partitions.count(), || partitions(broker, mirrors));
-    findings.extend(quorum.into_iter().chain(coordinators(broker)));
+    let voters = voters(broker).await;
+    let (findings, facts) = long_scan(broker.partitions.count(), || {
+        let views = broker.partitions.all();
+        let findings = commits(broker, &views).into_iter().chain(coordinators(broker)).collect();
+        let backup = BackupReport::of(broker, &broker.image(), &views, |_, _| {});
+        let facts = NodeCheck {
+            damage: describe_damage::list(broker.damage_among(&views), |_| true),
+            backup: backup.summary,
+            backup_problems: backup.problems,
+            mirror_problems: mirrors.problem_count() as u64,
+            voters,
+        };
+        (findings, facts)
+    });
     let at_ms = broker.clock.monotonic_ms();
-    broker.monitor.evidence().checked = Some(Checked { at_ms, findings });
+    broker.monitor.evidence().checked = Some(Checked { at_ms, findings, facts });
 }
 
-/// The findings of the last check, and those that are known without one.
-pub fn findings(broker: &Broker) -> Vec<HealthFinding> {
+/// The outcome of the last check, and what is known without one.
+pub(super) fn report(broker: &Broker, members: &Members) -> Report {
+    let age_ms_max = INTERVALS_MAX * broker.monitor.timing.stall_ms;
+    let checked = broker.monitor.evidence().checked.clone();
+    let checked = checked.filter(|it| broker.clock.monotonic_ms() - it.at_ms <= age_ms_max);
+    let mut findings = findings(broker, checked.as_ref());
+    let reasons = broker.health.state().reasons.into_iter();
+    let blocking = reasons.filter(|(reason, _)| reason.blocks_readiness());
+    let copies = broker.control.peers().addresses().copies();
+    let facts = NodeFacts {
+        not_ready: blocking.map(|(reason, detail)| (reason.name().to_owned(), detail)).collect(),
+        disk: data_directory(broker),
+        controllers: broker.config.controllers.clone().into_iter().collect(),
+        copies: copies.map_or_else(Vec::new, Copies::reports),
+        check: checked.map(|checked| checked.facts),
+    };
+    findings.extend(judge_own(members, broker.id, &facts));
+    Report { findings, facts: Some(facts), has_bucket: broker.bucket.is_some(), is_late: false }
+}
+
+/// What this node finds besides its facts.
+fn findings(broker: &Broker, checked: Option<&Checked>) -> Vec<HealthFinding> {
     let mut findings = disk(broker);
     let mut add = |verdict, message| findings.push(HealthFinding::new(verdict, message));
     if let Some(withdrawal) = *broker.monitor.withdrawal.borrow() {
@@ -72,15 +98,10 @@ pub fn findings(broker: &Broker) -> Vec<HealthFinding> {
             format!("brokers {one} and {other} cannot reach each other; check the network");
         add(Verdict::Bad, message);
     }
-    let age_ms_max = INTERVALS_MAX * broker.monitor.timing.stall_ms;
-    let is_recent = |it: &&Checked| broker.clock.monotonic_ms() - it.at_ms <= age_ms_max;
-    match evidence.checked.as_ref().filter(is_recent) {
+    match checked {
         Some(checked) => findings.extend_from_slice(&checked.findings),
         None => add(Verdict::Unknown, "it has not checked its partitions".to_owned()),
     }
-    // The details may name a topic.
-    let reasons = broker.health.state().reasons.into_keys().filter(|it| it.blocks_readiness());
-    findings.extend(reasons.map(|it| HealthFinding::summary(format!("not ready: {}", it.name()))));
     for finding in &mut findings {
         finding.message = format!("node {}: {}", broker.id, finding.message);
     }
@@ -88,7 +109,7 @@ pub fn findings(broker: &Broker) -> Vec<HealthFinding> {
 }
 
 fn disk(broker: &Broker) -> Vec<HealthFinding> {
-    let (evidence, space) = (broker.monitor.evidence(), broker.disk_watch.space());
+    let evidence = broker.monitor.evidence();
     let (wait_ms, denied) = (evidence.disk.wait_ms(), evidence.denied_files);
     let recent_ms = INTERVALS_MAX * broker.monitor.timing.stall_ms;
     let failed_read =
@@ -105,14 +126,11 @@ fn disk(broker: &Broker) -> Vec<HealthFinding> {
             )
         }),
     ];
-    let is_short = broker.disk_watch.state() == DiskState::Full
-        || space.free_bytes < space.total_bytes / 100 * FREE_PERCENT_MIN;
-    let short = is_short.then(|| HealthFinding::summary("its disk is short of space".to_owned()));
-    problems.into_iter().flatten().map(problem).chain(short).collect()
+    problems.into_iter().flatten().map(problem).collect()
 }
 
-fn partitions(broker: &Broker, mirrors: &dyn MirrorHealth) -> Vec<HealthFinding> {
-    let (views, image) = (broker.partitions.all(), broker.image());
+/// Finds writes that do not commit. It also notes reads that have failed since the last check.
+fn commits(broker: &Broker, views: &[Arc<PartitionView>]) -> Option<HealthFinding> {
     let uncommitted = views.iter().filter_map(|view| {
         // The end is read first, so that a commit in between cannot look like a stall.
         let (end, committed) = (view.reader.log_end_offset(), view.high_watermark());
@@ -125,24 +143,12 @@ fn partitions(broker: &Broker, mirrors: &dyn MirrorHealth) -> Vec<HealthFinding>
         broker.monitor.evidence().read_failed_ms = Some(now_ms);
     }
     let stalled = broker.monitor.evidence().commits.count(now_ms, stall_ms, uncommitted);
-    let stalled = (stalled > 0).then(|| {
+    (stalled > 0).then(|| {
         problem(format!(
             "partitions whose writes have not committed within stall_timeout: {stalled}; check \
              the disks of their replicas, and the network between them"
         ))
-    });
-    let backup = broker.bucket.as_ref().map_or(0, |bucket| {
-        let status = Status::of(bucket, &image, &views, &broker.clock);
-        status.problems.len() + usize::from(status.lag > 2 * bucket.timing.lag + LAG_MARGIN)
-    });
-    let counts = [
-        ("damaged replicas", broker.damage_among(&views).len()),
-        ("the backup", backup),
-        ("mirrors", mirrors.problem_count()),
-    ];
-    let found = counts.into_iter().filter(|(_, count)| *count > 0);
-    let summaries = found.map(|(what, count)| format!("problems with {what}: {count}"));
-    stalled.into_iter().chain(summaries.map(HealthFinding::summary)).collect()
+    })
 }
 
 fn coordinators(broker: &Broker) -> Option<HealthFinding> {
@@ -159,15 +165,11 @@ fn coordinators(broker: &Broker) -> Option<HealthFinding> {
 }
 
 /// Only the active controller hears from all voters.
-async fn quorum(broker: &Broker) -> Option<HealthFinding> {
+async fn voters(broker: &Broker) -> Option<Vec<QuorumMember>> {
     let local = broker.control.local().filter(|_| broker.control.leader() == Some(broker.id))?;
-    let Ok(Ok(status)) = timeout(CONTROLLER_TIMEOUT, local.status()).await else {
-        let message = "the active controller does not respond".to_owned();
-        return Some(HealthFinding::new(Verdict::Unknown, message));
-    };
-    let all = status.voters.len().max(broker.config.controllers.len());
-    let alive = status.voters.iter().filter(|it| it.is_alive).count();
-    (alive < all).then(|| HealthFinding::summary(format!("{alive} of {all} controllers vote")))
+    let status = timeout(CONTROLLER_TIMEOUT, local.status()).await.ok()?.ok()?;
+    let members = status.is_leader.then(|| quorum::members(broker, &status))?;
+    Some(members.into_iter().filter(|member| member.is_voter).collect())
 }
 
 fn problem(message: String) -> HealthFinding {

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-pub use tidemark_client::quantity::{bytes, count, counted};
 pub use tidemark_formats::durations::{duration, period};
+pub use tidemark_protocol::quantity::{bytes, count, counted};
 use tidemark_protocol::{TimestampMs, quantity};
 
 /// Parses a size in bytes: `512`, `64k` or `64KiB` (times 1024), `64KB` (times 1000), up to `T`.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
-use tidemark_client::{Admin, HealthReport};
+use tidemark_client::Admin;
 use tidemark_protocol::messages::{MetadataResponse, Verdict};
 
 use crate::{
@@ -44,7 +44,7 @@ pub(crate) struct HealthArgs {
     #[arg(long, value_name = "DURATION", value_parser = quantity::parse_duration)]
     wait: Option<Duration>,
 
-    /// Also describe every partition's log, which finds corruption on brokers of earlier releases
+    /// Also describe every partition's log, and name each one that is damaged
     #[arg(long)]
     deep: bool,
 }
@@ -103,17 +103,17 @@ pub(super) async fn run(session: &Session, args: &HealthArgs) -> Result<Exit, Cl
 
 async fn check(session: &Session, deep: bool) -> Result<Health, CliError> {
     let admin = session.admin().await?;
-    let HealthReport { mut verdict, mut health, .. } = admin.health_report().await?;
+    let mut health = admin.health().await?;
     if deep {
         let metadata = admin.metadata(None).await?;
         for problem in log_problems(&admin, &metadata).await {
-            verdict = Verdict::Bad;
+            health.verdict = Verdict::Bad;
             health.problems.push(problem);
         }
     }
     Ok(Health {
-        healthy: verdict == Verdict::Good,
-        verdict: verdict.name(),
+        healthy: health.verdict == Verdict::Good,
+        verdict: health.verdict.name(),
         problems: health.problems,
         notes: health.notes,
         brokers: health.brokers,

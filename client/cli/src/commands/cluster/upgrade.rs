@@ -2,7 +2,6 @@
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_client::PROTECTIONS;
 use tidemark_protocol::messages::FeatureLevels;
 
 use crate::{
@@ -45,9 +44,7 @@ struct Upgrade {
 
 impl Upgrade {
     fn new(previous_level: u8, feature_level: u8, dry_run: bool) -> Self {
-        let is_new = |level: u8| previous_level < level && level <= feature_level;
-        let protections = PROTECTIONS.iter().filter(|it| is_new(it.0)).map(|it| it.1).collect();
-        Self { previous_level, feature_level, protections, dry_run }
+        Self { previous_level, feature_level, protections: Vec::new(), dry_run }
     }
 }
 
