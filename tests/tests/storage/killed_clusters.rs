@@ -90,5 +90,7 @@ macro_rules! releases {
 releases! {
     release_0_1: 1,
     release_0_2: 2,
+    release_0_3: 3,
+    release_0_4: 4,
     release_0_5: 5,
 }
