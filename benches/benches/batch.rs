@@ -44,7 +44,7 @@ fn batches(criterion: &mut Criterion) {
             });
             group.bench_function(name("validate_for_append"), |bencher| {
                 bencher.iter(|| {
-                    black_box(&batch).validate_for_append(1 << 20).expect("just built");
+                    black_box(&batch).validate_for_append(1 << 20, usize::MAX).expect("just built");
                 });
             });
             group.bench_function(name("iterate"), |bencher| {

@@ -8,9 +8,9 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 use tidemark_benches::load;
 use tidemark_protocol::{
     TopicId, TopicPartition,
+    api::Request,
     frame::{FrameDecoder, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::Request,
     messages::{Acks, Durability, ProducePartition, ProduceRequest},
 };
 

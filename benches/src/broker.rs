@@ -15,9 +15,9 @@ use bytes::{Bytes, BytesMut};
 use rustix::fs::{Advice, fadvise};
 use tidemark_protocol::{
     Failure, TopicPartition,
+    api::Request,
     frame::{Frame, FrameDecoder, FrameKind, PREFACE_BYTES, Preface, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::Request,
     messages::{
         Acks, CreateTopicRequest, DeleteTopicRequest, Durability, ProducePartition, ProduceRequest,
         ProduceResponse, SubscribePartition, SubscribeRequest,
@@ -296,6 +296,7 @@ impl Connection {
             max_push_bytes: 1 << 20,
             partitions: partitions.iter().map(from_start).collect(),
             isolation: tidemark_protocol::messages::Isolation::ReadUncommitted,
+            rack: None,
         })?;
         for partition in subscribed.partitions {
             partition.map_err(io::Error::other)?;

@@ -32,10 +32,10 @@ use tidemark_protocol::{
     api::Request,
     messages::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
-        CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse,
-        DeleteTopicRequest, DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
+        CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest,
+        DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
         DescribeHealthResponse, DescribeTopicResponse, ListedOffset, MetadataRequest,
-        MetadataResponse, TopicMetadata, TopicSettings, TrimRequest,
+        MetadataResponse, TopicMetadata, TopicSettings,
     },
 };
 use tokio::time::{Instant, sleep_until};
@@ -301,7 +301,7 @@ impl Admin {
         target: &Target,
         topics: Option<Vec<String>>,
     ) -> Result<MetadataResponse, AdminError> {
-        let request = MetadataRequest { topics, topic_ids: Vec::new() };
+        let request = MetadataRequest::named(topics);
         let answer = self.read_metadata(target, request).await?;
         self.cluster.update_metadata(answer.clone(), &[]);
         Ok(answer)
@@ -336,7 +336,6 @@ impl Admin {
     }
 
     /// Describes the node at `address`, which may be a controller that is no broker.
-    #[doc(hidden)]
     pub async fn describe_node_at(
         &self,
         address: &str,
@@ -355,7 +354,6 @@ impl Admin {
     }
 
     /// Like [`Self::list_offsets`], but refreshes the metadata and then asks each leader only once.
-    #[doc(hidden)]
     pub async fn list_offsets_once<T: AsRef<str>>(
         &self,
         questions: &[(T, PartitionIndex, OffsetSpec)],
@@ -374,7 +372,7 @@ impl Admin {
         &self,
         partitions: &[(T, PartitionIndex, Option<Offset>)],
     ) -> Result<Vec<Result<Offset, AdminError>>, AdminError> {
-        self.trim(partitions, |request| request).await
+        self.trim(partitions, false).await
     }
 
     /// Like [`Self::delete_records`]. Where a forced recovery has left it unclear whether the later
@@ -383,27 +381,26 @@ impl Admin {
         &self,
         partitions: &[(T, PartitionIndex, Option<Offset>)],
     ) -> Result<Vec<Result<Offset, AdminError>>, AdminError> {
-        self.trim(partitions, |request| TrimRequest::new(request, true)).await
+        self.trim(partitions, true).await
     }
 
-    async fn trim<T: AsRef<str>, R: Request<Response = DeleteRecordsResponse> + Sync>(
+    async fn trim<T: AsRef<str>>(
         &self,
         partitions: &[(T, PartitionIndex, Option<Offset>)],
-        extend: fn(DeleteRecordsRequest) -> R,
+        keeps_offloaded: bool,
     ) -> Result<Vec<Result<Offset, AdminError>>, AdminError> {
         let timeout_ms = self.timeout_ms();
         let named: Vec<_> = partitions.iter().map(|(topic, index, _)| (topic, *index)).collect();
-        let request = |chosen: &[(usize, TopicPartition, u32)]| {
-            extend(DeleteRecordsRequest {
-                timeout_ms,
-                partitions: chosen
-                    .iter()
-                    .map(|(at, partition, _)| DeleteRecordsPartition {
-                        partition: *partition,
-                        before_offset: partitions[*at].2,
-                    })
-                    .collect(),
-            })
+        let request = |chosen: &[(usize, TopicPartition, u32)]| DeleteRecordsRequest {
+            timeout_ms,
+            partitions: chosen
+                .iter()
+                .map(|(at, partition, _)| DeleteRecordsPartition {
+                    partition: *partition,
+                    before_offset: partitions[*at].2,
+                })
+                .collect(),
+            keeps_offloaded,
         };
         let deadline = self.deadline();
         let leaders = LeaderRequests { cluster: &self.cluster, retry: Retry::Idempotent, deadline };

@@ -81,25 +81,15 @@ impl Client {
         Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
     }
 
-    /// Connects on behalf of a user whom the caller has authenticated, as a gateway does: the user's ACLs and quotas apply to
-    /// every request. `security` must be [`Security::administrator`]. Drop the client when the user's credentials expire or
-    /// change.
+    /// Connects on behalf of a caller, as a gateway does. The audit log names `actor` as the sender of the client's requests.
+    ///
+    /// With a `user`, whom the gateway has authenticated, that user's ACLs and quotas apply to every request. `security` must
+    /// then be [`Security::administrator`]. Drop the client when the user's credentials expire or change.
     ///
     /// # Errors
-    /// [`ConnectError::LoginRefused`], now or with any later request: a broker does not know the user, or is of a release that
-    /// cannot act for users. No request is sent to that broker.
+    /// [`ConnectError::LoginRefused`], now or with any later request: a broker does not know the user. No request is sent to
+    /// that broker.
     pub async fn connect_for(
-        config: ClientConfig,
-        security: Security,
-        user: ActForRequest,
-    ) -> Result<Self, ConnectError> {
-        Self::connect_gateway(config, security, Some(user), None).await
-    }
-
-    /// Like [`Client::connect_for`] if there is a `user`. The audit log names `actor` as the sender of
-    /// the client's requests.
-    #[doc(hidden)]
-    pub async fn connect_gateway(
         config: ClientConfig,
         security: Security,
         user: Option<ActForRequest>,

@@ -200,7 +200,7 @@ impl Cluster {
     /// Why a topic is missing in the metadata, if that is because the user may not see it: metadata leave out such a topic,
     /// as if it did not exist.
     pub(crate) async fn refusal(&self, topic: &str) -> Option<RequestError> {
-        let request = DescribeTopicRequest { name: topic.to_owned() };
+        let request = DescribeTopicRequest { name: topic.to_owned(), from_partition: None };
         let error =
             self.ask_any(&request, Instant::now() + CONTROLLER_CHECK_TIMEOUT).await.err()?;
         let codes = [ErrorCode::TopicNotAuthorized, ErrorCode::NotAuthenticated];
@@ -223,7 +223,7 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<Arc<Metadata>, RequestError> {
         let names = topics.iter().map(ToString::to_string).collect();
-        let request = MetadataRequest { topics: Some(names), topic_ids: Vec::new() };
+        let request = MetadataRequest::named(Some(names));
         let ask = |page| async move { self.ask_one(target, &page, Retry::Read, deadline).await };
         let answer = pages::metadata(request, ask).await?;
         if answer.metadata_index <= self.metadata().index {

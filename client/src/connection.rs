@@ -317,7 +317,6 @@ impl Drop for Subscription {
 #[cfg(test)]
 mod tests {
     use futures_util::{future::join_all, poll};
-    use tidemark_protocol::message;
     use tidemark_protocol::messages::{Acks, Durability, MetadataRequest, ProduceRequest};
 
     use super::*;
@@ -332,7 +331,7 @@ mod tests {
         let config = Settings::default();
         let connection = Connection::open(&broker.address(), &config).await.unwrap();
         broker.pause(true);
-        let request = MetadataRequest { topics: None, topic_ids: Vec::new() };
+        let request = MetadataRequest::named(None);
         let soon = Instant::now() + Duration::from_millis(50);
         let ask = connection.request(&request, Vec::new(), Duration::ZERO, soon);
         assert!(matches!(ask.await, Err(RequestError::TimedOut { sent: true, .. })));
@@ -363,6 +362,6 @@ mod tests {
         }
         drop(connection);
         broker.all_closed().await;
-        assert_eq!(broker.requests(message::Api::Produce), REQUESTS);
+        assert_eq!(broker.requests(Api::Produce), REQUESTS);
     }
 }

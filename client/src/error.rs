@@ -40,6 +40,12 @@ pub enum ConnectError {
          them; upgrade the older of the two"
     )]
     Version { address: Arc<str>, min: u16, max: u16 },
+    /// The broker runs a release that this client does not support. It has received no request.
+    #[error(
+        "{address} runs Tidemark 0.4.0 or earlier, but this client needs 0.5.0 or later; upgrade all \
+         nodes to 0.5.0 first, and use the client of their release until then"
+    )]
+    OldBroker { address: Arc<str> },
     /// A broker answered, but could not describe its cluster.
     #[error("{address} accepted the connection but did not describe its cluster: {reason}")]
     Metadata { address: Arc<str>, reason: Arc<str> },
@@ -55,6 +61,15 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// The error for a request that sets up a connection, and had `limit` to do so.
+    pub(crate) fn of_setup(error: &RequestError, address: &Arc<str>, limit: Duration) -> Self {
+        let address = Arc::clone(address);
+        match error {
+            RequestError::TimedOut { .. } => Self::TimedOut { address, after: limit },
+            _ => Self::Refused { address, source: io::Error::other(error.to_string()).into() },
+        }
+    }
+
     /// Whether another attempt may succeed without a change of configuration.
     pub fn is_retriable(&self) -> bool {
         match self {
@@ -69,6 +84,7 @@ impl ConnectError {
             | Self::NotTidemark { .. }
             | Self::Insecure { .. }
             | Self::LoginRefused { .. }
+            | Self::OldBroker { .. }
             | Self::Version { .. } => false,
         }
     }

@@ -223,7 +223,6 @@ impl GroupConsumer {
 
     /// Makes the member continue at the log start if its position no longer exists, whatever
     /// `start_at` is.
-    #[doc(hidden)]
     #[must_use]
     pub fn recovering_at_start(mut self) -> Self {
         self.consumer.set_out_of_range(OutOfRange::Earliest);

@@ -63,6 +63,7 @@ mod pool;
 mod producer;
 mod queue;
 mod record;
+mod release;
 mod routes;
 mod security;
 mod send_all;

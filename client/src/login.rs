@@ -2,7 +2,7 @@
 //! authentication is mutual.
 
 use std::{
-    fmt, io,
+    fmt,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -71,13 +71,7 @@ impl Login {
                 RequestError::Refused(failure) if !failure.code.is_retriable() => {
                     refused(&failure.message)
                 }
-                RequestError::TimedOut { .. } => {
-                    ConnectError::TimedOut { address: address.clone(), after: limit }
-                }
-                error => ConnectError::Refused {
-                    address: address.clone(),
-                    source: io::Error::other(error.to_string()).into(),
-                },
+                error => ConnectError::of_setup(&error, address, limit),
             })?;
             String::from_utf8(answer.message).map_err(|_| refused(NO_SCRAM))
         };

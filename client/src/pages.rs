@@ -1,20 +1,22 @@
 //! Fetches all pages of a response and joins them.
 //!
 //! Pages are not one snapshot. A topic that is created or deleted meanwhile may be missing, but none
-//! appears twice or with only some of its partitions. A broker that predates paging responds with
-//! everything at once, which ends the listing.
+//! appears twice or with only some of its partitions.
 
 use tidemark_protocol::{
     BrokerId,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
         DescribeLogDirsResponse, DescribeTopicResponse, MetadataRequest, MetadataResponse,
-        PageCursor, PageEnd, PagedMetadataRequest, PagedMetadataResponse,
+        PageCursor, PageEnd,
     },
 };
 
 /// A response that can arrive in pages.
 pub(crate) trait Pages {
+    /// Removes the mark of a page. `None`: the response is complete.
+    fn take_end(&mut self) -> Option<PageEnd>;
+
     /// Appends the page that begins at `from`. False if it does not continue this one, because a
     /// topic was deleted in between.
     fn append(&mut self, page: Self, from: &PageCursor) -> bool;
@@ -26,16 +28,14 @@ pub(crate) async fn join<T: Pages, E, F>(
     ask: impl Fn(PageCursor, Option<BrokerId>) -> F,
 ) -> Result<T, E>
 where
-    F: Future<Output = Result<(T, Option<PageEnd>), E>>,
+    F: Future<Output = Result<T, E>>,
 {
     'listing: loop {
-        let (mut whole, mut end) = ask(PageCursor::default(), None).await?;
+        let mut whole = ask(PageCursor::default(), None).await?;
+        let mut end = whole.take_end();
         while let Some(PageEnd { broker, next: Some(from), .. }) = end {
-            let page;
-            (page, end) = ask(from.clone(), Some(broker)).await?;
-            if end.is_none() {
-                return Ok(page);
-            }
+            let mut page = ask(from.clone(), Some(broker)).await?;
+            end = page.take_end();
             if !whole.append(page, &from) {
                 continue 'listing;
             }
@@ -47,17 +47,15 @@ where
 /// The metadata of any number of topics. Each page may come from another broker.
 pub(crate) async fn metadata<E, F>(
     request: MetadataRequest,
-    ask: impl Fn(PagedMetadataRequest) -> F,
+    ask: impl Fn(MetadataRequest) -> F,
 ) -> Result<MetadataResponse, E>
 where
-    F: Future<Output = Result<PagedMetadataResponse, E>>,
+    F: Future<Output = Result<MetadataResponse, E>>,
 {
     let mut whole: Option<MetadataResponse> = None;
     for request in split(request) {
-        let found = join(|from, _broker| {
-            let page = ask(PagedMetadataRequest::new(request.clone(), Some(from)));
-            async move { page.await.map(PagedMetadataResponse::split) }
-        });
+        let found =
+            join(|from, _broker| ask(MetadataRequest { from: Some(from), ..request.clone() }));
         let found = found.await?;
         match &mut whole {
             Some(whole) => extend(whole, found),
@@ -73,19 +71,20 @@ where
 /// One or more requests whose lists are within the protocol's limit.
 fn split(request: MetadataRequest) -> Vec<MetadataRequest> {
     let fits = |count| count <= REQUEST_PARTITIONS_MAX;
-    let MetadataRequest { topics, mut topic_ids } = request;
-    let Some(mut names) = topics else { return vec![MetadataRequest::default()] };
+    let MetadataRequest { topics, mut topic_ids, with_hidden, .. } = request;
+    let part = |topics, topic_ids| MetadataRequest { topics, topic_ids, from: None, with_hidden };
+    let Some(mut names) = topics else { return vec![part(None, Vec::new())] };
     names.sort_unstable();
     names.dedup();
     topic_ids.sort_unstable();
     topic_ids.dedup();
     if fits(names.len()) && fits(topic_ids.len()) {
-        return vec![MetadataRequest { topics: Some(names), topic_ids }];
+        return vec![part(Some(names), topic_ids)];
     }
     let by_name = names.chunks(REQUEST_PARTITIONS_MAX).map(|names| (names.to_vec(), Vec::new()));
     let by_id = topic_ids.chunks(REQUEST_PARTITIONS_MAX).map(|ids| (Vec::new(), ids.to_vec()));
     let lists = by_name.chain(by_id);
-    lists.map(|(names, topic_ids)| MetadataRequest { topics: Some(names), topic_ids }).collect()
+    lists.map(|(names, topic_ids)| part(Some(names), topic_ids)).collect()
 }
 
 /// The result is only as current as its oldest part. It has the brokers of the later part.
@@ -96,6 +95,10 @@ fn extend(whole: &mut MetadataResponse, more: MetadataResponse) {
 }
 
 impl Pages for MetadataResponse {
+    fn take_end(&mut self) -> Option<PageEnd> {
+        self.page.take()
+    }
+
     fn append(&mut self, mut page: Self, from: &PageCursor) -> bool {
         if from.partition > 0 {
             let Some(last) = self.topics.last_mut() else { return false };
@@ -110,6 +113,10 @@ impl Pages for MetadataResponse {
 }
 
 impl Pages for DescribeTopicResponse {
+    fn take_end(&mut self) -> Option<PageEnd> {
+        self.page.take()
+    }
+
     fn append(&mut self, page: Self, _from: &PageCursor) -> bool {
         self.topic.partitions.extend(page.topic.partitions);
         self.logs.extend(page.logs);
@@ -118,6 +125,10 @@ impl Pages for DescribeTopicResponse {
 }
 
 impl Pages for DescribeLogDirsResponse {
+    fn take_end(&mut self) -> Option<PageEnd> {
+        self.page.take()
+    }
+
     fn append(&mut self, page: Self, _from: &PageCursor) -> bool {
         for (dir, more) in self.dirs.iter_mut().zip(page.dirs) {
             dir.topics.extend(more.topics);
@@ -154,16 +165,17 @@ mod tests {
             metadata_index,
             brokers: Vec::new(),
             topics: topics.iter().map(topic).collect(),
+            page: None,
         }
     }
 
-    fn page(index: u64, topics: Topics<'_>, next: Option<(&str, u32)>) -> PagedMetadataResponse {
+    fn page(index: u64, topics: Topics<'_>, next: Option<(&str, u32)>) -> MetadataResponse {
         let next = next.map(|(topic, partition)| PageCursor::new(topic.to_owned(), partition));
-        PagedMetadataResponse::new(response(index, topics), Some(PageEnd::new(1, next)))
+        MetadataResponse { page: Some(PageEnd::new(1, next)), ..response(index, topics) }
     }
 
     /// Lists all topics of a broker that sends these responses. Also returns the cursors it got.
-    async fn list(responses: Vec<PagedMetadataResponse>) -> (MetadataResponse, String) {
+    async fn list(responses: Vec<MetadataResponse>) -> (MetadataResponse, String) {
         let (responses, cursors) = (RefCell::new(responses.into_iter()), RefCell::new(Vec::new()));
         let whole = metadata(MetadataRequest::default(), |request| {
             let from = request.from.unwrap();
@@ -192,12 +204,5 @@ mod tests {
             page(2, &[("a", 2, 3)], None),
         ]);
         assert_eq!(listed.await, (response(2, &[("a", 2, 3)]), "0 a2 0".to_owned()));
-    }
-
-    #[tokio::test]
-    async fn the_complete_response_of_an_older_broker_replaces_the_pages() {
-        let whole = response(1, &[("a", 1, 3), ("b", 2, 1)]);
-        let older = PagedMetadataResponse::new(whole.clone(), None);
-        assert_eq!(list(vec![page(1, &[("a", 1, 2)], Some(("a", 2))), older]).await.0, whole);
     }
 }

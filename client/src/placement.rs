@@ -6,7 +6,7 @@ use std::fmt;
 
 use tidemark_protocol::{
     BrokerId, PartitionIndex, TopicId, TopicPartition,
-    messages::{BrokerMetadata, PagedMetadataRequest, PartitionMetadata, TopicMetadata},
+    messages::{BrokerMetadata, MetadataRequest, PartitionMetadata, TopicMetadata},
 };
 
 /// The default of `min_insync_replicas`.
@@ -45,7 +45,6 @@ impl Partition {
     }
 
     /// Whether the user may not describe its topic, whose name is then a placeholder.
-    #[doc(hidden)]
     pub fn is_hidden(&self) -> bool {
         is_hidden(&self.topic)
     }
@@ -112,9 +111,8 @@ impl Partition {
 }
 
 /// Whether this is the placeholder name of a topic that the user may not describe.
-#[doc(hidden)]
 pub fn is_hidden(topic: &str) -> bool {
-    topic.starts_with(PagedMetadataRequest::HIDDEN_PREFIX)
+    topic.starts_with(MetadataRequest::HIDDEN_PREFIX)
 }
 
 fn without(all: &[BrokerId], some: &[BrokerId]) -> Vec<BrokerId> {

@@ -20,6 +20,7 @@ use crate::{
     config::Settings,
     connection::Connection,
     error::{ConnectError, RequestError},
+    release::require_supported,
     routes::Expected,
     tasks,
 };
@@ -140,6 +141,9 @@ impl Pool {
             let deadline = Instant::now() + self.config.connect_timeout;
             let relayed = connection.ask(&request, deadline).await;
             relayed.inspect_err(|error| failed(error)).ok()?;
+            let supported =
+                require_supported(&connection, address, self.config.connect_timeout).await;
+            supported.inspect_err(|error| failed(error)).ok()?;
             let verified = self.verify(&connection, address, expected).await;
             verified.inspect_err(|error| failed(error)).ok()?;
             if self.config.routes.relayed() {
@@ -179,11 +183,12 @@ impl Pool {
 
     async fn open_directly(&self, address: &Arc<str>) -> Result<Connection, ConnectError> {
         let connection = Connection::open(address, &self.config).await?;
+        require_supported(&connection, address, self.config.connect_timeout).await?;
         if let Some(login) = &self.config.login {
             login.log_in(&connection, address, self.config.connect_timeout).await?;
         }
         if let Some(actor) = &self.config.actor {
-            // An earlier release refuses it. After any other error the next request fails too.
+            // Only the audit log needs it. If the connection has failed, the next request reports that.
             let deadline = Instant::now() + self.config.connect_timeout;
             drop(connection.ask(&**actor, deadline).await);
         }

@@ -62,7 +62,6 @@ pub struct QueueConfig {
     pub max_bytes: u32,
     /// Whether each call renews a member that stands for all such queues of the same topic. The group
     /// cannot be deleted until its session has ended.
-    #[doc(hidden)]
     pub is_shared_member: bool,
 }
 
@@ -107,8 +106,7 @@ pub enum FailedRecord {
 }
 
 impl QueueRecord {
-    /// What becomes of the record with this outcome, if that makes it fail. `None` also if the broker
-    /// runs an earlier release, which does not say.
+    /// What becomes of the record with this outcome, if that makes it fail.
     pub fn fails_with(&self, outcome: QueueOutcome) -> Option<FailedRecord> {
         let policy = self.terms.policy?;
         let is_last = self.delivery_count >= policy.delivery_limit;

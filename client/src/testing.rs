@@ -22,7 +22,7 @@ use std::{
 
 use tidemark_protocol::{
     BrokerId, ErrorCode, Offset, TopicPartition,
-    message::Api,
+    api::Api,
     messages::{BrokerMetadata, ProducerIdentity},
 };
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};

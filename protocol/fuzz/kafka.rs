@@ -8,7 +8,7 @@ use tidemark_protocol::{
     batch::batches,
     kafka::{
         Request, decode_request,
-        message_set::{to_batch, to_set},
+        message_set::{Bounds, to_batch, to_set},
         messages::{
             ApiKey, CreateTopicsRequest, DescribeTopicPartitionsRequest, FetchRequest,
             ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
@@ -91,14 +91,14 @@ fn read_acknowledgements(request: Request) -> bool {
 
 /// A set that becomes a batch comes back as a set of as many messages.
 fn read_set(set: Bytes) {
-    let Ok(batch) = to_batch(set) else { return };
+    let Ok(batch) = to_batch(set, usize::MAX) else { return };
     let Some(Ok(batch)) = batches(batch).next() else { return };
-    if batch.validate_for_append(limits::BATCH_BYTES_MAX).is_err() {
+    if batch.validate_for_append(limits::BATCH_BYTES_MAX, usize::MAX).is_err() {
         return;
     }
     let count = batch.header.record_count;
-    let again = to_set(batch.bytes().clone(), 1, 0, usize::MAX).expect("it is valid");
-    let again = to_batch(again.set).expect("it was written here");
+    let again = to_set(batch.bytes().clone(), 1, 0, Bounds::UNLIMITED).expect("it is valid");
+    let again = to_batch(again.set, usize::MAX).expect("it was written here");
     let again = batches(again).next().expect("there are records").expect("it was written here");
     assert_eq!(again.header.record_count, count);
 }

@@ -1,8 +1,7 @@
 //! The table of all native APIs. Each has a number, a name, and request and response types.
 //!
-//! This module serves Tidemark's own crates, and is not part of the stable API: [`Api`] gains a
-//! variant with each new API. It is exhaustive so that the broker does not compile until it
-//! authorizes and dispatches that variant. Other programs use [`crate::message`].
+//! [`Api`] gains a variant with each new API. It is exhaustive so that the broker does not compile
+//! until it authorizes and dispatches that variant. Other programs should match it with a wildcard.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -16,12 +15,11 @@ pub trait Request: Serialize + DeserializeOwned + Send + 'static {
     type Response: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// Declares [`Api`] and implements [`Request`]. An API has several request types if later releases
-/// have appended fields to its request or response.
+/// Declares [`Api`] and implements [`Request`].
 macro_rules! apis {
     ($(
         $(#[doc = $doc:literal])+
-        $name:ident = $number:literal, $label:literal: $($request:ident => $response:tt),+;
+        $name:ident = $number:literal, $label:literal: $request:ident => $response:tt;
     )+) => {
         /// An API of the native protocol. Numbers never change their meaning. A node that predates
         /// an API responds with [`crate::ErrorCode::UnsupportedApi`].
@@ -44,10 +42,10 @@ macro_rules! apis {
             pub const fn name(self) -> &'static str { match self { $(Self::$name => $label,)+ } }
         }
 
-        $($(impl Request for messages::$request {
+        $(impl Request for messages::$request {
             const API: Api = Api::$name;
             type Response = apis!(@response $response);
-        })+)+
+        })+
     };
     (@response ()) => { () };
     (@response $response:ident) => { messages::$response };
@@ -57,21 +55,15 @@ apis! {
     /// Append record batches.
     Produce = 1, "produce": ProduceRequest => ProduceResponse;
     /// Read record batches, waiting if asked.
-    Fetch = 2, "fetch": FetchRequest => FetchResponse, RackFetchRequest => FetchResponse;
+    Fetch = 2, "fetch": FetchRequest => FetchResponse;
     /// Be sent record batches as they become readable.
-    Subscribe = 3, "subscribe":
-        SubscribeRequest => SubscribeResponse,
-        RackSubscribeRequest => SubscribeResponse;
+    Subscribe = 3, "subscribe": SubscribeRequest => SubscribeResponse;
     /// Find offsets by position or time.
     ListOffsets = 4, "list_offsets": ListOffsetsRequest => ListOffsetsResponse;
     /// Delete records below an offset.
-    DeleteRecords = 5, "delete_records":
-        DeleteRecordsRequest => DeleteRecordsResponse,
-        TrimRequest => DeleteRecordsResponse;
+    DeleteRecords = 5, "delete_records": DeleteRecordsRequest => DeleteRecordsResponse;
     /// Brokers, topics, partitions and their leaders.
-    Metadata = 20, "metadata":
-        MetadataRequest => MetadataResponse,
-        PagedMetadataRequest => PagedMetadataResponse;
+    Metadata = 20, "metadata": MetadataRequest => MetadataResponse;
     /// Create one topic.
     CreateTopic = 21, "create_topic": CreateTopicRequest => CreateTopicResponse;
     /// Delete one topic.
@@ -81,9 +73,7 @@ apis! {
     /// Raise a topic's partition count.
     AddPartitions = 24, "add_partitions": AddPartitionsRequest => AddPartitionsResponse;
     /// One topic in full, with offsets, sizes and settings.
-    DescribeTopic = 25, "describe_topic":
-        DescribeTopicRequest => DescribeTopicResponse,
-        PagedDescribeTopicRequest => PagedDescribeTopicResponse;
+    DescribeTopic = 25, "describe_topic": DescribeTopicRequest => DescribeTopicResponse;
     /// Find the coordinator of a group or transactional id.
     FindCoordinator = 26, "find_coordinator": FindCoordinatorRequest => FindCoordinatorResponse;
     /// Join a group, stay, leave.
@@ -113,13 +103,9 @@ apis! {
     /// The identity, build, settings, state and data directories of the responding broker.
     DescribeBroker = 40, "describe_broker": DescribeBrokerRequest => DescribeBrokerResponse;
     /// Sizes of the logs in each data directory.
-    DescribeLogDirs = 41, "describe_log_dirs":
-        DescribeLogDirsRequest => DescribeLogDirsResponse,
-        PagedLogDirsRequest => PagedLogDirsResponse;
+    DescribeLogDirs = 41, "describe_log_dirs": DescribeLogDirsRequest => DescribeLogDirsResponse;
     /// The quorum of controllers.
-    DescribeQuorum = 42, "describe_quorum":
-        DescribeQuorumRequest => DescribeQuorumResponse,
-        QuorumWithLevelsRequest => QuorumWithLevelsResponse;
+    DescribeQuorum = 42, "describe_quorum": DescribeQuorumRequest => DescribeQuorumResponse;
     /// Add a controller to the quorum, or remove one.
     ChangeQuorum = 43, "change_quorum": ChangeQuorumRequest => ChangeQuorumResponse;
     /// Drain a broker, undo that, or unregister it.
@@ -166,19 +152,13 @@ apis! {
     /// A broker is alive.
     Heartbeat = 63, "heartbeat": HeartbeatRequest => HeartbeatResponse;
     /// Committed metadata, as it is committed.
-    FetchMetadata = 64, "fetch_metadata":
-        FetchMetadataRequest => FetchMetadataResponse,
-        PagedFetchMetadataRequest => PagedFetchMetadataResponse;
+    FetchMetadata = 64, "fetch_metadata": FetchMetadataRequest => FetchMetadataResponse;
     /// The client is a node of the cluster.
-    Introduce = 65, "introduce": IntroduceRequest => (), Introduction => ();
+    Introduce = 65, "introduce": IntroduceRequest => ();
     /// Opens a follower's stream.
-    Replicate = 80, "replicate":
-        ReplicateRequest => ReplicateResponse,
-        ParallelReplicateRequest => ParallelReplicateResponse;
+    Replicate = 80, "replicate": ReplicateRequest => ReplicateResponse;
     /// Report a follower's positions.
-    ReplicaPositions = 81, "replica_positions":
-        ReplicaPositionsRequest => (),
-        AwaitedPositionsRequest => ();
+    ReplicaPositions = 81, "replica_positions": ReplicaPositionsRequest => ();
     /// How far offsets are behind, asked of their leader.
     MeasureLag = 82, "measure_lag": MeasureLagRequest => MeasureLagResponse;
     /// Make partitions part of a transaction.

@@ -16,17 +16,15 @@ use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
 
-pub use builder::BatchBuilder;
-pub use filler::{barrier, fillers, is_barrier};
+pub use builder::{BatchBuilder, put_record};
+pub use filler::{
+    barrier, barrier_keeping, emptied_barrier, fillers, is_barrier, is_barrier_header,
+    kept_by_barrier,
+};
 pub use header::{BatchHeader, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType};
 use header::{CONTROL_BIT, TIMESTAMP_TYPE_BIT, TRANSACTIONAL_BIT};
 pub use records::{Record, RecordHeader, RecordParts, Records};
 
-#[doc(hidden)]
-pub use self::{
-    builder::put_record,
-    filler::{barrier_keeping, emptied_barrier, is_barrier_header, kept_by_barrier},
-};
 pub use crate::compression::Compression;
 use crate::{ErrorCode, LeaderEpoch, Offset, TimestampMs, compression::CompressionError};
 
@@ -72,7 +70,7 @@ impl BatchError {
     }
 }
 
-/// What [`Batch::check_for_append`] has found in the records.
+/// What [`Batch::validate_for_append`] has found in the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Checked {
@@ -151,22 +149,13 @@ impl Batch {
         self.iter_records()?.collect()
     }
 
-    /// What a broker checks before it accepts a batch from a producer: size, CRC, header, and that
-    /// records are well-formed, contiguous and as many as the header says.
-    pub fn validate_for_append(&self, max_batch_bytes: usize) -> Result<(), BatchError> {
-        self.require_max_timestamp(self.check_for_append(max_batch_bytes, usize::MAX)?)
-    }
-
-    /// The same for Kafka's producers. Some send a largest timestamp that is not that of their
-    /// records (Sarama until 2025, kafkajs); like Kafka's brokers, this corrects it, in a copy.
-    pub fn mended_for_append(self, max_batch_bytes: usize) -> Result<Self, BatchError> {
-        let checked = self.check_for_append(max_batch_bytes, usize::MAX)?;
-        Ok(self.correct_max_timestamp(checked))
-    }
-
-    /// The checks of [`Self::validate_for_append`] except that of the header's largest timestamp, for
-    /// records that decompress to at most `limit_bytes`.
-    pub fn check_for_append(
+    /// What a broker checks before it accepts a batch from a producer: size, CRC, header, and that the
+    /// records are well-formed, contiguous, as many as the header says, and decompress to at most
+    /// `limit_bytes`.
+    ///
+    /// The header's largest timestamp is left to the caller, which must pass the result to
+    /// [`Self::require_max_timestamp`] or [`Self::correct_max_timestamp`].
+    pub fn validate_for_append(
         &self,
         max_batch_bytes: usize,
         limit_bytes: usize,
@@ -182,7 +171,8 @@ impl Batch {
         Ok(())
     }
 
-    /// The batch with the records' largest timestamp in its header, in a copy if that differs.
+    /// The batch with the records' largest timestamp in its header, in a copy if that differs. Some of
+    /// Kafka's producers send another one (Sarama until 2025, kafkajs), and Kafka's brokers correct it too.
     #[must_use]
     pub fn correct_max_timestamp(self, Checked { max_timestamp, .. }: Checked) -> Self {
         if max_timestamp == self.header.max_timestamp {

@@ -15,9 +15,7 @@ pub mod message_set;
 pub mod produce;
 mod rewrite;
 pub mod share;
-#[doc(hidden)]
 pub mod streams;
-#[doc(hidden)]
 pub mod writer;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -93,7 +91,6 @@ impl Request {
 
 impl Request {
     /// The name of the client's software, from version 3 of `ApiVersions` on (KIP-511).
-    #[doc(hidden)]
     pub fn client_software(&self) -> Option<&str> {
         let has_name =
             self.api.key == ApiKey::ApiVersions && self.version >= VERSIONS_WITH_SOFTWARE;
@@ -124,32 +121,18 @@ pub fn decode_request(
     buffer: &mut BytesMut,
     bytes_max: usize,
 ) -> Result<Option<Request>, RequestError> {
-    decode_next_request(buffer, bytes_max, 0)
-}
-
-/// Like [`decode_request`], for a peer whose last request took `last_bytes`: as much is reserved at once for the next one,
-/// which else is copied while it grows.
-pub fn decode_next_request(
-    buffer: &mut BytesMut,
-    bytes_max: usize,
-    last_bytes: usize,
-) -> Result<Option<Request>, RequestError> {
-    cut_frame(buffer, bytes_max, last_bytes)?.map(open).transpose()
+    cut_frame(buffer, bytes_max)?.map(open).transpose()
 }
 
 /// The next request without its prefix, once it is whole.
-fn cut_frame(
-    buffer: &mut BytesMut,
-    bytes_max: usize,
-    last_bytes: usize,
-) -> Result<Option<Bytes>, RequestError> {
+fn cut_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, RequestError> {
     let Some(prefix) = buffer.first_chunk() else { return Ok(None) };
     let claimed = i32::from_be_bytes(*prefix);
     let length = usize::try_from(claimed).ok().filter(|length| *length <= bytes_max);
     let length = length.ok_or(RequestError::Length { claimed, max: bytes_max })?;
     let wire_bytes = PREFIX_BYTES + length;
     if buffer.len() < wire_bytes {
-        reserve_step(buffer, wire_bytes, last_bytes);
+        reserve_step(buffer, wire_bytes, 0);
         return Ok(None);
     }
     let mut frame = buffer.split_to(wire_bytes).freeze();

@@ -3,17 +3,14 @@
 //! `docs/protocol.md` is the specification; this crate implements it, without I/O and without a
 //! clock. It checks every length before it allocates.
 //!
-//! Reading order: [`ids`], [`error`], [`frame`], [`messagepack`], `api`, [`messages`],
+//! Reading order: [`ids`], [`error`], [`frame`], [`messagepack`], [`api`], [`messages`],
 //! [`batch`], [`compression`], [`partitioner`], [`scram`], [`kafka`].
 
-#[doc(hidden)]
 pub mod api;
-#[doc(hidden)]
 pub mod backoff;
 pub mod batch;
 pub mod compression;
 pub mod error;
-#[doc(hidden)]
 pub mod findings;
 pub mod frame;
 pub mod ids;
@@ -25,17 +22,12 @@ pub mod messages;
 pub mod partitioner;
 pub mod quantity;
 pub mod queue;
-#[doc(hidden)]
 pub mod random;
-#[doc(hidden)]
 pub mod release;
 pub mod scram;
-#[doc(hidden)]
 pub mod shared_map;
 pub mod subject;
 pub mod wildcard;
-
-mod compat;
 
 pub use compression::Compression;
 pub use error::{ErrorCode, Failure};
@@ -44,4 +36,7 @@ pub use ids::{
     PartitionIndex, TimestampMs, TopicId, TopicPartition, is_internal_topic,
 };
 
-pub use crate::compat::message;
+/// The names of the APIs, for tests that inject faults into the client's fake broker.
+pub mod message {
+    pub use crate::api::Api;
+}

@@ -1,7 +1,8 @@
 //! The messages of the native protocol: MessagePack headers, one file per family.
 //!
 //! Structures are MessagePack arrays in field order. They evolve by adding optional fields at the
-//! end: a reader fills what is missing with the default and skips what it does not know.
+//! end: a reader fills what is missing with the default and skips what it does not know. Fields are
+//! identified by their position, so a writer may omit a field only if it omits all later ones.
 
 mod access;
 mod addresses;
@@ -29,7 +30,6 @@ mod queue_admin;
 mod queue_redrive;
 mod queue_state;
 mod queues;
-mod racks;
 mod registry;
 mod repair;
 mod replica;
@@ -64,18 +64,10 @@ pub use queue_admin::*;
 pub use queue_redrive::*;
 pub use queue_state::*;
 pub use queues::*;
-pub use racks::*;
 pub use registry::*;
 pub use repair::*;
 pub use replica::*;
 pub use schemas::*;
-pub use standby::{
-    ExportQueuesRequest, ExportQueuesResponse, ExportedQueue, GroupQueues, MirrorQueuesRequest,
-    MirrorQueuesResponse, QueueOrigin, QueueSummary,
-};
-#[doc(hidden)]
-pub use standby::{
-    PromotedTopic, STATE_API_KEY, STATE_SCHEMAS_MAX, StateRequest, StateResponse, state_digest,
-};
+pub use standby::*;
 pub use topic_defaults::*;
 pub use transactions::*;

@@ -76,7 +76,6 @@ fn split_while(text: &str, matches: fn(&char) -> bool) -> (&str, &str) {
 }
 
 /// A duration in whole milliseconds, as state machines count time. It saturates.
-#[doc(hidden)]
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

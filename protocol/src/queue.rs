@@ -22,11 +22,9 @@ pub const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
 
 /// Workers without a session, such as those on HTTP, are one member of their group for each topic. Its id
 /// begins with this. It keeps the group from being deleted, but not from being reset.
-#[doc(hidden)]
 pub const SHARED_MEMBER_PREFIX: &str = "http:";
 
 /// Whether a renewal was refused because the group allows none. The lock is not lost then.
-#[doc(hidden)]
 pub fn forbids_renewals(failure: &crate::Failure) -> bool {
     failure.message.contains(setting::RENEW)
 }

@@ -12,8 +12,8 @@ use kafka_protocol::{messages::MetadataResponse, protocol::Decodable as _};
 use tidemark_client::NewTopic;
 use tidemark_protocol::{
     ErrorCode,
+    api::Api,
     limits::TOPIC_NAME_BYTES_MAX,
-    message::Api,
     messages::{CreateTopicRequest, MetadataRequest, TopicSettings},
 };
 use tidemark_tests::{

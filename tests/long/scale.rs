@@ -131,6 +131,7 @@ fn check_each(raw: &mut Raw, partitions: &[TopicPartition]) -> Result<()> {
             max_bytes: 8 << 20,
             partitions: some.iter().map(from_start).collect(),
             isolation: tidemark_protocol::messages::Isolation::ReadUncommitted,
+            rack: None,
         };
         let (response, mut payload) = raw.call(&request, &[])?;
         for (fetched, partition) in response?.partitions.into_iter().zip(some) {

@@ -11,10 +11,10 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use tidemark_protocol::{
     Failure, TopicPartition,
+    api::Request,
     batch::{BatchBuilder, Compression},
     frame::{Frame, FrameDecoder, FrameKind, PREFACE_BYTES, Preface, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::Request,
     messages::{
         Acks, CreateTopicRequest, Durability, FetchPartition, FetchRequest, FetchedPartition,
         IntroduceRequest, MetadataRequest, ProducePartition, ProduceReceipt, ProduceRequest,
@@ -64,7 +64,7 @@ impl Raw {
     /// Introduces this connection as another node of the broker's cluster.
     pub fn introduced(mut self) -> Result<Self> {
         let cluster_id = self.call(&MetadataRequest::default(), &[])?.0?.cluster_id;
-        let introduction = IntroduceRequest { node: 2, cluster_id };
+        let introduction = IntroduceRequest::new(2, cluster_id, 5);
         self.request(IntroduceRequest::API.number(), &introduction, &[])?;
         Ok(self)
     }
@@ -206,6 +206,7 @@ impl Raw {
             max_bytes,
             partitions,
             isolation: tidemark_protocol::messages::Isolation::ReadUncommitted,
+            rack: None,
         };
         let (response, payload) = self.call(&request, &[])?;
         let outcome = response?.partitions.into_iter().next().context("no outcome")?;

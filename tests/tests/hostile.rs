@@ -12,11 +12,11 @@ use anyhow::{Context, Result};
 use bytes::{BufMut as _, BytesMut};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicPartition,
+    api::Api,
     api::Request as _,
     batch::{BatchBuilder, BatchHeader, Compression, crc32c},
     frame::{FrameKind, Preface, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::Api,
     messages::{FetchRequest, Isolation, ListOffsetsRequest, MetadataRequest, ProduceRequest},
 };
 use tidemark_tests::{
@@ -420,6 +420,7 @@ fn a_client_that_never_reads_costs_bounded_memory() -> Result<()> {
         max_bytes: 32 << 20,
         partitions: vec![one],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     // The client requests gigabytes and reads nothing. Its sends block until the broker closes the
     // connection.

@@ -22,7 +22,7 @@ use tidemark_benches::{
 };
 use tidemark_protocol::{
     Failure, TopicPartition,
-    message::Request,
+    api::Request,
     messages::{
         CommitOffsetsRequest, CoordinatorKind, FindCoordinatorRequest, InitProducerIdRequest,
         OffsetToCommit, TransactionalProducer,

@@ -112,7 +112,7 @@ fn append(partition: &Partition, requests: &[Request], answers: &mut Vec<u8>) ->
     let mut slices = Vec::with_capacity(requests.len());
     for request in requests {
         let batch = Batch::parse(&mut request.rest.slice(4..)).map_err(io::Error::other)?;
-        batch.validate_for_append(usize::MAX).map_err(io::Error::other)?;
+        batch.validate_for_append(usize::MAX, usize::MAX).map_err(io::Error::other)?;
         partition.first_batch.get_or_init(|| batch.header);
         slices.push(IoSlice::new(&request.rest[4..]));
         // Three offsets and times, and the throttle time.

@@ -72,7 +72,7 @@ async fn keep_current(
             Ok(())
         };
         if outcome.is_ok() {
-            let round = |it: &Keeper| Round { began, coverage: it.cutter.coverage };
+            let round = |it: &Keeper| Round { began, is_complete: it.cutter.is_complete };
             rounds.send_replace(keeper.as_ref().map(round));
         }
         if let Err(error) = &outcome {

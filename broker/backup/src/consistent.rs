@@ -36,7 +36,7 @@ pub use self::participant::take_part;
 use crate::{
     Context,
     catalog::{committed_image, is_in_charge},
-    cut::{Coverage, digests},
+    cut::digests,
 };
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,7 +53,7 @@ const KEPT_MIN: Duration = Duration::from_mins(10);
 #[derive(Clone, Copy, Debug)]
 pub struct Round {
     pub(super) began: Instant,
-    pub(super) coverage: Coverage,
+    pub(super) is_complete: bool,
 }
 
 /// The last round. `None`: this node is not the active controller's.
@@ -98,7 +98,7 @@ pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, round
             state.consistent.get_or_insert(CutStatus { current_at: began, covered_at: None });
             state.awaits_check(state.consistent_checked, began)
         };
-        if round.coverage == Coverage::Incomplete || !(is_awaited || schedule.is_due(began)) {
+        if !round.is_complete || !(is_awaited || schedule.is_due(began)) {
             continue;
         }
         taker.paused = Duration::ZERO;
@@ -237,8 +237,7 @@ impl Taker<'_> {
         let asked = node.clock.now();
         handle.wake_catalog.notify_one();
         let next = self.rounds.wait_for(|round| round.is_none_or(|it| it.began >= asked)).await;
-        let is_complete =
-            next.is_ok_and(|it| it.is_some_and(|it| it.coverage == Coverage::Complete));
+        let is_complete = next.is_ok_and(|it| it.is_some_and(|it| it.is_complete));
         if is_complete { Ok(()) } else { Err("a leader has not confirmed its backup".to_owned()) }
     }
 
@@ -284,10 +283,7 @@ impl Taker<'_> {
         } else {
             node.control.peers().call(broker, &request, STEP_TIMEOUT).await
         };
-        outcome.map_err(|failure| match failure.code {
-            ErrorCode::UnsupportedApi => format!("broker {broker} runs an earlier release"),
-            _ => format!("broker {broker}: {}", failure.message),
-        })
+        outcome.map_err(|failure| format!("broker {broker}: {}", failure.message))
     }
 }
 

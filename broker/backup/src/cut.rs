@@ -14,7 +14,7 @@ use tidemark_bucket::{BackupKey, BucketError, Catalog, CatalogTopic, Cut, CutWri
 use tidemark_controller::{Image, Topic};
 use tidemark_node::bucket::{CutStatus, is_copied};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TimestampMs, TopicPartition,
+    BrokerId, Failure, TimestampMs, TopicPartition,
     messages::{BackupProgressRequest, BackupProgressResponse, RecordTrimsRequest},
 };
 use tidemark_runtime::long_scan::long_scan;
@@ -50,18 +50,8 @@ pub(super) struct Cutter {
     rounds: Rounds,
     is_outdated: bool,
     was_lost: bool,
-    /// Of the last round.
-    pub(super) coverage: Coverage,
-}
-
-/// For which partitions the responses of a round vouch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Coverage {
-    #[default]
-    Incomplete,
-    /// It will not be complete while this broker runs.
-    EarlierRelease,
-    Complete,
+    /// Whether the responses of the last round vouch for every partition.
+    pub(super) is_complete: bool,
 }
 
 /// The responses of all brokers in one round.
@@ -70,18 +60,7 @@ struct Poll {
     responses: Vec<BackupProgressResponse>,
     /// Whether they cover every partition of the committed metadata.
     is_complete: bool,
-    has_earlier_release: bool,
     skew_ms: i64,
-}
-
-impl Poll {
-    fn coverage(&self) -> Coverage {
-        match self {
-            Self { has_earlier_release: true, .. } => Coverage::EarlierRelease,
-            Self { is_complete: true, .. } => Coverage::Complete,
-            _ => Coverage::Incomplete,
-        }
-    }
 }
 
 impl Cutter {
@@ -102,7 +81,7 @@ impl Cutter {
             rounds: Rounds::default(),
             is_outdated: false,
             was_lost: false,
-            coverage: Coverage::default(),
+            is_complete: false,
         })
     }
 
@@ -143,7 +122,7 @@ impl Cutter {
         let Context { node, handle } = context;
         let mut poll = self.poll(context, image).await?;
         poll.is_complete &= is_current;
-        self.coverage = poll.coverage();
+        self.is_complete = poll.is_complete;
         let most = |of: fn(&BackupProgressResponse) -> i64| poll.responses.iter().map(of).max();
         let lag_ms = most(|it| it.lag_ms.try_into().unwrap_or(i64::MAX)).unwrap_or(0);
         // A restore takes a cut from before a topic was copied again for one that lacks the topic.
@@ -171,8 +150,6 @@ impl Cutter {
         if advances {
             next.at_ms = Some(cut_ms);
             renew(&mut next, image, catalog, &poll);
-        } else if poll.has_earlier_release {
-            next.at_ms = None;
         } else if next.at_ms.is_none() && !catalog.has_undated_topics() {
             // No earlier release has copied these topics, so nothing is known to be complete.
             next.at_ms = Some(0);
@@ -191,9 +168,6 @@ impl Cutter {
         if differs || next.catalog_index != before.catalog_index || is_stale || self.was_lost {
             self.writer.commit(next).await?;
             self.written_at = Some(node.clock.now());
-        }
-        if poll.has_earlier_release {
-            handle.state().cut = Some(CutStatus { current_at: began, covered_at: Some(began) });
         }
         if advances {
             self.effective_ms = cut_ms;
@@ -232,20 +206,14 @@ impl Cutter {
         let (key, mut other_keys) = (handle.key().map(BackupKey::fingerprint), Vec::new());
         let mut is_missed = false;
         for (id, outcome) in outcomes {
-            match outcome {
-                Ok((response, (low, high))) => {
-                    clocks = (low.min(clocks.0), high.max(clocks.1));
-                    is_missed |= !response.sees_object;
-                    other_keys.extend((response.key != key).then(|| id.to_string()));
-                    if response.sees_object && expected.get(&Some(id)) == Some(&response.digest) {
-                        expected.remove(&Some(id));
-                    }
-                    poll.responses.push(response);
-                }
-                Err(failure) => {
-                    poll.has_earlier_release |= failure.code == ErrorCode::UnsupportedApi;
-                }
+            let Ok((response, (low, high))) = outcome else { continue };
+            clocks = (low.min(clocks.0), high.max(clocks.1));
+            is_missed |= !response.sees_object;
+            other_keys.extend((response.key != key).then(|| id.to_string()));
+            if response.sees_object && expected.get(&Some(id)) == Some(&response.digest) {
+                expected.remove(&Some(id));
             }
+            poll.responses.push(response);
         }
         (poll.is_complete, poll.skew_ms) = (expected.is_empty(), clocks.1 - clocks.0);
         self.is_outdated = poll.responses.iter().any(|response| response.is_outdated);

@@ -200,9 +200,8 @@ impl Step<'_> {
                     "all nodes need the same `bucket_url`, and a directory must be shared"
                         .to_owned()
                 }
-                // An earlier release cannot tell.
-                Err(failure) if failure.code != ErrorCode::UnsupportedApi => failure.message,
-                Ok(_) | Err(_) => {
+                Err(failure) => failure.message,
+                Ok(_) => {
                     handle.state().shared_at.insert(id, node.clock.now());
                     continue;
                 }

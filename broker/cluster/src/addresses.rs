@@ -20,7 +20,7 @@ use tidemark_controller::{FeatureLevel, Image};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     frame::Frame,
-    messages::{Introduction, MetadataRequest},
+    messages::{IntroduceRequest, MetadataRequest},
 };
 use tidemark_runtime::{
     config::listeners::{REPLICATION_LISTENER, join_address, split_address},
@@ -51,7 +51,7 @@ pub struct Addresses {
     /// `None`: connections are plain.
     tls: Option<Arc<Tls>>,
     /// Who this node is, for those that it connects to.
-    introduction: Option<Introduction>,
+    introduction: Option<IntroduceRequest>,
     /// `None` in the simulator and in offline commands.
     copies: Option<Arc<Copies>>,
 }
@@ -87,7 +87,7 @@ impl Addresses {
 
     /// Has this node introduce itself on each connection.
     pub fn introducing(self, node: NodeId, cluster_id: &str, level: FeatureLevel) -> Self {
-        let introduction = Introduction::new(node, cluster_id.to_owned(), level.number());
+        let introduction = IntroduceRequest::new(node, cluster_id.to_owned(), level.number());
         Self { introduction: Some(introduction), ..self }
     }
 

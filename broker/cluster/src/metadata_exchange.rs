@@ -60,6 +60,7 @@ impl MetadataUpdate {
             entries: Vec::new(),
             snapshot: None,
             payload_crc: 0,
+            snapshot_bytes: None,
         };
         let payload = if let Some(LatestSnapshot { index, term, bytes }) = self.snapshot {
             response.snapshot = Some(MetadataSnapshot { index, term });
@@ -103,6 +104,7 @@ impl FetchedMetadata {
             from_index: self.image.metadata_index(),
             previous_term: self.term,
             max_wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
+            snapshot_position: None,
         }
     }
 

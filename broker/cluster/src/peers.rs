@@ -20,7 +20,7 @@ use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     api::Request,
     backoff::Schedule,
-    messages::{Introduction, MetadataRequest},
+    messages::{IntroduceRequest, MetadataRequest},
 };
 use tidemark_runtime::tasks::Tasks;
 use tokio::{sync::mpsc, time::Instant};
@@ -79,7 +79,7 @@ impl Peers {
     }
 
     /// Notes that a node has connected from `ip`. Returns its process, unless it does not name one.
-    pub fn introduced(&self, introduction: &Introduction, ip: IpAddr) -> Option<Arc<Process>> {
+    pub fn introduced(&self, introduction: &IntroduceRequest, ip: IpAddr) -> Option<Arc<Process>> {
         let (node, addresses) = (introduction.node, self.addresses());
         let named = introduction.process.zip(introduction.directory);
         let noted = named.and_then(|(id, directory)| addresses.introduced(node, id, directory));

@@ -37,7 +37,8 @@ impl ControllerClient {
             };
             return status.is_leader.then_some(log).ok_or_else(no_majority);
         }
-        let quorum = self.peers().ask(leader, &DescribeQuorumRequest {}, ANSWER_TIMEOUT).await?.0;
+        let quorum =
+            self.peers().ask(leader, &DescribeQuorumRequest::default(), ANSWER_TIMEOUT).await?.0;
         Ok(ActiveLog {
             committed_index: quorum.committed_index,
             end_index: quorum.log_end_index,
@@ -69,7 +70,13 @@ impl ControllerClient {
         }
         // A fetch beyond the end of the log returns only the term and the leader.
         let (node, from_index) = (self.me, u64::MAX);
-        let request = FetchMetadataRequest { node, from_index, previous_term: 0, max_wait_ms: 0 };
+        let request = FetchMetadataRequest {
+            node,
+            from_index,
+            previous_term: 0,
+            max_wait_ms: 0,
+            snapshot_position: None,
+        };
         Some(self.peers().ask(voter, &request, ANSWER_TIMEOUT).await.ok()?.0.term)
     }
 }

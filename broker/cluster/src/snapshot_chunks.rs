@@ -2,10 +2,7 @@
 //! limit on a frame, or take longer to send than the node waits for a response.
 
 use bytes::Bytes;
-use tidemark_protocol::messages::{
-    FetchMetadataRequest, FetchMetadataResponse, MetadataSnapshot, PagedFetchMetadataRequest,
-    PagedFetchMetadataResponse,
-};
+use tidemark_protocol::messages::{FetchMetadataRequest, FetchMetadataResponse, MetadataSnapshot};
 
 const CHUNK_BYTES: usize = 1 << 20;
 /// As much as a controller stores.
@@ -16,14 +13,15 @@ pub fn chunk(
     mut response: FetchMetadataResponse,
     payload: Bytes,
     position: Option<u64>,
-) -> (PagedFetchMetadataResponse, Bytes) {
+) -> (FetchMetadataResponse, Bytes) {
     let Some(position) = position.filter(|_| response.snapshot.is_some()) else {
-        return (PagedFetchMetadataResponse::new(response, None), payload);
+        return (response, payload);
     };
     let start = usize::try_from(position).unwrap_or(usize::MAX).min(payload.len());
     let chunk = payload.slice(start..payload.len().min(start + CHUNK_BYTES));
     response.seal(&chunk);
-    (PagedFetchMetadataResponse::new(response, Some(payload.len() as u64)), chunk)
+    response.snapshot_bytes = Some(payload.len() as u64);
+    (response, chunk)
 }
 
 /// The chunks that have arrived from one controller.
@@ -35,20 +33,19 @@ pub(super) struct SnapshotChunks {
 }
 
 impl SnapshotChunks {
-    pub(super) fn request(&self, request: &FetchMetadataRequest) -> PagedFetchMetadataRequest {
-        PagedFetchMetadataRequest::new(request, Some(self.bytes.len() as u64))
+    pub(super) fn request(&self, request: &FetchMetadataRequest) -> FetchMetadataRequest {
+        FetchMetadataRequest { snapshot_position: Some(self.bytes.len() as u64), ..*request }
     }
 
     /// Takes the response to [`Self::request`]. Returns it with its whole payload, or `None` while
     /// chunks are missing.
     pub(super) fn add(
         &mut self,
-        response: PagedFetchMetadataResponse,
+        mut response: FetchMetadataResponse,
         payload: Bytes,
     ) -> Result<Option<(FetchMetadataResponse, Bytes)>, String> {
         let Self { of: before, mut bytes } = std::mem::take(self);
-        let (mut response, snapshot_bytes) = response.split();
-        let of = response.snapshot.zip(snapshot_bytes);
+        let of = response.snapshot.zip(response.snapshot_bytes.take());
         let Some((_, total)) = of else { return Ok(Some((response, payload))) };
         if before.is_some() && before != of {
             // The controller has taken a newer snapshot. The next request asks for its start.
@@ -75,8 +72,13 @@ impl SnapshotChunks {
 mod tests {
     use super::*;
 
-    const REQUEST: FetchMetadataRequest =
-        FetchMetadataRequest { node: 4, from_index: 0, previous_term: 0, max_wait_ms: 0 };
+    const REQUEST: FetchMetadataRequest = FetchMetadataRequest {
+        node: 4,
+        from_index: 0,
+        previous_term: 0,
+        max_wait_ms: 0,
+        snapshot_position: None,
+    };
 
     /// A snapshot of three chunks.
     fn snapshot(index: u8) -> (FetchMetadataResponse, Bytes) {
@@ -89,13 +91,14 @@ mod tests {
             entries: Vec::new(),
             snapshot: Some(MetadataSnapshot { index: index.into(), term: 1 }),
             payload_crc: 0,
+            snapshot_bytes: None,
         };
         response.seal(&payload);
         (response, payload)
     }
 
     /// The controller's response to a node that asks for `position` in that snapshot.
-    fn sent(index: u8, position: Option<u64>) -> (PagedFetchMetadataResponse, Bytes) {
+    fn sent(index: u8, position: Option<u64>) -> (FetchMetadataResponse, Bytes) {
         let (response, payload) = snapshot(index);
         chunk(response, payload, position)
     }
@@ -117,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn older_nodes_send_and_receive_whole_snapshots() {
+    fn a_request_without_a_position_gets_the_whole_snapshot() {
         let (response, payload) = sent(7, None);
         let whole = SnapshotChunks::default().add(response, payload);
         assert!(whole == Ok(Some(snapshot(7))));

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use tidemark_console::{Console, Totals, level::Level};
+use tidemark_console::{Console, Level, Totals};
 use tidemark_runtime::{
     config::{NodeConfig, value::ConsoleLevel},
     health::Health,
@@ -26,7 +26,7 @@ pub fn embedded(config: &NodeConfig, health: &Health) -> Console {
             config.http_listen
         );
     }
-    Console::with_level(level(config), config.node_id, address, config.security_dir.clone())
+    Console::new(level(config), config.node_id, address, config.security_dir.clone())
         .with_hosts(hosts(config))
 }
 

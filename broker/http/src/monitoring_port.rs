@@ -69,7 +69,7 @@ impl HttpServer {
         health: Health,
         metrics: Metrics,
     ) -> Result<Self, ListenError> {
-        let console = Console::new(tidemark_console::Access::Off, 0, || None);
+        let console = Console::new(tidemark_console::Level::Off, 0, || None, None);
         Self::bind_with(address, health, metrics, console, Gate::default()).await
     }
 
@@ -202,7 +202,7 @@ async fn not_found(uri: Uri) -> Response {
 mod tests {
     use std::{net::SocketAddr, time::Duration};
 
-    use tidemark_console::Access;
+    use tidemark_console::Level;
     use tidemark_runtime::{clock::Clock, tasks::Tasks};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
@@ -220,7 +220,7 @@ mod tests {
     async fn serve() -> Served {
         let health = Health::starting();
         let metrics = Metrics::new(Clock::start(), health.clone());
-        let console = Console::new(Access::Read, 1, || None);
+        let console = Console::new(Level::Read, 1, || None, None);
         let bound =
             HttpServer::bind_with("127.0.0.1:0", health.clone(), metrics, console, Gate::default())
                 .await;

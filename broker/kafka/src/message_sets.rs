@@ -6,7 +6,7 @@ mod convert;
 use std::time::Duration;
 
 use tidemark_protocol::{
-    Failure, kafka::message_set::to_batch_within, limits::BATCH_BYTES_MAX, messages::FetchRequest,
+    Failure, kafka::message_set::to_batch, limits::BATCH_BYTES_MAX, messages::FetchRequest,
 };
 use tidemark_runtime::{memory::Lease, metrics::Protocol};
 use tidemark_service::{
@@ -36,15 +36,13 @@ pub(super) async fn convert_produced(
     for (place, data) in partition_data.iter_mut().enumerate() {
         let set = std::mem::take(&mut data.batches);
         let limit_bytes = Expansion::inline(&broker.memory, set.len()).limit_bytes();
-        let mut outcome = Ok(to_batch_within(set.clone(), limit_bytes));
+        let mut outcome = Ok(to_batch(set.clone(), limit_bytes));
         if matches!(&outcome, Ok(Err(error)) if error.exceeds_decompression_limit()) {
             // The messages and the batch are in memory together.
             let budget_bytes = usize::try_from(broker.config.memory_bytes).unwrap_or(usize::MAX);
             let limit_bytes = (budget_bytes / 2).max(BATCH_BYTES_MAX);
-            outcome = broker
-                .memory
-                .decompress(&broker.tasks, move || to_batch_within(set, limit_bytes))
-                .await;
+            outcome =
+                broker.memory.decompress(&broker.tasks, move || to_batch(set, limit_bytes)).await;
         }
         match outcome {
             Ok(Ok(batch)) => data.batches = batch,

@@ -178,6 +178,7 @@ fn wanted(asked: Option<&[MetadataRequestTopic]>) -> messages::MetadataRequest {
     messages::MetadataRequest {
         topics: asked.map(names),
         topic_ids: by_id.map(|topic| TopicId(topic.topic_id.into_bytes())).collect(),
+        ..messages::MetadataRequest::default()
     }
 }
 
@@ -268,6 +269,7 @@ mod tests {
             metadata_index: 0,
             brokers: vec![broker(1, false), broker(2, false), broker(3, true)],
             topics: Vec::new(),
+            page: None,
         };
         for (active, named) in [(Some(1), 1), (Some(3), 2), (Some(9), 2), (None, 2)] {
             assert_eq!(controller(&found(active)), named);

@@ -4,9 +4,9 @@
 //! Without the metadata a node would enforce no ACLs, and would report that topics, groups and
 //! users do not exist. It refuses such requests with an error that clients retry.
 
-use tidemark_protocol::{Failure, api::Api, frame::Frame, messages::MetadataRequest};
+use tidemark_protocol::{Failure, api::Api, frame::Frame};
 
-use crate::{NativeHandler, members};
+use crate::{NativeHandler, members, metadata};
 
 /// What happens to a request that may not run.
 pub(super) enum Refusal {
@@ -24,13 +24,10 @@ impl From<Failure> for Refusal {
 
 /// Who may send a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Senders {
+enum Senders {
     Anyone,
     /// Only the nodes of this cluster may send it.
     Nodes,
-    /// Only nodes may send it, including those of the first release, which do not introduce
-    /// themselves.
-    NodesOfAnyRelease,
 }
 
 /// What a starting node must know before it serves a request.
@@ -46,8 +43,8 @@ enum Needs {
 
 pub(super) fn check(handler: &NativeHandler, api: Api, frame: &Frame) -> Result<(), Refusal> {
     let (broker, (senders, needs)) = (&handler.broker, requirements(api, frame));
-    if senders != Senders::Anyone {
-        members::require_node(handler, api, senders, frame)?;
+    if senders == Senders::Nodes {
+        members::require_node(handler, api, frame)?;
     }
     if awaits_commit(api) {
         broker.activity().needs_leaders();
@@ -93,8 +90,8 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::ChangeMirror
         | Api::DescribeMirrors
         | Api::VerifyMirror => (Senders::Anyone, Needs::Nothing),
-        // For these, an unknown partition makes every client look for the leader. A producer of the
-        // first release does not do that after `NotReady`.
+        // For these, an unknown partition makes every client look for the leader. Not every producer
+        // does that after `NotReady`.
         Api::Produce | Api::Fetch | Api::Subscribe => (Senders::Anyone, Needs::Acls),
         // Their handlers wait for the metadata.
         Api::CreateTopic | Api::FindCoordinator | Api::Restore => (Senders::Anyone, Needs::Acls),
@@ -170,8 +167,8 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::ReplicaPositions
         | Api::MeasureLag
         | Api::JoinTransaction
-        | Api::WriteMarkers => (Senders::NodesOfAnyRelease, Needs::Nothing),
-        Api::ProbeAddress
+        | Api::WriteMarkers
+        | Api::ProbeAddress
         | Api::NodeStatus
         | Api::DescribeLogs
         | Api::RaiseLogStarts
@@ -194,7 +191,6 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
 }
 
 fn asks_for_topics(frame: &Frame) -> bool {
-    frame.message().is_ok_and(|request: MetadataRequest| {
-        request.topics != Some(Vec::new()) || !request.topic_ids.is_empty()
-    })
+    metadata::decode_request(frame)
+        .is_ok_and(|request| request.topics != Some(Vec::new()) || !request.topic_ids.is_empty())
 }

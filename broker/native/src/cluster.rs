@@ -10,7 +10,7 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
     messages::{
-        HeartbeatRequest, PagedFetchMetadataRequest, QuorumMessageRequest, ReadReplicaRequest,
+        FetchMetadataRequest, HeartbeatRequest, QuorumMessageRequest, ReadReplicaRequest,
         RecordTrimsRequest, RecordTrimsResponse,
     },
 };
@@ -53,8 +53,8 @@ pub(super) fn fetch_metadata(
     frame: &Frame,
     replier: Replier,
 ) -> Started {
-    let (request, snapshot_position) = match decode::<PagedFetchMetadataRequest>(frame) {
-        Ok(request) => request.split(),
+    let request = match decode::<FetchMetadataRequest>(frame) {
+        Ok(request) => request,
         Err(failure) => return replier.refuse(&failure),
     };
     let broker = Arc::clone(&handler.broker);
@@ -67,10 +67,11 @@ pub(super) fn fetch_metadata(
                 Err(Failure::new(ErrorCode::Cancelled, "the fetch was cancelled"))
             }
         };
-        let chunk = fetched
-            .map(|(response, whole)| snapshot_chunks::chunk(response, whole, snapshot_position));
+        let chunk = fetched.map(|(response, whole)| {
+            snapshot_chunks::chunk(response, whole, request.snapshot_position)
+        });
         let outcome = chunk.map(|(response, bytes)| (response, vec![bytes.into()]));
-        replier.reply_with_payload::<PagedFetchMetadataRequest>(outcome)
+        replier.reply_with_payload::<FetchMetadataRequest>(outcome)
     };
     waiting(frame, pending)
 }

@@ -37,8 +37,7 @@ use tidemark_service::{
         internode,
         plan_moves::plan_moves,
         quorum::{
-            change_quorum, change_quorum_anywhere, describe_with_levels,
-            describe_with_levels_anywhere,
+            change_quorum, change_quorum_anywhere, describe_quorum, describe_quorum_anywhere,
         },
         raise_level::raise_level,
         reassign_partitions::reassign_partitions,
@@ -161,7 +160,7 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::ListOpenTransactions => replier.respond(&frame, list_open_transactions),
         Api::JoinTransaction => replier
             .respond(&frame, |broker, request| join_transaction(Arc::clone(&broker), request)),
-        Api::WriteMarkers if !members::may_be_node(handler) => {
+        Api::WriteMarkers if !handler.is_node() => {
             replier.respond(&frame, write_markers_as_operator)
         }
         Api::WriteMarkers => replier.respond(&frame, async |broker, request| {
@@ -211,10 +210,8 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
             replier.respond_now(&frame, |_: DescribeDamageRequest| describe_damage(broker))
         }
         // A node sends this to the controller that it believes to be active, so it is not forwarded.
-        Api::DescribeQuorum if handler.is_introduced => {
-            replier.respond(&frame, describe_with_levels)
-        }
-        Api::DescribeQuorum => replier.respond(&frame, describe_with_levels_anywhere),
+        Api::DescribeQuorum if handler.is_introduced => replier.respond(&frame, describe_quorum),
+        Api::DescribeQuorum => replier.respond(&frame, describe_quorum_anywhere),
         // The node that forwards a change of the quorum has written its audit event already.
         Api::ChangeQuorum if handler.is_introduced && handler.is_node() => {
             replier.respond(&frame, change_quorum)

@@ -5,7 +5,7 @@ use tidemark_connection::Started;
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    messages::{FetchRequest, QueueFetchRequest, RackFetchRequest},
+    messages::{FetchRequest, QueueFetchRequest},
 };
 use tidemark_runtime::metrics::Protocol;
 use tidemark_service::{
@@ -20,8 +20,8 @@ use crate::{
 };
 
 pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
-    let (mut request, rack) = match decode::<RackFetchRequest>(frame) {
-        Ok(request) => request.into_parts(),
+    let mut request = match decode::<FetchRequest>(frame) {
+        Ok(request) => request,
         Err(failure) => return replier.refuse(&failure),
     };
     let broker = handler.broker.clone();
@@ -29,7 +29,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier
     request.max_bytes = throttle.limit(request.max_bytes);
     let cancelled = (request.max_wait_ms > 0).then(|| handler.make_cancellable(frame.correlation));
     let pending = async move {
-        let from = ReadFrom::of_rack(rack.as_deref().unwrap_or_default(), None);
+        let from = ReadFrom::of_rack(request.rack.as_deref().unwrap_or_default(), None);
         let fetched = match cancelled {
             None => fetch::fetch(&broker, &request, from, Protocol::Native, &mut throttle).await,
             Some(cancelled) => tokio::select! {

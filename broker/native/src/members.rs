@@ -4,15 +4,14 @@
 //! authenticates with its certificate. Until then its claim is trusted, which only keeps out
 //! clients that send such a request by mistake.
 
-use tidemark_connection::{ProtocolHandler as _, Started};
+use tidemark_connection::Started;
 use tidemark_controller::{Command, FeatureLevel};
-use tidemark_node::Node;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     api::Api,
     frame::Frame,
     messages::{
-        ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, Introduction,
+        ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, IntroduceRequest,
         NodeStatusRequest, Operation, QuorumHelloRequest, ReplicateRequest,
     },
 };
@@ -21,16 +20,13 @@ use tidemark_security::{
     audit::Action,
 };
 
-use crate::{
-    NativeHandler,
-    admission::{Refusal, Senders},
-};
+use crate::{NativeHandler, admission::Refusal};
 
 /// Handles `introduce`: records the feature level that the client supports, and marks it as a node
 /// if it names this cluster.
 pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
-    let introduction = frame.message::<Introduction>();
-    if let Ok(Introduction { feature_level, .. }) = &introduction {
+    let introduction = frame.message::<IntroduceRequest>();
+    if let Ok(IntroduceRequest { feature_level, .. }) = &introduction {
         handler.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or(FeatureLevel::V2);
     }
     match introduction {
@@ -60,7 +56,6 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
 pub(super) fn require_node(
     handler: &NativeHandler,
     api: Api,
-    senders: Senders,
     frame: &Frame,
 ) -> Result<(), Refusal> {
     let refuse = |message: String| {
@@ -94,13 +89,12 @@ pub(super) fn require_node(
     }
     let cure = if handler.broker.demands_certificates() {
         "they need its `cluster.pem`: set `security_dir` on the requesting node"
-    } else if handler.is_introduced
-        || (senders == Senders::NodesOfAnyRelease
-            && may_be_of_first_release(&handler.broker, api, frame))
-    {
+    } else if handler.is_introduced || api == Api::QuorumHello {
+        // A node that starts for the first time says hello before it belongs to a cluster.
         return Ok(());
     } else {
-        "the client did not identify itself as a node; docs/protocol.md lists the client APIs"
+        "the client did not identify itself as a node; docs/protocol.md lists the client APIs, \
+         and a node of release 0.1.0 must be upgraded to 0.5.0 first"
     };
     // An administrator writes markers to end a transaction that no coordinator knows any more.
     if api == Api::WriteMarkers
@@ -110,11 +104,6 @@ pub(super) fn require_node(
         return Ok(());
     }
     refuse(format!("only nodes of this cluster may send {}, and {cure}", api.name()))
-}
-
-/// Whether the client is a node, or may be one of the first release, which does not introduce itself.
-pub(super) fn may_be_node(handler: &NativeHandler) -> bool {
-    handler.is_node() || handler.broker.image().first_release_broker().is_some()
 }
 
 /// The node id that a request names as its sender. Returns `None` if the request names none or
@@ -135,27 +124,4 @@ fn sender(api: Api, frame: &Frame) -> Option<NodeId> {
         }
         _ => None,
     }
-}
-
-/// Whether a request from a client that has not introduced itself may come from a node of the first
-/// release, which sends no introduction.
-fn may_be_of_first_release(node: &Node, api: Api, frame: &Frame) -> bool {
-    let image = node.image();
-    let is_registered = image.first_release_broker().is_some();
-    let has_other_controllers =
-        node.config.controllers.keys().any(|controller| image.broker(*controller).is_none());
-    if api == Api::ControllerCommand && !is_registered && !has_other_controllers {
-        // No such broker is registered, and no controller outside the list of brokers could forward
-        // its clients' commands. So the only possible command is a broker's registration.
-        return sender(api, frame).is_some();
-    }
-    let is_new_cluster = image.brokers().next().is_none();
-    // A node of the first release cannot read the metadata of a cluster that has users or ACLs.
-    let may_be_joining = !image.access().is_used() && leads_to_registration(api);
-    is_registered || is_new_cluster || may_be_joining || api == Api::QuorumHello
-}
-
-/// Whether a node sends this request before it is registered as a broker.
-fn leads_to_registration(api: Api) -> bool {
-    matches!(api, Api::QuorumMessage | Api::ControllerCommand | Api::FetchMetadata)
 }

@@ -1,9 +1,11 @@
 //! `metadata`: lists brokers and topics, in one response or in pages.
 
+use serde::Deserialize;
 use tidemark_connection::Started;
 use tidemark_protocol::{
+    Failure, TopicId,
     frame::Frame,
-    messages::{MetadataRequest, Operation, PagedMetadataRequest},
+    messages::{MetadataRequest, Operation},
 };
 use tidemark_security::access::CLUSTER;
 use tidemark_service::pages::paged_metadata;
@@ -15,11 +17,7 @@ use crate::{
 
 pub(super) fn begin(handler: &NativeHandler, frame: &Frame, replier: Replier) -> Started {
     let broker = &handler.broker;
-    // Earlier releases ignored any field in the position of the cursor, so a request whose cursor
-    // cannot be decoded counts as one without a cursor.
-    let unpaged =
-        |_| decode::<MetadataRequest>(frame).map(|it| PagedMetadataRequest::new(it, None));
-    let request = match decode(frame).or_else(unpaged) {
+    let request = match decode_request(frame) {
         Ok(request) => request,
         Err(failure) => return replier.refuse(&failure),
     };
@@ -27,7 +25,20 @@ pub(super) fn begin(handler: &NativeHandler, frame: &Frame, replier: Replier) ->
         broker.audit_denial(Operation::Describe, CLUSTER);
         return replier.refuse(&broker.caller().refusal(Operation::Describe, CLUSTER));
     }
-    let response = Ok(paged_metadata(broker, request));
-    let reply = replier.reply::<PagedMetadataRequest>(&response, Vec::new());
+    let response = Ok(paged_metadata(broker, &request));
+    let reply = replier.reply::<MetadataRequest>(&response, Vec::new());
     ready(frame, reply)
+}
+
+/// A third field that is not a cursor is skipped like an unknown one, as `docs/protocol.md` promises.
+pub(super) fn decode_request(frame: &Frame) -> Result<MetadataRequest, Failure> {
+    #[derive(Deserialize)]
+    struct Selection {
+        topics: Option<Vec<String>>,
+        topic_ids: Vec<TopicId>,
+    }
+    decode(frame).or_else(|failure| {
+        let Selection { topics, topic_ids } = frame.message().map_err(|_| failure)?;
+        Ok(MetadataRequest { topics, topic_ids, ..MetadataRequest::default() })
+    })
 }

@@ -8,7 +8,7 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     api::Api,
     frame::Frame,
-    messages::{AwaitedPositionsRequest, ParallelReplicateRequest, ParallelReplicateResponse},
+    messages::{ReplicaPositionsRequest, ReplicateRequest, ReplicateResponse},
 };
 use tidemark_replication::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
@@ -31,7 +31,7 @@ impl Drop for Stream {
 }
 
 pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
-    let request: ParallelReplicateRequest = match decode(frame) {
+    let request: ReplicateRequest = match decode(frame) {
         Ok(request) => request,
         Err(failure) => return replier.refuse(&failure),
     };
@@ -42,13 +42,12 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier
     let broker = &handler.broker;
     let ended = broker.tasks.shutdown().child();
     let follower = ReplicaId { broker_id: request.broker_id, broker_epoch: request.broker_epoch };
-    // Only nodes of the first release do not introduce themselves.
-    let session = Arc::new(Session::new(follower, request.index, handler.is_introduced, ended));
+    let session = Arc::new(Session::new(follower, request.index, ended));
     if let Err(failure) = broker.sessions.begin(&session) {
         return replier.refuse(&failure);
     }
-    let response = Ok(ParallelReplicateResponse::new(STREAMS_MAX));
-    let response = replier.reply::<ParallelReplicateRequest>(&response, Vec::new());
+    let response = Ok(ReplicateResponse { streams_max: STREAMS_MAX });
+    let response = replier.reply::<ReplicateRequest>(&response, Vec::new());
     handler.stream = Some(Stream { correlation, session: Arc::clone(&session) });
     let pushes = NativePushes { correlation, pushes: handler.pushes.clone() };
     let (response_queued, is_response_queued) = oneshot::channel();
@@ -65,7 +64,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier
     ready(frame, response)
 }
 
-fn check(handler: &NativeHandler, request: &ParallelReplicateRequest) -> Result<(), Failure> {
+fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Failure> {
     let broker = &handler.broker;
     if request.cluster_id != broker.cluster_id {
         let message = format!("this broker belongs to cluster {}", broker.cluster_id);
@@ -80,7 +79,7 @@ fn check(handler: &NativeHandler, request: &ParallelReplicateRequest) -> Result<
 
 /// Applies a follower's log positions. They take effect in the order of arrival and get no response.
 pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Started {
-    let request: AwaitedPositionsRequest = match frame.message() {
+    let request: ReplicaPositionsRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => {
             tracing::warn!(%error, "positions of a follower cannot be decoded");

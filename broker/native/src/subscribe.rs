@@ -13,7 +13,7 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     api::Api,
     frame::Frame,
-    messages::{PushHeader, RackSubscribeRequest, SubscribeRequest, SubscribeResponse},
+    messages::{PushHeader, SubscribeRequest, SubscribeResponse},
 };
 use tidemark_runtime::tasks::Shutdown;
 use tidemark_service::{
@@ -88,8 +88,8 @@ impl Drop for Subscriptions {
 }
 
 pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier) -> Started {
-    let (request, rack) = match decode::<RackSubscribeRequest>(frame) {
-        Ok(request) => request.into_parts(),
+    let request = match decode::<SubscribeRequest>(frame) {
+        Ok(request) => request,
         Err(failure) => return replier.refuse(&failure),
     };
     let correlation = frame.correlation;
@@ -99,7 +99,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, replier: Replier
     }
     let credit = Arc::new(Credit::default());
     let (partitions, subscription) =
-        subscribe::subscribe(&handler.broker, &request, rack.as_deref(), Arc::clone(&credit));
+        subscribe::subscribe(&handler.broker, &request, Arc::clone(&credit));
     let response =
         replier.reply::<SubscribeRequest>(&Ok(SubscribeResponse { partitions }), Vec::new());
 

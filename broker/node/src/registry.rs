@@ -63,14 +63,7 @@ impl Registry {
         if known == Some(0) && self.node.image().topic(REGISTRY_TOPIC).is_none() {
             return Ok(None);
         }
-        match self.store(StoreCall::Catalog { known, after }, deadline).await {
-            // A coordinator of an earlier release cannot decode the call.
-            Err(failure) if failure.code == ErrorCode::InvalidRequest => Err(Failure::new(
-                ErrorCode::UnsupportedApi,
-                "the registry's coordinator cannot list it",
-            )),
-            outcome => Ok(outcome?.catalog),
-        }
+        Ok(self.store(StoreCall::Catalog { known, after }, deadline).await?.catalog)
     }
 
     /// Asks the coordinator until it responds or the deadline passes. The error is then `NotReady`, or

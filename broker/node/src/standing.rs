@@ -99,19 +99,10 @@ impl Node {
 
     /// The time by which anything may expire. `None`: no peer has confirmed one.
     pub(crate) fn confirmed_time_ms(&self) -> Option<u64> {
-        // A peer of an earlier release cannot confirm the time.
-        let is_trusted = || {
-            self.is_alone(&self.image())
-                || self
-                    .monitor
-                    .evidence()
-                    .peers
-                    .reports(0, u64::MAX)
-                    .any(|(_, it)| it.is_earlier_release)
-        };
         // The times of files come from the system clock, even if it is behind.
         let own_ms = self.clock.system_ms();
-        let confirmed_ms = self.clock.agreed_ms().or_else(|| is_trusted().then_some(own_ms))?;
+        let confirmed_ms =
+            self.clock.agreed_ms().or_else(|| self.is_alone(&self.image()).then_some(own_ms))?;
         confirmed_ms.min(own_ms).try_into().ok()
     }
 

@@ -346,14 +346,12 @@ impl Guarded {
         }
     }
 
-    /// Like [`Node::change_metadata`], unless a node of an earlier version would lose the change. Changes
-    /// of users, ACLs and quotas are audited here.
+    /// Like [`Node::change_metadata`]. Changes of users, ACLs and quotas are audited here.
     pub async fn change_metadata(
         &self,
         command: Command,
         timeout_ms: u32,
     ) -> Result<Answer, Failure> {
-        self.image().check_upgraded(Some(self.id), &command)?;
         let node: &Node = self;
         let Command::ChangeAccess { changes } = &command else {
             return node.change_metadata(command, timeout_ms).await;

@@ -35,6 +35,7 @@ pub fn metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataResponse
         metadata_index: image.metadata_index(),
         brokers,
         topics,
+        page: None,
     }
 }
 

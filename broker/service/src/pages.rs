@@ -7,10 +7,7 @@ use tidemark_controller::{Image, Topic};
 use tidemark_protocol::{
     ids::AUDIT_TOPIC,
     is_internal_topic, messagepack,
-    messages::{
-        MetadataRequest, MetadataResponse, Operation, PageCursor, PageEnd, PagedMetadataRequest,
-        PagedMetadataResponse, TopicMetadata,
-    },
+    messages::{MetadataRequest, MetadataResponse, Operation, PageCursor, PageEnd, TopicMetadata},
 };
 use tidemark_security::access::CLUSTER;
 
@@ -44,37 +41,34 @@ impl PageSize {
 }
 
 /// Like [`metadata`], but only one page if the request has a cursor.
-pub fn paged_metadata(broker: &Guarded, request: PagedMetadataRequest) -> PagedMetadataResponse {
+pub fn paged_metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataResponse {
     let image = broker.image();
     let with_hidden = request.with_hidden && broker.may(&image, Operation::Describe, CLUSTER);
     // Lists of groups and transactions look for coordinators that have not responded, if they may.
     let is_probe = request.with_hidden;
-    let (request, from) = request.split();
     let is_optional = |name: &str| name == AUDIT_TOPIC || is_probe && is_internal_topic(name);
     for name in request.topics.iter().flatten().filter(|name| !is_optional(name)) {
         broker.may_describe_named(&image, name);
     }
-    let Some(from) = from else {
-        return PagedMetadataResponse::new(metadata(broker, &request), None);
-    };
+    let Some(from) = &request.from else { return metadata(broker, request) };
     let asked: Box<dyn Iterator<Item = &Arc<Topic>>> = if request.topics.is_none() {
         Box::new(image.topics_from(&from.topic).filter(|topic| is_listed(&topic.name)))
     } else {
-        Box::new(asked_for(&image, &request).into_iter().skip_while(|it| *it.name < *from.topic))
+        Box::new(asked_for(&image, request).into_iter().skip_while(|it| *it.name < *from.topic))
     };
     let visible = asked.filter(|it| broker.may(&image, Operation::Describe, named(&it.name)));
     let visible = visible.map(|topic| shown(broker, &image, topic));
     // They come last, so they are collected only for the pages that reach them.
     let hidden = with_hidden
-        .then_some(&request)
+        .then_some(request)
         .into_iter()
         .flat_map(|request| hidden_topics(broker, &image, request).split_off(&from.topic));
     let hidden = hidden.map(|(name, topic)| TopicMetadata { name, ..shown(broker, &image, topic) });
-    let (topics, next) = fill(visible.chain(hidden), &from);
+    let (topics, next) = fill(visible.chain(hidden), from);
     // The brokers are at least as recent as the topics, so every leader is among them.
     let brokers = metadata(broker, &MetadataRequest::NO_TOPICS);
-    let response = MetadataResponse { metadata_index: image.metadata_index(), topics, ..brokers };
-    PagedMetadataResponse::new(response, Some(PageEnd::new(broker.id, next)))
+    let page = Some(PageEnd::new(broker.id, next));
+    MetadataResponse { metadata_index: image.metadata_index(), topics, page, ..brokers }
 }
 
 /// The requested topics that the caller may not describe, by their placeholder names. Only internal
@@ -100,7 +94,7 @@ pub(crate) fn shown_name(broker: &Guarded, image: &Image, topic: &Topic) -> Stri
 }
 
 fn placeholder(topic: &Topic) -> String {
-    let prefix = PagedMetadataRequest::HIDDEN_PREFIX;
+    let prefix = MetadataRequest::HIDDEN_PREFIX;
     if is_internal_topic(&topic.name) {
         format!("{prefix}{}", topic.name)
     } else {

@@ -121,13 +121,12 @@ struct Member {
 pub fn subscribe(
     broker: &Guarded,
     request: &SubscribeRequest,
-    rack: Option<&str>,
     credit: Arc<Credit>,
 ) -> (Vec<Result<SubscribedPartition, Failure>>, Subscription) {
     let mut images = broker.images.clone();
     let image = Arc::clone(&images.borrow_and_update());
     credit.add(request.credit_bytes);
-    let rack = rack.filter(|rack| !rack.is_empty());
+    let rack = request.rack.as_deref().filter(|rack| !rack.is_empty());
     let rack = rack.map(|rack| (is_local(broker, rack), broker.rack_bytes(rack)));
     let waiter = Arc::new(Waiter::default());
     let mut outcomes = Vec::with_capacity(request.partitions.len());

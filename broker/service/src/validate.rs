@@ -95,7 +95,7 @@ impl Expansion {
         protocol: Protocol,
     ) -> Result<Batch, BatchError> {
         let checked =
-            batch.check_for_append(max_bytes, self.limit_bytes()).inspect_err(|error| {
+            batch.validate_for_append(max_bytes, self.limit_bytes()).inspect_err(|error| {
                 if error.exceeds_decompression_limit() {
                     self.is_exceeded = true;
                     self.spend(self.limit_bytes());

@@ -40,8 +40,8 @@ use tidemark_protocol::{
         Acks, AddPartitionsRequest, AlterTopicRequest, CreateTopicRequest, CreditHeader,
         DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest, Durability,
         FetchPartition, FetchRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest,
-        MeasureLagRequest, OffsetQuery, OffsetToMeasure, ProduceRequest, PushHeader,
-        SubscribePartition, SubscribeRequest, SubscribeResponse,
+        MeasureLagRequest, MetadataRequest, OffsetQuery, OffsetToMeasure, ProduceRequest,
+        PushHeader, SubscribePartition, SubscribeRequest, SubscribeResponse,
     },
 };
 
@@ -58,6 +58,7 @@ fn fetch_request(partition: TopicPartition, offset: u64, max_wait_ms: u32) -> Fe
         max_bytes,
         partitions,
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     }
 }
 
@@ -203,6 +204,12 @@ async fn invalid_requests_fail_without_closing_the_connection() {
     let response: Result<(), tidemark_protocol::Failure> = frame.message().unwrap();
     assert_eq!(response.unwrap_err().code, ErrorCode::UnsupportedApi);
 
+    let with_unknown_field = (["orders"], [(); 0], "?");
+    let head = encode_head(FrameKind::Request, Api::Metadata.number(), 8, &with_unknown_field, 0);
+    client.send_frame(head, Bytes::new()).await;
+    let (response, _) = client.receive::<MetadataRequest>().await;
+    assert_eq!(response.unwrap().topics.len(), 1);
+
     let head = encode_head(FrameKind::Request, Api::Fetch.number(), 8, &"?", 0);
     client.send_frame(head, Bytes::new()).await;
     let (response, _) = client.receive::<FetchRequest>().await;
@@ -276,6 +283,7 @@ async fn a_subscription_is_pushed_to_while_it_has_credit() {
         max_push_bytes: 1,
         partitions: vec![partition],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let correlation = consumer.send(&request, Bytes::new()).await;
     let (response, _) = consumer.receive::<SubscribeRequest>().await;
@@ -321,6 +329,7 @@ async fn a_stopping_broker_notifies_its_subscribers() {
             max_push_bytes: 9,
             partitions: vec![partition],
             isolation: Isolation::ReadUncommitted,
+            rack: None,
         };
         let correlation = client.send(&request, Bytes::new()).await;
         client.receive::<SubscribeRequest>().await.0.unwrap();
@@ -345,6 +354,7 @@ async fn a_correlation_id_is_reusable_only_after_the_last_push() {
         max_push_bytes: 9,
         partitions: vec![partition],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let head = |kind, header: &SubscribeRequest| {
         encode_head(kind, Api::Subscribe.number(), 7_000, header, 0)
@@ -375,6 +385,7 @@ async fn a_rejected_duplicate_does_not_end_the_subscription_to_its_partition() {
         max_push_bytes: 1 << 20,
         partitions: vec![at(0), at(99)],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let correlation = consumer.send(&request, Bytes::new()).await;
     let SubscribeResponse { partitions } = consumer.receive::<SubscribeRequest>().await.0.unwrap();
@@ -441,6 +452,7 @@ async fn deleting_a_topic_ends_its_fetches_and_subscriptions_and_frees_its_name(
         max_push_bytes: 100,
         partitions: vec![partition],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let correlation = subscriber.send(&request, Bytes::new()).await;
     subscriber.receive::<SubscribeRequest>().await.0.unwrap();
@@ -470,7 +482,11 @@ async fn records_are_deleted_up_to_an_offset_and_offsets_are_listed() {
         client.produce(topic, batch(&[&number.to_string()])).await.unwrap();
     }
     let partition = DeleteRecordsPartition { partition: topic, before_offset: Some(2) };
-    let request = DeleteRecordsRequest { timeout_ms: 10_000, partitions: vec![partition] };
+    let request = DeleteRecordsRequest {
+        timeout_ms: 10_000,
+        partitions: vec![partition],
+        keeps_offloaded: false,
+    };
     let (response, _) = client.call(&request, Bytes::new()).await;
     assert_eq!(response.unwrap().partitions, [Ok(2)]);
 

@@ -21,14 +21,9 @@ use clap::CommandFactory as _;
 use tidemark_cli_core::{exit, format, pattern, security, session, stop};
 use tidemark_formats::position;
 
-/// Runs `tidemark` with the process's arguments and environment.
-pub fn main() -> ExitCode {
-    main_at_commit("")
-}
-
-/// Like [`main`], for a program that knows the commit that it was built from.
-#[doc(hidden)]
-pub fn main_at_commit(commit: &'static str) -> ExitCode {
+/// Runs `tidemark` with the process's arguments and environment. `commit` is the one that the program
+/// was built from, or empty.
+pub fn main(commit: &'static str) -> ExitCode {
     complete::answer_shell();
     start_logging();
     match args::parse(commit).and_then(|cli| args::run(cli, commit)) {

@@ -18,7 +18,6 @@ use tidemark_protocol::{
 };
 pub use tidemark_schema::wire::{format_guid, parse_guid};
 
-#[doc(hidden)]
 pub use self::remote::{Remote, RemoteContents, RemoteError, basic_authorization};
 
 pub const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
@@ -30,7 +29,6 @@ pub const EXTRA_BYTES_MAX: usize = 256 << 10;
 /// A schema, with whatever is known of its place in a registry.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct SchemaBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
@@ -88,7 +86,6 @@ impl SchemaBody {
     }
 
     /// The version that the body describes, with its schema and its GUID.
-    #[doc(hidden)]
     pub fn into_version(
         mut self,
     ) -> Result<(SchemaVersion, SchemaDefinition, Option<[u8; 16]>), String> {
@@ -161,7 +158,6 @@ fn invalid(message: &str) -> Failure {
 /// Settings. A change calls the level `compatibility`, and a description `compatibilityLevel`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ConfigBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatibility: Option<String>,
@@ -188,7 +184,6 @@ impl ConfigBody {
     }
 
     /// The fields that ask for something that [`Self::settings`] leaves out.
-    #[doc(hidden)]
     pub fn unsupported(&self) -> impl Iterator<Item = &str> {
         fn is_off(value: &Value) -> bool {
             match value {

@@ -8,7 +8,6 @@ use tidemark_protocol::{Offset, TimestampMs, quantity};
 
 /// Why a text is not a position or a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PositionError {
     pub message: String,
     pub hint: Option<&'static str>,

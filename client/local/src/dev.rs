@@ -27,7 +27,6 @@ pub const NODE_FLAG: &str = "dev-node";
 
 /// What to start.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The path of `tidemarkd`.
     pub program: PathBuf,

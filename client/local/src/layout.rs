@@ -13,7 +13,6 @@ const CONTROLLERS_MAX: usize = 5;
 
 /// Ports that are kept free for nodes, also while a node is down.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Ports {
     pub numbers: Vec<u16>,
     /// Bound and not listening: a node can listen on the port, but the system assigns it to no
@@ -53,7 +52,6 @@ impl Ports {
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeConfig {
     pub id: u16,
     /// The value of `listen`.

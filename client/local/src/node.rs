@@ -53,7 +53,6 @@ pub fn quoted(text: &str) -> String {
 
 /// A running node. Killed when dropped.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Node {
     pub config: NodeConfig,
     pub pid: u32,

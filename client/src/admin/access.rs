@@ -83,7 +83,6 @@ impl Admin {
     }
 
     /// The settings of a share group, for a caller that can do without them.
-    #[doc(hidden)]
     pub async fn visible_queue_settings(&self, group: &str) -> Option<QueueSettingsResponse> {
         let is_visible =
             self.has_right(Operation::DescribeConfigs, ResourceKind::Group, group).await;

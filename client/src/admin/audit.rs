@@ -40,7 +40,6 @@ impl AuditResult {
 impl Admin {
     /// The audit topic, which lists of all topics leave out. `None` if there is none yet, or the user
     /// may not see it.
-    #[doc(hidden)]
     pub async fn audit_topic(&self) -> Result<Option<TopicMetadata>, AdminError> {
         Ok(self.metadata(Some(vec![AUDIT_TOPIC.to_owned()])).await?.topics.pop())
     }

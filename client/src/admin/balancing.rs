@@ -10,8 +10,6 @@ use crate::{cluster::Target, error::AdminError};
 impl Admin {
     /// Plans the moves of these topics, or of all, that even out disk use, traffic, replicas and leaders.
     /// Pass them to [`Admin::reassign_partitions`].
-    ///
-    /// A broker of an earlier release responds with `UnsupportedApi`.
     pub async fn plan_balance(
         &self,
         topics: Vec<String>,
@@ -26,7 +24,7 @@ impl Admin {
         self.read(&Target::Controller, &BalancerRequest::default()).await
     }
 
-    /// Changes the settings of the continuous balancer that `changes` names. It requires feature level 4.
+    /// Changes the settings of the continuous balancer that `changes` names.
     pub async fn configure_balancer(
         &self,
         mut changes: BalancerRequest,

@@ -8,10 +8,10 @@ use std::{
 
 use futures_util::future::{Either, join_all, select};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, TimestampMs, TopicId,
+    BrokerId, TopicId,
     messages::{
         DescribeBucketRequest, DescribeBucketResponse, MetadataResponse, RestoreRequest,
-        RestoreResponse, RestoreStep, TopicMetadata,
+        RestoreResponse, TopicMetadata,
     },
 };
 
@@ -84,9 +84,6 @@ impl Admin {
         for (id, outcome) in serving.clone().zip(join_all(serving.map(ask)).await) {
             match outcome {
                 Ok(response) => responses.push((id, response)),
-                Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => {
-                    responses.push((id, DescribeBucketResponse::default()));
-                }
                 Err(error @ RequestError::Refused(_)) if !error.is_retriable() => {
                     return Err(error.into());
                 }
@@ -101,33 +98,6 @@ impl Admin {
             backup.unprotected = backup.unprotected.max(1);
         }
         Ok(backup)
-    }
-
-    /// Performs one step of a restore, within this `Admin`'s timeout. `source` and `at_ms` are those
-    /// of [`RestoreRequest`]. `tidemark cluster restore` shows the order of the steps.
-    pub async fn restore(
-        &self,
-        source: Option<&str>,
-        at_ms: Option<TimestampMs>,
-        step: RestoreStep,
-    ) -> Result<RestoreResponse, AdminError> {
-        self.send_restore(RestoreRequest::new(source.map(str::to_owned), at_ms, step, 0)).await
-    }
-
-    /// Like [`Self::restore`], but the step continues after damage in the backup. The caller must
-    /// look at [`RestoreResponse::shortfalls`]. `cut_ms` is the least one that the steps
-    /// [`RestoreStep::Survey`] have returned, and `None` until then. Brokers without
-    /// [`RestoreResponse::can_survey`] ignore it, and fail at damage.
-    pub async fn restore_with_cut(
-        &self,
-        source: Option<&str>,
-        at_ms: Option<TimestampMs>,
-        cut_ms: Option<TimestampMs>,
-        step: RestoreStep,
-    ) -> Result<RestoreResponse, AdminError> {
-        let mut request = RestoreRequest::new(source.map(str::to_owned), at_ms, step, 0);
-        (request.cut_ms, request.accepts_shortfalls) = (cut_ms, true);
-        self.send_restore(request).await
     }
 
     /// Returns when a broker no longer responds to a small request. A step of a restore may take long.
@@ -146,10 +116,7 @@ impl Admin {
             }
         }
     }
-}
 
-#[doc(hidden)]
-impl Admin {
     /// Like [`Self::describe_backup`] with `copy_now`. Brokers also check that their objects exist, and
     /// a partition is `unprotected` until that has happened after `began`. Repeat the call until none is.
     pub async fn sync_backup(&self, began: Instant) -> Result<Backup, AdminError> {
@@ -180,8 +147,9 @@ impl Admin {
         backup
     }
 
-    /// Sends the request with this `Admin`'s timeout.
-    pub async fn send_restore(
+    /// Performs one step of a restore, within this `Admin`'s timeout. `tidemark cluster restore` shows
+    /// the order of the steps.
+    pub async fn restore(
         &self,
         mut request: RestoreRequest,
     ) -> Result<RestoreResponse, AdminError> {

@@ -2,22 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt as _, future::join_all, stream};
+use futures_util::future::join_all;
 use tidemark_protocol::{
-    BrokerId, ErrorCode, TopicId,
+    BrokerId, TopicId,
     messages::{GroupSummary, SummarizeGroupsRequest},
 };
 
 use super::{Admin, GroupList};
 use crate::{cluster::Target, error::AdminError};
 
-/// Groups that are asked for at the same time, where each takes its own requests.
-const SEPARATE_AT_ONCE: usize = 16;
-
 impl Admin {
     /// Like [`Self::list_groups`], with the lag of each listed group in `topic`, or else in all topics. A
     /// group whose lag cannot be found out has no entry.
-    #[doc(hidden)]
     pub async fn summarize_groups(
         &self,
         topic: Option<TopicId>,
@@ -42,22 +38,10 @@ impl Admin {
         let mut request = SummarizeGroupsRequest::default();
         (request.groups, request.topic, request.timeout_ms) =
             (groups.to_vec(), topic, self.timeout_ms());
-        let summaries: Vec<_> = match self.read(&Target::Broker(broker), &request).await {
-            Ok(response) => response.groups.into_iter().map(Result::ok).collect(),
-            // The broker is of release 0.4.0 or earlier.
-            Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => {
-                let asked =
-                    request.groups.into_iter().map(|group| self.summarize_one(group, topic));
-                stream::iter(asked).buffered(SEPARATE_AT_ONCE).collect().await
-            }
-            Err(_) => Vec::new(),
+        let Ok(response) = self.read(&Target::Broker(broker), &request).await else {
+            return Vec::new();
         };
-        groups.iter().zip(summaries).filter_map(|(group, it)| Some((group.clone(), it?))).collect()
-    }
-
-    async fn summarize_one(&self, group: String, topic: Option<TopicId>) -> Option<GroupSummary> {
-        let mut summary = GroupSummary::of(&self.group_lag(&group).await.ok()?, topic);
-        summary.protocol = self.describe_group(&group).await.ok()?.protocol;
-        Some(summary)
+        let summaries = groups.iter().zip(response.groups);
+        summaries.filter_map(|(group, summary)| Some((group.clone(), summary.ok()?))).collect()
     }
 }

@@ -90,7 +90,6 @@ impl Admin {
     }
 
     /// The tasks of a Streams group, and why it is not ready.
-    #[doc(hidden)]
     pub async fn describe_tasks(&self, group: &str) -> Result<DescribeTasksResponse, AdminError> {
         let mut request = DescribeTasksRequest::default();
         group.clone_into(&mut request.group);
@@ -139,6 +138,7 @@ impl Admin {
             member: None,
             partitions,
             require_stable,
+            with_negative: false,
         };
         Ok(self.ask_group(group, &request, Retry::Read).await?.partitions)
     }
@@ -250,7 +250,7 @@ impl Admin {
         ids: impl IntoIterator<Item = TopicId>,
     ) -> Result<BTreeMap<TopicId, Arc<str>>, AdminError> {
         let topic_ids: Vec<_> = ids.into_iter().collect();
-        let request = MetadataRequest { topics: Some(Vec::new()), topic_ids };
+        let request = MetadataRequest::by_id(topic_ids);
         let answer = self.read_metadata(&Target::Any, request).await?;
         let named = answer.topics.iter().map(|topic| (topic.id, topic.name.as_str().into()));
         let names = named.collect();

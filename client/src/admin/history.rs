@@ -20,8 +20,7 @@ impl Admin {
     /// Asks all brokers concurrently for their samples of the last hour: those of a group's lag, or
     /// without `group` those of the traffic.
     ///
-    /// A fenced broker is not asked, and is listed with the error `NotReady`. A broker of an older
-    /// release responds with `UnsupportedApi`.
+    /// A fenced broker is not asked, and is listed with the error `NotReady`.
     ///
     /// # Errors
     /// When no bootstrap broker responds.
@@ -50,11 +49,10 @@ impl Admin {
         Ok(brokers.iter().map(|broker| broker.id).zip(asked).collect())
     }
 
-    /// The brokers, and the bootstrap address that listed them. Asking any broker instead could
-    /// reach one of an older release, which fails the call of a client that acts for a user.
+    /// The brokers, and the bootstrap address that listed them.
     async fn brokers_from_bootstrap(&self) -> Result<(Arc<str>, MetadataResponse), AdminError> {
         let ask = async |address: Arc<str>| {
-            let request = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
+            let request = MetadataRequest::NO_TOPICS;
             let metadata = self.read(&Target::Address(Arc::clone(&address)), &request).await?;
             Ok::<_, AdminError>((address, metadata))
         };

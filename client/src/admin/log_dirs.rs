@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use tidemark_protocol::{
     BrokerId,
-    messages::{DescribeLogDirsResponse, Operation, PagedLogDirsRequest},
+    messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, Operation},
 };
 
 use super::Admin;
@@ -22,13 +22,13 @@ impl Admin {
     }
 
     /// Like [`Admin::describe_log_dirs`], for callers that need no sizes of topics. The response
-    /// lists no topics, unless the broker is of an older release.
+    /// lists no topics.
     pub async fn describe_disks(
         &self,
         broker: Option<BrokerId>,
     ) -> Result<DescribeLogDirsResponse, AdminError> {
-        let request = PagedLogDirsRequest::new(None, true);
-        Ok(self.ask_about_itself(broker, &request).await?.split().0)
+        let request = DescribeLogDirsRequest { from_topic: None, omit_topics: true };
+        self.ask_about_itself(broker, &request).await
     }
 
     /// Describes the data directories of all brokers that are not fenced, which are asked
@@ -45,7 +45,6 @@ impl Admin {
 
     /// The bytes of each topic's replicas, for a list. It lacks those on brokers that do not respond, and is
     /// empty if the user may not describe the cluster.
-    #[doc(hidden)]
     pub async fn topic_sizes(&self) -> BTreeMap<String, u64> {
         if !self.has_cluster_right(Operation::Describe).await {
             return BTreeMap::new();
@@ -64,8 +63,9 @@ impl Admin {
         let call = &self.begin_call();
         let pages = pages::join(|from, broker| async move {
             let target = broker.map_or_else(|| target.clone(), Target::Broker);
-            let request = PagedLogDirsRequest::new(Some(from.topic), false);
-            Ok(call.read(&target, &request).await?.split())
+            let request =
+                DescribeLogDirsRequest { from_topic: Some(from.topic), omit_topics: false };
+            call.read(&target, &request).await
         });
         pages.await
     }

@@ -36,11 +36,7 @@ impl Admin {
         let unknown = RequestError::from(ConnectError::UnknownBroker { broker });
         let request = DescribeMirrorsRequest::new(self.timeout_ms());
         let address = known.broker(broker).ok_or(unknown)?;
-        match self.cluster.ask_at(address, &request, self.deadline()).await {
-            Ok(response) => Ok(response.mirrors),
-            Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Ok(Vec::new()),
-            Err(error) => Err(error.into()),
-        }
+        Ok(self.cluster.ask_at(address, &request, self.deadline()).await?.mirrors)
     }
 
     /// Checks, starts, promotes or deletes a mirror, in one attempt. Every action can be repeated. The

@@ -10,7 +10,7 @@ use tidemark_protocol::{
         DescribeQuorumRequest, DescribeQuorumResponse, DescribeReplicasRequest,
         ElectLeadersRequest, Election, ElectionPlan, FeatureLevels, PartitionMove,
         PartitionReplicas, PlanElectionsRequest, PlanMovesRequest, PlanMovesResponse,
-        QuorumWithLevelsRequest, RaiseLevelRequest, ReassignPartitionsRequest, VoterId,
+        RaiseLevelRequest, ReassignPartitionsRequest, VoterId,
     },
 };
 use tokio::time::Instant;
@@ -38,13 +38,16 @@ pub struct Reassignment {
 impl Admin {
     /// Describes the controllers and how far each has replicated the metadata log.
     pub async fn describe_quorum(&self) -> Result<DescribeQuorumResponse, AdminError> {
-        self.read(&Target::Controller, &DescribeQuorumRequest {}).await
+        self.read(&Target::Controller, &DescribeQuorumRequest::default()).await
     }
 
     /// The cluster's feature level, and the highest level that each node supports. `None`: the
     /// active controller, or the broker that relays the request, is too old to report them.
     pub async fn feature_levels(&self) -> Result<Option<FeatureLevels>, AdminError> {
-        Ok(self.read(&Target::Controller, &QuorumWithLevelsRequest::new(true)).await?.levels)
+        Ok(self
+            .read(&Target::Controller, &DescribeQuorumRequest { include_levels: true })
+            .await?
+            .levels)
     }
 
     /// Raises the cluster's feature level, unless it is that high already, and returns the level
@@ -143,8 +146,6 @@ impl Admin {
 
     /// Compares the logs of each partition's replicas, and says which of them an election would
     /// choose. Changes nothing. The outcomes are in the order of `partitions`.
-    ///
-    /// A broker of an earlier release responds with `UnsupportedApi`.
     pub async fn plan_elections(
         &self,
         partitions: &[TopicPartition],

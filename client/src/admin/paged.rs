@@ -1,7 +1,7 @@
 //! Reads of the admin client whose responses arrive in pages. All pages share one deadline.
 
 use tidemark_protocol::messages::{
-    DescribeTopicResponse, MetadataRequest, MetadataResponse, PagedDescribeTopicRequest,
+    DescribeTopicRequest, DescribeTopicResponse, MetadataRequest, MetadataResponse,
 };
 
 use super::Admin;
@@ -9,9 +9,8 @@ use crate::{cluster::Target, error::AdminError, pages};
 
 impl Admin {
     /// The metadata of all topics, as the node at `address` knows it. No other node is contacted.
-    #[doc(hidden)]
     pub async fn metadata_at(&self, address: &str) -> Result<MetadataResponse, AdminError> {
-        let request = MetadataRequest { topics: None, topic_ids: Vec::new() };
+        let request = MetadataRequest::named(None);
         self.read_metadata(&Target::Address(address.into()), request).await
     }
 
@@ -33,8 +32,11 @@ impl Admin {
         let call = &self.begin_call();
         let pages = pages::join(|from, broker| async move {
             let target = broker.map_or_else(|| target.clone(), Target::Broker);
-            let request = PagedDescribeTopicRequest::new(name.to_owned(), Some(from.partition));
-            Ok(call.read(&target, &request).await?.split())
+            let request = DescribeTopicRequest {
+                name: name.to_owned(),
+                from_partition: Some(from.partition),
+            };
+            call.read(&target, &request).await
         });
         pages.await
     }

@@ -76,8 +76,6 @@ pub enum RedriveError {
          forget the letters of deleted records, and redrive without a key"
     )]
     TooManyPending { group: String },
-    #[error("the group's coordinator runs an earlier release, which cannot mark single letters")]
-    CannotMark,
     #[error(transparent)]
     Admin(#[from] AdminError),
     #[error("cannot read the dead letters: {0}")]
@@ -94,10 +92,9 @@ impl Admin {
     /// The group remembers which letters were redriven. All others stay pending.
     pub async fn redrive(&self, group: &str, what: &Redrive) -> Result<Redriven, RedriveError> {
         let described = self.describe_queue(group).await?;
-        let mut letters = Letters::open(self, group, &described, what.before_ms).await?;
+        let mut letters = Letters::open(self, group, what.before_ms).await?;
         let mut sources = Sources::new(self, group, &described).await?;
-        // An earlier release stores nothing about a redrive by key.
-        let marks = !what.dry_run && (letters.stores_ranges() || what.key.is_none());
+        let marks = !what.dry_run;
         let (mut recovered, mut seen) = (Recovered::default(), BTreeSet::new());
         while let Some(chunk) = letters.next(what.again).await? {
             if seen.len() > REMEMBERED_MAX {
@@ -139,7 +136,7 @@ impl Admin {
         let described = self.describe_queue(group).await?;
         let mut sources = Sources::new(self, group, &described).await?;
         // First, so that the letter of a record that fails again stays pending.
-        let letters = Letters::open(self, group, &described, None).await;
+        let letters = Letters::open(self, group, None).await;
         let (mut counts, mut done, mut outcome) = (Redriven::default(), BTreeSet::new(), Ok(()));
         for (id, offsets) in records {
             let (name, list) = (group.to_owned(), offsets.iter().copied().collect());
@@ -192,9 +189,6 @@ async fn mark_letters(
         };
         if chunk.letters.iter().any(|(letter, _)| is_done(letter)) {
             let settled = chunk.settled(is_done);
-            if !letters.stores_ranges() && !letters.has_room(&chunk, &settled) {
-                return Err(RedriveError::CannotMark);
-            }
             letters.mark(&chunk, &settled).await?;
         }
     }

@@ -25,9 +25,7 @@ impl Admin {
         self.alter_topic_defaults(BTreeMap::new(), DefaultsMode::Preview).await
     }
 
-    /// Why configured defaults are not in effect. Empty for a user who may not read settings, and with brokers of an
-    /// earlier release.
-    #[doc(hidden)]
+    /// Why configured defaults are not in effect. Empty for a user who may not read settings.
     pub async fn topic_defaults_warnings(&self) -> Vec<String> {
         if !self.has_cluster_right(Operation::DescribeConfigs).await {
             return Vec::new();
@@ -35,8 +33,7 @@ impl Admin {
         self.topic_defaults().await.unwrap_or_default().warnings
     }
 
-    /// Changes defaults atomically, for existing and new topics. `None` removes a default. It requires
-    /// feature level 4.
+    /// Changes defaults atomically, for existing and new topics. `None` removes a default.
     pub async fn alter_topic_defaults(
         &self,
         changes: BTreeMap<String, Option<String>>,

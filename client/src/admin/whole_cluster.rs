@@ -2,17 +2,16 @@
 //!
 //! Ordinary metadata omits the topics that the user may not describe, so it cannot show that no
 //! partition has a problem. These reads include such topics, under placeholder names, if the user may
-//! describe the cluster. Brokers up to 0.4.0 still omit them.
+//! describe the cluster.
 
 use tidemark_protocol::{
     ids::AUDIT_TOPIC,
-    messages::{MetadataRequest, MetadataResponse, PagedMetadataRequest, TopicMetadata},
+    messages::{MetadataRequest, MetadataResponse, TopicMetadata},
 };
 
 use super::Admin;
 use crate::{cluster::Target, error::AdminError, pages, placement};
 
-#[doc(hidden)]
 impl Admin {
     /// All brokers and topics, from any broker.
     pub async fn whole_cluster(&self) -> Result<MetadataResponse, AdminError> {
@@ -42,8 +41,7 @@ impl Admin {
         target: &Target,
         topics: Option<Vec<String>>,
     ) -> Result<MetadataResponse, AdminError> {
-        let (call, request) =
-            (&self.begin_call(), MetadataRequest { topics, topic_ids: Vec::new() });
+        let (call, request) = (&self.begin_call(), MetadataRequest::named(topics));
         let ask = |page| async move { call.read(target, &with_hidden(page)).await };
         Ok(self.cache_visible(pages::metadata(request, ask).await?))
     }
@@ -56,7 +54,7 @@ impl Admin {
     }
 }
 
-fn with_hidden(mut page: PagedMetadataRequest) -> PagedMetadataRequest {
+fn with_hidden(mut page: MetadataRequest) -> MetadataRequest {
     page.with_hidden = true;
     page
 }

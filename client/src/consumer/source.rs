@@ -95,6 +95,7 @@ mod tests {
             metadata_index: 1,
             brokers: (1..).zip(["a", "a", "b", "b"]).map(broker).collect(),
             topics: vec![topic],
+            page: None,
         };
         Metadata::default().updated(answer, &[], Instant::now())
     }

@@ -148,6 +148,7 @@ impl Finder {
             member: None,
             partitions: Some(wanted.iter().copied().collect()),
             require_stable: true,
+            with_negative: false,
         };
         let answer = self.coordinator.try_ask(&request, Duration::ZERO, deadline).await?;
         let names = self.names_of(wanted, is_stale, deadline).await?;
@@ -223,7 +224,7 @@ impl Finder {
         let unknown = |id: &TopicId| is_stale || metadata.name_of(*id).is_none();
         let unknown: Vec<_> = topics.into_iter().filter(unknown).collect();
         if !unknown.is_empty() {
-            let request = MetadataRequest { topics: Some(Vec::new()), topic_ids: unknown };
+            let request = MetadataRequest::by_id(unknown);
             let ask =
                 |page| async move { cluster.ask(&Target::Any, &page, Retry::Read, deadline).await };
             metadata = cluster.update_metadata(pages::metadata(request, ask).await?, &[]);

@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, io};
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicId, TopicPartition,
+    api::Api,
     frame::Frame,
-    message::Api,
     messages::{
         CommitOffsetsRequest, CommitOffsetsResponse, CommitTransactionalOffsetsRequest,
         CommitTransactionalOffsetsResponse, CommittedOffset, EndTransactionRequest,

@@ -191,7 +191,8 @@ impl Topics {
             .map_err(|error| invalid(error.to_string()))?;
         for batch in &batches {
             batch
-                .validate_for_append(BATCH_BYTES_MAX)
+                .validate_for_append(BATCH_BYTES_MAX, usize::MAX)
+                .and_then(|checked| batch.require_max_timestamp(checked))
                 .map_err(|error| invalid(error.to_string()))?;
         }
         let mut base_offset = log.end;

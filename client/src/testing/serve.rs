@@ -14,15 +14,15 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use tidemark_protocol::{
     ErrorCode, Failure,
+    api::{Api, Request},
     frame::{Frame, FrameDecoder, FrameKind, Preface, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::{Api, Request},
     messages::{
-        Acks, AddPartitionsRequest, AddPartitionsResponse, CreateTopicRequest, CreateTopicResponse,
-        CreditHeader, DeleteRecordsRequest, DeleteRecordsResponse, DeleteTopicRequest,
-        DeleteTopicResponse, FetchRequest, FetchResponse, ListOffsetsRequest, ListOffsetsResponse,
-        MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse, PushHeader,
-        SubscribeRequest, SubscribeResponse, SubscribedPartition,
+        Acks, AddPartitionsRequest, AddPartitionsResponse, CheckRightResponse, CreateTopicRequest,
+        CreateTopicResponse, CreditHeader, DeleteRecordsRequest, DeleteRecordsResponse,
+        DeleteTopicRequest, DeleteTopicResponse, FetchRequest, FetchResponse, ListOffsetsRequest,
+        ListOffsetsResponse, MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse,
+        PushHeader, SubscribeRequest, SubscribeResponse, SubscribedPartition,
     },
 };
 use tokio::{
@@ -301,6 +301,11 @@ impl Connection {
                 let request: MetadataRequest = decode(frame)?;
                 head(frame, &Ok(self.metadata(&request)))
             }
+            Api::CheckRight => {
+                let mut response = CheckRightResponse::default();
+                response.is_allowed = true;
+                head(frame, &Ok(response))
+            }
             Api::CreateTopic => {
                 let request: CreateTopicRequest = decode(frame)?;
                 let partitions = request.partitions.unwrap_or(1);
@@ -363,6 +368,7 @@ impl Connection {
             // index that claims to include it while it does not.
             topics: locked(&self.state.shared.topics)
                 .metadata(request.topics.as_deref(), &request.topic_ids),
+            page: None,
         }
     }
 

@@ -91,6 +91,34 @@ async fn reads_are_retried_after_a_lost_connection_and_changes_are_not() {
     assert_eq!(exists.code(), Some(ErrorCode::TopicExists));
 }
 
+/// Releases before 0.5.0 do not know `check_right`.
+#[tokio::test]
+async fn an_old_broker_is_named_with_the_cure_and_gets_no_request() {
+    let broker = FakeBroker::start().await.unwrap();
+    broker.inject(Api::CheckRight, Fault::Refuse(ErrorCode::UnsupportedApi));
+    let error = Client::connect(quick(&broker)).await.unwrap_err();
+    assert!(matches!(error, ConnectError::OldBroker { .. }) && !error.is_retriable(), "{error}");
+    assert!(error.to_string().contains("upgrade all nodes to 0.5.0"), "{error}");
+    assert_eq!(broker.requests(Api::Metadata), 0);
+}
+
+#[tokio::test]
+async fn an_old_broker_is_refused_even_if_the_bootstrap_broker_is_new() {
+    let (new, client) = with_topic(1).await;
+    let old = new.join().await.unwrap();
+    old.inject(Api::CheckRight, Fault::Refuse(ErrorCode::UnsupportedApi));
+    let error = client.admin().describe_broker(Some(2), false).await.unwrap_err();
+    assert!(error.to_string().contains("runs Tidemark 0.4.0 or earlier"), "{error}");
+    assert_eq!(old.requests(Api::DescribeBroker), 0);
+}
+
+#[tokio::test]
+async fn a_starting_broker_is_not_taken_for_an_old_one() {
+    let broker = FakeBroker::start().await.unwrap();
+    broker.inject(Api::CheckRight, Fault::Refuse(ErrorCode::NotReady));
+    Client::connect(quick(&broker)).await.unwrap();
+}
+
 #[tokio::test]
 async fn requests_to_a_silent_broker_are_retried_on_a_new_connection() {
     let broker = FakeBroker::start().await.unwrap();

@@ -43,7 +43,6 @@ pub const MEMBER_PROTOCOL: &[u8] = b"tidemark-node";
     deprecated,
     reason = "the other provider has post-quantum key exchange, and takes minutes to build"
 )]
-#[doc(hidden)]
 pub fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| !has_key_of_128_bits(suite.suite()));

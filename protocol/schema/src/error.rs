@@ -6,7 +6,6 @@ use std::fmt;
 const MESSAGE_BYTES_MAX: usize = 600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ErrorKind {
     InvalidSchema,
     /// One of the [`limits`](crate::limits), or a budget of work, is exceeded.

@@ -66,7 +66,6 @@ impl fmt::Display for Format {
 
 /// A schema that another one refers to.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Dependency<'a> {
     /// An Avro full name, an import path or a `$ref` URL.
     pub name: &'a str,
@@ -235,10 +234,7 @@ impl Schema {
             Model::Json(json) => json.validator().map(drop),
         }
     }
-}
 
-#[doc(hidden)]
-impl Schema {
     /// Whether a registry must store [`text`](Self::text) even if it normalizes, so that readers agree
     /// with the schema's writer on Protobuf's message indexes.
     pub fn needs_placeholders(&self) -> bool {

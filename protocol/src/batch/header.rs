@@ -191,7 +191,6 @@ impl BatchHeader {
     }
 }
 
-#[doc(hidden)]
 impl BatchHeader {
     /// The header of a batch without records or producer.
     pub fn empty(

@@ -32,8 +32,13 @@ fn altered(batch: &Bytes, change: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     bytes.into()
 }
 
+/// All checks of a native producer's batch.
+fn validate(batch: &Batch) -> Result<(), BatchError> {
+    batch.require_max_timestamp(batch.validate_for_append(limits::BATCH_BYTES_MAX, usize::MAX)?)
+}
+
 fn validated(bytes: &Bytes) -> Result<(), BatchError> {
-    parse(bytes)?.validate_for_append(limits::BATCH_BYTES_MAX)
+    validate(&parse(bytes)?)
 }
 
 /// A batch whose records section is `records`, and whose count says `count`.
@@ -87,7 +92,7 @@ fn the_crc_is_castagnoli_s() {
 fn records_come_back_as_they_were_pushed_with_every_codec() {
     for compression in Compression::ALL {
         let batch = parse(&three_records(compression)).unwrap();
-        batch.validate_for_append(limits::BATCH_BYTES_MAX).unwrap();
+        validate(&batch).unwrap();
         assert_eq!(batch.header.compression(), compression);
         assert_eq!(
             (batch.header.base_timestamp, batch.header.max_timestamp),
@@ -122,7 +127,7 @@ fn batches_of_another_implementation_are_accepted_and_read_with_every_codec() {
         let bytes = std::fs::read(dir.join(format!("kafka-python-{compression}"))).unwrap();
         let batch = parse(&bytes.into()).unwrap();
         assert_eq!(batch.header.compression(), compression);
-        batch.validate_for_append(limits::BATCH_BYTES_MAX).unwrap();
+        validate(&batch).unwrap();
         let records = batch.records().unwrap();
         assert_eq!(records.len(), 50);
         let last = &records[49];
@@ -213,7 +218,7 @@ fn a_header_that_contradicts_its_records_or_itself_is_refused() {
             "{why}: {refused:?}"
         );
     }
-    let error = parse(&good).unwrap().validate_for_append(good.len() - 1).unwrap_err();
+    let error = parse(&good).unwrap().validate_for_append(good.len() - 1, usize::MAX).unwrap_err();
     assert_eq!(error.code(), ErrorCode::BatchTooLarge);
 }
 
@@ -222,10 +227,14 @@ fn a_largest_timestamp_that_no_record_has_is_mended_for_kafkas_producers() {
     let good = three_records(Compression::Lz4);
     let bad = altered(&good, |batch| batch[35..43].copy_from_slice(&(-1_i64).to_be_bytes()));
     assert!(validated(&bad).is_err());
-    let mended = parse(&bad).unwrap().mended_for_append(limits::BATCH_BYTES_MAX).unwrap();
+    let mend = |batch: Batch| {
+        let checked = batch.validate_for_append(limits::BATCH_BYTES_MAX, usize::MAX).unwrap();
+        batch.correct_max_timestamp(checked)
+    };
+    let mended = mend(parse(&bad).unwrap());
     assert_eq!(mended.header, parse(&good).unwrap().header);
     assert_eq!(mended.bytes(), &good);
-    let untouched = parse(&good).unwrap().mended_for_append(limits::BATCH_BYTES_MAX).unwrap();
+    let untouched = mend(parse(&good).unwrap());
     assert_eq!(untouched.bytes(), &good);
 }
 
@@ -343,7 +352,7 @@ fn a_compacted_batch_keeps_its_gaps_and_may_be_empty() {
     let batch = parse(&gaps).unwrap();
     assert_eq!(batch.records().unwrap()[0].offset, 2);
     assert_eq!(batch.header.next_offset(), 10);
-    assert!(batch.validate_for_append(limits::BATCH_BYTES_MAX).is_err(), "not from a producer");
+    assert!(validate(&batch).is_err(), "not from a producer");
 
     let empty = altered(&with_records(Compression::None, &[], 1), |bytes| bytes[60] = 0);
     assert_eq!(parse(&empty).unwrap().records().unwrap(), []);
@@ -419,7 +428,7 @@ fn build(compression: Compression, records: &[Pushed]) -> Bytes {
 /// Reads `bytes` in every way there is; only panics matter.
 fn read_everything(bytes: &Bytes) {
     for batch in batches(bytes.clone()).flatten() {
-        drop(batch.validate_for_append(limits::BATCH_BYTES_MAX));
+        drop(validate(&batch));
         drop(batch.records());
     }
 }
@@ -428,7 +437,7 @@ proptest! {
     #[test]
     fn whatever_is_pushed_comes_back(compression in codec(), records in vec(pushed(), 1..40)) {
         let batch = parse(&build(compression, &records)).unwrap();
-        batch.validate_for_append(limits::BATCH_BYTES_MAX).unwrap();
+        validate(&batch).unwrap();
         let read = batch.records().unwrap();
         prop_assert_eq!(read.len(), records.len());
         for (index, (read, (timestamp, key, value, headers))) in read.iter().zip(&records).enumerate() {
@@ -477,7 +486,7 @@ fn a_batch_with_another_producer_is_the_same_batch_otherwise() {
     for compression in Compression::ALL {
         let before = build(compression, &pushed);
         let batch = parse(&with_producer(&before, 9, 2, i32::MAX)).unwrap();
-        batch.validate_for_append(limits::BATCH_BYTES_MAX).unwrap();
+        validate(&batch).unwrap();
         let header = batch.header;
         assert_eq!((header.producer_id, header.producer_epoch), (9, 2));
         assert_eq!(header.base_sequence, i32::MAX);

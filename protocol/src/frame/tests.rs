@@ -12,7 +12,7 @@ use crate::{
 const MAX: usize = limits::FRAME_BYTES_MAX;
 
 fn frame(payload: &[u8]) -> Vec<u8> {
-    let request = MetadataRequest { topics: Some(vec!["clicks".to_owned()]), topic_ids: vec![] };
+    let request = MetadataRequest::named(Some(vec!["clicks".to_owned()]));
     let head = encode_head(FrameKind::Request, 20, 7, &request, payload.len()).unwrap();
     [&head, payload].concat()
 }
@@ -161,8 +161,7 @@ fn a_failure_fits_a_frame_whatever_it_repeats_of_a_request() {
 
 #[test]
 fn a_request_that_names_too_many_partitions_is_refused() {
-    let request =
-        |count| MetadataRequest { topics: Some(vec![String::new(); count]), topic_ids: vec![] };
+    let request = |count| MetadataRequest::named(Some(vec![String::new(); count]));
     let read = |count| {
         let head = encode_head(FrameKind::Request, 20, 1, &request(count), 0).unwrap();
         decode(&head).unwrap().unwrap().message::<MetadataRequest>()

@@ -12,8 +12,6 @@ use kafka_protocol::{messages::fetch_response::EpochEndOffset, protocol::StrByte
 pub use super::writer::Endpoint;
 use super::writer::Writer;
 use crate::TopicId;
-#[doc(hidden)]
-pub use crate::compat::kafka::{encode_diverging_fetch, encode_fetch, encode_throttled_fetch};
 
 /// The first versions that have each field or encoding.
 const WITH_THROTTLE_TIME: i16 = 1;

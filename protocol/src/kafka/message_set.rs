@@ -10,7 +10,6 @@ mod stored;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use twox_hash::XxHash32;
 
-#[doc(hidden)]
 pub use self::stored::stored_to_batch;
 use crate::{
     Offset, TimestampMs,
@@ -36,13 +35,9 @@ const LZ4_HEAD_BYTES: usize = 6;
 const LZ4_SIZE_FLAG: u8 = 0b1000;
 
 /// A record batch with the messages of `set`, in the codec that they came in. What is a record batch
-/// already stays as it is.
-pub fn to_batch(set: Bytes) -> Result<Bytes, BatchError> {
-    to_batch_within(set, usize::MAX)
-}
-
-/// Like [`to_batch`], unless the compressed messages together decompress to more than `limit_bytes`.
-pub fn to_batch_within(set: Bytes, limit_bytes: usize) -> Result<Bytes, BatchError> {
+/// already stays as it is. Fails if the compressed messages together decompress to more than
+/// `limit_bytes`.
+pub fn to_batch(set: Bytes, limit_bytes: usize) -> Result<Bytes, BatchError> {
     if set.is_empty() || set.get(MAGIC_AT) == Some(&RECORD_BATCH) {
         return Ok(set);
     }
@@ -209,23 +204,7 @@ pub struct Converted {
     pub next: Offset,
 }
 
-/// A message set with the records of `records` from offset `from` on: all of them, or as many as fill
-/// `bytes_max`, and one at least. Marks of transactions and the records' headers are left out: there
-/// is no place for them.
-pub fn to_set(
-    records: Bytes,
-    magic: u8,
-    from: Offset,
-    bytes_max: usize,
-) -> Result<Converted, BatchError> {
-    match to_set_within(records, magic, from, Bounds::new(bytes_max, usize::MAX, usize::MAX)) {
-        Ok(converted) => Ok(converted),
-        Err(NotConverted::Batch(error)) => Err(error),
-        Err(NotConverted::NoRoom { .. }) => unreachable!("the room is unlimited"),
-    }
-}
-
-/// The memory that [`to_set_within`] may use.
+/// The memory that [`to_set`] may use.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Bounds {
@@ -238,12 +217,16 @@ pub struct Bounds {
 }
 
 impl Bounds {
+    /// Converts everything. Only for input that is trusted.
+    pub const UNLIMITED: Self =
+        Self { bytes_max: usize::MAX, room_bytes: usize::MAX, decompressed_bytes_max: usize::MAX };
+
     pub fn new(bytes_max: usize, room_bytes: usize, decompressed_bytes_max: usize) -> Self {
         Self { bytes_max, room_bytes, decompressed_bytes_max }
     }
 }
 
-/// Why [`to_set_within`] returns no message.
+/// Why [`to_set`] returns no message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotConverted {
@@ -253,8 +236,10 @@ pub enum NotConverted {
     Batch(#[from] BatchError),
 }
 
-/// Like [`to_set`], in bounded memory.
-pub fn to_set_within(
+/// A message set with the records of `records` from offset `from` on: all of them, or as many as fill
+/// [`Bounds::bytes_max`], and one at least. Marks of transactions and the records' headers are left
+/// out: there is no place for them.
+pub fn to_set(
     records: Bytes,
     magic: u8,
     from: Offset,
@@ -336,7 +321,7 @@ mod tests {
         for (key, value) in messages {
             builder.push(77, key.map(str::as_bytes), Some(value.as_bytes()), &[]);
         }
-        to_set(builder.build().unwrap(), magic, 0, usize::MAX).unwrap().set
+        to_set(builder.build().unwrap(), magic, 0, Bounds::UNLIMITED).unwrap().set
     }
 
     /// A message whose value is a compressed set.
@@ -359,7 +344,8 @@ mod tests {
 
     fn records(batch: Bytes) -> Vec<(Option<Bytes>, Option<Bytes>, TimestampMs)> {
         let batch = batches(batch).next().unwrap().unwrap();
-        batch.validate_for_append(limits::BATCH_BYTES_MAX).unwrap();
+        let checked = batch.validate_for_append(limits::BATCH_BYTES_MAX, usize::MAX).unwrap();
+        batch.require_max_timestamp(checked).unwrap();
         let records = batch.records().unwrap().into_iter();
         records.map(|record| (record.key, record.value, record.timestamp_ms)).collect()
     }
@@ -381,10 +367,10 @@ mod tests {
                 (None, Some(Bytes::from("w")), timestamp),
             ];
             let plain = set(magic, &messages);
-            assert_eq!(records(to_batch(plain.clone()).unwrap()), expected);
+            assert_eq!(records(to_batch(plain.clone(), usize::MAX).unwrap()), expected);
             for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4] {
                 let packed = packed(magic, codec, &plain).freeze();
-                let batch = to_batch(packed).unwrap();
+                let batch = to_batch(packed, usize::MAX).unwrap();
                 assert_eq!(records(batch), expected, "{codec} {magic}");
             }
         }
@@ -394,23 +380,28 @@ mod tests {
     fn what_is_malformed_is_refused() {
         let plain = set(1, &[(Some("key"), "value")]);
         for end in 1..plain.len() {
-            assert!(to_batch(plain.slice(..end)).is_err(), "{end} bytes");
+            assert!(to_batch(plain.slice(..end), usize::MAX).is_err(), "{end} bytes");
         }
         for at in 8..plain.len() {
             let mut flipped = plain.to_vec();
             flipped[at] ^= 0x40;
-            assert!(to_batch(flipped.into()).is_err(), "byte {at}");
+            assert!(to_batch(flipped.into(), usize::MAX).is_err(), "byte {at}");
         }
         let twice = packed(1, Compression::Gzip, &packed(1, Compression::Gzip, &plain));
-        assert!(to_batch(twice.freeze()).unwrap_err().to_string().contains("compressed twice"));
+        assert!(
+            to_batch(twice.freeze(), usize::MAX)
+                .unwrap_err()
+                .to_string()
+                .contains("compressed twice")
+        );
     }
 
     #[test]
     fn the_limit_on_decompression_is_for_all_messages_together() {
         let plain = set(1, &[(None, &"x".repeat(1000))]);
         let three = Bytes::from(packed(1, Compression::Gzip, &plain).repeat(3));
-        assert_eq!(records(to_batch_within(three.clone(), 3 * plain.len()).unwrap()).len(), 3);
-        let refused = to_batch_within(three, 3 * plain.len() - 1).unwrap_err();
+        assert_eq!(records(to_batch(three.clone(), 3 * plain.len()).unwrap()).len(), 3);
+        let refused = to_batch(three, 3 * plain.len() - 1).unwrap_err();
         assert!(refused.exceeds_decompression_limit(), "{refused}");
     }
 
@@ -421,7 +412,7 @@ mod tests {
         let batch = builder.build().unwrap();
         let within = |room_bytes, decompressed_bytes_max| {
             let bounds = Bounds::new(0, room_bytes, decompressed_bytes_max);
-            to_set_within(batch.clone(), 1, 0, bounds)
+            to_set(batch.clone(), 1, 0, bounds)
         };
         assert_eq!(within(1033, 2000), Err(NotConverted::NoRoom { message_bytes: 1034 }));
         assert_eq!(within(1034, 2000).unwrap().set.len(), 1034);
@@ -438,7 +429,9 @@ mod tests {
         let batch = builder.build().unwrap();
         // The smallest limit has room for one message, from any offset on.
         for from in 0..3 {
-            let found = to_set(batch.clone(), 1, from, 0).unwrap();
+            let found =
+                to_set(batch.clone(), 1, from, Bounds { bytes_max: 0, ..Bounds::UNLIMITED })
+                    .unwrap();
             assert_eq!(found.set.slice(..8).get_u64(), from);
             assert_eq!(
                 (found.set.last(), found.next),
@@ -447,7 +440,9 @@ mod tests {
         }
         let mut mark = BatchBuilder::new(Compression::None).with_producer(1, 0, -1).into_control();
         mark.push(5, Some(&[0, 0, 0, 1]), Some(&[0; 6]), &[]);
-        let found = to_set(mark.build().unwrap(), 1, 0, 1000).unwrap();
+        let found =
+            to_set(mark.build().unwrap(), 1, 0, Bounds { bytes_max: 1000, ..Bounds::UNLIMITED })
+                .unwrap();
         assert_eq!(found, Converted { set: Bytes::new(), next: 1 });
     }
 }

@@ -72,7 +72,7 @@ pub fn decode_request(
     bytes_max: usize,
 ) -> Option<Result<Option<Request>, RequestError>> {
     let api = Api::find(buffer.get(PREFIX_BYTES..PREFIX_BYTES + 2)?.get_i16())?;
-    let frame = cut_frame(buffer, bytes_max, 0);
+    let frame = cut_frame(buffer, bytes_max);
     Some(frame.and_then(|frame| frame.map(|frame| open(api, frame)).transpose()))
 }
 

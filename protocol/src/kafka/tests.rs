@@ -1,7 +1,7 @@
 //! Tests that every version of every API is decoded and encoded consistently with `kafka-protocol`,
 //! and that malicious lengths are rejected.
 
-use std::slice;
+use std::{collections::BTreeMap, slice};
 
 use kafka_protocol::messages::{
     ApiVersionsRequest, FetchResponse, ProduceRequest, RequestKind, ResponseHeader,
@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 
 use super::{
     apis::APIS,
-    fetch::{Endpoint, FetchedPartition, FetchedTopic, encode_throttled_fetch},
+    fetch::{Endpoint, FetchHeader, FetchedPartition, FetchedTopic, encode_fetch_response},
     *,
 };
 use crate::TopicId;
@@ -55,11 +55,8 @@ fn every_layout_is_what_the_decoder_reads() {
 fn a_claimed_length_reserves_no_memory() {
     const CLAIMED: usize = 100 << 20;
     let mut buffer = BytesMut::from(&u32::try_from(CLAIMED).unwrap().to_be_bytes()[..]);
-    for last_bytes in [0, CLAIMED] {
-        assert!(decode_next_request(&mut buffer, CLAIMED, last_bytes).unwrap().is_none());
-        let most = if last_bytes == 0 { 128 << 10 } else { 8 << 20 };
-        assert!(buffer.capacity() <= most, "{} after {last_bytes}", buffer.capacity());
-    }
+    assert!(decode_request(&mut buffer, CLAIMED).unwrap().is_none());
+    assert!(buffer.capacity() <= 128 << 10, "{}", buffer.capacity());
     // Room grows with what arrives.
     while buffer.len() < CLAIMED / 10 {
         buffer.resize(buffer.capacity(), 0);
@@ -211,8 +208,11 @@ fn fetch_responses_are_what_kafkas_decoder_reads() {
     let leader = Endpoint { id: 2, host: "h".repeat(200), port: 9092, rack: Some("r".to_owned()) };
     let api = apis::find(1).unwrap();
     for version in api.known(0)..=api.max {
+        let header = FetchHeader::new(version, 42);
+        let leaders = slice::from_ref(&leader);
         let slices =
-            encode_throttled_fetch((version, 42), 0, &topics, slice::from_ref(&leader)).unwrap();
+            encode_fetch_response(header, &topics, leaders, &BTreeMap::new(), &BTreeMap::new())
+                .unwrap();
         assert!(slices.iter().any(|slice| slice.as_ptr() == long.as_ptr()), "it was copied");
         let mut whole = Bytes::from(slices.concat());
         assert_eq!(whole.get_u32() as usize, whole.len());

@@ -64,7 +64,7 @@ pub struct DescribeNodeRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeNodeResponse {
-    /// As in [`super::Introduction::process`].
+    /// As in [`super::IntroduceRequest::process`].
     pub process: u64,
     /// The sender has the receiver's cluster id, but none of its controllers.
     pub is_copy: bool,

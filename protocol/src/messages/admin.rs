@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::{PageCursor, PageEnd};
 use crate::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId};
 
 /// A topic's settings that differ from the defaults, by name. The names are those of the topic
@@ -17,13 +18,34 @@ pub struct MetadataRequest {
     pub topics: Option<Vec<String>>,
     /// Further topics by id.
     pub topic_ids: Vec<TopicId>,
+    /// Where the page begins. `None`: everything in one response.
+    #[serde(default)]
+    pub from: Option<PageCursor>,
+    /// With a cursor and the ACL `describe cluster`: also lists the topics that the caller may not
+    /// describe, under names that begin with [`Self::HIDDEN_PREFIX`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_hidden: bool,
 }
 
 impl MetadataRequest {
     /// Asks for the brokers and the metadata index alone, so the answer is small in any cluster.
-    pub const NO_TOPICS: Self = Self { topics: Some(Vec::new()), topic_ids: Vec::new() };
+    pub const NO_TOPICS: Self = Self::named(Some(Vec::new()));
+    /// It sorts after every character of a valid name.
+    pub const HIDDEN_PREFIX: char = '~';
+
+    /// Asks for the topics with these names, in one response. `None` asks for all.
+    pub const fn named(topics: Option<Vec<String>>) -> Self {
+        Self { topics, topic_ids: Vec::new(), from: None, with_hidden: false }
+    }
+
+    /// Asks for the topics with these ids, in one response.
+    pub const fn by_id(topic_ids: Vec<TopicId>) -> Self {
+        Self { topics: Some(Vec::new()), topic_ids, from: None, with_hidden: false }
+    }
 }
 
+/// In a page, the partitions of the cursor's topic begin at the cursor, and those of the last topic
+/// may continue on the next page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataResponse {
     pub cluster_id: String,
@@ -35,6 +57,9 @@ pub struct MetadataResponse {
     pub brokers: Vec<BrokerMetadata>,
     /// Sorted by name.
     pub topics: Vec<TopicMetadata>,
+    /// `None`: the response is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<PageEnd>,
 }
 
 /// A broker and where clients reach it.
@@ -164,8 +189,12 @@ pub struct AddPartitionsResponse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeTopicRequest {
     pub name: String,
+    /// Where the page begins. `None`: everything in one response.
+    #[serde(default)]
+    pub from_partition: Option<PartitionIndex>,
 }
 
+/// A page has consecutive partitions and their logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeTopicResponse {
     pub topic: TopicMetadata,
@@ -173,6 +202,9 @@ pub struct DescribeTopicResponse {
     pub settings: Vec<SettingValue>,
     /// The logs this broker holds, in order of partition.
     pub logs: Vec<LogDescription>,
+    /// `None`: the response is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<PageEnd>,
 }
 
 /// A setting in force and where its value comes from.
@@ -226,12 +258,23 @@ pub struct DescribeBrokerResponse {
 }
 
 /// Asks a broker about its data directories.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DescribeLogDirsRequest {}
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DescribeLogDirsRequest {
+    /// Where the page begins. `None`: everything in one response.
+    #[serde(default)]
+    pub from_topic: Option<String>,
+    /// Describe only the disks.
+    #[serde(default)]
+    pub omit_topics: bool,
+}
 
+/// A page has every directory, with some of its topics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeLogDirsResponse {
     pub dirs: Vec<LogDirDescription>,
+    /// `None`: the response is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<PageEnd>,
 }
 
 /// One data directory: its disk, its state and the topics in it.

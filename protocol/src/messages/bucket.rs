@@ -165,7 +165,7 @@ pub struct RestoreResponse {
     pub restored: u64,
     /// Groups whose offsets were not restored, because they have members.
     pub active_groups: Vec<String>,
-    /// Whether the broker knows `Survey` and the fields below.
+    /// Always true. The CLI of 0.5.0 skips the step `Survey` without it.
     #[serde(default)]
     pub can_survey: bool,
     /// The time as of which group offsets and log starts are restored. `None`: the newest.

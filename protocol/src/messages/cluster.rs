@@ -23,19 +23,11 @@ pub struct QuorumMessageRequest {
     pub to: VoterId,
 }
 
-/// The first request of a node on each of its connections: without it a broker takes it for a client, which may not ask
-/// for all that a node may. There is no response. A node of the first release answers that it does not know the request,
-/// which changes nothing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IntroduceRequest {
-    pub node: NodeId,
-    pub cluster_id: String,
-}
-
-/// An [`IntroduceRequest`] with the feature level that the node supports.
+/// The first request of a node on each of its connections. Without it, a broker takes the node for a
+/// client, which may not send every request. There is no response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Introduction {
+pub struct IntroduceRequest {
     pub node: NodeId,
     pub cluster_id: String,
     /// The highest level that the node supports. Nodes of level 2 leave it out.
@@ -49,7 +41,7 @@ pub struct Introduction {
     pub directory: Option<DirectoryId>,
 }
 
-impl Introduction {
+impl IntroduceRequest {
     pub fn new(node: NodeId, cluster_id: String, feature_level: u8) -> Self {
         Self {
             node,
@@ -152,6 +144,9 @@ pub struct FetchMetadataRequest {
     /// snapshot.
     pub previous_term: u64,
     pub max_wait_ms: u32,
+    /// The first byte that is wanted of a snapshot. `None`: all of it in one response.
+    #[serde(default)]
+    pub snapshot_position: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,6 +163,9 @@ pub struct FetchMetadataResponse {
     pub snapshot: Option<MetadataSnapshot>,
     /// CRC-32 of the payload, which nothing else protects.
     pub payload_crc: u32,
+    /// The size of the whole snapshot, if the payload is a chunk of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_bytes: Option<u64>,
 }
 
 impl FetchMetadataResponse {

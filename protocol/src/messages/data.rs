@@ -119,8 +119,11 @@ pub struct FetchRequest {
     /// Served in this order. Only the first batch of the answer may exceed the bounds: rotate the
     /// list, or a long batch blocks its partition.
     pub partitions: Vec<FetchPartition>,
-    #[serde(default, skip_serializing_if = "Isolation::is_default")]
+    #[serde(default)]
     pub isolation: Isolation,
+    /// The consumer's rack. If present, an in-sync follower serves the request too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
 }
 
 /// One partition's share of a [`FetchRequest`].
@@ -169,8 +172,11 @@ pub struct SubscribeRequest {
     /// Most payload bytes in one push, except that a batch is never split.
     pub max_push_bytes: u32,
     pub partitions: Vec<SubscribePartition>,
-    #[serde(default, skip_serializing_if = "Isolation::is_default")]
+    #[serde(default)]
     pub isolation: Isolation,
+    /// The consumer's rack. If present, an in-sync follower serves the request too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
 }
 
 /// One partition of a [`SubscribeRequest`] and where to begin.

@@ -137,6 +137,10 @@ pub struct FetchOffsetsRequest {
     pub partitions: Option<Vec<TopicPartition>>,
     /// Refuse partitions with an offset in a transaction that has not ended.
     pub require_stable: bool,
+    /// Whether negative offsets are returned in their stored form. Otherwise they count as none. Only a
+    /// broker that forwards the request of a Kafka client sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_negative: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

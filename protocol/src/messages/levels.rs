@@ -2,44 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DescribeQuorumResponse, QuorumMember};
 use crate::NodeId;
-
-/// A [`DescribeQuorumRequest`](super::DescribeQuorumRequest) that can ask for feature levels, too.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct QuorumWithLevelsRequest {
-    #[serde(default)]
-    pub include_levels: bool,
-}
-
-impl QuorumWithLevelsRequest {
-    pub fn new(include_levels: bool) -> Self {
-        Self { include_levels }
-    }
-}
-
-/// The fields of a [`DescribeQuorumResponse`], followed by the levels.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct QuorumWithLevelsResponse {
-    pub leader: NodeId,
-    pub term: u64,
-    pub committed_index: u64,
-    pub log_end_index: u64,
-    pub members: Vec<QuorumMember>,
-    /// `None`: not asked for, or the request passed through a node below level 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub levels: Option<FeatureLevels>,
-}
-
-impl QuorumWithLevelsResponse {
-    pub fn new(quorum: DescribeQuorumResponse, levels: Option<FeatureLevels>) -> Self {
-        let DescribeQuorumResponse { leader, term, committed_index, log_end_index, members } =
-            quorum;
-        Self { leader, term, committed_index, log_end_index, members, levels }
-    }
-}
 
 /// Feature levels, as the active controller knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

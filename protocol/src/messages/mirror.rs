@@ -29,7 +29,6 @@ pub struct MirrorConfig {
 
 impl MirrorConfig {
     /// The flags of `tidemark mirror start` that are set here and absent from `new`.
-    #[doc(hidden)]
     pub fn dropped_by(&self, new: &Self) -> Vec<String> {
         let lists = [
             ("--topics", &self.topics, &new.topics),
@@ -112,7 +111,6 @@ pub enum MirrorAction {
 
 impl MirrorAction {
     /// The options of an action that promotes, or checks a promotion.
-    #[doc(hidden)]
     pub fn promotion(&self) -> Option<PromotionOptions> {
         match self {
             Self::Promote { topics, force } | Self::CheckPromotion { topics, force } => {
@@ -176,7 +174,6 @@ pub struct ChangeMirrorResponse {
 
 impl ChangeMirrorResponse {
     /// Adds warnings that need no action.
-    #[doc(hidden)]
     pub fn add_notes(&mut self, notes: impl IntoIterator<Item = String>) {
         for note in notes {
             self.warnings.push(note.clone());

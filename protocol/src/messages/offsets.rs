@@ -60,25 +60,10 @@ pub struct ListedOffset {
 pub struct DeleteRecordsRequest {
     pub timeout_ms: u32,
     pub partitions: Vec<DeleteRecordsPartition>,
-}
-
-/// The fields of a [`DeleteRecordsRequest`], followed by an operator's decision about the records that stay.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct TrimRequest {
-    pub timeout_ms: u32,
-    pub partitions: Vec<DeleteRecordsPartition>,
     /// If it is unclear whether the later records that have left the disks were deleted or offloaded,
     /// they were offloaded.
     #[serde(default)]
     pub keeps_offloaded: bool,
-}
-
-impl TrimRequest {
-    pub fn new(request: DeleteRecordsRequest, keeps_offloaded: bool) -> Self {
-        let DeleteRecordsRequest { timeout_ms, partitions } = request;
-        Self { timeout_ms, partitions, keeps_offloaded }
-    }
 }
 
 /// One partition and its new log start.

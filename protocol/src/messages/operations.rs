@@ -3,12 +3,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{cluster::VoterId, data::wire_enum};
+use super::{cluster::VoterId, data::wire_enum, levels::FeatureLevels};
 use crate::{BrokerId, Failure, LeaderEpoch, NodeId, Offset, TopicPartition};
 
 /// Asks the active controller for the quorum; any other node answers `NotController`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DescribeQuorumRequest {}
+pub struct DescribeQuorumRequest {
+    /// Also report the feature levels.
+    #[serde(default)]
+    pub include_levels: bool,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeQuorumResponse {
@@ -20,6 +24,9 @@ pub struct DescribeQuorumResponse {
     pub log_end_index: u64,
     /// Voters first, then those that are catching up to become voters.
     pub members: Vec<QuorumMember>,
+    /// `None`: not asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub levels: Option<FeatureLevels>,
 }
 
 /// One controller, as the active one sees it.

@@ -89,7 +89,7 @@ pub struct AcquiredPartition {
     /// For this long, a worker whose lock was lost in a failover may still be processing the records.
     #[serde(default)]
     pub handover_ms: u32,
-    /// `None` from a broker of an earlier release.
+    /// The settings of the group when the records were acquired.
     #[serde(default)]
     pub policy: Option<QueuePolicy>,
 }

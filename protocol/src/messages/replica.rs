@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
 /// Opens a follower's stream to a leader. After the response the leader sends `Push` frames with
-/// the request's correlation, each an [`ExplainedPushHeader`]; the follower sends
+/// the request's correlation, each a [`ReplicaPushHeader`]; the follower sends
 /// [`ReplicaPositionsRequest`]s on the same connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateRequest {
@@ -16,46 +16,16 @@ pub struct ReplicateRequest {
     pub broker_epoch: BrokerEpoch,
     /// The broker that the follower expects here.
     pub leader_id: BrokerId,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicateResponse {}
-
-/// The fields of a [`ReplicateRequest`], followed by the stream's place among the follower's streams to
-/// this leader.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ParallelReplicateRequest {
-    pub cluster_id: String,
-    pub broker_id: BrokerId,
-    pub broker_epoch: BrokerEpoch,
-    pub leader_id: BrokerId,
-    /// Stream 0 ends all earlier streams of the follower, and any other only the one with its index. A
-    /// follower opens those only if [`ParallelReplicateResponse::streams_max`] allows them.
+    /// The stream's place among the follower's streams to this leader. Stream 0 ends all earlier
+    /// streams of the follower, and any other only the one with its index.
     #[serde(default)]
     pub index: u16,
 }
 
-impl ParallelReplicateRequest {
-    pub fn new(request: ReplicateRequest, index: u16) -> Self {
-        let ReplicateRequest { cluster_id, broker_id, broker_epoch, leader_id } = request;
-        Self { cluster_id, broker_id, broker_epoch, leader_id, index }
-    }
-}
-
-/// A [`ReplicateResponse`] with the number of streams that the follower may open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ParallelReplicateResponse {
-    /// 0 from a leader up to 0.4.0, which keeps only one.
-    #[serde(default)]
+pub struct ReplicateResponse {
+    /// The number of streams that the follower may open.
     pub streams_max: u16,
-}
-
-impl ParallelReplicateResponse {
-    pub fn new(streams_max: u16) -> Self {
-        Self { streams_max }
-    }
 }
 
 /// A follower's position in one partition, and the offset that it wants next. See
@@ -78,10 +48,37 @@ pub struct Position {
 
 /// New positions of a follower. There is no response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ReplicaPositionsRequest {
     /// Correlation of the [`ReplicateRequest`] whose stream they belong to.
     pub stream: u32,
     pub positions: Vec<ReplicaPosition>,
+    /// For each position, whether a consumer waits for the partition's high watermark. The leader
+    /// then sends it without delay. Missing entries are `false`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<bool>,
+    /// For each position, the offset below which the log's open transactions may have lost their
+    /// markers. Missing entries are 0. Set it with [`Self::with_unconfirmed_ends`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed_ends: Vec<u64>,
+}
+
+impl ReplicaPositionsRequest {
+    pub fn new(stream: u32, positions: Vec<ReplicaPosition>, mut awaited: Vec<bool>) -> Self {
+        awaited.truncate(awaited.iter().rposition(|is| *is).map_or(0, |last| last + 1));
+        Self { stream, positions, awaited, unconfirmed_ends: Vec::new() }
+    }
+
+    /// Adds one end for each position, unless all are 0.
+    #[must_use]
+    pub fn with_unconfirmed_ends(mut self, ends: impl Iterator<Item = u64> + Clone) -> Self {
+        if ends.clone().any(|end| end > 0) {
+            self.unconfirmed_ends = ends.collect();
+            // Fields are identified by their place, so the one before must be encoded too.
+            self.awaited.resize(self.awaited.len().max(1), false);
+        }
+        self
+    }
 }
 
 /// One partition's share of a [`ReplicaPositionsRequest`].
@@ -94,32 +91,16 @@ pub struct ReplicaPosition {
 /// Header of a `Push` frame on a follower's stream. Payload: the batches of each partition, in
 /// order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ExplainedPushHeader {
+pub struct ReplicaPushHeader {
     pub partitions: Vec<ReplicaPush>,
-    /// See [`CheckedPushHeader::headers_crcs`].
+    /// For each of `partitions`, the CRC-32 of the headers of its batches, as they were while the
+    /// leader led.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers_crcs: Vec<u32>,
     /// For each of `partitions`: the records from this offset to the leader's log start are offloaded,
-    /// and earlier ones are deleted. Missing entries are unknown. It must be empty if `headers_crcs` is.
+    /// and earlier ones are deleted. Missing entries are unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted_below: Vec<Option<Offset>>,
-}
-
-/// An [`ExplainedPushHeader`] as nodes up to 0.4.0 send and read it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckedPushHeader {
-    pub partitions: Vec<ReplicaPush>,
-    /// For each of `partitions` the CRC-32 of the headers of its batches, as they were while the
-    /// leader led. Empty if leader or follower is of the first release.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub headers_crcs: Vec<u32>,
-}
-
-/// A [`CheckedPushHeader`] as nodes of the first release send and read it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaPushHeader {
-    pub partitions: Vec<ReplicaPush>,
 }
 
 /// A leader's answer for one partition.
@@ -154,30 +135,4 @@ pub enum ReplicaRefusal {
     OutOfRange { log_start_offset: Offset, log_end_offset: Offset },
     /// Any other error: the follower asks again later, or the controller changes its assignment.
     Error { code: ErrorCode },
-}
-
-#[cfg(test)]
-mod tests {
-    use serde::de::DeserializeOwned;
-
-    use super::*;
-    use crate::messagepack;
-
-    fn received<T: DeserializeOwned>(sent: &impl Serialize) -> T {
-        let mut bytes = Vec::new();
-        messagepack::encode(sent, &mut bytes).unwrap();
-        messagepack::decode(&bytes, 10).unwrap()
-    }
-
-    #[test]
-    fn a_node_of_an_earlier_release_has_one_stream() {
-        let cluster_id = "demo".to_owned();
-        let released = ReplicateRequest { cluster_id, broker_id: 2, broker_epoch: 7, leader_id: 1 };
-        let first = ParallelReplicateRequest::new(released.clone(), 0);
-        assert_eq!(received::<ReplicateRequest>(&first), released);
-        assert_eq!(received::<ParallelReplicateRequest>(&released), first);
-        let response = ParallelReplicateResponse::new(16);
-        assert_eq!(received::<ReplicateResponse>(&response), ReplicateResponse {});
-        assert_eq!(received::<ParallelReplicateResponse>(&ReplicateResponse {}).streams_max, 0);
-    }
 }

@@ -136,7 +136,8 @@ fn the_batch_in_the_example_holds_the_record_it_says() {
     let blocks = hex_blocks(&document());
     for name in ["produce-request", "fetch-response", "push"] {
         let batch = batches(frame(&blocks[name]).payload).next().unwrap().unwrap();
-        batch.validate_for_append(limits::BATCH_BYTES_MAX).unwrap();
+        let checked = batch.validate_for_append(limits::BATCH_BYTES_MAX, usize::MAX).unwrap();
+        batch.require_max_timestamp(checked).unwrap();
         let records = batch.records().unwrap();
         assert_eq!(records.len(), 1);
         assert_eq!((records[0].offset, records[0].timestamp_ms), (0, example::SENT_AT_MS));

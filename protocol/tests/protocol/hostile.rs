@@ -84,6 +84,7 @@ fn a_metadata_payload_that_was_damaged_on_its_way_is_told_apart() {
         entries: Vec::new(),
         snapshot: None,
         payload_crc: 0,
+        snapshot_bytes: None,
     };
     let payload = b"records of entries".to_vec();
     response.seal(&payload);

@@ -8,3 +8,4 @@ mod document;
 mod hostile;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod recorded;

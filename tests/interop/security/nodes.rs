@@ -7,7 +7,7 @@ use serde_json::json;
 use tidemark_client::{AccessChanges, Client, ClientConfig, ErrorCode, NewTopic, Security};
 use tidemark_protocol::{
     DirectoryId, NodeId,
-    message::Api,
+    api::Api,
     messages::{ChangeAccessRequest, MetadataRequest, Operation, QuorumHelloRequest, ResourceKind},
 };
 use tidemark_tests::{

@@ -245,7 +245,7 @@ impl Cluster {
         let deadline = Instant::now() + TIMEOUT;
         let mut raw = Raw::open_at(self.addresses(id)?.listen, TIMEOUT)?;
         loop {
-            let dirs = raw.call(&DescribeLogDirsRequest {}, &[])?.0?.dirs;
+            let dirs = raw.call(&DescribeLogDirsRequest::default(), &[])?.0?.dirs;
             if dirs.iter().all(|dir| dir.state == state) {
                 return Ok(());
             }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tidemark_client::{Client, ErrorCode};
 use tidemark_protocol::{
     TopicPartition,
-    message::Api,
+    api::Api,
     messages::{
         CoordinatorKind, CreateTopicRequest, FindCoordinatorRequest, FindCoordinatorResponse,
         MetadataRequest, OffsetToCommit, TopicMetadata,

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use tidemark_client::ErrorCode;
 use tidemark_protocol::{
     Failure, TopicPartition,
-    message::Request,
+    api::Request,
     messages::{
         CommitOffsetsRequest, CoordinatorKind, CreateTopicRequest, FindCoordinatorRequest,
         GroupHeartbeatRequest, GroupHeartbeatResponse, GroupMember, GroupSubscription,

@@ -20,7 +20,7 @@ use tidemark_client::{
 };
 use tidemark_protocol::{
     Failure,
-    message::AddedApi,
+    api::Api,
     messages::{ActForRequest, ActForResponse, Operation, ResourceKind, Rule},
     scram::to_text,
 };
@@ -324,7 +324,8 @@ async fn a_broker_authorizes_requests_for_its_history() -> Result<()> {
     ] {
         let principal = ActForRequest::user(user, Ipv4Addr::LOCALHOST.into());
         let config = ClientConfig::new(node.broker.address());
-        let admin = Client::connect_for(config, security.clone(), principal).await?.admin();
+        let admin =
+            Client::connect_for(config, security.clone(), Some(principal), None).await?.admin();
         let (_, response) = admin.describe_history(group).await?.remove(0);
         assert_eq!(response.err().and_then(|error| error.code()), refusal, "{user}, {group:?}");
     }
@@ -411,7 +412,7 @@ async fn only_the_clusters_certificate_may_act_for_a_user() -> Result<()> {
     let address = SIDECAR.into();
 
     let mut plain = Raw::open(&node.broker)?.introduced()?;
-    plain.request(AddedApi::ActFor.number(), &ActForRequest::user("shop", address), &[])?;
+    plain.request(Api::ActFor.number(), &ActForRequest::user("shop", address), &[])?;
     let response: Result<ActForResponse, Failure> =
         plain.read_frame()?.context("EOF")?.message()?;
     assert_eq!(response.map_err(|failure| failure.code), Err(ErrorCode::NotAuthorized));
@@ -419,7 +420,12 @@ async fn only_the_clusters_certificate_may_act_for_a_user() -> Result<()> {
 
     let security = Security::administrator(&node.security_dir)?;
     let connect = |user| {
-        Client::connect_for(ClientConfig::new(node.broker.address()), security.clone(), user)
+        Client::connect_for(
+            ClientConfig::new(node.broker.address()),
+            security.clone(),
+            Some(user),
+            None,
+        )
     };
     for (user, topics) in [
         (ActForRequest::user("shop", address), 0),

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use tidemark_client::ErrorCode;
 use tidemark_protocol::{
     Failure, TopicPartition,
+    api::Request,
     batch::{BatchBuilder, Compression},
-    message::Request,
     messages::{
         Acks, CommitTransactionalOffsetsRequest, CoordinatorKind, DescribeTransactionRequest,
         Durability, EndTransactionRequest, FetchOffsetsRequest, FindCoordinatorRequest,
@@ -254,6 +254,7 @@ fn a_group_refuses_invalid_transactional_offset_commits() -> Result<()> {
             member: None,
             partitions: Some(vec![rig.partition]),
             require_stable: true,
+            with_negative: false,
         };
         let pending = rig.ask(&fetch)??.partitions.remove(0).outcome;
         let code = pending.as_ref().err().map(|failure| failure.code);

@@ -235,6 +235,7 @@ async fn try_commit(
         member: None,
         partitions,
         require_stable: false,
+        with_negative: false,
     };
     let existing = fetch_offsets_anywhere(broker.clone(), fetch).await?.partitions;
     let mut missing = Vec::new();

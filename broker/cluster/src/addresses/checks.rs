@@ -2,10 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use tidemark_protocol::{
-    DirectoryId, ErrorCode, Failure, NodeId,
-    messages::{DescribeBrokerRequest, DescribeNodeRequest},
-};
+use tidemark_protocol::{DirectoryId, ErrorCode, Failure, NodeId, messages::DescribeNodeRequest};
 use tidemark_runtime::{config::listeners::join_address, tasks::Tasks};
 
 use super::{Addresses, IDENTITY_TIMEOUT};
@@ -75,17 +72,7 @@ impl Addresses {
         request.node = Some(copies.me);
         request.cluster_id = self.introduction.iter().map(|it| it.cluster_id.as_str()).collect();
         request.controllers = copies.controllers.iter().cloned().collect();
-        match peer.call(&request, IDENTITY_TIMEOUT).await {
-            Err(failure) if failure.code == ErrorCode::UnsupportedApi => {}
-            other => return Ok(other?.is_copy),
-        }
-        // An earlier release only lists its settings.
-        let settings = DescribeBrokerRequest { include_settings: true };
-        let (other, _payload) = peer.ask(&settings, IDENTITY_TIMEOUT).await?;
-        let setting = other.settings.iter().filter(|it| it.name == "controllers");
-        let entries = setting.flat_map(|it| it.value.split(',')).map(str::trim);
-        let entries: Vec<_> = entries.filter(|it| it.contains('@')).map(str::to_owned).collect();
-        Ok(other.cluster_id == request.cluster_id && copies.is_foreign(&entries))
+        Ok(peer.call(&request, IDENTITY_TIMEOUT).await?.is_copy)
     }
 
     /// Notes a connection of another node. `true`: [`Addresses::find_original`] is due.

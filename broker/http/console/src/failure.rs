@@ -121,7 +121,7 @@ impl From<SessionError> for Failure {
     fn from(error: SessionError) -> Self {
         let status = match error {
             SessionError::Connect(_) => StatusCode::BAD_GATEWAY,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
+            SessionError::Certificate(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error.to_string())
     }

@@ -93,13 +93,13 @@ mod tests {
     use tidemark_protocol::messages::ActForRequest;
 
     use super::*;
-    use crate::{Access, Console, User};
+    use crate::{Console, Level, User};
 
     #[tokio::test]
     async fn a_curve_needs_the_rights_to_the_cluster_and_the_group() {
         use ResourceKind::{Cluster, Group};
 
-        let console = Console::new(Access::Overview, 1, || None);
+        let console = Console::new(Level::Overview, 1, || None, None);
         console.record_lags([("hr".to_owned(), 7)].into_iter());
         for (allowed, points) in
             [(&[Cluster, Group][..], "[7]"), (&[Cluster], "null"), (&[Group], "null")]
@@ -116,7 +116,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_curve_follows_its_group_from_one_coordinator_to_the_next() {
-        let consoles = [1, 2].map(|id| (id, Console::new(Access::Overview, id, || None)));
+        let consoles = [1, 2].map(|id| (id, Console::new(Level::Overview, id, || None, None)));
         for (records, coordinator) in (10..).zip([1, 1, 2, 2, 0, 0, 0, 1]) {
             tokio::time::advance(Console::record_interval()).await;
             for (id, console) in &consoles {

@@ -2,7 +2,6 @@
 
 /// What the console lets its users do, as far as their ACLs allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Level {
     /// There is no console.
     Off,
@@ -24,30 +23,6 @@ impl Level {
             Self::Read => "read",
             Self::Write => "write",
             Self::Admin => "admin",
-        }
-    }
-}
-
-/// What the console lets its users do, except for the administration of topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Access {
-    /// There is no console.
-    Off,
-    /// It shows topics, groups, brokers and schemas, but no records.
-    Overview,
-    /// It shows records, too.
-    Read,
-    /// It also writes records and sets offsets of groups.
-    Write,
-}
-
-impl From<Access> for Level {
-    fn from(access: Access) -> Self {
-        match access {
-            Access::Off => Self::Off,
-            Access::Overview => Self::Overview,
-            Access::Read => Self::Read,
-            Access::Write => Self::Write,
         }
     }
 }

@@ -18,8 +18,7 @@ mod groups;
 mod guard;
 mod history;
 mod lags;
-#[doc(hidden)]
-pub mod level;
+mod level;
 mod paging;
 mod queues;
 mod records;
@@ -45,7 +44,6 @@ use axum::{
 use tidemark_client::ClientConfig;
 use tidemark_formats::schemas::Schemas;
 use tidemark_gateway::Sessions;
-pub use tidemark_gateway::is_own_host;
 use tidemark_protocol::messages::DescribeHistoryResponse;
 use tokio::sync::Semaphore;
 
@@ -53,9 +51,8 @@ use self::{
     failure::Failure,
     history::History,
     lags::{GroupLag, Lags},
-    level::Level,
 };
-pub use self::{history::Totals, level::Access, session::User};
+pub use self::{history::Totals, level::Level, session::User};
 
 /// Longest wait for the cluster's response to one request of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,35 +92,12 @@ impl fmt::Debug for Shared {
 
 impl Console {
     /// The console of the broker with this id. `broker` returns its address (`host:port`), or `None` while it does not
-    /// listen yet.
+    /// listen yet. With a `security_dir`, the console connects as the administrator, and acts for the [`User`] of each
+    /// request that has one.
     ///
     /// # Panics
     /// Outside a Tokio runtime.
     pub fn new(
-        access: Access,
-        broker_id: u32,
-        broker: impl Fn() -> Option<String> + Send + Sync + 'static,
-    ) -> Self {
-        Self::secured(access, broker_id, broker, None)
-    }
-
-    /// As [`Self::new`], for a broker with a `security_dir`: the console connects as the administrator, and acts for
-    /// the [`User`] of each request that has one.
-    ///
-    /// # Panics
-    /// Outside a Tokio runtime.
-    pub fn secured(
-        access: Access,
-        broker_id: u32,
-        broker: impl Fn() -> Option<String> + Send + Sync + 'static,
-        security_dir: Option<PathBuf>,
-    ) -> Self {
-        Self::with_level(access.into(), broker_id, broker, security_dir)
-    }
-
-    /// As [`Self::secured`], for any level.
-    #[doc(hidden)]
-    pub fn with_level(
         level: Level,
         broker_id: u32,
         broker: impl Fn() -> Option<String> + Send + Sync + 'static,
@@ -148,7 +122,7 @@ impl Console {
         Self { hosts: hosts.into_iter().collect(), ..self }
     }
 
-    /// The console's pages and their JSON, below `/console/`. Empty with [`Access::Off`].
+    /// The console's pages and their JSON, below `/console/`. Empty with [`Level::Off`].
     pub fn router(&self) -> Router {
         let level = self.level();
         if level == Level::Off {
@@ -202,7 +176,7 @@ impl Console {
             .with_state(self.clone())
     }
 
-    /// The page itself, for `/`. `None` with [`Access::Off`].
+    /// The page itself, for `/`. `None` with [`Level::Off`].
     pub fn page(&self) -> Option<Response> {
         (self.level() > Level::Off).then(assets::page)
     }

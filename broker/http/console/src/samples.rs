@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use tidemark_client::{AdminError, ErrorCode};
+use tidemark_client::AdminError;
 use tidemark_protocol::{BrokerId, messages::DescribeHistoryResponse};
 use tokio::time::timeout;
 
@@ -68,10 +68,6 @@ impl Samples {
         for (id, response) in responses.into_iter().filter(|(id, _)| *id != own_id) {
             match response {
                 Ok(response) => samples.brokers.push((id, response)),
-                Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => {
-                    let note = format!("Broker {id} is not included: it runs an older release.");
-                    samples.notes.push(note);
-                }
                 Err(error) => samples.notes.push(format!("Broker {id} is not included: {error}.")),
             }
         }
@@ -98,7 +94,7 @@ pub(crate) fn millis(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_client::{Failure, RequestError};
+    use tidemark_client::{ErrorCode, Failure, RequestError};
 
     use super::*;
 
@@ -108,15 +104,13 @@ mod tests {
         let responses = vec![
             (1, refused(ErrorCode::NotReady, "starting")),
             (2, Ok(DescribeHistoryResponse::default())),
-            (3, refused(ErrorCode::UnsupportedApi, "95")),
             (4, refused(ErrorCode::NotReady, "broker 4 is fenced")),
         ];
         let Samples { brokers, notes } =
             Samples::of(responses, 1, DescribeHistoryResponse::default());
         assert_eq!(brokers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 2]);
-        assert_eq!(notes.len(), 2);
-        assert_eq!(notes[0], "Broker 3 is not included: it runs an older release.");
-        assert!(notes[1].starts_with("Broker 4 is not included") && notes[1].contains("fenced"));
+        assert_eq!(notes.len(), 1);
+        assert!(notes[0].starts_with("Broker 4 is not included") && notes[0].contains("fenced"));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl TextView {
             Decoded::Failed(reason) => {
                 Self { undecoded: Some(reason.clone()), ..Self::new(bytes, extent) }
             }
-            _ => Self::new(bytes, extent),
+            Decoded::Plain => Self::new(bytes, extent),
         }
     }
 

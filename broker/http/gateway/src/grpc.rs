@@ -262,7 +262,7 @@ impl From<Delivered> for Record {
             Decoded::Json { schema_id, json } | Decoded::Ambiguous { schema_id, json, .. } => {
                 (Some(json.into()), Some(schema_id))
             }
-            _ => (bytes, None),
+            Decoded::Plain | Decoded::Failed(_) => (bytes, None),
         };
         let warning = value.warning().or(key.warning()).unwrap_or_default().to_owned();
         let ((key, key_schema_id), (value, value_schema_id)) =

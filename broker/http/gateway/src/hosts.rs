@@ -26,7 +26,7 @@ pub fn unknown_host<'a>(
 
 /// Whether the host is an IP address, or a name that no other site can own: one without a dot, in a
 /// domain for private networks, or among the `configured` ones.
-pub fn is_own_host(host: &str, configured: &[String]) -> bool {
+fn is_own_host(host: &str, configured: &[String]) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => return rest.split(']').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok()),
         None => host.split(':').next().unwrap_or_default(),

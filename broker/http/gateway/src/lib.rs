@@ -8,7 +8,6 @@
 //! The console shares the client cache, the host check and the lookups in `describe`.
 
 mod cursor;
-#[doc(hidden)]
 pub mod describe;
 mod error;
 #[cfg(any(test, feature = "fuzz"))]
@@ -40,12 +39,12 @@ use tidemark_protocol::{
 use tokio::sync::Semaphore;
 
 use self::sessions::Session;
-pub use self::{error::ApiError, hosts::is_own_host, http::read_body, target::Target};
-#[doc(hidden)]
 pub use self::{
+    error::ApiError,
     hosts::unknown_host,
-    http::resumes_stream,
+    http::{read_body, resumes_stream},
     sessions::{SessionError, Sessions},
+    target::Target,
 };
 
 /// Largest body of an HTTP request, and largest gRPC message.

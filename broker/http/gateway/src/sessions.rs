@@ -47,7 +47,6 @@ type Slot = Arc<OnceCell<Arc<Session>>>;
 
 /// Why a user has no client.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum SessionError {
     /// The cluster's certificate cannot be read.
     Certificate(String),
@@ -123,7 +122,7 @@ impl Sessions {
         let security = self.security_dir.as_deref().map(Security::administrator).transpose();
         let security = security.map_err(|error| SessionError::Certificate(error.to_string()))?;
         let (config, security) = ((self.config)(address), security.unwrap_or_default());
-        let client = Client::connect_gateway(config, security, principal, actor).await;
+        let client = Client::connect_for(config, security, principal, actor).await;
         let client = client.map_err(SessionError::Connect)?;
         let (consumers, encoders, queues) = Default::default();
         Ok(Arc::new(Session { client, consumers, encoders, queues }))

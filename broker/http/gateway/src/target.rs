@@ -31,7 +31,6 @@ impl Target {
     }
 
     /// All values of a parameter that can be repeated.
-    #[doc(hidden)]
     pub fn repeated(uri: &Uri, name: &str) -> Vec<String> {
         let query = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
         query.filter(|(its, _)| its == name).map(|(_, value)| value.into_owned()).collect()

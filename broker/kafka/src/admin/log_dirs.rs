@@ -17,7 +17,7 @@ use tidemark_protocol::{
             },
         },
     },
-    messages::{Operation, PagedLogDirsRequest},
+    messages::{self, Operation},
 };
 use tidemark_security::access::CLUSTER;
 use tidemark_service::{cluster::describe_log_dirs::describe_log_dirs, metadata::is_listed};
@@ -32,7 +32,8 @@ pub(crate) async fn describe(
     context: Context,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let dirs = match describe_log_dirs(&context.broker, &PagedLogDirsRequest::new(None, true)) {
+    let disks = messages::DescribeLogDirsRequest { from_topic: None, omit_topics: true };
+    let dirs = match describe_log_dirs(&context.broker, &disks) {
         Ok(found) => found.dirs,
         Err(failure) => {
             // Older versions have no field for it, and get an empty list.

@@ -27,7 +27,7 @@ pub(crate) async fn describe(
     context: Context,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
-    let asked = messages::DescribeQuorumRequest {};
+    let asked = messages::DescribeQuorumRequest::default();
     let finding = async {
         // A mirror learns from this that its source is cut off, whatever its ACLs.
         context.broker.require_connected()?;

@@ -115,7 +115,7 @@ pub(crate) async fn list(
     }
     let names = request.topics.as_ref();
     let names = names.map(|topics| topics.iter().map(|one| one.name.to_string()).collect());
-    let wanted = MetadataRequest { topics: names, topic_ids: Vec::new() };
+    let wanted = MetadataRequest::named(names);
     let found = metadata(&context.broker, &wanted);
     let is_moving = |one: &PartitionMetadata| !one.adding.is_empty() || !one.removing.is_empty();
     let ids = |ids: &[BrokerId]| ids.iter().map(|id| number(Some(*id)).into()).collect();

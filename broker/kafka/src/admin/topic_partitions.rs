@@ -46,10 +46,7 @@ pub(crate) async fn describe(
     }
     let wants_all = asked.is_empty();
     asked.retain(|name| *name >= from);
-    let wanted = MetadataRequest {
-        topics: (!wants_all).then(|| asked.iter().cloned().collect()),
-        topic_ids: Vec::new(),
-    };
+    let wanted = MetadataRequest::named((!wants_all).then(|| asked.iter().cloned().collect()));
     let found = tidemark_service::metadata::metadata(&context.broker, &wanted);
     let mut topics: Vec<_> = found.topics.iter().filter(|topic| topic.name >= from).collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));

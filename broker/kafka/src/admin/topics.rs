@@ -194,13 +194,9 @@ pub(crate) async fn delete_records(
     let delete = messages::DeleteRecordsRequest {
         timeout_ms: timeout_ms(request.timeout_ms),
         partitions: wanted,
+        keeps_offloaded: false,
     };
-    let outcomes = match delete_records::delete_records(
-        context.broker.clone(),
-        messages::TrimRequest::new(delete, false),
-    )
-    .await
-    {
+    let outcomes = match delete_records::delete_records(context.broker.clone(), delete).await {
         Ok(deleted) => deleted.partitions,
         Err(failure) => vec![Err(failure); count],
     };

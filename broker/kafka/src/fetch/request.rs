@@ -88,5 +88,6 @@ pub(super) fn wanted(
         max_bytes: if version >= WITH_MAX_BYTES { unsigned(request.max_bytes) } else { u32::MAX },
         partitions,
         isolation: isolation(request.isolation_level),
+        rack: None,
     }
 }

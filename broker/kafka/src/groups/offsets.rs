@@ -221,8 +221,13 @@ async fn fetch_group(
     };
     let found = loop {
         let (group, member, partitions) = (group.to_owned(), member.clone(), ids());
-        let request =
-            FetchOffsetsRequest { group, member, partitions: partitions.clone(), require_stable };
+        let request = FetchOffsetsRequest {
+            group,
+            member,
+            partitions: partitions.clone(),
+            require_stable,
+            with_negative: false,
+        };
         let found = offsets::fetch_offsets_anywhere(context.broker.clone(), request).await?;
         // Older metadata than the coordinator's may lack a topic, or have its predecessor. The answer
         // for that id would be that nothing is committed.

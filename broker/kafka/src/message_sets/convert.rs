@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tidemark_node::Node;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
-    kafka::message_set::{Bounds, Converted, NotConverted, to_set_within},
+    kafka::message_set::{Bounds, Converted, NotConverted, to_set},
     limits::BATCH_BYTES_MAX,
 };
 use tidemark_runtime::memory::{CONNECTION_RESERVE_BYTES, Lease};
@@ -76,7 +76,7 @@ impl<'n> Converter<'n> {
         let Self { node, magic, .. } = *self;
         let room_bytes = CONNECTION_RESERVE_BYTES + self.lease.bytes() - self.converted_bytes;
         let within = move |records, limit_bytes| {
-            to_set_within(records, magic, from, Bounds::new(bytes_max, room_bytes, limit_bytes))
+            to_set(records, magic, from, Bounds::new(bytes_max, room_bytes, limit_bytes))
         };
         match within(records.clone(), node.memory.inline_decompression_bytes()) {
             Err(NotConverted::Batch(error)) if error.exceeds_decompression_limit() => {

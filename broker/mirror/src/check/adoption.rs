@@ -162,6 +162,7 @@ async fn last_batch(mirrors: &Mirrors, id: TopicPartition, end: Offset) -> Optio
             max_bytes: 1,
         }],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let (_, bytes) = node.control.peers().ask(leader, &request, LEADER_TIMEOUT).await.ok()?;
     BatchHeader::parse(&bytes).ok()

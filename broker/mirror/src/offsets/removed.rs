@@ -10,7 +10,7 @@ use tidemark_controller::{MirrorPhase, names::quote};
 use tidemark_mirror_core::kafka::{Limit, OffsetFetch, Wanted};
 use tidemark_node::coordinators::{topics::GROUPS, watch::led};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TopicPartition,
+    BrokerId, Failure, TopicPartition,
     messages::{CopyProgress, ListMirrorOffsetsRequest, ListMirrorOffsetsResponse},
 };
 
@@ -75,12 +75,7 @@ async fn missing(
                 list(mirrors, request).await
             } else {
                 node.control.peers().call(broker, &request, COORDINATOR_TIMEOUT).await
-            };
-            let page = match page {
-                // A broker of an earlier release cannot remove offsets either.
-                Err(failure) if failure.code == ErrorCode::UnsupportedApi => return Ok(found),
-                page => page?,
-            };
+            }?;
             after = page.offsets.last().filter(|_| page.has_more).cloned();
             found.extend(page.offsets.into_iter().filter(|(group, id)| {
                 partitions.contains_key(id) && !read.contains(&(group.as_str(), *id))

@@ -354,9 +354,7 @@ async fn store(round: &mut Round<'_>, mut batch: Vec<Update>) -> Result<(), Obst
         match outcome {
             Ok(()) if !has_letters => held.push(quote(&group)),
             Ok(()) if is_current => {}
-            Err(failure)
-                if failure.code.is_retriable() || failure.code == ErrorCode::UnsupportedApi =>
-            {
+            Err(failure) if failure.code.is_retriable() => {
                 return Err(failure.into());
             }
             Err(failure) if failure.code != ErrorCode::StaleRequest => {

@@ -17,14 +17,14 @@ pub(crate) fn agreed_time<'a>(
 ) -> Option<TimestampMs> {
     let reports: Vec<_> = reports.collect();
     let time = |it: &&Report| it.time_ms(now_ms);
-    let mut times: Vec<_> = reports.iter().filter_map(time).chain([own_ms]).collect();
+    let mut times: Vec<_> = reports.iter().map(time).chain([own_ms]).collect();
     times.sort_unstable();
     let median = times[(times.len() - 1) / 2];
     let near = times.iter().filter(|it| it.abs_diff(median) <= OFFSET_MS_MAX).count();
     if near > 1 && 2 * near > times.len() {
         return Some(median);
     }
-    reports.iter().filter(|it| it.status.is_time_confirmed).filter_map(time).min()
+    reports.iter().filter(|it| it.status.is_time_confirmed).map(time).min()
 }
 
 #[cfg(test)]

@@ -17,16 +17,13 @@ pub struct Report {
     pub status: NodeStatusResponse,
     pub asked_ms: u64,
     pub(crate) received_ms: u64,
-    /// Such a node tells only its metadata index, and whether it has this node as fenced.
-    pub is_earlier_release: bool,
 }
 
 impl Report {
     /// The node's clock was read before the report was received, so it shows at least this by now.
-    pub fn time_ms(&self, now_ms: u64) -> Option<TimestampMs> {
+    pub fn time_ms(&self, now_ms: u64) -> TimestampMs {
         let age_ms = now_ms.saturating_sub(self.received_ms);
-        (!self.is_earlier_release)
-            .then(|| self.status.system_time_ms.saturating_add_unsigned(age_ms))
+        self.status.system_time_ms.saturating_add_unsigned(age_ms)
     }
 }
 

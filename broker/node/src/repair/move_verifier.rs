@@ -10,7 +10,7 @@ use tidemark_controller::{
     moves::{CompleteMoves, Reduction, Scan, Scanned},
 };
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, Offset, TopicPartition,
+    BrokerId, Failure, Offset, TopicPartition,
     messages::{ReadReplicaRequest, ReadReplicaResponse},
 };
 use tidemark_runtime::{long_scan::long_scan, tasks::Shutdown};
@@ -134,14 +134,6 @@ impl Verification {
                     return Turn::Blocked;
                 }
                 Ok(_) => pace(STEP_BYTES).await,
-                Err(failure) if failure.code == ErrorCode::UnsupportedApi => {
-                    tracing::warn!(
-                        partition = self.name(node),
-                        broker,
-                        "a move keeps a replica unverified, because its broker runs an earlier release"
-                    );
-                    self.next_replica();
-                }
                 Err(failure) => {
                     tracing::debug!(broker, %failure, "cannot verify a replica yet");
                     return Turn::Blocked;

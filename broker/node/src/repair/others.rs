@@ -6,8 +6,7 @@ use bytes::Bytes;
 use tidemark_partitions::{shard::RepairCommand, view::PartitionView};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
-    batch::batches,
-    messages::{FetchPartition, FetchRequest, Isolation, ReadReplicaRequest, ReadReplicaResponse},
+    messages::{ReadReplicaRequest, ReadReplicaResponse},
 };
 
 use super::pace;
@@ -49,7 +48,6 @@ impl<'a> OtherReplicas<'a> {
     }
 
     /// Whether a replica knows of no corruption, even after it has verified the batch at `offset`.
-    /// One of an earlier release cannot say, and hands the leadership on if it finds any.
     pub(crate) async fn is_intact(
         &mut self,
         broker: BrokerId,
@@ -57,10 +55,7 @@ impl<'a> OtherReplicas<'a> {
         offset: Offset,
     ) -> bool {
         let request = ReadReplicaRequest::new(partition, offset..offset + 1, true);
-        match self.read(broker, request).await {
-            Ok((response, _)) => response.damaged_from.is_none(),
-            Err(failure) => failure.code == ErrorCode::UnsupportedApi,
-        }
+        self.read(broker, request).await.is_ok_and(|(response, _)| response.damaged_from.is_none())
     }
 
     /// Whether the leader has an intact copy of all that a truncation would discard from `offsets`,
@@ -75,12 +70,7 @@ impl<'a> OtherReplicas<'a> {
         let (mut first, mut next) = (offsets.start, offsets.start);
         while next < offsets.end {
             let request = ReadReplicaRequest::new(view.id, next..offsets.end, true);
-            let response = match self.read(leader, request).await {
-                Err(failure) if failure.code == ErrorCode::UnsupportedApi => {
-                    return self.verify_by_fetching(leader, epoch, view, offsets).await;
-                }
-                response => response?.0,
-            };
+            let (response, _) = self.read(leader, request).await?;
             if response.leader_epoch != Some(epoch) {
                 let message = format!("broker {leader} does not lead in epoch {epoch}");
                 return Err(Failure::new(ErrorCode::NotLeader, message));
@@ -99,46 +89,6 @@ impl<'a> OtherReplicas<'a> {
                 pace(STEP_BYTES as usize).await;
             } else {
                 return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Like [`Self::verify_leader`], for a leader of an earlier release. It verifies what it serves
-    /// to consumers, which get only committed records.
-    async fn verify_by_fetching(
-        &mut self,
-        leader: BrokerId,
-        epoch: LeaderEpoch,
-        view: &PartitionView,
-        offsets: Range<Offset>,
-    ) -> Result<bool, Failure> {
-        let image = self.node.image();
-        let topic = image.topic_by_id(view.id.topic_id);
-        let is_compacted = topic.is_none_or(|topic| topic.config.cleanup_policy.compact);
-        let mut offset = if is_compacted { view.reader.log_start_offset() } else { offsets.start };
-        while offset < offsets.end {
-            let (partition, leader_epoch, max_bytes) = (view.id, Some(epoch), STEP_BYTES);
-            let request = FetchRequest {
-                max_wait_ms: 0,
-                min_bytes: 0,
-                max_bytes,
-                partitions: vec![FetchPartition { partition, leader_epoch, offset, max_bytes }],
-                isolation: Isolation::default(),
-            };
-            let (response, bytes) =
-                self.node.control.peers().ask(leader, &request, TIMEOUT).await?;
-            if let Some(Err(failure)) = response.partitions.into_iter().next()
-                && failure.code.is_retriable()
-            {
-                return Err(failure);
-            }
-            pace(bytes.len()).await;
-            let intact =
-                batches(bytes).map_while(|it| it.ok().filter(|it| it.verify_crc().is_ok()));
-            match intact.last().map(|batch| batch.header.next_offset()) {
-                Some(next) if next > offset => offset = next,
-                _ => return Ok(false),
             }
         }
         Ok(true)

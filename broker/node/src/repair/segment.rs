@@ -330,9 +330,6 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         let request = ReadReplicaRequest::new(self.view.id, wanted, false);
         let (response, bytes) = match self.others.read(broker, request).await {
             Ok(read) => read,
-            Err(failure) if failure.code == ErrorCode::UnsupportedApi => {
-                return Ok(Err(format!("broker {broker} must be upgraded to supply its copy")));
-            }
             Err(failure) => return Ok(Err(format!("broker {broker} cannot be asked: {failure}"))),
         };
         let lack = if offset < response.log_start_offset {

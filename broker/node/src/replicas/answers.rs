@@ -46,8 +46,6 @@ pub(crate) struct PushSource<'a> {
     pub view: Option<&'a Arc<PartitionView>>,
     pub cold_reads: &'a ColdReads,
     pub metrics: &'a Metrics,
-    /// Whether the follower checks the headers of batches. One of the first release does not.
-    pub(crate) follower_checks: bool,
 }
 
 impl ReplicaAnswer {
@@ -81,7 +79,7 @@ impl ReplicaAnswer {
         source: PushSource<'_>,
         bytes_max: usize,
     ) -> PushedAnswer {
-        let PushSource { view, cold_reads, metrics, follower_checks } = source;
+        let PushSource { view, cold_reads, metrics } = source;
         let push = ReplicaPush {
             partition,
             leader_epoch: self.to.leader_epoch,
@@ -93,7 +91,7 @@ impl ReplicaAnswer {
             refusal: None,
         };
         let with = |push, batches: FileSlice| {
-            let headers_crc = follower_checks.then(|| batches.headers_crc());
+            let headers_crc = batches.headers_crc();
             // After the log start in `push`, which it explains because it is recorded first.
             let deleted_below = view.and_then(|view| view.start().deleted_below);
             PushedAnswer { push, batches, headers_crc, deleted_below, next_offset: None }
@@ -123,9 +121,8 @@ impl ReplicaAnswer {
                 .await;
         };
         let served = |read: Read| {
-            // Batches go from the page cache to the socket only if the follower would notice that
-            // they were overwritten on their way.
-            let read = if follower_checks { read } else { read.lasting()? };
+            // Batches go from the page cache to the socket. The follower checks their headers, and so
+            // notices if they were overwritten on their way.
             let push = ReplicaPush {
                 high_watermark: read.high_watermark,
                 log_start_offset: read.log_start_offset,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidemark_protocol::{
     Offset,
-    messages::{ExplainedPushHeader, ReplicaPush},
+    messages::{ReplicaPush, ReplicaPushHeader},
 };
 use tidemark_storage::disk::FileSlice;
 
@@ -12,9 +12,9 @@ use tidemark_storage::disk::FileSlice;
 pub struct PushedAnswer {
     pub push: ReplicaPush,
     pub batches: FileSlice,
-    /// See [`ExplainedPushHeader::headers_crcs`]. `None`: leader or follower is of the first release.
-    pub(crate) headers_crc: Option<u32>,
-    /// See [`ExplainedPushHeader::deleted_below`].
+    /// See [`ReplicaPushHeader::headers_crcs`].
+    pub(crate) headers_crc: u32,
+    /// See [`ReplicaPushHeader::deleted_below`].
     pub deleted_below: Option<Offset>,
     /// Where batches of the log end. It does not travel.
     pub(super) next_offset: Option<Offset>,
@@ -23,21 +23,20 @@ pub struct PushedAnswer {
 /// The header and payload of a push frame.
 #[derive(Debug, Default)]
 pub struct Push {
-    pub header: ExplainedPushHeader,
+    pub header: ReplicaPushHeader,
     /// The batches of each answer.
     pub payload: Vec<FileSlice>,
     payload_bytes: usize,
 }
 
 impl Push {
-    /// Either all answers of a push have a checksum, or none.
     pub fn add(&mut self, answer: PushedAnswer) {
-        if answer.deleted_below.is_some() && answer.headers_crc.is_some() {
+        if answer.deleted_below.is_some() {
             self.header.deleted_below.resize(self.header.partitions.len(), None);
             self.header.deleted_below.push(answer.deleted_below);
         }
         self.header.partitions.push(answer.push);
-        self.header.headers_crcs.extend(answer.headers_crc);
+        self.header.headers_crcs.push(answer.headers_crc);
         self.payload_bytes += answer.batches.len();
         self.payload.push(answer.batches);
     }
@@ -51,20 +50,20 @@ impl Push {
     /// # Errors
     /// If the header contradicts itself or the payload.
     pub fn answers(
-        header: ExplainedPushHeader,
+        header: ReplicaPushHeader,
         mut payload: Bytes,
     ) -> Result<Vec<PushedAnswer>, &'static str> {
-        let ExplainedPushHeader { partitions, headers_crcs, deleted_below, .. } = header;
-        if !headers_crcs.is_empty() && headers_crcs.len() != partitions.len() {
+        let ReplicaPushHeader { partitions, headers_crcs, deleted_below } = header;
+        if headers_crcs.len() != partitions.len() {
             return Err("it does not have one checksum for each partition");
         }
-        let (mut headers_crcs, mut reasons) = (headers_crcs.into_iter(), deleted_below.into_iter());
-        let answers = partitions.into_iter().map(|push| {
+        let mut reasons = deleted_below.into_iter();
+        let answers = partitions.into_iter().zip(headers_crcs).map(|(push, headers_crc)| {
             if push.batch_bytes as usize > payload.len() {
                 return Err("it is shorter than it says");
             }
             let batches = payload.split_to(push.batch_bytes as usize).into();
-            let (headers_crc, deleted_below) = (headers_crcs.next(), reasons.next().flatten());
+            let deleted_below = reasons.next().flatten();
             Ok(PushedAnswer { push, batches, headers_crc, deleted_below, next_offset: None })
         });
         answers.collect()
@@ -73,11 +72,11 @@ impl Push {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_protocol::{TopicId, TopicPartition, messagepack, messages::ReplicaPushHeader};
+    use tidemark_protocol::{TopicId, TopicPartition};
 
     use super::*;
 
-    fn push_of(batches: &[&'static [u8]], headers_crc: Option<u32>) -> Push {
+    fn push_of(batches: &[&'static [u8]], headers_crc: u32) -> Push {
         let mut push = Push::default();
         for (batches, partition) in batches.iter().zip(0..) {
             push.add(PushedAnswer {
@@ -92,7 +91,7 @@ mod tests {
                     removals_end: 0,
                 },
                 batches: Bytes::from_static(batches).into(),
-                headers_crc: headers_crc.map(|crc| crc + partition),
+                headers_crc: headers_crc + partition,
                 deleted_below: (partition == 1).then_some(5),
                 next_offset: None,
             });
@@ -102,29 +101,18 @@ mod tests {
 
     #[test]
     fn each_answer_gets_its_batches_and_its_checksum() {
-        let push = push_of(&[b"one", b"", b"three"], Some(10));
+        let push = push_of(&[b"one", b"", b"three"], 10);
         let answers = Push::answers(push.header.clone(), "onethree".into()).unwrap();
         let found: Vec<_> = answers.iter().map(|one| (&*one.batches, one.headers_crc)).collect();
-        assert_eq!(found, [(&b"one"[..], Some(10)), (b"", Some(11)), (b"three", Some(12))]);
+        assert_eq!(found, [(&b"one"[..], 10), (b"", 11), (b"three", 12)]);
         let reasons: Vec<_> = answers.iter().map(|one| one.deleted_below).collect();
         assert_eq!(reasons, [None, Some(5), None]);
 
         assert!(Push::answers(push.header.clone(), "onethre".into()).is_err());
         let mut lacking = push.header;
         lacking.headers_crcs.pop();
+        assert!(Push::answers(lacking.clone(), "onethree".into()).is_err());
+        lacking.headers_crcs.clear();
         assert!(Push::answers(lacking, "onethree".into()).is_err());
-    }
-
-    #[test]
-    fn a_push_without_checksums_is_one_of_the_first_release() {
-        let ours = push_of(&[b"one", b""], None).header;
-        let theirs = ReplicaPushHeader { partitions: ours.partitions.clone() };
-        let (mut our_bytes, mut their_bytes) = (Vec::new(), Vec::new());
-        messagepack::encode(&ours, &mut our_bytes).unwrap();
-        messagepack::encode(&theirs, &mut their_bytes).unwrap();
-        assert_eq!(our_bytes, their_bytes);
-
-        let received: ExplainedPushHeader = messagepack::decode(&their_bytes, 2).unwrap();
-        assert_eq!(Push::answers(received, "one".into()).unwrap()[0].headers_crc, None);
     }
 }

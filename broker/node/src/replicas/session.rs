@@ -13,7 +13,7 @@ use tidemark_partitions::{
 };
 use tidemark_protocol::{
     Offset, TopicPartition,
-    messages::{AwaitedPositionsRequest, ReplicaPosition},
+    messages::{ReplicaPosition, ReplicaPositionsRequest},
 };
 use tidemark_replication::{FetchId, ReplicaId};
 use tidemark_runtime::{sandbox::Report, tasks::Shutdown};
@@ -42,8 +42,6 @@ pub struct Session {
     pub(super) follower: ReplicaId,
     /// Among the follower's streams.
     pub(super) index: u16,
-    /// See [`PushSource::follower_checks`].
-    follower_checks: bool,
     pub(super) due: Outbox<ReplicaAnswer>,
     /// The same for partitions in which it catches up: sent one by one, as there is room for them.
     copies: Outbox<ReplicaAnswer>,
@@ -63,9 +61,9 @@ pub trait ReplicaPushes: Send + Sync + 'static {
 }
 
 impl Session {
-    pub fn new(follower: ReplicaId, index: u16, follower_checks: bool, ended: Shutdown) -> Self {
+    pub fn new(follower: ReplicaId, index: u16, ended: Shutdown) -> Self {
         let (due, copies, partitions, awaited, pinged) = Default::default();
-        Self { follower, index, follower_checks, due, copies, partitions, awaited, pinged, ended }
+        Self { follower, index, due, copies, partitions, awaited, pinged, ended }
     }
 
     /// Queues an answer. Returns whether the outbox has to be woken for it.
@@ -86,7 +84,7 @@ impl Session {
     }
 
     /// Takes in the follower's new positions; none at all asks for a sign of life.
-    pub async fn positions(&self, node: &Node, request: AwaitedPositionsRequest) {
+    pub async fn positions(&self, node: &Node, request: ReplicaPositionsRequest) {
         self.note_awaited(&request);
         let positions = request.positions;
         if positions.is_empty() {
@@ -112,7 +110,7 @@ impl Session {
         }
     }
 
-    pub(super) fn note_awaited(&self, request: &AwaitedPositionsRequest) {
+    pub(super) fn note_awaited(&self, request: &ReplicaPositionsRequest) {
         let mut awaited = self.lock_awaited();
         for (index, position) in request.positions.iter().enumerate() {
             if request.awaited.get(index) == Some(&true) {
@@ -248,8 +246,7 @@ impl Session {
         answer: ReplicaAnswer,
     ) -> PushedAnswer {
         let Node { cold_reads, metrics, .. } = node;
-        let source =
-            PushSource { view, cold_reads, metrics, follower_checks: self.follower_checks };
+        let source = PushSource { view, cold_reads, metrics };
         answer.read(partition, source, partition_bytes_max(node)).await
     }
 

@@ -152,7 +152,7 @@ mod tests {
     use tidemark_partitions::shard::Moved;
     use tidemark_protocol::{
         TopicId,
-        messages::{AwaitedPositionsRequest, Position},
+        messages::{Position, ReplicaPositionsRequest},
     };
     use tidemark_replication::{FetchId, ReplicaId};
     use tidemark_runtime::tasks::Shutdown;
@@ -172,7 +172,7 @@ mod tests {
 
     fn begin(sessions: &Sessions, index: u16) -> (Arc<Session>, Shutdown) {
         let ended = Shutdown::new();
-        let session = Arc::new(Session::new(FOLLOWER, index, true, ended.clone()));
+        let session = Arc::new(Session::new(FOLLOWER, index, ended.clone()));
         sessions.begin(&session).unwrap();
         (session, ended)
     }
@@ -197,7 +197,7 @@ mod tests {
         let sessions = Sessions::default();
         let (session, _) = begin(&sessions, 0);
         for is_awaited in [false, true, false] {
-            let request = AwaitedPositionsRequest::new(1, vec![position(0)], vec![is_awaited]);
+            let request = ReplicaPositionsRequest::new(1, vec![position(0)], vec![is_awaited]);
             session.note_awaited(&request);
             answer(&sessions, 0, Urgency::Deferred);
             assert_eq!(taken(&session).len(), usize::from(is_awaited));
@@ -225,7 +225,7 @@ mod tests {
     fn a_further_stream_needs_the_first_of_its_run_and_an_index_below_the_limit() {
         let sessions = Sessions::default();
         let is_accepted = |follower, index| {
-            sessions.begin(&Arc::new(Session::new(follower, index, true, Shutdown::new()))).is_ok()
+            sessions.begin(&Arc::new(Session::new(follower, index, Shutdown::new()))).is_ok()
         };
         assert!(!is_accepted(FOLLOWER, 1) && is_accepted(FOLLOWER, 0));
         assert!(!is_accepted(ReplicaId { broker_epoch: 6, ..FOLLOWER }, 1));

@@ -18,9 +18,7 @@ use tidemark_partitions::shard::{Command, LeaderAnswer, OwnPosition, ShardBatch,
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, Failure, TopicPartition,
     frame::Frame,
-    messages::{
-        AwaitedPositionsRequest, ParallelReplicateRequest, ReplicaPosition, ReplicateRequest,
-    },
+    messages::{ReplicaPosition, ReplicaPositionsRequest, ReplicateRequest},
 };
 use tokio::{
     sync::mpsc,
@@ -217,10 +215,10 @@ impl Link {
             broker_id: node.id,
             broker_epoch,
             leader_id: self.leader,
+            index,
         };
-        let (correlation, answer) =
-            peer.begin(&ParallelReplicateRequest::new(request, index)).await?;
-        let opened = peer.finish::<ParallelReplicateRequest>(answer, OPEN_TIMEOUT).await?.0;
+        let (correlation, answer) = peer.begin(&request).await?;
+        let opened = peer.finish::<ReplicateRequest>(answer, OPEN_TIMEOUT).await?.0;
         Ok(Connected { peer, pushes, correlation, broker_epoch, streams_max: opened.streams_max })
     }
 
@@ -332,7 +330,7 @@ impl Connected {
         let sent = positions.iter().map(|&(partition, OwnPosition { position, .. })| {
             ReplicaPosition { partition, position }
         });
-        let request = AwaitedPositionsRequest::new(self.correlation, sent.collect(), awaited)
+        let request = ReplicaPositionsRequest::new(self.correlation, sent.collect(), awaited)
             .with_unconfirmed_ends(positions.iter().map(|(_, own)| own.unconfirmed_end));
         self.peer.tell(&request).await
     }

@@ -27,13 +27,8 @@ pub struct LeaderAnswer {
 
 impl LeaderAnswer {
     /// Splits the payload into batches and checks them. That takes time, so it is no work of
-    /// the shard's. `headers_crc`: what the leader says of them; `None` from one of the first release.
-    pub fn new(
-        leader: BrokerId,
-        push: ReplicaPush,
-        payload: Bytes,
-        headers_crc: Option<u32>,
-    ) -> Self {
+    /// the shard's. `headers_crc`: what the leader says of them.
+    pub fn new(leader: BrokerId, push: ReplicaPush, payload: Bytes, headers_crc: u32) -> Self {
         let mut answer = Self {
             leader,
             push,
@@ -41,7 +36,7 @@ impl LeaderAnswer {
             unconfirmed_end: None,
             deleted_below: None,
         };
-        if headers_crc.is_some_and(|crc| crc != FileSlice::from(payload.clone()).headers_crc()) {
+        if headers_crc != FileSlice::from(payload.clone()).headers_crc() {
             let problem = "the batches differ from those that the leader read: they were corrupted in transit, or the leader has since truncated its log";
             answer.batches = Err(problem.to_owned());
         } else if let Some(ReplicaRefusal::Error { .. }) = push.refusal {

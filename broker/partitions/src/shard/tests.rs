@@ -218,7 +218,8 @@ fn an_answer_to_an_older_question_changes_nothing() {
                 batch_bytes: u32::try_from(payload.len()).unwrap(),
                 refusal,
             };
-            let answer = LeaderAnswer::new(1, push, payload, None);
+            let crc = tidemark_storage::disk::FileSlice::from(Bytes::clone(&payload)).headers_crc();
+            let answer = LeaderAnswer::new(1, push, payload, crc);
             pair[2].tell(Command::LeaderAnswer(Box::new(answer)));
         }
     }

@@ -91,7 +91,7 @@ async fn flush_all(broker: &Guarded) -> (Offset, Vec<String>) {
     nodes.insert(broker.id);
     // The setting may still name a controller that has been removed.
     if broker.config.controllers.keys().any(|id| !nodes.contains(id)) {
-        let quorum = describe_quorum_anywhere(broker.clone(), DescribeQuorumRequest {});
+        let quorum = describe_quorum_anywhere(broker.clone(), DescribeQuorumRequest::default());
         match tokio::time::timeout(QUORUM_TIMEOUT, Box::pin(quorum)).await {
             Ok(Ok(quorum)) => nodes.extend(quorum.members.iter().map(|member| member.id.node)),
             _ => nodes.extend(broker.config.controllers.keys()),

@@ -59,9 +59,6 @@ pub async fn plan_balance(
     let (reports, failures) = reports::collect_current(&broker, &image).await;
     let unmeasured = reports.iter().find(|(_, report)| report.capacity_bytes == 0);
     let missing = match failures.first_key_value() {
-        Some((id, it)) if it.code == ErrorCode::UnsupportedApi => {
-            Some(format!("broker {id} runs an earlier release"))
-        }
         Some((id, it)) => Some(format!("broker {id} has not reported its load ({})", it.message)),
         None => unmeasured.map(|(id, _)| format!("broker {id} does not know its disk space")),
     };

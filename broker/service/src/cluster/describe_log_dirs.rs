@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use tidemark_protocol::{
     Failure,
     messages::{
-        DescribeLogDirsResponse, LogDirDescription, Operation, PageCursor, PageEnd,
-        PagedLogDirsRequest, PagedLogDirsResponse, TopicSize,
+        DescribeLogDirsRequest, DescribeLogDirsResponse, LogDirDescription, Operation, PageCursor,
+        PageEnd, TopicSize,
     },
 };
 use tidemark_security::access::CLUSTER;
@@ -18,8 +18,8 @@ const PAGE_TOPICS: usize = 10_000;
 
 pub fn describe_log_dirs(
     broker: &Guarded,
-    request: &PagedLogDirsRequest,
-) -> Result<PagedLogDirsResponse, Failure> {
+    request: &DescribeLogDirsRequest,
+) -> Result<DescribeLogDirsResponse, Failure> {
     broker.require(Operation::Describe, CLUSTER)?;
     let (topics, next) = match &request.from_topic {
         _ if request.omit_topics => (Vec::new(), None),
@@ -28,7 +28,7 @@ pub fn describe_log_dirs(
     };
     let dir = LogDirDescription { topics, ..data_directory(broker) };
     let page = request.from_topic.as_ref().map(|_| PageEnd::new(broker.id, next));
-    Ok(PagedLogDirsResponse::new(DescribeLogDirsResponse { dirs: vec![dir] }, page))
+    Ok(DescribeLogDirsResponse { dirs: vec![dir], page })
 }
 
 /// The data directory, without its topics.

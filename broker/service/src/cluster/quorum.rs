@@ -10,8 +10,7 @@ use tidemark_protocol::{
     api::Request,
     messages::{
         ChangeQuorumRequest, ChangeQuorumResponse, DescribeQuorumRequest, DescribeQuorumResponse,
-        FeatureLevels, NodeLevel, Operation, QuorumHelloRequest, QuorumMember,
-        QuorumWithLevelsRequest, QuorumWithLevelsResponse, VoterId,
+        FeatureLevels, NodeLevel, Operation, QuorumHelloRequest, QuorumMember, VoterId,
     },
 };
 use tidemark_security::access::CLUSTER;
@@ -51,14 +50,6 @@ pub async fn describe_quorum_anywhere(
     ask_active(broker, request, Operation::Describe, ANSWER_TIMEOUT, describe_quorum).await
 }
 
-/// [`describe_with_levels`] by the active controller, wherever it is.
-pub async fn describe_with_levels_anywhere(
-    broker: Guarded,
-    request: QuorumWithLevelsRequest,
-) -> Result<QuorumWithLevelsResponse, Failure> {
-    ask_active(broker, request, Operation::Describe, ANSWER_TIMEOUT, describe_with_levels).await
-}
-
 /// [`change_quorum`] by the active controller, wherever it is.
 pub async fn change_quorum_anywhere(
     broker: Guarded,
@@ -76,9 +67,10 @@ pub async fn change_quorum_anywhere(
     Ok(response)
 }
 
-pub(crate) async fn describe_quorum(
+/// Describes the quorum and, if asked, the feature levels of the cluster and its nodes.
+pub async fn describe_quorum(
     broker: Guarded,
-    _request: DescribeQuorumRequest,
+    request: DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, Failure> {
     broker.require(Operation::Describe, CLUSTER)?;
     let status = active(&broker)?.status().await?;
@@ -88,12 +80,14 @@ pub(crate) async fn describe_quorum(
             "this controller has just stepped down",
         ));
     }
+    let levels = if request.include_levels { Some(levels(&broker).await?) } else { None };
     Ok(DescribeQuorumResponse {
         leader: broker.id,
         term: status.term,
         committed_index: status.committed_index,
         log_end_index: status.log_end_index,
         members: members(&broker, &status),
+        levels,
     })
 }
 
@@ -109,16 +103,6 @@ pub(super) fn members(broker: &Broker, status: &QuorumStatus) -> Vec<QuorumMembe
     };
     let voters = status.voters.iter().map(|one| member(one, true));
     voters.chain(status.learners.iter().map(|one| member(one, false))).collect()
-}
-
-/// Describes the quorum and, if asked, the feature levels of the cluster and its nodes.
-pub async fn describe_with_levels(
-    broker: Guarded,
-    request: QuorumWithLevelsRequest,
-) -> Result<QuorumWithLevelsResponse, Failure> {
-    let quorum = describe_quorum(broker.clone(), DescribeQuorumRequest {}).await?;
-    let levels = if request.include_levels { Some(levels(&broker).await?) } else { None };
-    Ok(QuorumWithLevelsResponse::new(quorum, levels))
 }
 
 async fn levels(broker: &Broker) -> Result<FeatureLevels, Failure> {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tidemark_cluster::peers::pause;
 use tidemark_coordinator::groups::{
     self, CommitOffsets, Committer, DeleteOffsets, FetchOffsets, GroupRequest, GroupResponse,
@@ -10,8 +9,7 @@ use tidemark_coordinator::groups::{
 };
 use tidemark_node::coordinators::topics;
 use tidemark_protocol::{
-    Failure, NodeId, TopicPartition,
-    api::{Api, Request},
+    Failure, NodeId,
     messages::{
         CommitOffsetsRequest, CommitOffsetsResponse, CommittedOffset, CoordinatorKind,
         DeleteOffsetsRequest, DeleteOffsetsResponse, FetchOffsetsRequest, FetchOffsetsResponse,
@@ -31,23 +29,6 @@ use crate::{
 
 /// Longest wait for one coordinator before the present one is looked up again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A [`FetchOffsetsRequest`] with the field that brokers append when they forward one.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ExtendedFetchOffsets {
-    group: String,
-    member: Option<GroupMember>,
-    partitions: Option<Vec<TopicPartition>>,
-    require_stable: bool,
-    /// Whether negative offsets are returned in their stored form. Otherwise they count as none.
-    #[serde(default)]
-    with_negative: bool,
-}
-
-impl Request for ExtendedFetchOffsets {
-    const API: Api = Api::FetchOffsets;
-    type Response = FetchOffsetsResponse;
-}
 
 pub async fn commit_offsets(
     broker: Guarded,
@@ -104,11 +85,10 @@ async fn submit_commit(
 /// Reads the offsets of a group that this broker coordinates.
 pub async fn fetch_offsets(
     broker: Guarded,
-    request: ExtendedFetchOffsets,
+    request: FetchOffsetsRequest,
 ) -> Result<FetchOffsetsResponse, Failure> {
-    let ExtendedFetchOffsets { group, member, partitions, require_stable, with_negative } = request;
-    let lists_all = partitions.is_none();
-    let request = FetchOffsetsRequest { group, member, partitions, require_stable };
+    let with_negative = request.with_negative;
+    let lists_all = request.partitions.is_none();
     let mut response =
         fetch_allowed(&broker, request, async |request| ask_here(&broker, request).await).await?;
     if !with_negative {
@@ -194,9 +174,7 @@ async fn ask_other(
     request: &FetchOffsetsRequest,
 ) -> Result<Vec<FetchedOffset>, Failure> {
     let peers = broker.control.peers();
-    let FetchOffsetsRequest { group, member, partitions, require_stable } = request.clone();
-    let request =
-        ExtendedFetchOffsets { group, member, partitions, require_stable, with_negative: true };
+    let request = FetchOffsetsRequest { with_negative: true, ..request.clone() };
     let (answer, _payload) = peers.ask(other, &request, ATTEMPT_TIMEOUT).await?;
     let (theirs, _payload) = peers.ask(other, &MetadataRequest::NO_TOPICS, ATTEMPT_TIMEOUT).await?;
     broker.image_from(theirs.metadata_index).await?;
@@ -207,7 +185,7 @@ async fn ask_here(
     broker: &Guarded,
     request: FetchOffsetsRequest,
 ) -> Result<Vec<FetchedOffset>, Failure> {
-    let FetchOffsetsRequest { group, member, partitions, require_stable } = request;
+    let FetchOffsetsRequest { group, member, partitions, require_stable, .. } = request;
     let member = member.map(|member| (member.member, member.epoch));
     let partition = topics::partition_of_group(&broker.image(), &group)?;
     let fetch = FetchOffsets { group, member, partitions, require_stable };

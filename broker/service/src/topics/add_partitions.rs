@@ -6,7 +6,6 @@ use tidemark_protocol::{
     messages::{AddPartitionsRequest, AddPartitionsResponse, Operation},
 };
 
-use super::create_topic::keep_placed;
 use crate::{Guarded, audit, refuse_internal, require_disk, topic, wrong_answer};
 
 pub async fn add_partitions(
@@ -37,19 +36,15 @@ async fn add(
     if !request.validate_only {
         require_disk(&broker)?;
     }
-    let known = broker.image().topic(&request.name).map(|it| (it.id, it.partition_count()));
     let command = AddPartitions {
         name: request.name.clone(),
         partitions: request.partitions,
         seed: broker.tasks.random_seed(),
         validate_only: request.validate_only,
-        replicas: replicas.clone(),
+        replicas,
     };
     let command = Command::AddPartitions(command);
     let answer = broker.change_topic(&request.name, command, request.timeout_ms).await?;
     let Answer::PartitionsAdded(response) = answer else { return Err(wrong_answer(&answer)) };
-    if let Some((id, present)) = known.filter(|_| !request.validate_only) {
-        keep_placed(&broker, id, present, replicas, request.timeout_ms).await?;
-    }
     Ok(response)
 }

@@ -1,19 +1,13 @@
 //! Creates a topic. Responds once it accepts records.
 
-use std::sync::Arc;
-
 use tidemark_controller::{Answer, Command, CreateTopic, settings};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, PartitionIndex, TopicId, TopicPartition,
-    messages::{
-        CreateTopicRequest, CreateTopicResponse, Operation, PartitionMove,
-        ReassignPartitionsRequest,
-    },
+    BrokerId, ErrorCode, Failure, TopicId,
+    messages::{CreateTopicRequest, CreateTopicResponse, Operation},
 };
 
 use crate::{
-    Guarded, audit, broker::Broker, cluster::reassign_partitions::begin_moves, refuse_internal,
-    require_bucket_for, require_disk, topic, wrong_answer,
+    Guarded, audit, refuse_internal, require_bucket_for, require_disk, topic, wrong_answer,
 };
 
 pub async fn create_topic(
@@ -62,7 +56,7 @@ async fn create(
         seed: broker.tasks.random_seed(),
         validate_only: request.validate_only,
         given: Some(given),
-        replicas: replicas.clone(),
+        replicas,
     };
     let answer = broker.change_metadata(Command::CreateTopic(command), request.timeout_ms).await?;
     let Answer::TopicCreated(mut response) = answer else { return Err(wrong_answer(&answer)) };
@@ -72,42 +66,10 @@ async fn create(
         // Not a retriable code: a retry would report that the topic exists.
         return Err(Failure::new(ErrorCode::StorageFailed, message));
     }
-    if !request.validate_only {
-        keep_placed(&broker, id, 0, replicas, request.timeout_ms).await?;
-    }
     Ok(response)
 }
 
 /// Refuses a topic that no rule allows the caller to create.
 pub fn may_create(broker: &Guarded, name: &str) -> Result<(), Failure> {
     broker.require_request(Operation::Create, topic(name))
-}
-
-/// Moves new partitions to where the request wants them. Only a controller of an earlier version,
-/// which places them itself, leaves anything to be done.
-pub(crate) async fn keep_placed(
-    broker: &Arc<Broker>,
-    topic_id: TopicId,
-    first_partition: PartitionIndex,
-    replicas: Vec<Vec<BrokerId>>,
-    timeout_ms: u32,
-) -> Result<(), Failure> {
-    let image = broker.image();
-    let moves = (first_partition..).zip(replicas).filter_map(|(partition, replicas)| {
-        let partition = TopicPartition { topic_id, partition };
-        let is_elsewhere = image.partition(partition)?.replicas != replicas;
-        is_elsewhere.then_some(PartitionMove { partition, replicas: Some(replicas) })
-    });
-    let moves: Vec<_> = moves.collect();
-    if moves.is_empty() {
-        return Ok(());
-    }
-    let request = ReassignPartitionsRequest {
-        moves,
-        throttle_bytes_per_second: None,
-        validate_only: false,
-        timeout_ms,
-    };
-    let moved = begin_moves(broker, request, false).await?;
-    moved.moves.into_iter().collect()
 }

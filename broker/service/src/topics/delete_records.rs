@@ -17,7 +17,8 @@ use tidemark_partitions::{
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset,
     messages::{
-        DeleteRecordsPartition, DeleteRecordsResponse, Operation, RecordTrimsRequest, TrimRequest,
+        DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, Operation,
+        RecordTrimsRequest,
     },
 };
 use tidemark_security::access::CLUSTER;
@@ -33,7 +34,7 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub async fn delete_records(
     broker: Guarded,
-    request: TrimRequest,
+    request: DeleteRecordsRequest,
 ) -> Result<DeleteRecordsResponse, Failure> {
     if request.keeps_offloaded {
         // It can bring back records that somebody else has deleted.

@@ -4,8 +4,7 @@ use tidemark_partitions::view::PartitionView;
 use tidemark_protocol::{
     Failure, TopicPartition,
     messages::{
-        DescribeTopicResponse, LogDescription, Operation, PageCursor, PageEnd,
-        PagedDescribeTopicRequest, PagedDescribeTopicResponse,
+        DescribeTopicRequest, DescribeTopicResponse, LogDescription, Operation, PageCursor, PageEnd,
     },
 };
 
@@ -13,8 +12,8 @@ use crate::{Guarded, broker::Broker, metadata::shown, pages::PageSize, topic as 
 
 pub fn describe_topic(
     broker: &Guarded,
-    request: &PagedDescribeTopicRequest,
-) -> Result<PagedDescribeTopicResponse, Failure> {
+    request: &DescribeTopicRequest,
+) -> Result<DescribeTopicResponse, Failure> {
     let image = broker.image();
     let topic = broker.require_topic(&image, Operation::Describe, &request.name)?;
     let mut described = shown(broker, &image, topic);
@@ -34,9 +33,8 @@ pub fn describe_topic(
     let may_see_settings = broker.may(&image, Operation::DescribeConfigs, named(&topic.name));
     let settings = image.effective_settings(topic).describe();
     let settings = if may_see_settings { settings } else { Vec::new() };
-    let response = DescribeTopicResponse { topic: described, settings, logs };
     let page = request.from_partition.map(|_| PageEnd::new(broker.id, next));
-    Ok(PagedDescribeTopicResponse::new(response, page))
+    Ok(DescribeTopicResponse { topic: described, settings, logs, page })
 }
 
 fn describe(broker: &Broker, view: &PartitionView) -> LogDescription {

@@ -26,7 +26,7 @@ use crate::server::ServerError;
 
 /// Waits until the log of the topic's first partition ends at `offset`.
 async fn appended(client: &mut Client, topic: &str, offset: u64) {
-    let request = DescribeTopicRequest { name: topic.to_owned() };
+    let request = DescribeTopicRequest { name: topic.to_owned(), from_partition: None };
     loop {
         let (response, _) = client.call(&request, Bytes::new()).await;
         if response.unwrap().logs[0].log_end_offset == offset {
@@ -94,7 +94,11 @@ async fn a_failed_flush_is_final_and_reads_continue() {
     assert_eq!(refusal(&mut client, topic).await, ErrorCode::StorageFailed);
     assert_eq!(refusal(&mut client, other).await, ErrorCode::StorageFailed);
     let partition = DeleteRecordsPartition { partition: topic, before_offset: None };
-    let request = DeleteRecordsRequest { timeout_ms: 10_000, partitions: vec![partition] };
+    let request = DeleteRecordsRequest {
+        timeout_ms: 10_000,
+        partitions: vec![partition],
+        keeps_offloaded: false,
+    };
     let (response, _) = client.call(&request, Bytes::new()).await;
     let refused = response.unwrap().partitions.remove(0).unwrap_err();
     assert_eq!(refused.code, ErrorCode::StorageFailed);
@@ -282,7 +286,7 @@ async fn records_intact_only_in_the_page_cache_are_served_and_reported() {
     let scrubbed = broker.inner().find_partition(orders).unwrap().reader.scrub(0, 1 << 20);
     assert_eq!(scrubbed.unwrap().only_in_memory, Some(0..1));
 
-    let request = DescribeTopicRequest { name: "orders".to_owned() };
+    let request = DescribeTopicRequest { name: "orders".to_owned(), from_partition: None };
     let trouble = client.call(&request, Bytes::new()).await.0.unwrap().logs.remove(0).trouble;
     assert!(
         trouble.is_some_and(|it| it.contains("offset 0") && it.contains("only in the page cache"))

@@ -257,7 +257,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Introduces this client as a node of the broker's cluster.
     pub(super) async fn introduced(mut self) -> Self {
         let (metadata, _) = self.call(&MetadataRequest::default(), Bytes::new()).await;
-        let introduction = IntroduceRequest { node: 2, cluster_id: metadata.unwrap().cluster_id };
+        let introduction = IntroduceRequest::new(2, metadata.unwrap().cluster_id, 5);
         self.send(&introduction, Bytes::new()).await;
         self
     }

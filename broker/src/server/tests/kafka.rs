@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidemark_protocol::kafka::{
     Decodable, Encodable, HeaderVersion, Message, StrBytes,
     apis::{APIS, Api},
-    message_set::to_set,
+    message_set::{Bounds, to_set},
     messages::{
         ApiKey, ApiVersionsRequest, ApiVersionsResponse, CreateTopicsRequest, CreateTopicsResponse,
         DeleteRecordsRequest, DeleteRecordsResponse, DescribeConfigsRequest,
@@ -248,7 +248,7 @@ async fn produce_and_fetch_work_in_every_version() {
 
         let records = |is_old, magic| {
             let batch = recent(&["a", "b"]);
-            if is_old { to_set(batch, magic, 0, usize::MAX).unwrap().set } else { batch }
+            if is_old { to_set(batch, magic, 0, Bounds::UNLIMITED).unwrap().set } else { batch }
         };
         let data = PartitionProduceData::default()
             .with_records(Some(records(version < 3, u8::from(version == 2))));

@@ -83,6 +83,7 @@ async fn negative_offsets_are_stored_and_native_clients_see_no_offset() {
             member: None,
             partitions,
             require_stable: false,
+            with_negative: false,
         };
         let one = native.ask(&fetch(Some(vec![partition]))).await.unwrap();
         assert_eq!(one.partitions[0].outcome, Ok(None));

@@ -5,7 +5,7 @@ use tidemark_protocol::{
     batch::{BatchBuilder, Compression, batches},
     kafka::{
         apis,
-        message_set::{to_batch, to_set},
+        message_set::{Bounds, to_batch, to_set},
         messages::{
             ApiKey, EndTxnRequest, EndTxnResponse, FindCoordinatorRequest, FindCoordinatorResponse,
             InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse,
@@ -54,7 +54,7 @@ async fn records_are_written_found_and_read_in_version_0() {
     broker.connect().await.create_topic(TOPIC, 1).await;
     let mut client = Kafka::connect(broker.address).await;
 
-    let set = to_set(recent(&["a", "b"]), 0, 0, usize::MAX).unwrap().set;
+    let set = to_set(recent(&["a", "b"]), 0, 0, Bounds::UNLIMITED).unwrap().set;
     let produced = ask(&mut client, 0, 0, &produce(&set)).await;
     // The response has no error, and offset 0.
     assert_eq!(produced, one(&[0; 10]));
@@ -67,7 +67,7 @@ async fn records_are_written_found_and_read_in_version_0() {
     let fetched = ask(&mut client, 1, 0, &fetch(0, 1 << 20)).await;
     let head = one(b"\0\0\0\0\0\0\0\0\0\x02");
     assert_eq!(fetched[..head.len()], head);
-    let found = to_batch(fetched.slice(head.len() + 4..)).unwrap();
+    let found = to_batch(fetched.slice(head.len() + 4..), usize::MAX).unwrap();
     assert_eq!(values(found), ["a", "b"]);
 
     // This message set is shorter than its declared length.
@@ -100,7 +100,7 @@ async fn messages(client: &mut Kafka, offset: u64) -> Vec<String> {
     let fetched = ask(client, 1, 0, &fetch(offset, 1)).await;
     let head_bytes = one(&[0; 14]).len();
     assert_eq!(fetched[head_bytes - 14..head_bytes - 12], [0; 2], "{fetched:?}");
-    values(to_batch(fetched.slice(head_bytes..)).unwrap())
+    values(to_batch(fetched.slice(head_bytes..), usize::MAX).unwrap())
 }
 
 /// An old consumer advances only by messages, so it would be stuck at a transaction marker.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use tidemark_protocol::{
     batch::{BatchBuilder, Compression, batches},
     kafka::messages::{
@@ -18,14 +17,12 @@ use tidemark_protocol::{
         produce_request::{PartitionProduceData, TopicProduceData},
         produce_response::PartitionProduceResponse,
     },
-    messages::CreateTopicRequest,
 };
-use tidemark_runtime::disk::{Fault, FaultyDisk};
+use tidemark_runtime::disk::FaultyDisk;
 
 use super::{
-    harness::{TestBroker, batch, create_request, now_ms},
+    harness::{TestBroker, batch, now_ms},
     kafka::{Kafka, text},
-    nodes::register_old,
 };
 
 const TOPIC: i8 = 2;
@@ -153,32 +150,6 @@ async fn kafka_topic_settings_are_accepted_and_described_unchanged() {
     assert_eq!(code, INVALID_CONFIG, "{why}");
     let (code, why) = client.create("odd", &[("retention.ms", "soon")]).await;
     assert!(code == INVALID_CONFIG && why.contains("retention.ms cannot be"), "{why}");
-    broker.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn settings_that_an_earlier_version_would_lose_wait_for_its_upgrade() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
-    let broker =
-        TestBroker::start_on(disk.clone(), dir.path(), &[("initial_feature_level", "1")]).await;
-    let mut native = broker.connect().await;
-    native.create_topic("orders", 1).await;
-    register_old(&mut broker.connect().await).await;
-    let mut client = Kafka::connect(broker.address).await;
-    let name = "message.timestamp.type";
-    assert_eq!(client.create("dated", &[(name, "CreateTime")]).await, (0, String::new()));
-    assert_eq!(client.alter(TOPIC, "orders", &[(name, None)]).await, (0, String::new()));
-
-    // The active controller may run the older release too. Here it is blocked, and takes no commands.
-    disk.set(Fault::SyncsWait("metadata"));
-    native.send(&create_request("payments"), Bytes::new()).await;
-    disk.holds_up(1).await;
-    let (code, why) = client.create("returns", &[(name, "LogAppendTime")]).await;
-    assert!(code != 0 && why.contains("broker 9"), "{why}");
-    let (code, why) = client.alter(TOPIC, "orders", &[(name, Some("LogAppendTime"))]).await;
-    assert!(code != 0 && why.contains("broker 9"), "{why}");
-    disk.set(Fault::None);
-    native.receive::<CreateTopicRequest>().await.0.unwrap();
     broker.stop().await;
 }
 

@@ -5,13 +5,12 @@ use std::{fs, sync::Arc};
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tidemark_cluster::{dial::Protection, peer::Peer};
-use tidemark_controller::{Command, IncarnationId, RegisterBroker};
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure,
     api::Api,
     messages::{
-        ChangeAccessRequest, ControllerCommandRequest, FetchMetadataRequest, IntroduceRequest,
-        MeasureLagRequest, MetadataRequest, QuorumHelloRequest,
+        ChangeAccessRequest, FetchMetadataRequest, IntroduceRequest, MeasureLagRequest,
+        MetadataRequest, QuorumHelloRequest,
     },
 };
 use tidemark_runtime::{
@@ -24,7 +23,7 @@ use tidemark_tls::{Authority, Member, any_node_name};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    time::{Duration, Instant, sleep},
+    time::Duration,
 };
 use tokio_rustls::TlsConnector;
 
@@ -40,43 +39,26 @@ async fn measure(client: &mut Client) -> Result<(), Failure> {
     client.call(&request, Bytes::new()).await.0.map(drop)
 }
 
-/// Registers broker 9 as one of the first release, and waits until it may send internode requests.
-pub(super) async fn register_old(client: &mut Client) {
-    let register = Command::RegisterBroker(RegisterBroker {
-        broker_id: 9,
-        incarnation: IncarnationId([9; 16]),
-        directory: DirectoryId([9; 16]),
-        host: "localhost".to_owned(),
-        port: 1,
-        rack: None,
-        previous_broker_epoch: None,
-        supports_access: false,
-    });
-    let register = ControllerCommandRequest { command: register.encode(), timeout_ms: 10_000 };
-    client.call(&register, Bytes::new()).await.0.unwrap();
-    // The broker follows the controller a moment later.
-    let deadline = Instant::now() + WAIT_MAX;
-    while measure(client).await.is_err() {
-        assert!(Instant::now() < deadline, "an old node is refused");
-        sleep(Duration::from_millis(10)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_cannot_send_internode_requests() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = TestBroker::start_with(dir.path(), &[("initial_feature_level", "1")]).await;
+    let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
     let refused = measure(&mut client).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotAuthorized, "{refused}");
     assert!(refused.message.contains("measure_lag"), "{refused}");
     measure(&mut client.introduced().await).await.unwrap();
 
-    // A node of the first release does not introduce itself. It follows the metadata, registers, and has all rights.
-    let mut old = broker.connect().await;
-    let follow = FetchMetadataRequest { node: 9, from_index: 0, previous_term: 0, max_wait_ms: 0 };
-    old.call(&follow, Bytes::new()).await.0.unwrap();
-    register_old(&mut old).await;
+    // Not even the requests that precede a registration.
+    let follow = FetchMetadataRequest {
+        node: 9,
+        from_index: 0,
+        previous_term: 0,
+        max_wait_ms: 0,
+        snapshot_position: None,
+    };
+    let refused = broker.connect().await.call(&follow, Bytes::new()).await.0.unwrap_err();
+    assert!(refused.message.contains("upgraded to 0.5.0 first"), "{refused}");
     broker.stop().await;
 }
 
@@ -145,7 +127,7 @@ async fn assert_internode_requests_fail<S: AsyncRead + AsyncWrite + Unpin>(
 ) {
     let may_end_transactions = who.starts_with("administrator");
     // The client claims to be a node.
-    let introduction = IntroduceRequest { node: 1, cluster_id: cluster_id.to_owned() };
+    let introduction = IntroduceRequest::new(1, cluster_id.to_owned(), 5);
     client.send(&introduction, Bytes::new()).await;
     for (api, header) in samples(is_for_nodes) {
         client.send_frame(Ok(head(api, &header, 0)), Bytes::new()).await;

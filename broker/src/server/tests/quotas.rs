@@ -133,6 +133,7 @@ async fn a_subscriber_over_its_quota_gets_its_records_later() {
         max_push_bytes: 1 << 20,
         partitions: vec![from_start],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let started = Instant::now();
     let correlation = client.send(&subscribe, Bytes::new()).await;

@@ -493,6 +493,7 @@ async fn a_revoked_acl_ends_a_waiting_fetch_and_a_subscription() {
         credit_bytes: 1 << 20,
         partitions: vec![wanted],
         isolation: tidemark_protocol::messages::Isolation::ReadUncommitted,
+        rack: None,
     };
     let correlation = subscribed.send(&subscribe, Bytes::new()).await;
     let (answer, _) = subscribed.receive::<SubscribeRequest>().await;

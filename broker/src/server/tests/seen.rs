@@ -203,7 +203,7 @@ async fn errors_for_missing(
     let named = || name.to_owned();
     let timeout_ms = 10_000;
     let mut failures: Vec<Failure> = Vec::new();
-    let describe = DescribeTopicRequest { name: named() };
+    let describe = DescribeTopicRequest { name: named(), from_partition: None };
     failures.extend(client.call(&describe, Bytes::new()).await.0.err());
     let delete = DeleteTopicRequest { name: named(), id: None, timeout_ms };
     failures.extend(client.call(&delete, Bytes::new()).await.0.err());
@@ -292,7 +292,10 @@ async fn describing_settings_requires_permission() {
     let settings = async |client: &mut Client| {
         let metadata = client.ask(&MetadataRequest::default()).await.unwrap();
         let old = metadata.topics.into_iter().find(|topic| topic.name == "old").unwrap();
-        let described = client.ask(&DescribeTopicRequest { name: old.name }).await.unwrap();
+        let described = client
+            .ask(&DescribeTopicRequest { name: old.name, from_partition: None })
+            .await
+            .unwrap();
         assert_eq!(described.topic.settings, old.settings);
         old.settings.into_keys().collect::<Vec<_>>()
     };

@@ -31,12 +31,18 @@ async fn waiting_requests_do_not_delay_a_shutdown() {
         broker_id: 2,
         broker_epoch: 1,
         leader_id: metadata.broker_id,
+        index: 0,
     };
     follower.call(&request, Bytes::new()).await.0.unwrap();
 
     let mut node = broker.connect().await.introduced().await;
-    let mut request =
-        FetchMetadataRequest { node: 2, from_index: 0, previous_term: 0, max_wait_ms: 60_000 };
+    let mut request = FetchMetadataRequest {
+        node: 2,
+        from_index: 0,
+        previous_term: 0,
+        max_wait_ms: 60_000,
+        snapshot_position: None,
+    };
     let (first, _) = node.call(&request, Bytes::new()).await;
     let last = first.unwrap().entries.pop().unwrap();
     (request.from_index, request.previous_term) = (last.index + 1, last.term);

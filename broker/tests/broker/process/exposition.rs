@@ -11,10 +11,10 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{
     Failure, TopicId, TopicPartition,
+    api::Request,
     batch::BatchBuilder,
     compression::Compression,
     frame::{Frame, FrameDecoder, FrameKind, PREFACE_BYTES, Preface, encode_head},
-    message::Request,
     messages::{
         Acks, CommitOffsetsRequest, CoordinatorKind, CreateTopicRequest, Durability,
         FetchPartition, FetchRequest, FindCoordinatorRequest, OffsetToCommit, ProducePartition,
@@ -133,6 +133,7 @@ fn exercise(broker: &Broker) -> Client {
         max_bytes: 1 << 20,
         partitions: vec![whole],
         isolation: tidemark_protocol::messages::Isolation::ReadUncommitted,
+        rack: None,
     };
     client.call(&fetch, &[]).unwrap();
     client.commit("at-the-start", partition, 0);

@@ -106,7 +106,7 @@ impl CliError {
 }
 
 impl From<PositionError> for CliError {
-    fn from(PositionError { message, hint, .. }: PositionError) -> Self {
+    fn from(PositionError { message, hint }: PositionError) -> Self {
         Self { exit: Exit::Usage, message, hint: hint.map(str::to_owned) }
     }
 }

@@ -2,8 +2,6 @@
 //! every record, and what they share with the administrative commands of `tidemark-cli`, which is
 //! optimized for size. This crate is not meant for outside use.
 
-#![doc(hidden)]
-
 pub mod backups;
 pub mod commands;
 pub mod exit;

@@ -11,5 +11,5 @@ const COMMIT: &str = match option_env!("TIDEMARK_COMMIT") {
 };
 
 fn main() -> ExitCode {
-    tidemark_cli::main_at_commit(COMMIT)
+    tidemark_cli::main(COMMIT)
 }

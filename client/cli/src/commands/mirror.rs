@@ -111,7 +111,6 @@ fn may_pass(error: &AdminError) -> bool {
 /// The usual hints are about this cluster, but the cause may be at the source.
 fn explain(error: AdminError) -> CliError {
     let hint = match error.code() {
-        Some(ErrorCode::UnsupportedApi) => "upgrade the brokers",
         Some(ErrorCode::NotReady | ErrorCode::Timeout) => "see `tidemark mirror status`",
         _ => return error.into(),
     };

@@ -137,7 +137,6 @@ struct Restore {
     /// The partitions that serve only once they are downloaded.
     downloads: Vec<(String, PartitionIndex)>,
     group_partitions: u32,
-    can_survey: bool,
     /// Whether a step may have changed the cluster.
     has_begun: bool,
     /// The hint if a topic exists already.
@@ -159,7 +158,6 @@ impl Restore {
             report: Restored { at_ms: time.at, ..Restored::default() },
             downloads: Vec::new(),
             group_partitions: 0,
-            can_survey: false,
             has_begun: false,
             name_taken_hint,
         })
@@ -176,15 +174,12 @@ impl Restore {
             explain(error, self.name_taken_hint, self.has_begun)
         })?;
         if let RestoredState::Consistent { number } = &mut self.request.state {
-            let unknown = || CliError::error("the broker cannot restore a consistent cut");
-            let used = response
-                .consistent_cut
-                .ok_or_else(|| unknown().with_hint("upgrade the brokers"))?;
+            let unnamed = || CliError::error("the broker has not named the cut that it restores");
+            let used = response.consistent_cut.ok_or_else(unnamed)?;
             *number = Some(used);
         }
         self.request.source = Some(response.cluster_id.clone());
         self.group_partitions = response.group_partitions;
-        self.can_survey = response.can_survey;
         self.report.add(&response);
         Ok(response)
     }
@@ -194,7 +189,7 @@ impl Restore {
     async fn survey(&mut self, planned: &[BackupTopic]) -> Result<Vec<BackupTopic>, CliError> {
         let (waiting, mut surveyed) = (progress::Status::new(), Vec::new());
         let (mut cut_ms, mut count) = (None, 0);
-        for topics in pages(planned).into_iter().filter(|_| self.can_survey).collect::<Vec<_>>() {
+        for topics in pages(planned) {
             waiting.show(format!("inspecting topics: {count} of {}", planned.len()));
             count += topics.len();
             let response = self.step(RestoreStep::Survey { topics }).await?;
@@ -246,7 +241,7 @@ async fn send(
 ) -> Result<RestoreResponse, AdminError> {
     let began = Instant::now();
     for pause in RETRY_PAUSES {
-        match admin.send_restore(request.clone()).await {
+        match admin.restore(request.clone()).await {
             Err(error)
                 if matches!(error.code(), Some(ErrorCode::NotReady) | None)
                     && began.elapsed() < step_timeout / 2 =>
@@ -256,7 +251,7 @@ async fn send(
             outcome => return outcome,
         }
     }
-    admin.send_restore(request.clone()).await
+    admin.restore(request.clone()).await
 }
 
 /// Divides topics among steps. There is at least one page, so that a survey always finds a cut.
@@ -286,7 +281,6 @@ fn explain(error: AdminError, name_taken_hint: &str, has_begun: bool) -> CliErro
             Some("nothing was restored; run the command again")
         }
         Some(ErrorCode::CorruptData) => Some("`tidemark bucket verify URL` lists the damage"),
-        Some(ErrorCode::UnsupportedApi) => Some("upgrade the brokers"),
         Some(_) => None,
     };
     CliError { hint: hint.map(str::to_owned), ..error.into() }

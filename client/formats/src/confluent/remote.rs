@@ -46,7 +46,6 @@ pub struct Remote {
 
 /// Everything in a registry.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct RemoteContents {
     /// By context.
     pub max_ids: BTreeMap<String, u32>,
@@ -58,7 +57,6 @@ pub struct RemoteContents {
 }
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum RemoteError {
     Unauthorized(String),
     /// The registry has changed while it was read.

@@ -267,7 +267,6 @@ pub fn from_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 /// The bytes of JSON text, each with whether it is part of a string.
-#[doc(hidden)]
 pub fn scan(json: &[u8]) -> impl Iterator<Item = (u8, bool)> {
     let (mut in_string, mut escaped) = (false, false);
     json.iter().map(move |byte| {

@@ -7,7 +7,6 @@ use tidemark_protocol::{Offset, PartitionIndex, TimestampMs, batch::RecordHeader
 
 /// A key or a value.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Content<'a> {
     Bytes(Option<&'a [u8]>),
     Decoded { schema_id: u32, json: &'a str },

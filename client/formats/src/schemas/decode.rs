@@ -16,7 +16,6 @@ const KNOWN_MAX: usize = 256;
 const MISSES_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Decoded {
     /// It names no schema.
     #[default]
@@ -28,7 +27,6 @@ pub enum Decoded {
     /// It seems to name a schema, but cannot be decoded, for this reason.
     Failed(String),
     /// Like `Json`, but it may be another Protobuf message. Show the warning with it.
-    #[non_exhaustive]
     Ambiguous {
         schema_id: u32,
         json: String,

@@ -101,7 +101,6 @@ impl Encoder {
     }
 }
 
-#[doc(hidden)]
 impl Encoder {
     /// Takes the JSON that the specification of this type defines, as Confluent's REST Proxy does.
     /// Fails if the schema has another type.

@@ -3,11 +3,8 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use tidemark_protocol::{
-    ErrorCode, Offset, PartitionIndex, TimestampMs, TopicPartition,
-    messages::{
-        CommitRedriveRequest, DescribeQueueResponse, MarkRedrivenRequest, OffsetSet,
-        REDRIVEN_RANGES_MAX,
-    },
+    Offset, PartitionIndex, TimestampMs, TopicPartition,
+    messages::{MarkRedrivenRequest, OffsetSet, REDRIVEN_RANGES_MAX},
     queue::{DeadLetter, setting},
 };
 use tokio::time::Instant;
@@ -29,8 +26,6 @@ pub(super) struct Letters<'a> {
     /// Positioned at the start of the last unread range.
     consumer: Option<Consumer>,
     redriven: BTreeMap<TopicPartition, OffsetSet>,
-    /// A coordinator of an earlier release stores only the offset of the first pending letter.
-    stores_ranges: bool,
 }
 
 /// Consecutive offsets of one partition of the dead-letter topic.
@@ -59,7 +54,6 @@ impl<'a> Letters<'a> {
     pub(super) async fn open(
         admin: &'a Admin,
         group: &'a str,
-        described: &DescribeQueueResponse,
         before_ms: Option<TimestampMs>,
     ) -> Result<Self, RedriveError> {
         let topic = admin.queue_settings(group).await?.given.remove(setting::DEAD_LETTER_TOPIC);
@@ -67,14 +61,8 @@ impl<'a> Letters<'a> {
         let topic = topic.ok_or_else(|| RedriveError::NoDeadLetterTopic { group: group.into() })?;
         let request = MarkRedrivenRequest::new(group.to_owned(), None);
         let marked = admin.coordinator_of(group).ask_idempotent(&request, admin.deadline()).await;
-        let (mut redriven, stores_ranges): (BTreeMap<_, _>, _) = match marked {
-            Ok(response) => (response.redriven.into_iter().collect(), true),
-            Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => (
-                described.redriven.iter().map(|(id, end)| (*id, (0..*end).into())).collect(),
-                false,
-            ),
-            Err(error) => return Err(AdminError::from(error).into()),
-        };
+        let mut redriven: BTreeMap<_, _> =
+            marked.map_err(AdminError::from)?.redriven.into_iter().collect();
         let metadata = admin.describe_topic(&topic).await?.topic;
         let partitions = 0..u32::try_from(metadata.partitions.len()).unwrap_or(u32::MAX);
         let end = before_ms.map_or(OffsetSpec::Latest, OffsetSpec::Timestamp);
@@ -89,11 +77,7 @@ impl<'a> Letters<'a> {
             unread.push((id, start..end));
         }
         unread.reverse();
-        Ok(Self { admin, group, topic, unread, consumer: None, redriven, stores_ranges })
-    }
-
-    pub(super) fn stores_ranges(&self) -> bool {
-        self.stores_ranges
+        Ok(Self { admin, group, topic, unread, consumer: None, redriven })
     }
 
     /// The next pending letters, and with `again` also the redriven ones.
@@ -141,8 +125,7 @@ impl<'a> Letters<'a> {
 
     /// How many more ranges the group can store behind pending letters.
     pub(super) fn room(&self) -> usize {
-        let limit = if self.stores_ranges { REDRIVEN_RANGES_MAX } else { 0 };
-        limit.saturating_sub(self.redriven.values().map(later_ranges).sum())
+        REDRIVEN_RANGES_MAX.saturating_sub(self.redriven.values().map(later_ranges).sum())
     }
 
     /// Whether [`Self::mark`] would store all these offsets.
@@ -163,13 +146,8 @@ impl<'a> Letters<'a> {
             return Ok(());
         }
         let (coordinator, deadline) = (self.admin.coordinator_of(&group), self.admin.deadline());
-        if self.stores_ranges {
-            let request = MarkRedrivenRequest::new(group, Some((id, all.clone())));
-            coordinator.ask_idempotent(&request, deadline).await?;
-        } else {
-            let request = CommitRedriveRequest::new(group, id, all.first_absent(0));
-            coordinator.ask_idempotent(&request, deadline).await?;
-        }
+        let request = MarkRedrivenRequest::new(group, Some((id, all.clone())));
+        coordinator.ask_idempotent(&request, deadline).await?;
         self.redriven.insert(id, all);
         Ok(())
     }

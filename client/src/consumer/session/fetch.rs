@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidemark_protocol::{
     batch::batches,
-    messages::{FetchPartition, FetchRequest, FetchResponse, RackFetchRequest},
+    messages::{FetchPartition, FetchRequest, FetchResponse},
 };
 use tokio::time::Instant;
 
@@ -23,8 +23,8 @@ impl Worker {
                 max_bytes,
                 partitions: self.readings.iter().map(|r| fetch_partition(r, max_bytes)).collect(),
                 isolation: self.config.isolation,
+                rack: self.rack.as_deref().map(str::to_owned),
             };
-            let request = RackFetchRequest::new(request, self.rack.as_deref().map(str::to_owned));
             let deadline = Instant::now() + wait + self.cluster.config().request_timeout;
             let asked = connection.request(&request, Vec::new(), wait, deadline).await;
             let (answer, payload) = asked?;

@@ -3,9 +3,7 @@
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    messages::{
-        FetchedPartition, PushHeader, RackSubscribeRequest, SubscribePartition, SubscribeRequest,
-    },
+    messages::{FetchedPartition, PushHeader, SubscribePartition, SubscribeRequest},
 };
 
 use super::{End, Worker};
@@ -21,8 +19,8 @@ impl Worker {
             max_push_bytes: self.config.response_bytes,
             partitions: self.readings.iter().map(subscribe_partition).collect(),
             isolation: self.config.isolation,
+            rack: self.rack.as_deref().map(str::to_owned),
         };
-        let request = RackSubscribeRequest::new(request, self.rack.as_deref().map(str::to_owned));
         let (answer, mut subscription) = connection.subscribe(&request, deadline).await?;
         if answer.partitions.len() != self.readings.len() {
             return Err(

@@ -132,7 +132,6 @@ impl Protobuf {
 
 /// A descriptor in base64, with its map entries behind the other nested messages. That is the schema
 /// of a writer that skips entries in its indexes. `None` if no index changes, or it is no descriptor.
-#[doc(hidden)]
 pub fn with_map_entries_last(descriptor: &str) -> Option<String> {
     const MESSAGE_TYPE: u32 = 4;
     let text = Some(descriptor.trim()).filter(|text| text.len() <= SCHEMA_BYTES_MAX)?;

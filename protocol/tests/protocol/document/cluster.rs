@@ -62,23 +62,19 @@ fn quorum(all: &mut Vec<Sample>) {
     };
     part(all, &VOTER);
     part(all, &member);
+    let node = NodeLevel::new(1, Some(3));
+    let levels = FeatureLevels::new(2, vec![node]);
+    part(all, &node);
+    part(all, &levels);
     let quorum = DescribeQuorumResponse {
         leader: 1,
         term: 2,
         committed_index: 40,
         log_end_index: 41,
         members: vec![member],
+        levels: Some(levels),
     };
-    api(all, &DescribeQuorumRequest {}, quorum.clone());
-    let node = NodeLevel::new(1, Some(3));
-    let levels = FeatureLevels::new(2, vec![node]);
-    part(all, &node);
-    part(all, &levels);
-    api(
-        all,
-        &QuorumWithLevelsRequest::new(true),
-        QuorumWithLevelsResponse::new(quorum, Some(levels)),
-    );
+    api(all, &DescribeQuorumRequest { include_levels: true }, quorum);
     api(all, &RaiseLevelRequest::new(4, 30_000), RaiseLevelResponse::new(4));
     let add =
         ChangeQuorumRequest { node: 2, add_at: Some("b:9092".to_owned()), timeout_ms: 30_000 };
@@ -163,8 +159,13 @@ fn controllers(all: &mut Vec<Sample>) {
     let snapshot = MetadataSnapshot { index: 40, term: 2 };
     part(all, &entry);
     part(all, &snapshot);
-    let fetch =
-        FetchMetadataRequest { node: 3, from_index: 40, previous_term: 2, max_wait_ms: 500 };
+    let fetch = FetchMetadataRequest {
+        node: 3,
+        from_index: 40,
+        previous_term: 2,
+        max_wait_ms: 500,
+        snapshot_position: Some(0),
+    };
     let fetched = FetchMetadataResponse {
         cluster_id,
         leader: Some(1),
@@ -173,13 +174,15 @@ fn controllers(all: &mut Vec<Sample>) {
         entries: vec![entry],
         snapshot: Some(snapshot),
         payload_crc: 0x1234_5678,
+        snapshot_bytes: Some(5_000_000),
     };
-    api(all, &fetch, fetched.clone());
-    let paged = PagedFetchMetadataRequest::new(&fetch, Some(0));
-    api(all, &paged, PagedFetchMetadataResponse::new(fetched, Some(5_000_000)));
-    let introduction = IntroduceRequest { node: 3, cluster_id: "demo".to_owned() };
-    header(all, Api::Introduce, FrameKind::Request, &introduction);
-    header(all, Api::Introduce, FrameKind::Request, &Introduction::new(3, "demo".to_owned(), 3));
+    api(all, &fetch, fetched);
+    header(
+        all,
+        Api::Introduce,
+        FrameKind::Request,
+        &IntroduceRequest::new(3, "demo".to_owned(), 3),
+    );
 }
 
 pub(crate) fn refusals() -> [ReplicaRefusal; 3] {
@@ -192,9 +195,9 @@ pub(crate) fn refusals() -> [ReplicaRefusal; 3] {
 
 fn replication(all: &mut Vec<Sample>) {
     let cluster_id = "demo".to_owned();
-    let replicate = ReplicateRequest { cluster_id, broker_id: 2, broker_epoch: 7, leader_id: 1 };
-    api(all, &replicate, ReplicateResponse {});
-    api(all, &ParallelReplicateRequest::new(replicate, 1), ParallelReplicateResponse::new(16));
+    let replicate =
+        ReplicateRequest { cluster_id, broker_id: 2, broker_epoch: 7, leader_id: 1, index: 1 };
+    api(all, &replicate, ReplicateResponse { streams_max: 16 });
     let position = Position {
         leader_epoch: 3,
         round: 9,
@@ -206,12 +209,10 @@ fn replication(all: &mut Vec<Sample>) {
     let of_one = ReplicaPosition { partition: PARTITION, position };
     part(all, &position);
     part(all, &of_one);
-    let positions = ReplicaPositionsRequest { stream: 1, positions: vec![of_one] };
+    let positions = ReplicaPositionsRequest::new(1, vec![of_one], vec![true])
+        .with_unconfirmed_ends([1].into_iter());
     // There is no response.
     header(all, Api::ReplicaPositions, FrameKind::Request, &positions);
-    let awaited = AwaitedPositionsRequest::new(1, positions.positions, vec![true])
-        .with_unconfirmed_ends([1].into_iter());
-    header(all, Api::ReplicaPositions, FrameKind::Request, &awaited);
 
     let push = ReplicaPush {
         partition: PARTITION,
@@ -226,13 +227,12 @@ fn replication(all: &mut Vec<Sample>) {
     part(all, &push);
     let refused =
         refusals().map(|refusal| ReplicaPush { batch_bytes: 0, refusal: Some(refusal), ..push });
-    let partitions = [&[push][..], &refused].concat();
-    let headers_crcs = vec![0x1234_5678, 0, 0, 0];
-    let mut explained = ExplainedPushHeader::default();
-    (explained.partitions, explained.headers_crcs) = (partitions.clone(), headers_crcs.clone());
-    explained.deleted_below = vec![Some(2), None];
-    header(all, Api::Replicate, FrameKind::Push, &explained);
-    header(all, Api::Replicate, FrameKind::Push, &CheckedPushHeader { partitions, headers_crcs });
+    let pushed = ReplicaPushHeader {
+        partitions: [&[push][..], &refused].concat(),
+        headers_crcs: vec![0x1234_5678, 0, 0, 0],
+        deleted_below: vec![Some(2), None],
+    };
+    header(all, Api::Replicate, FrameKind::Push, &pushed);
 }
 
 #[test]

@@ -70,6 +70,7 @@ fn topics(blocks: &mut Vec<(&'static str, Vec<u8>)>) {
         metadata_index: 3,
         brokers: vec![broker],
         topics: vec![],
+        page: None,
     };
     let create = CreateTopicRequest {
         name: "clicks".to_owned(),
@@ -131,6 +132,7 @@ fn records(blocks: &mut Vec<(&'static str, Vec<u8>)>) {
         max_bytes: 1 << 20,
         partitions: vec![share],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let fetched = Ok::<_, Failure>(FetchResponse { partitions: vec![Ok(first_record())] });
     blocks.extend([
@@ -159,6 +161,7 @@ fn subscription(blocks: &mut Vec<(&'static str, Vec<u8>)>) {
         max_push_bytes: 1 << 18,
         partitions: vec![share],
         isolation: Isolation::ReadUncommitted,
+        rack: None,
     };
     let begun = SubscribedPartition { high_watermark: 1, log_start_offset: 0, leader_epoch: 0 };
     let subscribed = Ok::<_, Failure>(SubscribeResponse { partitions: vec![Ok(begun)] });

@@ -88,6 +88,7 @@ fn offsets(all: &mut Vec<Sample>) {
         member: Some(member),
         partitions: Some(vec![PARTITION]),
         require_stable: true,
+        with_negative: false,
     };
     api(all, &request, FetchOffsetsResponse { partitions: vec![found, unstable] });
 

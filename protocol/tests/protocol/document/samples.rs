@@ -151,11 +151,10 @@ fn data(all: &mut Vec<Sample>) {
         max_bytes: 8 << 20,
         partitions: vec![share],
         isolation: Isolation::ReadCommitted,
+        rack: Some("a".to_owned()),
     };
     let answer = FetchResponse { partitions: vec![Ok(fetched.clone()), Err(failure())] };
     api(all, &fetch, answer);
-    let rack = Some("a".to_owned());
-    header(all, Api::Fetch, FrameKind::Request, &RackFetchRequest::new(fetch, rack.clone()));
 
     let share = SubscribePartition { partition: PARTITION, leader_epoch: Some(3), offset: 9 };
     let begun = SubscribedPartition { high_watermark: 10, log_start_offset: 0, leader_epoch: 3 };
@@ -166,9 +165,9 @@ fn data(all: &mut Vec<Sample>) {
         max_push_bytes: 1 << 20,
         partitions: vec![share],
         isolation: Isolation::ReadCommitted,
+        rack: Some("a".to_owned()),
     };
     api(all, &subscribe, SubscribeResponse { partitions: vec![Ok(begun), Err(failure())] });
-    header(all, Api::Subscribe, FrameKind::Request, &RackSubscribeRequest::new(subscribe, rack));
     let push = PushHeader { partition: Some(PARTITION), outcome: Ok(fetched) };
     header(all, Api::Subscribe, FrameKind::Push, &push);
     header(all, Api::Subscribe, FrameKind::Credit, &CreditHeader { bytes: 1 << 20 });
@@ -190,9 +189,9 @@ fn offsets(all: &mut Vec<Sample>) {
 
     let front = DeleteRecordsPartition { partition: PARTITION, before_offset: Some(5) };
     part(all, &front);
-    let delete = DeleteRecordsRequest { timeout_ms: 30_000, partitions: vec![front] };
+    let delete =
+        DeleteRecordsRequest { timeout_ms: 30_000, partitions: vec![front], keeps_offloaded: true };
     api(all, &delete, DeleteRecordsResponse { partitions: vec![Ok(5), Err(failure())] });
-    header(all, Api::DeleteRecords, FrameKind::Request, &TrimRequest::new(delete, true));
 }
 
 pub(crate) fn topic() -> TopicMetadata {
@@ -226,7 +225,12 @@ fn topics(all: &mut Vec<Sample>) {
     part(all, &broker);
     part(all, &topic());
     part(all, &topic().partitions[0]);
-    let metadata = MetadataRequest { topics: Some(vec![name.clone()]), topic_ids: vec![TOPIC] };
+    let metadata = MetadataRequest {
+        topics: Some(vec![name.clone()]),
+        topic_ids: vec![TOPIC],
+        from: Some(cursor()),
+        with_hidden: true,
+    };
     let answer = MetadataResponse {
         cluster_id: "demo".to_owned(),
         controller_id: Some(1),
@@ -234,13 +238,11 @@ fn topics(all: &mut Vec<Sample>) {
         metadata_index: 12,
         brokers: vec![broker],
         topics: vec![topic()],
+        page: Some(page_end()),
     };
-    api(all, &metadata, answer.clone());
+    api(all, &metadata, answer);
     part(all, &cursor());
     part(all, &page_end());
-    let mut paged = PagedMetadataRequest::new(metadata, Some(cursor()));
-    paged.with_hidden = true;
-    api(all, &paged, PagedMetadataResponse::new(answer, Some(page_end())));
 
     let (validate_only, timeout_ms) = (false, 30_000);
     let create = CreateTopicRequest {
@@ -293,11 +295,17 @@ fn brokers(all: &mut Vec<Sample>) {
     };
     part(all, &setting);
     part(all, &log);
-    let described =
-        DescribeTopicResponse { topic: topic(), settings: vec![setting.clone()], logs: vec![log] };
-    api(all, &DescribeTopicRequest { name: "clicks".to_owned() }, described.clone());
-    let paged = PagedDescribeTopicRequest::new("clicks".to_owned(), Some(0));
-    api(all, &paged, PagedDescribeTopicResponse::new(described, Some(page_end())));
+    let described = DescribeTopicResponse {
+        topic: topic(),
+        settings: vec![setting.clone()],
+        logs: vec![log],
+        page: Some(page_end()),
+    };
+    api(
+        all,
+        &DescribeTopicRequest { name: "clicks".to_owned(), from_partition: Some(0) },
+        described,
+    );
 
     let described = DescribeBrokerResponse {
         id: 1,
@@ -322,8 +330,7 @@ fn brokers(all: &mut Vec<Sample>) {
         topics: vec![size],
     };
     part(all, &dir);
-    let dirs = DescribeLogDirsResponse { dirs: vec![dir] };
-    api(all, &DescribeLogDirsRequest {}, dirs.clone());
-    let paged = PagedLogDirsRequest::new(Some("clicks".to_owned()), false);
-    api(all, &paged, PagedLogDirsResponse::new(dirs, Some(page_end())));
+    let request =
+        DescribeLogDirsRequest { from_topic: Some("clicks".to_owned()), omit_topics: false };
+    api(all, &request, DescribeLogDirsResponse { dirs: vec![dir], page: Some(page_end()) });
 }

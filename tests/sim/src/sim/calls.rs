@@ -9,7 +9,7 @@ use tidemark_protocol::{
     frame::{Frame, FrameKind, Preface, encode_head},
     messages::{
         FetchPartition, FetchRequest, FetchResponse, FetchedPartition, Isolation,
-        ListOffsetsPartition, ListOffsetsRequest, OffsetQuery, RackFetchRequest,
+        ListOffsetsPartition, ListOffsetsRequest, OffsetQuery,
     },
 };
 
@@ -66,9 +66,8 @@ impl World {
         isolation: Isolation,
     ) -> Called<(FetchedPartition, Bytes)> {
         let (max_bytes, partitions) = (wanted.max_bytes, vec![wanted]);
-        let fetch =
-            FetchRequest { max_wait_ms: 500, min_bytes: 1, max_bytes, partitions, isolation };
-        let request = RackFetchRequest::new(fetch, rack);
+        let request =
+            FetchRequest { max_wait_ms: 500, min_bytes: 1, max_bytes, partitions, isolation, rack };
         let frame = self.exchange((AUDITOR, node), FetchRequest::API.number(), &request, &[])?;
         Ok(frame.and_then(|frame| {
             Ok((decode::<FetchResponse>(&frame)?.partitions.remove(0)?, frame.payload))

@@ -17,7 +17,7 @@ const SINGLE: &[(&str, &[&str])] = &[
     ("[0] | 0x80", &["protocol/src/kafka/writer.rs", "protocol/src/batch/", "protocol/schema/"]),
     // The HTTP server and the client cache.
     ("serve_connection(", &["broker/http/src/connection.rs"]),
-    ("Client::connect_gateway(", &["broker/http/gateway/src/sessions.rs"]),
+    ("Client::connect_for(", &["broker/http/gateway/src/sessions.rs"]),
 ];
 const BACKOFF: &[&str] = &["protocol/src/backoff.rs"];
 

@@ -138,7 +138,6 @@ pub fn resumes_stream(headers: &HeaderMap) -> bool {
 impl ApiError {
     /// The response to a request that [resumes a stream](resumes_stream). A browser does not reconnect
     /// after any status but 200, so a retriable error is sent as the stream's only event.
-    #[doc(hidden)]
     pub fn into_resumed_stream(self) -> Response<Body> {
         if self.is_retriable() {
             event_stream(stream::iter([Err(self)]).boxed())

@@ -4,10 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tidemark_cluster::peer::Peer;
-use tidemark_protocol::{
-    ErrorCode, Failure, NodeId,
-    messages::{MetadataRequest, NodeStatusRequest, NodeStatusResponse},
-};
+use tidemark_protocol::{Failure, NodeId, messages::NodeStatusRequest};
 use tidemark_runtime::tasks::Shutdown;
 use tokio::time::{sleep, timeout};
 
@@ -78,53 +75,26 @@ fn record(node: &Node, id: NodeId, round: u64, report: Option<Report>) {
     let reports = || peers.reports(now_ms, monitor.timing.stall_ms).map(|(_, report)| report);
     if let agreed @ Some(_) = agreed_time(now_ms, clock.system_ms(), reports()) {
         clock.set_agreed(agreed);
-    } else if let Some(latest_ms) = reports().filter_map(|it| it.time_ms(now_ms)).max() {
+    } else if let Some(latest_ms) = reports().map(|it| it.time_ms(now_ms)).max() {
         clock.set_latest(latest_ms);
     }
     monitor.polled.send_replace(());
-}
-
-struct Link {
-    peer: Peer,
-    is_earlier_release: bool,
 }
 
 /// Keeps the connection in `kept` only if the node responds.
 async fn ask(
     node: &Node,
     id: NodeId,
-    kept: &mut Option<Link>,
+    kept: &mut Option<Peer>,
     request: &NodeStatusRequest,
 ) -> Result<Report, Failure> {
-    let mut link = match kept.take().filter(|it| !it.peer.is_closed()) {
-        Some(link) => link,
-        None => Link { peer: node.connect_to(id).await?.0, is_earlier_release: false },
+    let peer = match kept.take().filter(|it| !it.is_closed()) {
+        Some(peer) => peer,
+        None => node.connect_to(id).await?.0,
     };
     let asked_ms = node.clock.monotonic_ms();
     let status =
-        link.status(request, Duration::from_millis(node.monitor.timing.silence_ms())).await?;
-    let is_earlier_release = kept.insert(link).is_earlier_release;
-    Ok(Report { status, asked_ms, received_ms: node.clock.monotonic_ms(), is_earlier_release })
-}
-
-impl Link {
-    async fn status(
-        &mut self,
-        request: &NodeStatusRequest,
-        wait: Duration,
-    ) -> Result<NodeStatusResponse, Failure> {
-        if !self.is_earlier_release {
-            match self.peer.call(request, wait).await {
-                Err(failure) if failure.code == ErrorCode::UnsupportedApi => {}
-                outcome => return outcome,
-            }
-            self.is_earlier_release = true;
-        }
-        let (metadata, _payload) = self.peer.ask(&MetadataRequest::NO_TOPICS, wait).await?;
-        let mut status = NodeStatusResponse::default();
-        status.metadata_index = metadata.metadata_index;
-        status.is_sender_fenced =
-            metadata.brokers.iter().all(|it| it.id != request.node || it.fenced);
-        Ok(status)
-    }
+        peer.call(request, Duration::from_millis(node.monitor.timing.silence_ms())).await?;
+    *kept = Some(peer);
+    Ok(Report { status, asked_ms, received_ms: node.clock.monotonic_ms() })
 }

@@ -554,7 +554,7 @@ impl Pair {
             refusal,
         };
         if self[to.follower.broker_id].me == to.follower {
-            let answer = LeaderAnswer::new(leader, push, bytes.into(), Some(crc))
+            let answer = LeaderAnswer::new(leader, push, bytes.into(), crc)
                 .explained(self[leader].view.start().deleted_below);
             self[to.follower.broker_id].tell(Command::LeaderAnswer(Box::new(answer)));
         }

@@ -151,7 +151,8 @@ fn whoever_leads_before_its_copy_is_complete_lacks_nothing_ahead_of_its_log() {
         batch_bytes: u32::try_from(payload.len()).unwrap(),
         refusal: None,
     };
-    pair[2].tell(Command::LeaderAnswer(Box::new(LeaderAnswer::new(1, push, payload, None))));
+    let crc = tidemark_storage::disk::FileSlice::from(Bytes::clone(&payload)).headers_crc();
+    pair[2].tell(Command::LeaderAnswer(Box::new(LeaderAnswer::new(1, push, payload, crc))));
     pair[2].work();
     assert_eq!((pair.ends(2).log_end_offset, pair.ends(2).removals_end), (3, 9));
     // An unclean election: a follower that is at its end is in sync with it, and misses nothing.

@@ -64,8 +64,14 @@ impl Rig {
         };
         let partitions = indexes.iter().map(wanted).collect();
         let isolation = Isolation::ReadUncommitted;
-        let request =
-            FetchRequest { max_wait_ms: 0, min_bytes: 1, max_bytes, partitions, isolation };
+        let request = FetchRequest {
+            max_wait_ms: 0,
+            min_bytes: 1,
+            max_bytes,
+            partitions,
+            isolation,
+            rack: None,
+        };
         let (local_address, identity) = (self.broker.address, Identity::Anonymous);
         let caller = Caller { local_address, peer_ip: local_address.ip(), identity };
         let broker = Guarded::new(self.broker.inner(), caller);

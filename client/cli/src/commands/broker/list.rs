@@ -151,6 +151,7 @@ mod tests {
                 BrokerMetadata { draining: true, ..broker(2, 2) },
             ],
             topics: vec![topic(&[(Some(1), &[1, 2, 3], &[1, 2]), (Some(1), &[1, 3], &[1])], "1")],
+            page: None,
         };
         let output = Output::new(Format::Table, false, Color::Never);
         let text = String::from_utf8(output.render(&Brokers::new(metadata)).unwrap()).unwrap();

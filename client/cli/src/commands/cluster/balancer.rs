@@ -155,9 +155,6 @@ pub(super) async fn run(session: &Session, args: BalancerArgs) -> Result<Exit, C
         admin.configure_balancer(changes).await
     };
     let mut balancer = outcome.map_err(|error| match error.code() {
-        Some(ErrorCode::UnsupportedApi) => CliError::from(error).with_hint(
-            "continuous balancing is off; upgrade all nodes, and run `tidemark cluster upgrade`",
-        ),
         // The usual hint is about a topic's settings.
         Some(ErrorCode::InvalidConfig) => {
             CliError::from(error).with_hint("see `tidemark cluster balancer --help`")

@@ -206,10 +206,8 @@ fn changes(args: &DefaultsArgs) -> Result<BTreeMap<String, Option<String>>, CliE
 
 /// The usual hints are about a topic's settings.
 fn explain(error: AdminError) -> CliError {
-    let hint = match error.code() {
-        Some(ErrorCode::UnsupportedApi) => "upgrade the brokers",
-        Some(ErrorCode::InvalidConfig) => "`tidemark cluster defaults --all` lists the defaults",
-        _ => return error.into(),
-    };
-    CliError::from(error).with_hint(hint)
+    if error.code() != Some(ErrorCode::InvalidConfig) {
+        return error.into();
+    }
+    CliError::from(error).with_hint("`tidemark cluster defaults --all` lists the defaults")
 }

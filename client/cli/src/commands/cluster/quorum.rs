@@ -293,6 +293,7 @@ mod tests {
             committed_index: 38,
             log_end_index: 39,
             members: voters.chain([member(9, true)]).collect(),
+            levels: None,
         }
     }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
-    ErrorCode, TimestampMs, TopicPartition,
+    TimestampMs, TopicPartition,
     messages::{
         DescribeGroupResponse, MemberDescription, MemberRemoval, MemberState, RemovalReason,
         STREAMS,
@@ -198,12 +198,8 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
     Ok(Exit::Success)
 }
 
-/// A coordinator of release 0.4.0 cannot tell them.
 async fn add_tasks(admin: &Admin, described: &mut Described) -> Result<(), CliError> {
-    let found = match admin.describe_tasks(&described.name).await {
-        Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => return Ok(()),
-        found => found?,
-    };
+    let found = admin.describe_tasks(&described.name).await?;
     described.problem = found.problem;
     let mut tasks: BTreeMap<_, _> = found
         .members

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use tidemark_client::{Admin, Reassignment};
 use tidemark_protocol::{
-    BrokerId, ErrorCode,
+    BrokerId,
     messages::{ExplainedMove, PlanGoal, PlanMovesRequest},
 };
 
@@ -166,26 +166,9 @@ pub(super) async fn balance(session: &Session, args: BalanceArgs) -> Result<Exit
         args.topics.iter().map(|name| name.parse::<Selection>()).collect();
     let chosen = super::selected(&admin, &selections.map_err(CliError::usage)?).await?;
     let sizes = moves::progress(&admin, &chosen).await?;
-    let planned = match admin.plan_balance(args.topics.clone()).await {
-        Ok(plan) => {
-            plan.notes.iter().for_each(output::note);
-            explained(plan.moves, &chosen, &sizes)
-        }
-        Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => {
-            output::note(
-                "the plan only counts replicas and leaders: a broker runs an earlier release",
-            );
-            let request = PlanMovesRequest {
-                goal: PlanGoal::Balance,
-                topics: args.topics,
-                partitions: Vec::new(),
-                brokers: Vec::new(),
-                replication_factor: None,
-            };
-            moves::planned(admin.plan_moves(&request).await?.moves, &sizes)
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let balanced = admin.plan_balance(args.topics).await?;
+    balanced.notes.iter().for_each(output::note);
+    let planned = explained(balanced.moves, &chosen, &sizes);
     let plan = Plan::new(planned, args.consent.dry_run);
     carry_out(session, &admin, plan, &chosen, args.pace, args.consent).await
 }

@@ -46,6 +46,6 @@ fn explain(error: RemoteError) -> CliError {
         )),
         RemoteError::Changed(why) => CliError::error(why)
             .with_hint("run the command again, preferably while the source is read-only"),
-        other => CliError::error(other.to_string()),
+        RemoteError::Other(why) => CliError::error(why),
     }
 }

@@ -400,6 +400,7 @@ mod tests {
                 max_timestamp_ms: -1,
                 trouble: trouble.map(str::to_owned),
             }],
+            page: None,
         };
         let partitions = placement::partitions_of(&topic.topic);
         super::super::Described::new(topic, partitions, Vec::new())

@@ -319,6 +319,7 @@ mod tests {
             metadata_index: 0,
             brokers: [all, vec![known(4, "d")]].concat(),
             topics: Vec::new(),
+            page: None,
         };
         assert_eq!(brokers(vec!["a:1".to_owned()], &known), ["a:1", "[::1]:9092", "c:9092"]);
     }

@@ -86,8 +86,13 @@ impl World {
             return Ok(None);
         }
         let (group, partitions) = (group.to_owned(), Some(vec![partition]));
-        let request =
-            FetchOffsetsRequest { group, member: None, partitions, require_stable: false };
+        let request = FetchOffsetsRequest {
+            group,
+            member: None,
+            partitions,
+            require_stable: false,
+            with_negative: false,
+        };
         let found = self.retry(None, |world, node| {
             Ok(world.call(node, &request)?.and_then(|mut it| it.partitions.remove(0).outcome))
         })?;

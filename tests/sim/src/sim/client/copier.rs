@@ -305,6 +305,7 @@ impl Copier {
             member,
             partitions,
             require_stable: true,
+            with_negative: false,
         });
         self.sent_us = io.core.now_us();
         self.asked = Some(self.caller.ask(leader, request, io));

@@ -11,7 +11,7 @@ use tidemark_protocol::{
         FetchPartition, FetchRequest, FetchedOffset, FetchedPartition, GroupHeartbeatRequest,
         InitProducerIdRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, ListedOffset,
         MetadataRequest, OffsetQuery, ProducePartition, ProduceReceipt, ProduceRequest,
-        RackFetchRequest, RegistryRequest, TopicMetadata,
+        RegistryRequest, TopicMetadata,
     },
 };
 
@@ -50,8 +50,8 @@ pub(super) fn encode(correlation: Correlation, request: &Request, rack: Option<S
             let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
             let partitions = vec![FetchPartition { partition, leader_epoch, offset, max_bytes }];
             let fetch =
-                FetchRequest { max_wait_ms, min_bytes: 1, max_bytes, partitions, isolation };
-            frame(correlation, &RackFetchRequest::new(fetch, rack), &[])
+                FetchRequest { max_wait_ms, min_bytes: 1, max_bytes, partitions, isolation, rack };
+            frame(correlation, &fetch, &[])
         }
         Request::LatestOffset(partition) => {
             let (query, isolation) = (OffsetQuery::Latest, Isolation::ReadUncommitted);

@@ -121,7 +121,13 @@ impl Share {
         }
         let group = self.group.clone();
         let partitions = Some(partitions);
-        let fetch = FetchOffsetsRequest { group, member, partitions, require_stable: true };
+        let fetch = FetchOffsetsRequest {
+            group,
+            member,
+            partitions,
+            require_stable: true,
+            with_negative: false,
+        };
         let request = match self.protocol {
             Protocol::Native => Request::FetchOffsets(fetch),
             Protocol::Kafka => Request::Kafka(KafkaRequest::FetchOffsets(fetch)),

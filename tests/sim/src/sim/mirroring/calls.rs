@@ -190,6 +190,7 @@ impl Pair {
                     max_bytes,
                     partitions,
                     isolation,
+                    rack: None,
                 };
                 let frame =
                     pair.exchange(node, (FetchRequest::API.number(), TIMEOUT_MS), &fetch, &[])?;

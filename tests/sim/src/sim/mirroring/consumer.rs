@@ -54,8 +54,14 @@ impl Consumer {
             let (max_bytes, isolation) = (1 << 20, Isolation::ReadUncommitted);
             let partitions =
                 vec![FetchPartition { partition, leader_epoch: None, offset, max_bytes }];
-            let fetch =
-                FetchRequest { max_wait_ms: 50, min_bytes: 1, max_bytes, partitions, isolation };
+            let fetch = FetchRequest {
+                max_wait_ms: 50,
+                min_bytes: 1,
+                max_bytes,
+                partitions,
+                isolation,
+                rack: None,
+            };
             pair.fetch(node, &fetch)
         })?;
         if let Some(last) =

@@ -267,8 +267,13 @@ pub(super) fn group_offset(
             let count = pair.image(side).topic(GROUPS).map_or(1, |it| it.partition_count());
             let coordinator = (GROUPS, partition_for_key(group.as_bytes(), count));
             let (group, partitions) = (group.to_owned(), Some(vec![partition]));
-            let request =
-                FetchOffsetsRequest { group, member: None, partitions, require_stable: false };
+            let request = FetchOffsetsRequest {
+                group,
+                member: None,
+                partitions,
+                require_stable: false,
+                with_negative: false,
+            };
             pair.at_leader(side, coordinator, |pair, node, _| {
                 let found = pair
                     .call(node, &request, &[])?

@@ -140,7 +140,11 @@ impl Workload {
                     let partitions = vec![DeleteRecordsPartition { partition, before_offset }];
                     pair.call(
                         node,
-                        &DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions },
+                        &DeleteRecordsRequest {
+                            timeout_ms: TIMEOUT_MS,
+                            partitions,
+                            keeps_offloaded: false,
+                        },
                         &[],
                     )
                 })?);

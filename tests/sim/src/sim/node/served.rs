@@ -10,7 +10,7 @@ use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
     api::Api,
     frame::Frame,
-    messages::{Acks, FetchResponse, Operation, ProduceRequest, ProduceResponse, RackFetchRequest},
+    messages::{Acks, FetchRequest, FetchResponse, Operation, ProduceRequest, ProduceResponse},
 };
 
 use self::{kafka::Original, session::Session};
@@ -182,7 +182,7 @@ fn native_request(frame: &Frame) -> Option<(u64, Request)> {
             (request.partitions[0].partition, Kind::Produce { is_for_all })
         }
         Api::Fetch => {
-            let request: RackFetchRequest = frame.message().expect("a client has encoded it");
+            let request: FetchRequest = frame.message().expect("a client has encoded it");
             let (wanted, isolation) = (&request.partitions[0], request.isolation);
             let waiting = Waiting {
                 leader_epoch: wanted.leader_epoch,

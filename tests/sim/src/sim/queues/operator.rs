@@ -162,7 +162,15 @@ impl Run<'_> {
         let before_offset = Some(end.saturating_sub(self.pair.core.draw(0, 4)));
         let trimmed = self.pair.at_leader(Side::East, (TRIMMED, 0), |pair, node, partition| {
             let partitions = vec![DeleteRecordsPartition { partition, before_offset }];
-            pair.call(node, &DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions }, &[])
+            pair.call(
+                node,
+                &DeleteRecordsRequest {
+                    timeout_ms: TIMEOUT_MS,
+                    partitions,
+                    keeps_offloaded: false,
+                },
+                &[],
+            )
         });
         trimmed.map(drop)
     }

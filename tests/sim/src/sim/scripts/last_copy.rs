@@ -112,7 +112,8 @@ impl World {
         // The quarantine may include records that were committed after the oracles had stopped.
         let before_offset = Some(kept.start).filter(|_| !kept.is_empty());
         let partitions = vec![DeleteRecordsPartition { partition, before_offset }];
-        let request = DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions };
+        let request =
+            DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions, keeps_offloaded: false };
         let trimmed = self.call(id, &request)?.and_then(|mut it| it.partitions.remove(0));
         require(trimmed.is_ok(), "S44", || format!("{partition} is not trimmed: {trimmed:?}"))?;
         self.wait(REACTION_US)?;

@@ -87,8 +87,10 @@ impl World {
             backup.tiers.may_delete(partition, before);
         }
         let partitions = vec![DeleteRecordsPartition { partition, before_offset: Some(before) }];
-        let trimmed =
-            self.call(leader, &DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions })?;
+        let trimmed = self.call(
+            leader,
+            &DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions, keeps_offloaded: false },
+        )?;
         if !trimmed.is_ok_and(|it| it.partitions[0].is_ok()) {
             return Ok(false);
         }

@@ -107,7 +107,7 @@ impl Decoding {
                 *bytes = Some(json.into());
                 Some(schema_id)
             }
-            Decoded::Ambiguous { schema_id, json, warning, .. } => {
+            Decoded::Ambiguous { schema_id, json, warning } => {
                 if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
                     let (part, offset) = (part.name(), record.offset);
                     output::note(format_args!(
@@ -127,7 +127,7 @@ impl Decoding {
                 ));
                 None
             }
-            _ => None,
+            Decoded::Plain | Decoded::Failed(_) => None,
         });
         Ok(Shown { record, schema_ids })
     }

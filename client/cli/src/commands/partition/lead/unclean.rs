@@ -66,7 +66,7 @@ pub(super) async fn elect(
     print(session, &Elected { dry_run: false, partitions: outcomes })
 }
 
-/// `None` for a partition that was deleted meanwhile, or if the broker is of an earlier release.
+/// `None` for a partition that was deleted meanwhile, or if the user may not see the logs.
 async fn plans(
     admin: &Admin,
     selected: &[Partition],
@@ -75,12 +75,7 @@ async fn plans(
     match admin.plan_elections(&ids).await {
         Ok(plans) => Ok(plans.into_iter().map(Result::ok).collect()),
         // The right to elect does not always include that to describe the cluster.
-        Err(error)
-            if matches!(
-                error.code(),
-                Some(ErrorCode::UnsupportedApi | ErrorCode::NotAuthorized)
-            ) =>
-        {
+        Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => {
             output::note(format_args!("The replicas cannot be shown: {error}"));
             Ok(vec![None; ids.len()])
         }
@@ -104,7 +99,7 @@ fn predicted(
     let Some(plan) = plan else { return Outcome::of(partition, to, None) };
     let leader = match (to, refusing(plan).filter(|_| !is_offline)) {
         (Some(to), _) => match plan.replicas.iter().find(|(broker, _)| *broker == to) {
-            Some((_, Err(failure))) if failure.code != ErrorCode::UnsupportedApi => {
+            Some((_, Err(failure))) => {
                 Err(format!("broker {to} cannot be elected: {}", failure.message))
             }
             Some(_) => Ok(to),
@@ -129,9 +124,6 @@ fn predicted(
 
 fn condition(log: &Result<ReplicaLog, Failure>) -> String {
     match log {
-        Err(failure) if failure.code == ErrorCode::UnsupportedApi => {
-            "unknown: the broker runs an earlier release".to_owned()
-        }
         Err(failure) => format!("unknown: {}", failure.message),
         Ok(log) => match log.corrupt {
             Some((start, end)) if start < end => {
