@@ -3,6 +3,8 @@
 //! Shared by everything created from one [`crate::Client`]. It is independent of producers and
 //! consumers.
 
+mod ask;
+
 use std::{
     sync::{
         Arc,
@@ -14,7 +16,6 @@ use std::{
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tidemark_protocol::{
     BrokerId, ErrorCode,
-    api::Request,
     messages::{DescribeTopicRequest, MetadataRequest, MetadataResponse},
 };
 use tokio::{
@@ -24,6 +25,7 @@ use tokio::{
 
 use crate::{
     config::Settings,
+    erased::{AnyRequest, AnyResponse, Asking},
     error::{ConnectError, RequestError},
     metadata::{Metadata, Topic},
     pages,
@@ -216,21 +218,27 @@ impl Cluster {
         self.refresh_from(&Target::Any, topics, deadline).await
     }
 
-    async fn refresh_from(
-        &self,
-        target: &Target,
-        topics: &[Arc<str>],
+    #[inline(never)]
+    fn refresh_from<'a>(
+        &'a self,
+        target: &'a Target,
+        topics: &'a [Arc<str>],
         deadline: Instant,
-    ) -> Result<Arc<Metadata>, RequestError> {
-        let names = topics.iter().map(ToString::to_string).collect();
-        let request = MetadataRequest::named(Some(names));
-        let ask = |page| async move { self.ask_one(target, &page, Retry::Read, deadline).await };
-        let answer = pages::metadata(request, ask).await?;
-        if answer.metadata_index <= self.metadata().index {
-            // A broker without newer metadata may be cut off from the cluster: ask another one next time.
-            self.prefer_next_broker();
-        }
-        Ok(self.update_metadata(answer, topics))
+    ) -> Asking<'a, Arc<Metadata>> {
+        Box::pin(async move {
+            let request =
+                MetadataRequest::named(Some(topics.iter().map(ToString::to_string).collect()));
+            let ask = |page: MetadataRequest| async move {
+                let answer = self.send_to_one(target, &page, Retry::Read, deadline).await?;
+                Ok::<_, RequestError>(answer.typed::<MetadataRequest>())
+            };
+            let answer = pages::metadata(request, ask).await?;
+            if answer.metadata_index <= self.metadata().index {
+                // A broker without newer metadata may be cut off from the cluster: ask another one next time.
+                self.prefer_next_broker();
+            }
+            Ok(self.update_metadata(answer, topics))
+        })
     }
 
     /// Fails if an address to connect to first answers, but none that the brokers advertise does.
@@ -285,20 +293,20 @@ impl Cluster {
     }
 
     /// Retries until a broker answers, a retry cannot help, or `deadline` has passed.
-    pub(crate) async fn ask<R: Request>(
+    async fn send_with_retries(
         &self,
         target: &Target,
-        request: &R,
+        request: &dyn AnyRequest,
         retry: Retry,
         deadline: Instant,
-    ) -> Result<R::Response, RequestError> {
+    ) -> Result<AnyResponse, RequestError> {
         if matches!(target, Target::Broker(id) if self.metadata().broker(*id).is_none()) {
             self.refresh(&[], deadline).await?;
         }
         let mut backoff = self.backoff();
         let mut earlier = None;
         loop {
-            let error = match self.ask_one(target, request, retry, deadline).await {
+            let error = match self.send_to_one(target, request, retry, deadline).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -312,7 +320,7 @@ impl Cluster {
             if !goes_on {
                 return Err(error);
             }
-            tracing::debug!(api = R::API.name(), %error, ?pause, "retrying a request");
+            tracing::debug!(api = request.api().name(), %error, ?pause, "retrying a request");
             sleep(pause).await;
             self.prefer_next_broker();
             if matches!(target, Target::Controller) {
@@ -333,15 +341,15 @@ impl Cluster {
 
     /// Asks the first broker that accepts a connection. A read that any broker can serve does not wait
     /// for one that hangs.
-    async fn ask_one<R: Request>(
+    async fn send_to_one(
         &self,
         target: &Target,
-        request: &R,
+        request: &dyn AnyRequest,
         retry: Retry,
         deadline: Instant,
-    ) -> Result<R::Response, RequestError> {
+    ) -> Result<AnyResponse, RequestError> {
         if retry == Retry::Read && self.is_any_broker(target) {
-            return self.ask_any(request, deadline).await;
+            return self.send_to_any(request, deadline).await;
         }
         let broker_wait = match retry {
             Retry::Read => Duration::ZERO,
@@ -370,10 +378,10 @@ impl Cluster {
             // Only the broker that has got a change can tell its outcome.
             return tokio::select! {
                 biased;
-                answer = connection.ask_held(request, broker_wait, deadline) => answer,
+                answer = connection.ask_erased(request, broker_wait, deadline) => answer,
                 () = &mut replaced, if retry == Retry::Read => Err(RequestError::TimedOut {
                     address: address.clone(),
-                    api: R::API.name(),
+                    api: request.api().name(),
                     after: began.elapsed(),
                     sent: true,
                 }),
@@ -420,17 +428,17 @@ impl Cluster {
 
     /// Asks one broker after the other until one answers. A silent broker does not hold this up:
     /// the next one is asked as well. Failures count only if every broker fails.
-    pub(crate) async fn ask_any<R: Request>(
+    async fn send_to_any(
         &self,
-        request: &R,
+        request: &dyn AnyRequest,
         deadline: Instant,
-    ) -> Result<R::Response, RequestError> {
+    ) -> Result<AnyResponse, RequestError> {
         let mut candidates = self.candidates(&Target::Any)?.into_iter();
         let mut asking = FuturesUnordered::new();
         let mut last: Option<RequestError> = None;
         loop {
             if let Some(address) = candidates.next() {
-                asking.push(async move { self.ask_at(&address, request, deadline).await });
+                asking.push(async move { self.send_to_address(&address, request, deadline).await });
             }
             let hedge = sleep(HEDGE_AFTER);
             tokio::select! {
@@ -447,23 +455,17 @@ impl Cluster {
     }
 
     /// Sends a request to one address, once.
-    pub(crate) async fn ask_at<R: Request>(
+    async fn send_to_address(
         &self,
         address: &Arc<str>,
-        request: &R,
+        request: &dyn AnyRequest,
         deadline: Instant,
-    ) -> Result<R::Response, RequestError> {
-        self.control.get(address, deadline).await?.ask(request, deadline).await
-    }
-
-    /// Sends a request to the first broker that accepts a connection, once. The broker may hold it
-    /// for `wait`.
-    pub(crate) async fn ask_once<R: Request>(
-        &self,
-        request: &R,
-        wait: Duration,
-    ) -> Result<R::Response, RequestError> {
-        self.ask_one(&Target::Any, request, Retry::Idempotent, Instant::now() + wait).await
+    ) -> Result<AnyResponse, RequestError> {
+        self.control
+            .get(address, deadline)
+            .await?
+            .ask_erased(request, Duration::ZERO, deadline)
+            .await
     }
 
     /// Repeats an idempotent attempt until it succeeds, a retry cannot help, or `deadline` is near.

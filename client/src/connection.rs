@@ -28,7 +28,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
     Failure,
     api::{Api, Request},
-    frame::{Frame, FrameKind, encode_head},
+    frame::{Frame, FrameError, FrameKind, encode_head},
     messages::CreditHeader,
 };
 use tokio::{
@@ -40,6 +40,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 pub(crate) use self::stream::Socket;
 use crate::{
     config::Settings,
+    erased::{AnyRequest, AnyResponse, Asking},
     error::{ConnectError, RequestError},
     tasks,
 };
@@ -104,7 +105,10 @@ impl Connection {
         broker_wait: Duration,
         deadline: Instant,
     ) -> Result<(R::Response, Bytes), RequestError> {
-        self.exchange(R::API, request, payload, broker_wait, deadline).await
+        let correlation = self.correlation();
+        let frame = Self::request_frame(R::API, correlation, request, payload)?;
+        let response = self.exchange(R::API, frame, correlation, broker_wait, deadline).await?;
+        self.decode(R::API, response)
     }
 
     /// Like [`Self::request`], without payloads, for a request that the broker does not hold.
@@ -123,28 +127,44 @@ impl Connection {
         broker_wait: Duration,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
-        Ok(self.exchange(R::API, request, Vec::new(), broker_wait, deadline).await?.0)
+        self.ask_erased(request, broker_wait, deadline).await.map(AnyResponse::typed::<R>)
     }
 
-    async fn exchange<T: DeserializeOwned>(
-        &self,
-        api: Api,
-        request: &impl Serialize,
-        payload: Vec<Bytes>,
+    /// [`Self::ask_held`] for a request of any type.
+    #[inline(never)]
+    pub(crate) fn ask_erased<'a>(
+        &'a self,
+        request: &'a dyn AnyRequest,
         broker_wait: Duration,
         deadline: Instant,
-    ) -> Result<(T, Bytes), RequestError> {
+    ) -> Asking<'a> {
+        Box::pin(async move {
+            let api = request.api();
+            let correlation = self.correlation();
+            let head = request.encode(correlation).map_err(|error| unsendable(&error))?;
+            let frame = Outgoing { head, ..Outgoing::default() };
+            let response = self.exchange(api, frame, correlation, broker_wait, deadline).await?;
+            self.outcome(api, &response, |frame| request.decode_response(frame))
+        })
+    }
+
+    /// Sends the frame of a request, and returns that of its response.
+    async fn exchange(
+        &self,
+        api: Api,
+        frame: Outgoing,
+        correlation: u32,
+        broker_wait: Duration,
+        deadline: Instant,
+    ) -> Result<Frame, RequestError> {
         let begun = Instant::now();
         let timed_out = |sent| self.timed_out(api, begun, sent);
-        let correlation = self.correlation();
-        let frame = Self::request_frame(api, correlation, request, payload)?;
         let submitted = timeout_at(deadline, self.enqueue(frame, correlation, broker_wait)).await;
         let answer = submitted.map_err(|_| timed_out(false))??;
-        let frame = timeout_at(deadline, self.receive(answer)).await.map_err(|_| {
+        timeout_at(deadline, self.receive(answer)).await.map_err(|_| {
             self.pending.abandon();
             timed_out(true)
-        })?;
-        self.decode(api, frame?)
+        })?
     }
 
     /// Sends a request that has no answer. Returns when the kernel has all of it: from then on it
@@ -228,13 +248,21 @@ impl Connection {
         api: Api,
         frame: Frame,
     ) -> Result<(T, Bytes), RequestError> {
+        Ok((self.outcome(api, &frame, Frame::message)?, frame.payload))
+    }
+
+    fn outcome<T>(
+        &self,
+        api: Api,
+        frame: &Frame,
+        decode: impl FnOnce(&Frame) -> Result<Result<T, Failure>, FrameError>,
+    ) -> Result<T, RequestError> {
         if frame.api != api.number() {
             let detail = format!("responded to {} with api {}", api.name(), frame.api);
             return Err(self.protocol_error(&detail));
         }
-        let outcome: Result<T, Failure> =
-            frame.message().map_err(|error| self.protocol_error(&error.to_string()))?;
-        Ok((outcome.map_err(RequestError::Refused)?, frame.payload))
+        let outcome = decode(frame).map_err(|error| self.protocol_error(&error.to_string()))?;
+        outcome.map_err(RequestError::Refused)
     }
 
     fn request_frame(
@@ -246,7 +274,7 @@ impl Connection {
         let payload_bytes = payload.iter().map(Bytes::len).sum();
         let kind = FrameKind::Request;
         let head = encode_head(kind, api.number(), correlation, request, payload_bytes)
-            .map_err(|error| RequestError::Unsendable { detail: error.to_string().into() })?;
+            .map_err(|error| unsendable(&error))?;
         Ok(Outgoing { head, payload, ..Outgoing::default() })
     }
 
@@ -262,6 +290,10 @@ impl Connection {
     fn protocol_error(&self, detail: &str) -> RequestError {
         RequestError::Protocol { address: self.address.clone(), detail: detail.into() }
     }
+}
+
+fn unsendable(error: &FrameError) -> RequestError {
+    RequestError::Unsendable { detail: error.to_string().into() }
 }
 
 impl fmt::Debug for Connection {
@@ -290,7 +322,7 @@ impl Subscription {
     pub(crate) async fn grant(&self, bytes: u32) -> Result<(), RequestError> {
         let header = CreditHeader { bytes };
         let head = encode_head(FrameKind::Credit, self.api.number(), self.correlation, &header, 0)
-            .map_err(|error| RequestError::Unsendable { detail: error.to_string().into() })?;
+            .map_err(|error| unsendable(&error))?;
         let frame = Outgoing { head, ..Outgoing::default() };
         let queued = self.connection.outgoing.send(frame).await;
         queued.map_err(|_closed| self.connection.pending.loss(true))

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::{Cluster, Retry, Target},
+    erased::{AnyRequest, AnyResponse, Asking},
     error::RequestError,
     pool::Pool,
 };
@@ -70,18 +71,30 @@ impl Coordinator {
         broker_wait: Duration,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
-        let asked = async {
-            let address = self.address(deadline).await?;
-            let pool = self.lock().pool.clone();
-            pool.get(&address, deadline).await?.ask_held(request, broker_wait, deadline).await
-        };
-        let answer = asked.await;
-        if let Err(error) = &answer
-            && may_have_moved(error)
-        {
-            self.forget(error);
-        }
-        answer
+        self.send_once(request, broker_wait, deadline).await.map(AnyResponse::typed::<R>)
+    }
+
+    #[inline(never)]
+    fn send_once<'a>(
+        &'a self,
+        request: &'a dyn AnyRequest,
+        broker_wait: Duration,
+        deadline: Instant,
+    ) -> Asking<'a> {
+        Box::pin(async move {
+            let asked = async {
+                let address = self.address(deadline).await?;
+                let pool = self.lock().pool.clone();
+                pool.get(&address, deadline).await?.ask_erased(request, broker_wait, deadline).await
+            };
+            let answer = asked.await;
+            if let Err(error) = &answer
+                && may_have_moved(error)
+            {
+                self.forget(error);
+            }
+            answer
+        })
     }
 
     /// Retries until the coordinator answers, a retry cannot help, or `deadline` has passed.
@@ -102,28 +115,41 @@ impl Coordinator {
         retry: Retry,
         deadline: Instant,
     ) -> Result<(R::Response, PriorAttempts), RequestError> {
-        let mut backoff = self.cluster.backoff();
-        let mut settled = PriorAttempts::Settled;
-        let mut earlier = None;
-        loop {
-            let attempt = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
-            let error = match self.try_ask(request, Duration::ZERO, attempt).await {
-                Ok(answer) => return Ok((answer, settled)),
-                Err(error) => error,
-            };
-            if error.is_indeterminate() {
-                settled = PriorAttempts::InDoubt;
+        let (answer, settled) = self.send_with_retries(request, retry, deadline).await?;
+        Ok((answer.typed::<R>(), settled))
+    }
+
+    #[inline(never)]
+    fn send_with_retries<'a>(
+        &'a self,
+        request: &'a dyn AnyRequest,
+        retry: Retry,
+        deadline: Instant,
+    ) -> Asking<'a, (AnyResponse, PriorAttempts)> {
+        Box::pin(async move {
+            let mut backoff = self.cluster.backoff();
+            let mut settled = PriorAttempts::Settled;
+            let mut earlier = None;
+            loop {
+                let attempt = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
+                let error = match self.send_once(request, Duration::ZERO, attempt).await {
+                    Ok(answer) => return Ok((answer, settled)),
+                    Err(error) => error,
+                };
+                if error.is_indeterminate() {
+                    settled = PriorAttempts::InDoubt;
+                }
+                let may_repeat = retry != Retry::UnlessDone || !error.is_indeterminate();
+                let error = retry.failure(earlier, error);
+                let pause = backoff.after_failure();
+                if !error.is_retriable() || !may_repeat || Instant::now() + pause >= deadline {
+                    return Err(error);
+                }
+                tracing::debug!(api = request.api().name(), key = %self.key, %error, ?pause, "retrying a request");
+                sleep(pause).await;
+                earlier = Some(error);
             }
-            let may_repeat = retry != Retry::UnlessDone || !error.is_indeterminate();
-            let error = retry.failure(earlier, error);
-            let pause = backoff.after_failure();
-            if !error.is_retriable() || !may_repeat || Instant::now() + pause >= deadline {
-                return Err(error);
-            }
-            tracing::debug!(api = R::API.name(), key = %self.key, %error, ?pause, "retrying a request");
-            sleep(pause).await;
-            earlier = Some(error);
-        }
+        })
     }
 
     /// Like [`Self::ask`], for an idempotent request.
@@ -132,10 +158,15 @@ impl Coordinator {
         request: &R,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
-        let attempt = || {
-            self.try_ask(request, Duration::ZERO, deadline.min(Instant::now() + ATTEMPT_TIMEOUT))
+        self.send_idempotent(request, deadline).await.map(AnyResponse::typed::<R>)
+    }
+
+    #[inline(never)]
+    fn send_idempotent<'a>(&'a self, request: &'a dyn AnyRequest, deadline: Instant) -> Asking<'a> {
+        let attempt = move || {
+            self.send_once(request, Duration::ZERO, deadline.min(Instant::now() + ATTEMPT_TIMEOUT))
         };
-        self.cluster.retry(deadline, attempt).await
+        Box::pin(self.cluster.retry(deadline, attempt))
     }
 
     async fn address(&self, deadline: Instant) -> Result<Arc<str>, RequestError> {

@@ -50,6 +50,7 @@ mod config;
 mod connection;
 mod consumer;
 mod coordinator;
+mod erased;
 mod error;
 mod group;
 mod health;

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{Either, FutureExt as _, select};
+use futures_util::future::{BoxFuture, Either, select};
 use tidemark_protocol::messages::{MetadataRequest, RelayRequest};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -78,8 +78,7 @@ impl Pool {
         if let Some(not_before) = link.not_before {
             sleep_until(not_before).await;
         }
-        // Type-erased, or every future that sends a request would contain this large one.
-        match self.open(address).boxed().await {
+        match self.open_boxed(address).await {
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 *link = Link { connection: Some(connection.clone()), ..Link::default() };
@@ -92,6 +91,16 @@ impl Pool {
                 Err(error)
             }
         }
+    }
+
+    /// Without the box, every future that sends a request would contain this large one, and every crate
+    /// that awaits one would compile it again.
+    #[inline(never)]
+    fn open_boxed<'a>(
+        &'a self,
+        address: &'a Arc<str>,
+    ) -> BoxFuture<'a, Result<Connection, ConnectError>> {
+        Box::pin(self.open(address))
     }
 
     /// Connects directly. If that fails or takes long, and no advertised address has worked yet, it

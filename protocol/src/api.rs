@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::messages;
 
 /// A request header, with its API and the header of its response.
-pub trait Request: Serialize + DeserializeOwned + Send + 'static {
+pub trait Request: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The API whose number the frame carries.
     const API: Api;
     /// What a successful response carries.

@@ -110,11 +110,10 @@ fn may_pass(error: &AdminError) -> bool {
 
 /// The usual hints are about this cluster, but the cause may be at the source.
 fn explain(error: AdminError) -> CliError {
-    let hint = match error.code() {
-        Some(ErrorCode::NotReady | ErrorCode::Timeout) => "see `tidemark mirror status`",
-        _ => return error.into(),
-    };
-    CliError::from(error).with_hint(hint)
+    if !matches!(error.code(), Some(ErrorCode::NotReady | ErrorCode::Timeout)) {
+        return error.into();
+    }
+    CliError::from(error).with_hint("see `tidemark mirror status`")
 }
 
 fn list(page: &mut Page, label: &str, findings: &[String], tone: Tone) {
