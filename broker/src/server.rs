@@ -14,6 +14,7 @@ pub(crate) mod greeting;
 mod identity;
 pub(crate) mod listener;
 pub(crate) mod new_cluster;
+mod old_peers;
 pub(crate) mod recovery;
 pub(crate) mod restore_identity;
 pub(crate) mod starting;
@@ -27,6 +28,7 @@ use tidemark_controller::{Diverged, IncarnationId, QuorumError, Superseded};
 use tidemark_http::{console, data_port::Api, monitoring_port::Gate};
 use tidemark_mirror::Mirrors;
 use tidemark_partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads, shard};
+use tidemark_protocol::NodeId;
 use tidemark_runtime::{
     clock::Clock,
     config::{NodeConfig, listeners::Listener},
@@ -76,6 +78,10 @@ pub enum ServerError {
         dir.display()
     )]
     MetadataGone { dir: PathBuf },
+    #[error(
+        "node {node} runs 0.4.0 or earlier; upgrade all nodes to 0.5.0 first, or stop them all"
+    )]
+    OldPeer { node: NodeId },
     #[error("cannot secure connections: {0}")]
     Security(#[from] DirectoryError),
     #[error("{0} logs were not closed cleanly; the next start recovers them")]
@@ -106,6 +112,7 @@ async fn run_on(
     gate: Gate,
     shutdown: Shutdown,
 ) -> Result<(), ServerError> {
+    Box::pin(old_peers::refuse(&config)).await?;
     let locked = identity::lock(disk, &config).await?;
     let (main, address) = bind("listen", &config.listen).await?;
     let (mut sockets, mut listeners) = (vec![main], Vec::new());

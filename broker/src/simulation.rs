@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use tidemark_cluster::controller::Runner;
 use tidemark_controller::{
-    ChangeTopicDefaults, Feature, Image, Submission, VoterChange, balancing::ChangeBalancing,
+    ChangeTopicDefaults, FeatureLevel, Image, Submission, VoterChange, balancing::ChangeBalancing,
 };
 use tidemark_node::balancer;
 pub use tidemark_partitions::shard::ReplicaSnapshot;
@@ -201,13 +201,21 @@ impl SimBroker {
         self.broker.tasks.spawn("operator", async move { local.change_voters(change).await.ok() });
     }
 
-    /// Asks for a feature as code does that is about to write a new format. The outcome shows in
-    /// the metadata.
-    pub fn require_feature(&mut self, feature: Feature, timeout_ms: u32) {
-        let (node, shutdown) =
-            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+    /// Asks for a higher feature level, as an operator does. The outcome shows in the metadata.
+    pub fn raise_level(&mut self, level: FeatureLevel, timeout_ms: u32) {
+        let node = Arc::clone(&self.broker.node);
+        let shutdown = self.broker.tasks.shutdown().clone();
         self.broker.tasks.spawn("operator", async move {
-            shutdown.or_stop(node.require_feature(&feature, timeout_ms)).await;
+            shutdown.or_stop(node.raise_level(level, timeout_ms)).await;
+        });
+    }
+
+    /// Like [`Self::raise_level`], to set or remove the pin.
+    pub fn pin_level(&mut self, is_pinned: bool, timeout_ms: u32) {
+        let node = Arc::clone(&self.broker.node);
+        let shutdown = self.broker.tasks.shutdown().clone();
+        self.broker.tasks.spawn("operator", async move {
+            shutdown.or_stop(node.pin_level(is_pinned, timeout_ms)).await;
         });
     }
 

@@ -271,4 +271,6 @@ apis! {
     DescribeTasks = 157, "describe_tasks": DescribeTasksRequest => DescribeTasksResponse;
     /// Whether the caller has a right.
     CheckRight = 158, "check_right": CheckRightRequest => CheckRightResponse;
+    /// Keep the feature level from rising by itself.
+    PinLevel = 159, "pin_level": PinLevelRequest => PinLevelResponse;
 }

@@ -20,6 +20,7 @@
 
 mod identity;
 mod journaling;
+mod preview;
 mod stopped;
 
 use std::{
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerEpoch, BrokerId, TopicPartition};
 
 use self::journaling::JournalPhase;
+pub use self::preview::DataDirPreview;
 pub use self::stopped::{StoppedDataDir, StoppedLog, StoredTopic};
 pub use crate::state_file::DIRECTORY_VERSION_MAX;
 use crate::{
@@ -345,20 +347,12 @@ impl<D: Disk> DataDir<D> {
     /// refuse it. Durable when it returns `Ok`. It never lowers the version.
     pub fn raise_version(&self, version: u16) -> Result<(), DiskError> {
         assert!(version <= DIRECTORY_VERSION_MAX, "this program could not open version {version}");
-        self.change_version(|stored| (stored < Some(version)).then_some(version))
-    }
-
-    /// Stores the version that `change` returns for the stored one, if it returns any.
-    fn change_version(
-        &self,
-        change: impl FnOnce(Option<u16>) -> Option<u16>,
-    ) -> Result<(), DiskError> {
         let _alone = self.format_file.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.root.join(FORMAT_FILE);
         let stored = self.disk.read_file(&path, SMALL_FILE_BYTES_MAX)?;
-        let Some(version) = change(stored.as_deref().and_then(state_file::version_of)) else {
+        if stored.as_deref().and_then(state_file::version_of) >= Some(version) {
             return Ok(());
-        };
+        }
         self.disk.write_file(&path, &state_file::encode_as(Kind::Format, version, &self.identity))
     }
 

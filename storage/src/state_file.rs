@@ -48,7 +48,7 @@ pub(crate) enum Kind {
 const VERSION: u16 = 1;
 /// The newest version of a data directory that this program opens. From 3 on, the version is the
 /// feature level of the directory's cluster.
-pub const DIRECTORY_VERSION_MAX: u16 = 5;
+pub const DIRECTORY_VERSION_MAX: u16 = 6;
 
 impl Kind {
     /// This program reads every version up to this one.

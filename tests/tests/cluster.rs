@@ -151,7 +151,7 @@ fn the_replicas_of_new_topics_follow_at_once() -> Result<()> {
 /// unresponsive. The successor has to register again, and its earlier state no longer counts.
 #[test]
 fn a_broker_whose_registration_was_replaced_replicates_again() -> Result<()> {
-    cluster::with(ClusterConfig::nodes(3).flag("initial-feature-level", "2"), |cluster| {
+    cluster::with(ClusterConfig::nodes(3).flag("initial-feature-level", "5"), |cluster| {
         let workload = begin(cluster, "ledger")?;
         let controller = cluster.await_controller(None)?;
         let node = cluster.ids().into_iter().find(|id| *id != controller).context("three nodes")?;

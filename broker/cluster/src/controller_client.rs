@@ -176,12 +176,14 @@ impl ControllerClient {
         let request = ControllerCommandRequest { command: submission.encode(), timeout_ms };
         match self.peers.ask(leader, &request, wait).await {
             Ok((response, _payload)) => Ok(response),
-            Err(failure) => Err(match submission.gated_feature() {
-                Some(feature) if failure.message.contains(UNDECODABLE) => {
-                    feature.unsupported_by(&format!("controller {leader}"))
-                }
-                _ => failure,
-            }),
+            Err(failure) if failure.message.contains(UNDECODABLE) => {
+                let level = submission.controller_level();
+                let message = format!(
+                    "the active controller, node {leader}, does not support feature level {level}; upgrade all nodes first"
+                );
+                Err(Failure::new(ErrorCode::InvalidRequest, message))
+            }
+            Err(failure) => Err(failure),
         }
     }
 }

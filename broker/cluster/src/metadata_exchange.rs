@@ -154,9 +154,9 @@ impl FetchedMetadata {
             if record_bytes > payload.len() || entry.term < self.term {
                 return Err(format!("entry {} conflicts with the previous entry", entry.index));
             }
-            let records =
+            let decoded =
                 LogEntry::decode(&payload.split_to(record_bytes)).map_err(|it| it.to_string())?;
-            self.image.apply_entry(entry.index, &records).map_err(|error| error.to_string())?;
+            self.image.apply(entry.index, &decoded.records).map_err(|error| error.to_string())?;
             self.term = entry.term;
         }
         Ok(!response.entries.is_empty())

@@ -302,7 +302,7 @@ pub fn pause(failures: u32, me: NodeId) -> Duration {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tidemark_controller::{Image, IncarnationId, MetadataRecord};
+    use tidemark_controller::{Image, IncarnationId, Record};
     use tidemark_protocol::DirectoryId;
     use tidemark_runtime::tasks::Shutdown;
     use tokio::{
@@ -342,7 +342,7 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         for (configured, registered) in [(1, port), (port, 1)] {
             let mut image = Image::default();
-            let moved = MetadataRecord::BrokerRegistered {
+            let moved = Record::BrokerRegistered {
                 broker_id: 2,
                 incarnation: IncarnationId([2; 16]),
                 directory: DirectoryId([2; 16]),

@@ -141,7 +141,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use futures_util::FutureExt;
-    use tidemark_controller::{IncarnationId, MetadataRecord};
+    use tidemark_controller::{IncarnationId, Record};
     use tidemark_protocol::DirectoryId;
     use tidemark_runtime::tasks::{Shutdown, Tasks};
     use tokio::net::TcpListener;
@@ -153,7 +153,7 @@ mod tests {
     fn image(brokers: u32) -> Arc<Image> {
         let mut image = Image::default();
         for broker_id in 1..=brokers {
-            let registered = MetadataRecord::BrokerRegistered {
+            let registered = Record::BrokerRegistered {
                 broker_id,
                 incarnation: IncarnationId([1; 16]),
                 directory: DirectoryId([1; 16]),
@@ -210,7 +210,7 @@ mod tests {
         assert!(!presence.has_just_gone(&peers, 2).await, "the failure is no longer recent");
 
         let mut back = Image::clone(&image(2));
-        let unfenced = MetadataRecord::BrokerChanged {
+        let unfenced = Record::BrokerChanged {
             broker_id: 2,
             broker_epoch: back.broker(2).unwrap().epoch,
             fenced: false,

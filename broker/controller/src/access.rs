@@ -21,7 +21,6 @@ use tidemark_protocol::{
 
 pub use tidemark_protocol::messages::ANONYMOUS;
 
-#[doc(hidden)]
 pub use self::rules::verdict::Verdict;
 pub use self::{
     principal::{PRINCIPAL_BYTES_MAX, canonical_principal, is_same_principal},
@@ -159,16 +158,9 @@ impl Access {
     }
 }
 
-/// The characters of user names that nodes below feature level 4 stop at.
-pub(crate) const NEWER_NAME_CHARS: [char; 6] = ['/', '+', '$', '#', '%', '~'];
-
 /// Checks a user's name: letters, digits and `._-@/+$#%~`. Clients escape other characters in different ways.
 pub fn check_user_name(name: &str) -> Result<(), Failure> {
-    let is_allowed = |c: char| {
-        c.is_ascii_alphanumeric()
-            || matches!(c, '.' | '_' | '-' | '@')
-            || NEWER_NAME_CHARS.contains(&c)
-    };
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@/+$#%~".contains(c);
     if (1..=USER_NAME_BYTES_MAX).contains(&name.len())
         && name.chars().all(is_allowed)
         && name != ANONYMOUS

@@ -12,8 +12,9 @@ use crate::{
     definitions::PRODUCER_IDS_END,
     feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
-    record::{LogEntry, PartitionChange, Record},
-    settings::{self, TopicConfig},
+    old_data,
+    record::{PartitionChange, Record},
+    settings::{MIN_INSYNC_REPLICAS, TopicConfig},
 };
 
 /// An entry that contradicts the image to which it is applied.
@@ -27,29 +28,15 @@ pub enum ApplyError {
     Settings { index: u64, failure: Failure },
 }
 
-#[doc(hidden)]
 impl Image {
-    /// [`Image::apply`] for an entry as the log stores it.
-    pub fn apply_entry(&mut self, index: u64, entry: &LogEntry) -> Result<(), ApplyError> {
-        self.apply_records(index, &entry.records)
-    }
-
     /// Applies the entry at `index`, which must equal [`Image::metadata_index`]. The entry may have
     /// no records. After an error the image is incomplete: drop it.
-    pub(crate) fn apply_records(
-        &mut self,
-        index: u64,
-        records: &[Record],
-    ) -> Result<(), ApplyError> {
+    pub fn apply(&mut self, index: u64, records: &[Record]) -> Result<(), ApplyError> {
         if index != self.metadata_index {
             return Err(ApplyError::Gap { expected: self.metadata_index, found: index });
         }
         for record in records {
             self.apply_record(index, record)?;
-            // Level 2 has no record of its own: it begins with the first record that needs it.
-            if self.feature_level == FeatureLevel::V1 {
-                self.feature_level = record.required_level().min(FeatureLevel::V2);
-            }
         }
         self.metadata_index = index + 1;
         Ok(())
@@ -154,7 +141,7 @@ impl Image {
             host,
             port,
             rack,
-            supports_access,
+            supports_access: _,
         } = record
         else {
             unreachable!("the caller matched");
@@ -171,7 +158,7 @@ impl Image {
             in_controlled_shutdown: false,
             draining: self.broker(*broker_id).is_some_and(|known| known.draining),
             read_only: false,
-            supports_access: *supports_access,
+            supports_access: true,
         };
         Arc::make_mut(&mut self.brokers).insert(*broker_id, broker);
         self.set_short_of_space(*broker_id, false);
@@ -185,7 +172,7 @@ impl Image {
             in_controlled_shutdown,
             draining,
             read_only,
-            supports_access,
+            supports_access: _,
         } = record
         else {
             unreachable!("the caller matched");
@@ -200,7 +187,6 @@ impl Image {
         broker.in_controlled_shutdown = *in_controlled_shutdown;
         broker.draining = *draining;
         broker.read_only = *read_only;
-        broker.supports_access |= *supports_access;
         Ok(())
     }
 
@@ -216,11 +202,11 @@ impl Image {
             return Err(contradiction(index, format!("creates topic {name} ({id}), which exists")));
         }
         let name: Arc<str> = name.into();
-        let given = given.cloned().unwrap_or_else(|| settings::given_at_first(settings));
+        let given = given.cloned().unwrap_or_else(|| old_data::given_at_creation(settings));
         let topic = Topic {
             id,
             name: name.clone(),
-            settings: settings.clone(),
+            minimum: settings.get(MIN_INSYNC_REPLICAS).cloned(),
             config: parse(index, settings, &given)?,
             given,
             partitions: Vec::new(),
@@ -239,10 +225,10 @@ impl Image {
     ) -> Result<(), ApplyError> {
         let topic = self.topic_mut(index, id)?;
         let given = given.cloned().unwrap_or_else(|| {
-            settings::given_by_first_release(&topic.settings, &topic.given, settings)
+            old_data::given_after_change(&topic.settings(), &topic.given, settings)
         });
         topic.config = parse(index, settings, &given)?;
-        topic.settings.clone_from(settings);
+        topic.minimum = settings.get(MIN_INSYNC_REPLICAS).cloned();
         topic.given = given;
         self.update_config(id).map_err(rejected(index))
     }

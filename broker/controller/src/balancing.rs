@@ -20,13 +20,10 @@ pub use self::{
 };
 pub use crate::image::balancing::{Balancing, Cancellation, Move, Settings};
 use crate::{
-    feature_level::{Feature, FeatureLevel},
     image::{Image, Partition, Topic},
     plan::{Goal, Kind, Step},
     record::BalancingRecord,
 };
-
-pub const BALANCING: Feature = Feature::new(FeatureLevel::V4, "continuous balancing");
 
 /// How long a move is remembered and not reversed, and how long an operator's placement is kept.
 const MEMORY_MS: TimestampMs = 24 * 60 * 60 * 1000;
@@ -159,7 +156,6 @@ fn first_reversed(moves: &[Move], now_ms: TimestampMs) -> Option<usize> {
     })
 }
 
-#[doc(hidden)]
 impl Image {
     pub fn balancing(&self) -> &Balancing {
         &self.balancing

@@ -61,8 +61,6 @@ pub enum Command {
     ChangeAccess {
         changes: Vec<AccessChange>,
     },
-    /// The broker reads metadata about users and rules, which was not known of it.
-    SupportAccess(BrokerRun),
 }
 
 /// The answer to a command, one variant per command.
@@ -95,20 +93,9 @@ pub enum Answer {
     },
     /// In the order of the command's changes.
     AccessChanged(Vec<Result<(), Failure>>),
-    AccessSupported,
 }
 
 impl Command {
-    /// Encodes the command for other nodes.
-    pub fn encode(&self) -> Vec<u8> {
-        encode(self)
-    }
-
-    /// Decodes what [`Command::encode`] wrote; refuses any other bytes.
-    pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
-        messagepack::decode(bytes, REQUEST_PARTITIONS_MAX)
-    }
-
     /// Marks the command as sent again, since the first attempt may have been carried out. A
     /// repeated deletion succeeds if its target is gone, and does not delete what has been created
     /// in its place.
@@ -131,7 +118,6 @@ impl Command {
                 | Self::UnfenceBroker(_)
                 | Self::MakeReadOnly(_)
                 | Self::BeginControlledShutdown(_)
-                | Self::SupportAccess(_)
         )
     }
 }

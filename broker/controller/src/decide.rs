@@ -9,16 +9,15 @@ pub(crate) mod alter_topic;
 pub(crate) mod broker_state;
 mod change;
 mod change_access;
-pub(crate) mod complete_moves;
+mod complete_moves;
 mod create_topic;
 mod delete_topic;
-pub(crate) mod elect_compared;
+mod elect_compared;
 mod elect_leaders;
 mod placement;
 pub(crate) mod reassign;
 pub(crate) mod register_broker;
 mod unregister_broker;
-pub(crate) mod upgrade;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,40 +30,45 @@ use self::change::{Change, ChangedPartition};
 pub use crate::definitions::CLUSTER_PARTITIONS_MAX;
 use crate::{
     command::{Answer, Command},
+    election::ElectCompared,
     image::{Broker, Image, Partition, Topic},
     leader_racks::LeaderRacks,
+    moves::CompleteMoves,
     names::quote,
     record::{self, PartitionChange, Record},
     settings::TopicConfig,
 };
 
-pub use crate::compat::Decision;
-
-#[doc(hidden)]
 impl Image {
     /// The response that the command would get on this image.
     pub fn validate(&self, command: &Command) -> Result<Answer, Failure> {
-        self.decide_records(command).map(|(_records, answer)| answer)
+        self.decide(command).map(|(_records, answer)| answer)
     }
 
     /// Checks the command against this image and returns the records to commit. They apply to this
     /// image only.
-    pub(crate) fn decide_records(&self, command: &Command) -> Result<record::Decision, Failure> {
-        self.check_upgraded(None, command)?;
+    pub fn decide(&self, command: &Command) -> Result<record::Decision, Failure> {
         self.check_not_mirrored(command)?;
-        let (mut records, answer) = self.dispatch(command)?;
-        self.raise_level_for(&mut records);
-        Ok((records, answer))
+        self.dispatch(command)
+    }
+
+    /// Like [`Self::decide`], for the leaders that comparisons of logs have chosen.
+    pub fn decide_compared(&self, command: &ElectCompared) -> Result<Vec<Record>, Failure> {
+        elect_compared::decide(self, command)
+    }
+
+    /// Like [`Self::decide`], for the moves whose remaining replicas have been verified.
+    pub fn decide_verified(&self, command: &CompleteMoves) -> Result<Vec<Record>, Failure> {
+        complete_moves::decide(self, command)
     }
 
     pub(crate) fn dispatch(&self, command: &Command) -> Result<record::Decision, Failure> {
         match command {
-            Command::RegisterBroker(command) => register_broker::decide(self, command, true),
+            Command::RegisterBroker(command) => register_broker::decide(self, command),
             Command::FenceBroker(run) => broker_state::fence(self, *run),
             Command::UnfenceBroker(run) => broker_state::unfence(self, *run),
             Command::MakeReadOnly(run) => broker_state::make_read_only(self, *run),
             Command::BeginControlledShutdown(run) => broker_state::begin_shutdown(self, *run),
-            Command::SupportAccess(run) => broker_state::support_access(self, *run),
             Command::SetDraining(command) => broker_state::set_draining(self, *command),
             Command::UnregisterBroker(command) => unregister_broker::decide(self, *command),
             Command::CreateTopic(command) => create_topic::decide(self, command),
@@ -198,14 +202,8 @@ fn broker_changed(broker: &Broker) -> Record {
         in_controlled_shutdown: broker.in_controlled_shutdown,
         draining: broker.draining,
         read_only: broker.read_only,
-        supports_access: broker.supports_access,
+        supports_access: true,
     }
-}
-
-/// Repeats which brokers support access, when one of the first release was upgraded: the snapshots of
-/// that release lack it, and a node may have read one.
-fn support_repeated(image: &Image) -> impl Iterator<Item = Record> {
-    image.brokers().filter(|broker| broker.supports_access).map(broker_changed)
 }
 
 fn throttle(image: &Image, bytes_per_second: Option<u64>) -> Option<Record> {

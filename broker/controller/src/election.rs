@@ -36,14 +36,12 @@ use crate::{
     settings::TopicConfig,
 };
 
-/// A replica's broker with its log, or the reason why that is unknown. The error `UnsupportedApi`
-/// stands for a broker of an earlier release.
+/// A replica's broker with its log, or the reason why that is unknown.
 pub type LogReport = (BrokerId, Result<ReplicaLog, Failure>);
 
 /// Commits the outcome of comparisons. An election whose partition or broker has changed since is
 /// skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ElectCompared {
     pub elections: Vec<Choice>,
 }
@@ -56,7 +54,6 @@ impl ElectCompared {
 
 /// The replica that a comparison has chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Choice {
     pub partition: TopicPartition,
     /// The partition epoch that the comparison was based on.
@@ -95,7 +92,6 @@ fn live_replicas(image: &Image, partition: &Partition) -> u64 {
     live.map(|(position, _)| 1 << position).sum()
 }
 
-#[doc(hidden)]
 impl Partition {
     /// The replicas that had every committed record, in order of preference.
     pub fn candidates(&self) -> Vec<BrokerId> {
@@ -106,7 +102,6 @@ impl Partition {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     /// Whether the partition lacks a leader that accepts records, and a comparison may find one.
     pub fn needs_comparison(&self, id: TopicPartition) -> bool {

@@ -8,16 +8,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
 
-use crate::{
-    feature_level::{Feature, FeatureLevel},
-    image::Image,
-    record::Record,
-};
+use crate::{image::Image, record::Record};
 
-/// Share groups have records of their own, in the metadata and in `__groups`.
-pub const SHARE_GROUPS: Feature = Feature::new(FeatureLevel::V3, "share groups");
-/// Streams groups have records of their own in `__groups`.
-pub const STREAMS_GROUPS: Feature = Feature::new(FeatureLevel::V4, "Streams groups");
 /// Most groups with settings.
 const GROUPS_MAX: usize = 10_000;
 /// Most bytes of a group's name and all its settings.
@@ -25,7 +17,6 @@ const GROUP_BYTES_MAX: usize = 4_096;
 
 /// Sets some settings of a group, and removes others. It can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ChangeGroupSettings {
     pub group: String,
     /// `None` removes the setting.
@@ -96,10 +87,7 @@ impl Image {
             );
             return Err(Failure::new(ErrorCode::InvalidConfig, message));
         }
-        let mut records =
-            vec![Record::GroupSettingsChanged { group: change.group.clone(), settings: after }];
-        self.raise_level_for(&mut records);
-        Ok(records)
+        Ok(vec![Record::GroupSettingsChanged { group: change.group.clone(), settings: after }])
     }
 }
 
@@ -111,19 +99,17 @@ mod tests {
         let changes = BTreeMap::from([(name.to_owned(), value.map(str::to_owned))]);
         let change = ChangeGroupSettings::new("jobs".to_owned(), changes);
         let records = image.decide_group_settings(&change).unwrap();
-        image.apply_records(image.metadata_index(), &records).unwrap();
+        image.apply(image.metadata_index(), &records).unwrap();
         assert!(change.is_in(image));
         assert_eq!(&Image::from_snapshot(&image.to_snapshot()).unwrap(), image);
         records.len()
     }
 
     #[test]
-    fn settings_raise_the_level_and_survive_a_snapshot() {
-        let mut image = Image::default();
+    fn settings_survive_a_snapshot() {
+        let mut image = Image::default().raised_to_minimum();
         assert_eq!(change(&mut image, "a", None), 0);
-        assert!(!image.has_feature(&SHARE_GROUPS));
-        assert_eq!(change(&mut image, "feature_level", Some("9")), 2);
-        assert_eq!(image.feature_level(), FeatureLevel::V3);
+        assert_eq!(change(&mut image, "feature_level", Some("9")), 1);
         assert_eq!(change(&mut image, "feature_level", Some("9")), 0);
         assert_eq!(change(&mut image, "feature_level", None), 1);
         assert_eq!(image.configured_groups().count(), 0);

@@ -36,9 +36,9 @@ pub use crate::definitions::REPLICAS_MAX;
 use crate::{
     access::Access,
     definitions::{IncarnationId, Listeners},
-    feature_level::{Feature, FeatureLevel},
+    feature_level::FeatureLevel,
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
-    settings::TopicConfig,
+    settings::{self, TopicConfig},
 };
 
 /// Most brokers that an error message lists.
@@ -78,11 +78,12 @@ pub struct Broker {
 pub struct Topic {
     pub id: TopicId,
     pub name: Arc<str>,
-    /// What is in force and differs from its default, as far as the first release knows it.
-    pub settings: TopicSettings,
+    /// The `min_insync_replicas` that is in force without a cluster-wide default, unless it is 1. If the
+    /// owner has set none, it follows from the replication factor at the creation of the topic.
+    pub minimum: Option<String>,
     /// What the topic's owner has set, in canonical form. See [`crate::settings`].
     pub given: TopicSettings,
-    /// Both, parsed, with the cluster's or the built-in defaults of all others.
+    /// Its settings, parsed, with the cluster's or the built-in defaults of all others.
     pub config: TopicConfig,
     /// By index, without gaps.
     pub partitions: Vec<Arc<Partition>>,
@@ -146,9 +147,6 @@ pub struct Image {
     /// For a mirror's copy, the settings that its source inherits and that have a default here.
     pub(crate) inherited_at_source: SharedMap<TopicId, BTreeSet<String>>,
     pub(crate) balancing: Arc<Balancing>,
-    /// Whether decisions leave [reductions](crate::moves) to be verified. It is no metadata: only the
-    /// image on which the active controller decides has it.
-    pub(crate) verifies_moves: bool,
 }
 
 impl Image {
@@ -160,11 +158,6 @@ impl Image {
     /// The level that every node must support. It never falls.
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
-    }
-
-    /// Whether the cluster's level allows the feature.
-    pub fn has_feature(&self, feature: &Feature) -> bool {
-        self.feature_level >= feature.level()
     }
 
     pub fn broker(&self, id: BrokerId) -> Option<&Broker> {
@@ -269,11 +262,8 @@ impl Image {
     pub fn partition_count(&self) -> u32 {
         self.partition_count
     }
-}
 
-#[doc(hidden)]
-impl Image {
-    /// The level at which the cluster started, if that was 4 or later. Defaults that would surprise the
+    /// The level at which the cluster started, if it recorded that. Defaults that would surprise the
     /// operator of an upgraded cluster depend on it.
     pub fn founding_level(&self) -> Option<FeatureLevel> {
         self.founding_level
@@ -292,6 +282,12 @@ impl Image {
 }
 
 impl Topic {
+    /// The settings that are in force and differ from their built-in default, in the form that records,
+    /// snapshots and metadata responses have. See [`crate::settings`].
+    pub fn settings(&self) -> TopicSettings {
+        settings::in_force(&self.given, self.minimum.clone())
+    }
+
     pub fn partition(&self, index: PartitionIndex) -> Option<&Arc<Partition>> {
         self.partitions.get(index as usize)
     }
@@ -313,7 +309,7 @@ impl Topic {
             name: self.name.to_string(),
             id: self.id,
             partitions: self.partitions.iter().map(|partition| partition.metadata()).collect(),
-            settings: self.settings.clone(),
+            settings: self.settings(),
         }
     }
 }

@@ -6,16 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_protocol::{BrokerId, ErrorCode, Failure, messages::TopicSettings};
+use tidemark_protocol::{BrokerId, messages::TopicSettings};
 
 use crate::{
-    feature_level::{Feature, FeatureLevel},
     image::{Image, Partition, Topic},
     names::{did_you_mean, quote},
     settings::{LEADER_RACKS, NONE},
 };
 
-pub const RACK_PREFERENCE: Feature = Feature::new(FeatureLevel::V4, LEADER_RACKS);
 /// Most racks that the warnings name.
 const WARNINGS_MAX: usize = 10;
 
@@ -66,7 +64,6 @@ impl<'a> LeaderRacks<'a> {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     /// The topic's own value of `leader_racks`, or else the one that it inherits.
     pub fn leader_racks<'a>(&'a self, topic: &'a Topic) -> LeaderRacks<'a> {
@@ -84,15 +81,6 @@ impl Image {
     /// Whether a registered broker is in this rack.
     pub fn has_rack(&self, rack: &str) -> bool {
         self.brokers().any(|broker| broker.rack.as_deref() == Some(rack))
-    }
-
-    /// Applications set topic settings too, so this one must not end the possibility of a downgrade.
-    pub(crate) fn require_rack_preference(&self, given: &TopicSettings) -> Result<(), Failure> {
-        if !given.contains_key(LEADER_RACKS) || self.has_feature(&RACK_PREFERENCE) {
-            return Ok(());
-        }
-        let message = format!("{RACK_PREFERENCE}; run `tidemark cluster upgrade` first");
-        Err(Failure::new(ErrorCode::InvalidConfig, message))
     }
 
     /// Names the racks in the cluster's default that no broker has.

@@ -14,13 +14,10 @@
 pub mod access;
 pub mod apply;
 mod assignment;
-#[doc(hidden)]
 pub mod balancing;
 pub mod command;
-mod compat;
 pub mod decide;
 mod definitions;
-#[doc(hidden)]
 pub mod election;
 pub mod feature_level;
 mod group_settings;
@@ -30,9 +27,9 @@ mod listeners;
 mod losses;
 pub mod machine;
 mod mirror;
-#[doc(hidden)]
 pub mod moves;
 pub mod names;
+mod old_data;
 pub mod plan;
 pub mod quorum;
 pub mod record;
@@ -41,6 +38,7 @@ pub mod settings;
 pub mod snapshot;
 mod tiering;
 mod topic_defaults;
+mod upgrade;
 
 pub use access::{Access, AccessChange, User};
 pub use apply::ApplyError;
@@ -49,51 +47,38 @@ pub use command::{
     CreateTopic, DeleteTopic, ElectLeaders, Elected, Election, IsrMember, PartitionState, Reassign,
     ReassignPartition, RegisterBroker, SetDraining, Submission, UnregisterBroker,
 };
-pub use decide::Decision;
 pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, Listeners, REPLICAS_MAX};
-pub use feature_level::{Feature, FeatureLevel};
-pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS};
+pub use feature_level::FeatureLevel;
+pub use group_settings::ChangeGroupSettings;
 pub use image::{
     Broker, Image, Partition, Topic,
     mirrors::{CopiedAccess, Mirror, MirrorPhase, MirroredTopic},
     tiering::Tiering,
+    topic_defaults::TopicDefaults,
 };
+pub use leader_racks::LeaderRacks;
 pub use listeners::{LISTENERS_MAX, SetListeners};
 pub use machine::{
-    ControllerMachine, NodeSupport,
+    ControllerMachine, LevelPolicy, NodeSupport,
     event::{
         CommittedAnswer, ConnectionId, ControllerConfig, ControllerEffect, ControllerEvent, Token,
         UncleanElection,
     },
     refusal::{leader_hint, not_controller},
 };
-pub use mirror::{ChangeMirror, FollowTopic, is_mirrored_setting};
+pub use mirror::{
+    AccessPlan, ChangeMirror, Fences, FollowTopic, Reverted, SourceSetting, defaults_of_source,
+    facts as mirror_facts, is_mirrored_setting, settings_of_copy,
+};
 pub use quorum::{
-    Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumConfig,
+    Committed, Diverged, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumConfig,
     QuorumError, QuorumEvent, QuorumStatus, RaftQuorum, RecoveryPlan, Superseded, VoterChange,
     VoterStatus,
 };
-pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, encode_entry};
-pub use recovery::Survival;
+pub use record::{Decision, LogEntry, PartitionChange, Record, RecordError};
+pub use recovery::{Survival, is_recovery_between};
 pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
 pub use tiering::ChangeTiering;
-
-#[doc(hidden)]
-pub use self::{
-    group_settings::STREAMS_GROUPS,
-    image::topic_defaults::TopicDefaults,
-    leader_racks::{LeaderRacks, RACK_PREFERENCE},
-    mirror::{
-        AccessPlan, COPIED_USERS, Fences, Reverted, SourceSetting, defaults_of_source,
-        facts as mirror_facts, settings_of_copy,
-    },
-    quorum::Diverged,
-    record::LogEntry,
-    recovery::is_recovery_between,
-    topic_defaults::{
-        ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, TOPIC_DEFAULTS,
-    },
-};
-#[doc(hidden)]
-pub use crate::compat::Answered;
+pub use topic_defaults::{ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings};
+pub use upgrade::{Countdown, RaiseLevel, UPGRADE_DELAY, UpgradeSchedule};

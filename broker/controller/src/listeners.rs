@@ -5,23 +5,15 @@
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure};
 
-use crate::{
-    command::BrokerRun,
-    definitions::Listeners,
-    feature_level::{Feature, FeatureLevel},
-    image::Image,
-    record::Record,
-};
+use crate::{command::BrokerRun, definitions::Listeners, image::Image, record::Record};
 
 /// Most additional listeners of a broker.
 pub const LISTENERS_MAX: usize = 8;
 /// Longest name or address: a DNS name and a port.
 const TEXT_BYTES_MAX: usize = 259;
-pub(crate) const LISTENERS: Feature = Feature::new(FeatureLevel::V3, "additional listeners");
 
 /// Replaces all additional listeners of a broker. They outlive its process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SetListeners {
     pub run: BrokerRun,
     pub listeners: Listeners,
@@ -61,9 +53,7 @@ impl Image {
             return Ok(Vec::new());
         }
         let (broker_id, listeners) = (run.broker_id, listeners.clone());
-        let mut records = vec![Record::ListenersChanged { broker_id, listeners }];
-        self.raise_level_for(&mut records);
-        Ok(records)
+        Ok(vec![Record::ListenersChanged { broker_id, listeners }])
     }
 }
 
@@ -75,8 +65,8 @@ mod tests {
     use crate::IncarnationId;
 
     #[test]
-    fn listeners_raise_the_level_survive_a_snapshot_and_leave_with_their_broker() {
-        let mut image = Image::default();
+    fn listeners_survive_a_snapshot_and_leave_with_their_broker() {
+        let mut image = Image::default().raised_to_minimum();
         let registered = Record::BrokerRegistered {
             broker_id: 2,
             incarnation: IncarnationId([2; 16]),
@@ -86,18 +76,17 @@ mod tests {
             rack: None,
             supports_access: true,
         };
-        image.apply_records(0, &[registered]).unwrap();
+        image.apply(0, &[registered]).unwrap();
         let run = BrokerRun { broker_id: 2, broker_epoch: 0 };
         assert_eq!(image.decide_listeners(&SetListeners::new(run, Listeners::new())), Ok(vec![]));
 
         let set = SetListeners::new(run, [("outside".to_owned(), "lb:2".to_owned())].into());
-        image.apply_records(1, &image.decide_listeners(&set).unwrap()).unwrap();
+        image.apply(1, &image.decide_listeners(&set).unwrap()).unwrap();
         assert_eq!(image.listener(2, "outside"), Some("lb:2"));
-        assert_eq!(image.feature_level(), FeatureLevel::V3);
         assert_eq!(Image::from_snapshot(&image.to_snapshot()).unwrap(), image);
         assert_eq!(image.decide_listeners(&set), Ok(vec![]));
 
-        image.apply_records(2, &[Record::BrokerUnregistered { broker_id: 2 }]).unwrap();
+        image.apply(2, &[Record::BrokerUnregistered { broker_id: 2 }]).unwrap();
         assert_eq!(image.listener(2, "outside"), None);
     }
 }

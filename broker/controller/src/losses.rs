@@ -3,22 +3,20 @@
 use tidemark_protocol::{LeaderEpoch, TopicId, TopicPartition};
 
 use crate::{
-    feature_level::FeatureLevel,
     image::{Image, Topic},
+    old_data,
     record::PartitionChange,
 };
 
-#[doc(hidden)]
 impl Image {
-    /// The leader epoch that began with the partition's latest unclean election. Elections below
-    /// feature level 4 do not count: older snapshots cannot store them, so nodes would disagree.
+    /// The leader epoch that began with the partition's latest unclean election.
     pub fn loss_epoch(&self, partition: TopicPartition) -> Option<LeaderEpoch> {
         self.loss_epochs.get(&partition).copied()
     }
 
     /// Records that the leader of `epoch` may lack committed records.
     pub(crate) fn accept_loss(&mut self, partition: TopicPartition, epoch: LeaderEpoch) {
-        if self.feature_level >= FeatureLevel::V4 {
+        if old_data::records_losses(self.feature_level) {
             self.loss_epochs.insert(partition, epoch);
         }
     }
@@ -45,13 +43,14 @@ mod tests {
     use tidemark_protocol::messages::TopicSettings;
 
     use super::*;
-    use crate::{image::Partition, record::Record};
+    use crate::{FeatureLevel, image::Partition, record::Record};
 
     const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 0 };
 
     fn apply(image: &mut Image, records: &[Record]) {
-        image.apply_records(image.metadata_index(), records).unwrap();
-        assert_eq!(Image::from_snapshot(&image.to_snapshot()).unwrap(), *image);
+        image.apply(image.metadata_index(), records).unwrap();
+        let raised = image.clone().raised_to_minimum();
+        assert_eq!(Image::from_snapshot(&raised.to_snapshot()).unwrap(), raised);
     }
 
     fn elect(image: &mut Image, is_unclean: bool) -> Option<LeaderEpoch> {
@@ -64,17 +63,17 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_unclean_election_at_level_4_is_kept_until_the_topic_is_deleted() {
+    fn the_latest_unclean_election_after_the_raise_is_kept_until_the_topic_is_deleted() {
         let (mut image, topic_id) = (Image::default(), ID.topic_id);
         let (name, settings) = ("orders".to_owned(), TopicSettings::new());
         let created = [
-            Record::LevelRaised { level: FeatureLevel::V3 },
+            Record::LevelRaised { level: FeatureLevel::new(3).unwrap() },
             Record::TopicCreated { id: topic_id, name, settings, given: None },
             Record::PartitionsAdded { topic_id, first_partition: 0, replicas: vec![vec![1]] },
         ];
         apply(&mut image, &created);
         assert_eq!(elect(&mut image, true), None);
-        apply(&mut image, &[Record::LevelRaised { level: FeatureLevel::V4 }]);
+        apply(&mut image, &[Record::LevelRaised { level: FeatureLevel::MINIMUM }]);
         assert_eq!(elect(&mut image, false), None);
         assert_eq!(elect(&mut image, true), Some(3));
         assert_eq!(elect(&mut image, false), Some(3));

@@ -8,7 +8,7 @@
 //! arguments. The only I/O is the quorum's disk access.
 //!
 //! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `failures`, `levels`,
-//! `founding`, `maintenance`, `healing`, `moves`, [`refusal`].
+//! `founding`, `upgrade`, `maintenance`, `healing`, [`refusal`].
 
 mod audit;
 pub mod event;
@@ -18,32 +18,32 @@ mod healing;
 mod heartbeat;
 mod levels;
 mod maintenance;
-mod moves;
 mod pending;
 pub mod refusal;
 mod sessions;
+mod upgrade;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use tidemark_protocol::{ErrorCode, Failure, NodeId};
 
-pub use self::levels::NodeSupport;
+pub use self::levels::{LevelPolicy, NodeSupport};
 use self::{
     audit::unclean_elections,
     event::{CommittedAnswer, ControllerConfig, ControllerEffect, ControllerEvent, Token},
-    founding::Founding,
     healing::Healing,
     levels::ControllerReports,
     maintenance::Maintenance,
     pending::{Pending, PendingAnswer},
-    refusal::{not_controller, not_proposed},
+    refusal::{below_minimum, not_controller, not_proposed},
     sessions::Sessions,
+    upgrade::UpgradeTimer,
 };
 use crate::{
-    command::{Answer, Command, RegisterBroker},
+    command::{Answer, Command},
     feature_level::FeatureLevel,
     image::Image,
-    quorum::{Action, Committed, EntryId, Quorum, QuorumEvent},
+    quorum::{Committed, EntryId, Quorum, QuorumAction, QuorumEvent},
     record::{LogEntry, Record},
 };
 
@@ -54,13 +54,9 @@ pub const WAITING_MAX: usize = 8_192;
 pub struct ControllerMachine<Q> {
     quorum: Q,
     config: ControllerConfig,
-    /// The highest feature level that this node supports.
-    supported_level: FeatureLevel,
-    /// The highest feature level at which a new cluster starts.
-    initial_level: FeatureLevel,
+    levels: LevelPolicy,
     /// `None`: replicas stay on dead brokers.
     dead_broker_timeout_ms: Option<u64>,
-    verifies_moves: bool,
     committed: Arc<Image>,
     term: u64,
     leader: Option<NodeId>,
@@ -74,8 +70,10 @@ pub struct ControllerMachine<Q> {
     /// Why this controller has stopped deciding. Final until a restart.
     failure: Option<Failure>,
     wants_flush: bool,
+    /// The cluster has just risen to the minimum level. A snapshot ends the replay of older formats.
+    has_left_old_formats: bool,
     last_step_ms: u64,
-    actions: Vec<Action>,
+    actions: Vec<QuorumAction>,
 }
 
 /// State that only the active controller has.
@@ -85,7 +83,7 @@ struct Active {
     pending: Pending,
     sessions: Sessions,
     reports: ControllerReports,
-    founding: Option<Founding>,
+    upgrade: UpgradeTimer,
     maintenance: Maintenance,
     healing: Healing,
 }
@@ -105,10 +103,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
         Self {
             quorum,
             config,
-            supported_level: FeatureLevel::LATEST,
-            initial_level: FeatureLevel::V1,
+            levels: LevelPolicy::default(),
             dead_broker_timeout_ms: None,
-            verifies_moves: false,
             committed: Arc::new(image),
             term: 0,
             leader: None,
@@ -118,15 +114,16 @@ impl<Q: Quorum> ControllerMachine<Q> {
             lost_leader: None,
             failure: None,
             wants_flush: false,
+            has_left_old_formats: false,
             last_step_ms: 0,
             actions: Vec::new(),
         }
     }
 
-    /// Has this controller act as a build that supports feature levels up to `level`. For tests.
     #[must_use]
-    pub fn with_supported_level(self, level: FeatureLevel) -> Self {
-        Self { supported_level: level, ..self }
+    pub fn with_levels(self, levels: LevelPolicy) -> Self {
+        assert!(levels.initial >= FeatureLevel::MINIMUM, "no cluster starts below the minimum");
+        Self { levels, ..self }
     }
 
     /// Moves the replicas of a broker to others once it has been fenced for this long.
@@ -167,7 +164,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         event: ControllerEvent,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        self.step_from(now_ms, self.supported_level, event, effects);
+        self.step_from(now_ms, self.levels.supported, event, effects);
     }
 
     /// Like [`Self::step`], for an event from a node that supports feature levels up to `sender`.
@@ -184,7 +181,6 @@ impl<Q: Quorum> ControllerMachine<Q> {
         {
             return;
         }
-        self.raise_initial_level(now_ms);
         match event {
             ControllerEvent::Quorum(event) => self.step_quorum(now_ms, event, effects),
             ControllerEvent::Command { token, command } => {
@@ -210,6 +206,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
                 self.run_maintenance(now_ms);
             }
         }
+        self.advance_level(now_ms);
     }
 
     /// Extends all sessions by the time in which this controller could not receive heartbeats.
@@ -239,7 +236,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             && let Some(active) = &mut self.active
         {
             let session = active.sessions.renew(run.broker_id, *broker_epoch, now_ms);
-            session.supported_level = Some(levels::reported(sender, run.supports_access));
+            session.supported_level = Some(sender);
         }
         self.answer_when_committed(PendingAnswer::Command { token, outcome }, effects);
     }
@@ -251,7 +248,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         command: &Command,
         sender: FeatureLevel,
     ) -> Result<(), Failure> {
-        let active = self.require_active()?;
+        let active = self.require_level(now_ms)?;
         if command.is_internal() {
             let message = "brokers are fenced and unfenced by their heartbeats";
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
@@ -263,11 +260,10 @@ impl<Q: Quorum> ControllerMachine<Q> {
             return Err(Failure::new(ErrorCode::Overloaded, message));
         }
         if let Command::RegisterBroker(command) = command {
-            founding::admit_broker(active, now_ms)?;
-            levels::admit_broker(active, command, sender)?;
-            check_other_run(active, now_ms, command)?;
+            levels::admit_broker(active, command.broker_id, sender)?;
+            failures::check_other_run(active, now_ms, command)?;
         }
-        command.required_feature().map_or(Ok(()), |feature| self.check_support(now_ms, &feature))
+        Ok(())
     }
 
     fn require_active(&self) -> Result<&Active, Failure> {
@@ -278,9 +274,23 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
     }
 
+    /// Proposes the records of `decide`, if there are any.
+    pub(crate) fn propose_decided(
+        &mut self,
+        now_ms: u64,
+        decide: impl FnOnce(&Image) -> Result<Vec<Record>, Failure>,
+    ) -> Result<(), Failure> {
+        self.extend_sessions_after_stall(now_ms);
+        let records = decide(&self.require_level(now_ms)?.image)?;
+        if !records.is_empty() {
+            self.propose(records)?;
+        }
+        Ok(())
+    }
+
     /// Decides a command on all earlier decisions, and proposes the records to the quorum.
     fn decide(&mut self, command: &Command) -> Result<Answer, Failure> {
-        let (records, answer) = self.require_active()?.image.decide_records(command)?;
+        let (records, answer) = self.require_active()?.image.decide(command)?;
         self.propose_decision(records, answer)
     }
 
@@ -302,23 +312,24 @@ impl<Q: Quorum> ControllerMachine<Q> {
     /// Proposes records that were decided on the active controller's image, and applies them to it.
     fn propose(&mut self, records: Vec<Record>) -> Result<EntryId, Failure> {
         let active = self.active.as_mut().expect("only the active controller decides");
+        let raised = records.iter().find_map(Record::raised_level);
+        if raised.unwrap_or(active.image.feature_level()) < FeatureLevel::MINIMUM {
+            return Err(below_minimum());
+        }
         let entry = LogEntry::new(active.image.feature_level(), records);
-        let proposed = self.quorum.propose_entry(&entry);
+        let proposed = self.quorum.propose(&entry);
         let id = proposed.map_err(|error| not_proposed(&error, self.leader))?;
         assert_eq!(id.term, self.term, "a deposed leader has left the active state");
         // The quorum may have added entries of its own, such as changes of voters.
         while active.image.metadata_index() < id.index {
             let index = active.image.metadata_index();
-            active
-                .image
-                .apply_records(index, &[])
-                .expect("an entry without records always applies");
+            active.image.apply(index, &[]).expect("an entry without records always applies");
         }
         active
             .image
-            .apply_entry(id.index, &entry)
+            .apply(id.index, &entry.records)
             .expect("a decision applies to the image it was made on");
-        if let Some(level) = entry.records.iter().find_map(Record::raised_level) {
+        if let Some(level) = raised {
             tracing::info!(%level, "raising the feature level; nodes below it can no longer join");
         }
         active.pending.push(id);
@@ -374,29 +385,29 @@ impl<Q: Quorum> ControllerMachine<Q> {
     ) {
         self.track_peers(now_ms, &event);
         let mut actions = std::mem::take(&mut self.actions);
-        self.quorum.step_entries(now_ms, event, &mut actions);
+        self.quorum.step(now_ms, event, &mut actions);
         let (entries, answers, last_image) = (Vec::new(), Vec::new(), Arc::clone(&self.committed));
         let mut unpublished = Unpublished { entries, answers, last_image };
         for action in actions.drain(..) {
             match action {
-                Action::Send { to, message, is_sign_of_life } => {
+                QuorumAction::Send { to, message, is_sign_of_life } => {
                     effects.push(ControllerEffect::Send { to, message, is_sign_of_life });
                 }
-                Action::Committed(id, entry) => {
-                    self.commit(now_ms, id, entry, &mut unpublished, effects);
+                QuorumAction::Committed(entry) => {
+                    self.commit(now_ms, entry, &mut unpublished, effects);
                 }
-                Action::Restored { image } => {
+                QuorumAction::Restored { image } => {
                     self.publish(&mut unpublished, effects);
                     self.committed = Arc::new(image);
                     unpublished.last_image = Arc::clone(&self.committed);
                     let (image, entries) = (Arc::clone(&self.committed), Vec::new());
                     effects.push(ControllerEffect::Published { image, entries });
                 }
-                Action::Role { term, leader, is_leader } => {
+                QuorumAction::Role { term, leader, is_leader } => {
                     self.publish(&mut unpublished, effects);
                     self.change_role(term, leader, is_leader, effects);
                 }
-                Action::Failed { error } => {
+                QuorumAction::Failed { error } => {
                     self.publish(&mut unpublished, effects);
                     self.fail(&error.to_string(), effects);
                 }
@@ -404,9 +415,14 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
         self.actions = actions;
         self.publish(&mut unpublished, effects);
+        if self.committed.feature_level() < FeatureLevel::MINIMUM {
+            self.advance_level(now_ms);
+        }
         self.fence_lost_leader(now_ms);
-        if self.failure.is_none()
-            && self.quorum.wants_snapshot()
+        let is_due = std::mem::take(&mut self.has_left_old_formats) || self.quorum.wants_snapshot();
+        if is_due
+            && self.failure.is_none()
+            && self.committed.feature_level() >= FeatureLevel::MINIMUM
             && let Err(error) = self.quorum.snapshot(&self.committed)
         {
             tracing::warn!(%error, "cannot take a snapshot of the metadata; its log keeps growing");
@@ -452,8 +468,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
     fn commit(
         &mut self,
         now_ms: u64,
-        id: EntryId,
-        entry: LogEntry,
+        entry: Committed,
         unpublished: &mut Unpublished,
         effects: &mut Vec<ControllerEffect>,
     ) {
@@ -463,8 +478,10 @@ impl<Q: Quorum> ControllerMachine<Q> {
         if self.leads {
             unpublished.answers.extend(unclean_elections(&self.committed, &entry.records));
         }
+        let id = EntryId { index: entry.index, term: entry.term };
         let image = Arc::make_mut(&mut self.committed);
-        if let Err(error) = image.apply_entry(id.index, &entry) {
+        let was_old = image.feature_level() < FeatureLevel::MINIMUM && !founding::is_new(image);
+        if let Err(error) = image.apply(id.index, &entry.records) {
             // The image is incomplete now. The last published one stays, and later answers become
             // refusals.
             self.committed = Arc::clone(&unpublished.last_image);
@@ -475,12 +492,13 @@ impl<Q: Quorum> ControllerMachine<Q> {
             effects.extend(answers);
             return;
         }
-        unpublished.entries.push(Committed::of(id, entry));
+        self.has_left_old_formats |= was_old && image.feature_level() >= FeatureLevel::MINIMUM;
+        unpublished.entries.push(entry);
         if let Some(active) = &mut self.active {
             let settled = active.pending.settle(id);
             unpublished.answers.extend(settled.into_iter().map(|waiting| self.answer(waiting)));
         } else if self.leads && id.term == self.term {
-            self.become_active(now_ms);
+            self.become_active(now_ms, id);
             let (term, leader) = (self.term, self.leader);
             unpublished.answers.push(ControllerEffect::Role { term, leader, is_active: true });
         }
@@ -517,18 +535,20 @@ impl<Q: Quorum> ControllerMachine<Q> {
         effects.push(ControllerEffect::Role { term, leader, is_active: false });
     }
 
-    fn become_active(&mut self, now_ms: u64) {
+    /// `first` is the first entry of this controller's term.
+    fn become_active(&mut self, now_ms: u64, first: EntryId) {
+        let previous_term = self.quorum.term_before(first.index).unwrap_or(0);
         let timeout_ms = self.config.broker_session_timeout_ms;
         let mut sessions = Sessions::fresh(&self.committed, now_ms, timeout_ms);
         for node in &self.lost_peers {
             sessions.shorten(*node, now_ms);
         }
         self.active = Some(Active {
-            image: Image { verifies_moves: self.verifies_moves, ..Image::clone(&self.committed) },
+            image: Image::clone(&self.committed),
             pending: Pending::default(),
             sessions,
             reports: ControllerReports::new(now_ms),
-            founding: self.founding(now_ms),
+            upgrade: UpgradeTimer::new(now_ms, previous_term),
             maintenance: Maintenance::new(now_ms, &self.config),
             healing: Healing::default(),
         });
@@ -558,28 +578,6 @@ impl<Q: Quorum> ControllerMachine<Q> {
         self.refuse_pending(&failure, effects);
         self.failure = Some(failure.clone());
         failure
-    }
-}
-
-/// Refuses to register a broker while another run of it is alive with another directory. With the
-/// same directory the earlier run must have ended, since two processes cannot share one.
-fn check_other_run(active: &Active, now_ms: u64, command: &RegisterBroker) -> Result<(), Failure> {
-    let other = active.image.broker(command.broker_id).filter(|broker| {
-        !broker.fenced
-            && broker.incarnation != command.incarnation
-            && broker.directory != command.directory
-            && !active.sessions.has_expired(broker.id, broker.epoch, now_ms)
-    });
-    match other {
-        None => Ok(()),
-        Some(other) => {
-            let message = format!(
-                "broker {} is alive at {}:{} with another data directory; stop it, or choose \
-                 another node id",
-                other.id, other.host, other.port
-            );
-            Err(Failure::new(ErrorCode::DuplicateBroker, message))
-        }
     }
 }
 

@@ -15,8 +15,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{ErrorCode, Failure, TopicId, TopicPartition, messages::Quota};
 
-use self::facts::FACTS;
-pub use self::users::COPIED_USERS;
 pub use self::{
     access::{AccessPlan, Fences, Reverted},
     decide::{ChangeMirror, FollowTopic},
@@ -24,31 +22,12 @@ pub use self::{
 };
 use crate::{
     access::AccessChange,
-    feature_level::{Feature, FeatureLevel},
     image::{
         Image, Topic,
         mirrors::{CopiedAccess, History, Mirror, MirrorPhase, MirroredTopic, Mirrors},
     },
     record::MirrorRecord,
 };
-
-pub(crate) const MIRRORS: Feature = Feature::new(FeatureLevel::V3, "mirrors");
-/// [`History`], and group patterns.
-const HISTORY_LEVEL: FeatureLevel = FeatureLevel::V4;
-
-impl MirrorRecord {
-    pub(crate) fn required_level(&self) -> FeatureLevel {
-        match self {
-            Self::Mirror(_, Some(mirror)) if !mirror.config.groups.is_empty() => HISTORY_LEVEL,
-            Self::Fact(_) => FACTS.level(),
-            Self::Users(..) => COPIED_USERS.level(),
-            Self::PromotedDeleted { .. } | Self::Fences(..) => HISTORY_LEVEL,
-            Self::Mirror(..) | Self::Topic(..) | Self::Halted(..) | Self::Access(..) => {
-                MIRRORS.level()
-            }
-        }
-    }
-}
 
 /// [`Mirrors`] in a snapshot.
 #[derive(Default, Serialize, Deserialize)]
@@ -219,19 +198,11 @@ impl Image {
         }
         Ok(())
     }
-}
 
-#[doc(hidden)]
-impl Image {
-    /// Whether a mirrored topic was ever promoted at feature level 4, so that applications may come
+    /// Whether a mirrored topic was ever promoted, so that applications may come
     /// with the state of another cluster.
     pub fn has_promoted(&self) -> bool {
         self.has_promoted
-    }
-
-    /// Whether mirrors record restrictions of writes, and accept group patterns.
-    pub fn has_mirror_history(&self) -> bool {
-        self.feature_level() >= HISTORY_LEVEL
     }
 
     /// Whether a topic of this name was deleted here after the mirror had promoted it.

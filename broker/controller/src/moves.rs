@@ -15,7 +15,6 @@ use crate::{
 
 /// Completes moves. One whose replicas have changed since their verification is skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CompleteMoves {
     pub moves: Vec<Reduction>,
 }
@@ -28,7 +27,6 @@ impl CompleteMoves {
 
 /// A move that waits only for the verification of the replicas that stay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Reduction {
     pub partition: TopicPartition,
     /// A verification is valid only for these runs of the brokers.
@@ -42,7 +40,6 @@ impl Reduction {
     }
 }
 
-#[doc(hidden)]
 impl Partition {
     /// Whether a reassignment removes replicas without adding any.
     pub fn is_reducing(&self) -> bool {
@@ -50,7 +47,6 @@ impl Partition {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     /// The partition's move, if it only removes replicas and all others are in sync.
     pub fn reduction(&self, id: TopicPartition) -> Option<Reduction> {
@@ -76,7 +72,6 @@ impl Image {
 
 /// How far one replica has been verified.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Scan {
     next: Offset,
     /// The lowest log end that it has reported. Later batches were verified when they were appended.
@@ -85,7 +80,6 @@ pub struct Scan {
 
 /// The result of one step of a [`Scan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Scanned {
     /// There is more to verify.
     Partly,

@@ -17,7 +17,6 @@ pub use moves::{Moves, drain};
 pub use place::{evacuate, place};
 pub(crate) use scale::Precision;
 
-#[doc(hidden)]
 pub use crate::{
     image::step::{Goal, Kind, Step},
     plan::{
@@ -25,6 +24,3 @@ pub use crate::{
         load::{Load, Reports},
     },
 };
-
-#[doc(hidden)]
-pub use crate::compat::{Member, Placed, members};

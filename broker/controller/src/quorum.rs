@@ -5,7 +5,6 @@
 //! voters have no records; they are delivered as well, so that the index of an image equals the
 //! number of applied entries.
 
-mod action;
 mod config;
 mod corruption;
 mod entry;
@@ -23,19 +22,17 @@ mod wire;
 use bytes::Bytes;
 use tidemark_protocol::{NodeId, messages::VoterId};
 
-#[doc(hidden)]
-pub use self::{action::Action, raft::Diverged};
 pub use self::{
     config::QuorumConfig,
     generation::Superseded,
     membership::CONTROLLERS_MAX,
-    raft::{RaftQuorum, RecoveryPlan},
+    raft::{Diverged, RaftQuorum, RecoveryPlan},
     wal::METADATA_TOPIC_ID,
     wire::MESSAGE_BYTES_MAX,
 };
 use crate::{
     image::Image,
-    record::{LogEntry, MetadataRecord},
+    record::{LogEntry, Record},
 };
 
 /// The cause of an error in the layers below.
@@ -50,24 +47,10 @@ pub trait Quorum {
     /// Returns the entry's id. [`QuorumAction::Committed`] with the same index and term says that
     /// it is committed. An entry with the same index and another term, or
     /// [`QuorumAction::Restored`] beyond the index, means that it is lost.
-    fn propose(&mut self, records: &[MetadataRecord]) -> Result<EntryId, ProposeError>;
+    fn propose(&mut self, entry: &LogEntry) -> Result<EntryId, ProposeError>;
 
     /// Handles one event and appends the actions that it requires, in order.
     fn step(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<QuorumAction>);
-
-    /// Like [`Quorum::propose`], for an entry that knows its format. The controller calls this.
-    #[doc(hidden)]
-    fn propose_entry(&mut self, entry: &LogEntry) -> Result<EntryId, ProposeError> {
-        self.propose(&entry.clone().into_released())
-    }
-
-    /// Like [`Quorum::step`], with entries in the controller's own form. The controller calls this.
-    #[doc(hidden)]
-    fn step_entries(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<Action>) {
-        let mut released = Vec::new();
-        self.step(now_ms, event, &mut released);
-        actions.extend(released.into_iter().map(Action::from_released));
-    }
 
     fn status(&self) -> QuorumStatus;
 
@@ -78,16 +61,8 @@ pub trait Quorum {
     /// exactly the entries delivered so far. An error loses nothing: the log stays.
     fn snapshot(&mut self, image: &Image) -> Result<(), QuorumError>;
 
-    /// Committed entries from `from_index` on, for followers of the metadata: at most `max_bytes`,
-    /// but at least one entry; empty if no more are committed. `None` if the follower needs a
-    /// snapshot: the entries are deleted, `from_index` is beyond the end, or the term of the entry
-    /// before it differs from `previous_term` (0 if `from_index` is 0).
-    fn committed_entries(
-        &self,
-        from_index: u64,
-        previous_term: u64,
-        max_bytes: usize,
-    ) -> Option<Vec<Committed>>;
+    /// The term of the entry before `index`. `None`: a snapshot has replaced it.
+    fn term_before(&self, index: u64) -> Option<u64>;
 
     /// The newest snapshot, if there is one.
     fn latest_snapshot(&self) -> Option<LatestSnapshot>;
@@ -119,7 +94,10 @@ pub enum VoterChange {
 
 /// Output of a quorum.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "the released variants cannot change")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a restored image is rare, and actions are not stored"
+)]
 pub enum QuorumAction {
     Send {
         to: VoterId,
@@ -147,7 +125,7 @@ pub struct Committed {
     pub index: u64,
     pub term: u64,
     /// Empty for the first entry of a term and for changes of voters.
-    pub records: Vec<MetadataRecord>,
+    pub records: Vec<Record>,
 }
 
 /// Identifies an entry: no two have the same index and term.
@@ -196,9 +174,6 @@ pub struct VoterStatus {
     /// Whether the leader is this controller, or has heard from it within an election timeout;
     /// `false` if this node does not lead.
     pub is_alive: bool,
-    /// `false`: its last message came from the first release, which stops at records about users and
-    /// rules. One that has sent nothing since this node started does not count as such.
-    pub supports_access: bool,
 }
 
 /// Why an entry was not proposed.

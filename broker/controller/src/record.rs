@@ -1,7 +1,5 @@
 //! Records of the metadata log. Every node applies them in the same order.
 //!
-//! The controller works with the private `Record`, which can grow. [`MetadataRecord`] is its
-//! released counterpart: it serves the public API, and is the log's format below feature level 4.
 //! `docs/design/compatibility.md` explains how to add a record.
 //!
 //! Variants are stored by name, and fields by position. A new field goes at the end, with a
@@ -9,8 +7,6 @@
 //! metadata would diverge from that of the other nodes.
 
 mod entry;
-mod pseudo_topic;
-mod released;
 #[cfg(test)]
 mod tests;
 
@@ -25,9 +21,7 @@ use tidemark_protocol::{
     messages::{Rule, TopicSettings},
 };
 
-#[doc(hidden)]
 pub use self::entry::LogEntry;
-pub use self::released::{MetadataRecord, decode_entry, encode_entry};
 pub use crate::definitions::IncarnationId;
 use crate::{
     access::AccessChange,
@@ -35,21 +29,22 @@ use crate::{
     definitions::Listeners,
     feature_level::FeatureLevel,
     image::{
-        Partition,
+        Partition, Topic,
         balancing::{Cancellation, Settings},
         mirrors::{CopyName, Mirror, MirroredTopic, OwnSettings, Promotion, UnreadSchemas},
         step::Step,
         tiering::Tiering,
         topic_defaults::TopicDefaults,
     },
+    settings,
 };
 
 /// Records to commit together, and the response to send afterwards. Without records nothing changes.
-pub(crate) type Decision = (Vec<Record>, Answer);
+pub type Decision = (Vec<Record>, Answer);
 
 /// One change of the metadata. The records of a decision are committed together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Record {
+pub enum Record {
     /// A broker process started. It is fenced, and its broker epoch is the index of this entry. A
     /// broker that was draining stays so.
     BrokerRegistered {
@@ -60,6 +55,7 @@ pub(crate) enum Record {
         port: u16,
         rack: Option<String>,
         /// See [`RegisterBroker::supports_access`](crate::RegisterBroker::supports_access).
+        #[serde(default)]
         supports_access: bool,
     },
     /// The state of a broker after a change.
@@ -69,18 +65,21 @@ pub(crate) enum Record {
         fenced: bool,
         in_controlled_shutdown: bool,
         draining: bool,
+        #[serde(default)]
         read_only: bool,
-        /// Once true it stays so for this run. Controllers of the first release leave it out.
+        /// See [`RegisterBroker::supports_access`](crate::RegisterBroker::supports_access).
+        #[serde(default)]
         supports_access: bool,
     },
     /// The broker is removed. It holds no replicas.
     BrokerUnregistered { broker_id: BrokerId },
-    /// The topic exists, without partitions yet. The two maps are those of [`crate::Topic`].
+    /// The topic exists, without partitions yet. `settings` is [`Topic::settings`].
     TopicCreated {
         id: TopicId,
         name: String,
         settings: TopicSettings,
-        /// `None`: written by the first release.
+        /// `None`: written by release 0.1.0.
+        #[serde(default)]
         given: Option<TopicSettings>,
     },
     /// Partitions were added, from index `first_partition` on. All replicas of an empty log are in
@@ -99,7 +98,8 @@ pub(crate) enum Record {
     TopicSettingsChanged {
         topic_id: TopicId,
         settings: TopicSettings,
-        /// `None`: written by the first release.
+        /// `None`: written by release 0.1.0.
+        #[serde(default)]
         given: Option<TopicSettings>,
     },
     /// The topic, its partitions and their data are deleted.
@@ -108,7 +108,7 @@ pub(crate) enum Record {
     ReplicationThrottled { bytes_per_second: Option<u64> },
     /// Producer ids below `next` are allocated to brokers and are never allocated again.
     ProducerIdsAllocated { next: u64 },
-    /// Users and rules change, in this order. The first release stops at it.
+    /// Users and rules change, in this order.
     AccessChanged { changes: Vec<AccessChange> },
     /// The cluster's feature level rises. It comes before the records that need the level.
     LevelRaised { level: FeatureLevel },
@@ -135,6 +135,12 @@ pub(crate) enum Record {
 }
 
 impl Record {
+    /// The record for other own settings of a topic, without a change of its minimum ISR size.
+    pub(crate) fn own_settings_changed(topic: &Topic, given: TopicSettings) -> Self {
+        let settings = settings::in_force(&given, topic.minimum.clone());
+        Self::TopicSettingsChanged { topic_id: topic.id, settings, given: Some(given) }
+    }
+
     /// The level to which this record raises the cluster, if it does.
     pub(crate) fn raised_level(&self) -> Option<FeatureLevel> {
         match self {
@@ -146,14 +152,15 @@ impl Record {
 
 /// One change of a mirror, or of something that it copies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MirrorRecord {
+pub enum MirrorRecord {
     /// `None` also forgets its topics.
     Mirror(String, Option<Mirror>),
     Topic(TopicId, MirroredTopic),
     Halted(TopicPartition, String),
     /// Beside the record that makes these changes.
     Access(String, Vec<AccessChange>),
-    /// Likewise: the digest of each user's new credentials, or `None` if the user is removed.
+    /// Likewise: the digest of each user's new credentials, or `None` if the user is removed. It also
+    /// carries the [`UpgradeSchedule`](crate::UpgradeSchedule).
     Users(String, Vec<(String, Option<u64>)>),
     /// Adds a name to the `deleted` topics of the mirror's history, or removes it.
     PromotedDeleted {
@@ -168,7 +175,7 @@ pub(crate) enum MirrorRecord {
 
 /// Replaces one entry of [`Facts`](crate::image::mirrors::Facts). A snapshot has one for each entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Fact {
+pub enum Fact {
     Findings(TopicPartition, Findings),
     SourceEpochs(TopicId, LeaderEpoch),
     Promotion(TopicId, Promotion),
@@ -179,7 +186,7 @@ pub(crate) enum Fact {
 
 /// One change of [`Balancing`](crate::balancing::Balancing).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum BalancingRecord {
+pub enum BalancingRecord {
     Configured(Settings),
     /// It follows the changes of the partitions in its entry.
     Round {

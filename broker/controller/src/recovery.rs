@@ -27,7 +27,6 @@ pub fn is_recovery_between(earlier: LeaderEpoch, later: LeaderEpoch) -> bool {
 
 /// What is left of a partition, according to the survivor's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Survival {
     /// The survivor had every committed record.
     Here,

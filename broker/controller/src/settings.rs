@@ -1,9 +1,9 @@
 //! Topic settings: their names, accepted values and parsed form.
 //!
-//! A topic has two maps of settings. `given` holds what its owner configured, in canonical form:
-//! bytes and milliseconds as plain numbers, `unlimited` for no limit. `settings` holds the
-//! effective values, restricted to the settings and values of the first release, because a node of
-//! that release stops on any other.
+//! A topic stores `given`: what its owner configured, in canonical form, with bytes and milliseconds
+//! as plain numbers and `unlimited` for no limit. A second map, `settings`, is derived from it for
+//! records, snapshots and metadata responses, whose readers require it: the effective values,
+//! restricted to the settings and values that release 0.1.0 had.
 
 mod bucket;
 mod kind;
@@ -20,8 +20,6 @@ use tidemark_protocol::{
     messages::{SettingValue, TopicSettings},
 };
 
-#[doc(hidden)]
-pub use self::table::LEADER_RACKS;
 use self::table::{
     CLEANUP_POLICY, LOG_APPEND_TIME, LONGEST, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS,
     MIN_CLEANABLE_DIRTY_RATIO, MIN_COMPACTION_LAG_MS, ORIGINAL, RETENTION_BYTES, RETENTION_MS,
@@ -31,8 +29,11 @@ use self::table::{
 pub use self::{
     bucket::BucketConfig,
     kind::{NONE, UNLIMITED, ValueType},
-    schemas::{REGISTRY, SchemaRule, SchemaRules, SubjectStrategy},
-    table::{BUCKET, FORMER, MIN_INSYNC_REPLICAS, SCHEMAS, SETTINGS, Setting, WITHOUT_EFFECT},
+    schemas::{SchemaRule, SchemaRules, SubjectStrategy},
+    table::{
+        BUCKET, FORMER, LEADER_RACKS, MIN_INSYNC_REPLICAS, SCHEMAS, SETTINGS, Setting,
+        WITHOUT_EFFECT,
+    },
 };
 use crate::names::{did_you_mean, quote};
 
@@ -151,7 +152,7 @@ pub(crate) fn in_force(given: &TopicSettings, minimum: Option<String>) -> TopicS
     settings
 }
 
-/// What is in force of settings in canonical form, as far as nodes of the first release know them.
+/// What is in force of settings in canonical form, as the map `settings` has it.
 pub fn understood(given: &TopicSettings) -> TopicSettings {
     let original = |(name, value): (&String, &String)| {
         let setting = SETTINGS[..ORIGINAL].iter().find(|setting| setting.name == name)?;
@@ -161,10 +162,11 @@ pub fn understood(given: &TopicSettings) -> TopicSettings {
     // A batch must fit into a segment.
     let bytes = |name: &str| {
         let text = settings.get(name).map_or(default_of(name), String::as_str);
-        text.parse::<u64>().expect("sizes are numbers in canonical form")
+        text.parse::<u64>().ok()
     };
-    let (segment, batch) = (bytes(SEGMENT_BYTES), bytes(MAX_BATCH_BYTES));
-    if segment < batch {
+    if let Some((segment, batch)) = bytes(SEGMENT_BYTES).zip(bytes(MAX_BATCH_BYTES))
+        && segment < batch
+    {
         settings.insert(SEGMENT_BYTES.to_owned(), batch.to_string());
     }
     if settings.get(CLEANUP_POLICY).is_some_and(|policy| policy == NONE) {
@@ -173,33 +175,6 @@ pub fn understood(given: &TopicSettings) -> TopicSettings {
         settings.insert(RETENTION_BYTES.to_owned(), UNLIMITED.to_owned());
     }
     settings
-}
-
-/// What the owner of a new topic has given, as far as can be told where a node of the first release
-/// has made it. That one writes the default of `min_insync_replicas` as if it were given.
-pub(crate) fn given_at_first(settings: &TopicSettings) -> TopicSettings {
-    let mut given = settings.clone();
-    given.remove(MIN_INSYNC_REPLICAS);
-    given
-}
-
-/// What the owner of a topic has given, after a node of the first release has changed `settings`.
-pub(crate) fn given_by_first_release(
-    settings_before: &TopicSettings,
-    given_before: &TopicSettings,
-    settings: &TopicSettings,
-) -> TopicSettings {
-    let mut given = given_before.clone();
-    for setting in &SETTINGS[..ORIGINAL] {
-        let now = settings.get(setting.name);
-        if settings_before.get(setting.name) != now {
-            match now {
-                Some(value) => given.insert(setting.name.to_owned(), value.clone()),
-                None => given.remove(setting.name),
-            };
-        }
-    }
-    given
 }
 
 /// Checks that settings do not contradict each other.
@@ -250,23 +225,9 @@ pub fn changes(set: &TopicSettings, unset: &[String]) -> Result<SettingChanges, 
     Ok(changes)
 }
 
-/// Whether the first release has the setting.
+/// Whether the map `settings` has the setting.
 pub fn is_original(name: &str) -> bool {
     SETTINGS[..ORIGINAL].iter().any(|setting| setting.name == name)
-}
-
-/// Whether the first release does not know a setting, unless it has its default or no effect.
-/// Takes what [`canonical`] returns.
-pub(crate) fn is_newer_than_first_release(name: &str, value: &str) -> bool {
-    let former = FORMER.iter().filter(|setting| setting.name == TIMESTAMP_DIFFERENCE_MAX_MS);
-    let mut newer = SETTINGS[ORIGINAL..].iter().chain(former);
-    newer.any(|setting| setting.name == name && setting.default != value)
-}
-
-/// Whether earlier releases refuse this value of a setting, which concerns the bucket. Takes what
-/// [`canonical`] returns.
-pub(crate) fn needs_tiering(name: &str, value: &str) -> bool {
-    matches!((name, value), (table::REMOTE_STORAGE, "true") | (table::COPY_TO_BUCKET, _))
 }
 
 /// The setting with that name, Tidemark's or Kafka's, or an error that suggests a similar one. Dots
@@ -323,7 +284,6 @@ impl Setting {
     }
 
     /// Its name as a cluster-wide default: Kafka's name of the broker setting, or else Tidemark's.
-    #[doc(hidden)]
     pub fn broker_name(&self) -> &'static str {
         if self.server.is_empty() { self.name } else { self.server }
     }

@@ -2,10 +2,8 @@
 //! result.
 //!
 //! `"TDMI" | u16 version | u32 payload bytes | payload (MessagePack) | u32 CRC-32`, big-endian. The
-//! CRC covers everything before it. The version is the cluster's feature level. From version 4
-//! on, the payload is a list of named sections; `positional` has the earlier layout.
-
-mod positional;
+//! CRC covers everything before it. The version is the cluster's feature level. The payload is a
+//! list of named sections.
 
 use std::{
     borrow::Cow,
@@ -21,11 +19,9 @@ use tidemark_protocol::{
 };
 use tidemark_storage::envelope;
 
-use self::positional::Positional;
 use crate::{
     access::Access,
     balancing::{Balancing, SnapshotBalancing},
-    decide::upgrade::level_of_settings,
     definitions::{CLUSTER_PARTITIONS_MAX, Listeners},
     feature_level::FeatureLevel,
     image::{
@@ -35,15 +31,14 @@ use crate::{
         topic_defaults::TopicDefaults,
     },
     mirror::SnapshotMirrors,
+    old_data,
     record::Fact,
-    settings::{self, TopicConfig},
+    settings::{MIN_INSYNC_REPLICAS, TopicConfig},
 };
 
 const MAGIC: [u8; 4] = *b"TDMI";
-/// The first version whose payload is a [`Snapshot`].
-const WITH_SECTIONS: FeatureLevel = FeatureLevel::V4;
 /// Longest list in a snapshot: neither a topic nor the cluster has more partitions.
-const LIST_ELEMENTS_MAX: usize = CLUSTER_PARTITIONS_MAX as usize;
+pub(crate) const LIST_ELEMENTS_MAX: usize = CLUSTER_PARTITIONS_MAX as usize;
 
 /// Why this build cannot read a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -63,17 +58,17 @@ pub enum SnapshotError {
     Settings { topic: TopicId, failure: Failure },
 }
 
-/// The payload from version 4 on.
+/// The payload.
 #[derive(Serialize, Deserialize)]
-struct Snapshot<'a> {
-    metadata_index: u64,
-    sections: Vec<Section<'a>>,
+pub(crate) struct Snapshot<'a> {
+    pub(crate) metadata_index: u64,
+    pub(crate) sections: Vec<Section<'a>>,
 }
 
 /// One part of the image. Sections are stored by name, and a missing one is empty. Each comes after
 /// those that it refers to. A build refuses a snapshot with a section that it does not know.
 #[derive(Serialize, Deserialize)]
-enum Section<'a> {
+pub(crate) enum Section<'a> {
     Brokers(Vec<Cow<'a, Broker>>),
     Topics(Vec<SnapshotTopic<'a>>),
     ReplicationThrottle(Option<u64>),
@@ -97,35 +92,30 @@ enum Section<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-struct SnapshotTopic<'a> {
+pub(crate) struct SnapshotTopic<'a> {
     id: TopicId,
     name: Cow<'a, str>,
     settings: Cow<'a, TopicSettings>,
     partitions: Vec<Cow<'a, Partition>>,
-    /// `None`: written by the first release.
+    /// `None`: written by release 0.1.0.
     #[serde(default)]
     given: Option<Cow<'a, TopicSettings>>,
 }
 
 impl Image {
-    /// Encodes the image, for [`Image::from_snapshot`].
+    /// Encodes the image, for [`Image::from_snapshot`]. It must have at least the minimum level.
     pub fn to_snapshot(&self) -> Vec<u8> {
+        assert!(self.feature_level >= FeatureLevel::MINIMUM, "older formats are only read");
         let snapshot = Snapshot { metadata_index: self.metadata_index, sections: self.sections() };
-        if self.feature_level >= WITH_SECTIONS {
-            encode(&snapshot, self.feature_level)
-        } else {
-            encode(&Positional::from(snapshot), self.feature_level)
-        }
+        encode(&snapshot, self.feature_level)
     }
 
     /// Decodes what [`Image::to_snapshot`] wrote; refuses any other bytes.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let (feature_level, payload) = payload(bytes)?;
-        let Snapshot { metadata_index, sections } = if feature_level >= WITH_SECTIONS {
-            messagepack::decode(payload, LIST_ELEMENTS_MAX)?
-        } else {
-            messagepack::decode::<Positional<'_>>(payload, LIST_ELEMENTS_MAX)?.into()
-        };
+        let Snapshot { metadata_index, sections } =
+            old_data::decode_snapshot(feature_level, payload)
+                .unwrap_or_else(|| messagepack::decode(payload, LIST_ELEMENTS_MAX))?;
         let mut image = Self { metadata_index, feature_level, ..Self::default() };
         sections.into_iter().try_for_each(|section| image.restore(section))?;
         Ok(image)
@@ -154,7 +144,6 @@ impl Image {
             topic_defaults,
             inherited_at_source,
             balancing,
-            verifies_moves: _,
         } = self;
         let groups = self.configured_groups().map(|(name, it)| (name.into(), Cow::Borrowed(it)));
         let mut sections = vec![
@@ -193,7 +182,9 @@ impl Image {
         let refuse = |topic, problem| SnapshotError::Contradiction { topic, problem };
         match section {
             Section::Brokers(brokers) => {
-                let brokers = brokers.into_iter().map(|broker| (broker.id, broker.into_owned()));
+                let brokers = brokers.into_iter().map(|broker| {
+                    (broker.id, Broker { supports_access: true, ..broker.into_owned() })
+                });
                 self.brokers = Arc::new(brokers.collect());
             }
             Section::Topics(topics) => {
@@ -250,10 +241,6 @@ impl Image {
     }
 
     fn restore_topic(&mut self, topic: Topic) -> Result<(), SnapshotError> {
-        if self.feature_level == FeatureLevel::V1 {
-            // Builds of level 2 chose the version by users, ACLs and quotas alone.
-            self.feature_level = level_of_settings(&topic.given).min(FeatureLevel::V2);
-        }
         let id = topic.id;
         let refuse = |problem| SnapshotError::Contradiction { topic: id, problem };
         self.partition_count = self
@@ -276,7 +263,7 @@ impl<'a> SnapshotTopic<'a> {
         Self {
             id: topic.id,
             name: Cow::Borrowed(&topic.name),
-            settings: Cow::Borrowed(&topic.settings),
+            settings: Cow::Owned(topic.settings()),
             partitions: topic.partitions.iter().map(|one| Cow::Borrowed(&**one)).collect(),
             given: Some(Cow::Borrowed(&topic.given)),
         }
@@ -289,14 +276,14 @@ impl<'a> SnapshotTopic<'a> {
         }
         let settings = self.settings.into_owned();
         let given = self.given.map(Cow::into_owned);
-        let given = given.unwrap_or_else(|| settings::given_at_first(&settings));
+        let given = given.unwrap_or_else(|| old_data::given_at_creation(&settings));
         let config = TopicConfig::new(&settings, &given)
             .map_err(|failure| SnapshotError::Settings { topic: id, failure })?;
         let partitions = self.partitions.into_iter().map(|one| Arc::new(one.into_owned()));
         Ok(Topic {
             id,
             name: (*self.name).into(),
-            settings,
+            minimum: settings.get(MIN_INSYNC_REPLICAS).cloned(),
             given,
             config,
             partitions: partitions.collect(),
@@ -327,16 +314,16 @@ fn payload(bytes: &[u8]) -> Result<(FeatureLevel, &[u8]), SnapshotError> {
 
 #[cfg(test)]
 mod tests {
-    use std::{env, fs, path::Path};
+    use std::{fs, path::Path};
 
     use tidemark_protocol::messages::{
         Mechanism, Operation, Pattern, Permission, ResourceKind, Rule, Verifier,
     };
 
     use super::*;
-    use crate::{access::AccessChange, record::MetadataRecord};
+    use crate::{access::AccessChange, record::Record};
 
-    /// A snapshot as the first release reads and writes it.
+    /// A snapshot as release 0.1.0 writes it.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct First {
         metadata_index: u64,
@@ -355,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_the_first_release_read_snapshots_and_are_read() {
+    fn a_snapshot_of_the_first_release_is_read() {
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
         let settings = [("min_insync_replicas", "2"), ("retention_ms", "unlimited")].map(owned);
         let topic = FirstTopic {
@@ -371,19 +358,17 @@ mod tests {
             replication_throttle: None,
             next_producer_id: 1,
         };
-        let image = Image::from_snapshot(&encode(&first, FeatureLevel::V1)).unwrap();
+        let image = Image::from_snapshot(&encode(&first, FeatureLevel::default())).unwrap();
         let topic = image.topic("orders").unwrap();
-        assert_eq!(topic.settings, TopicSettings::from(settings));
+        assert_eq!(topic.settings(), TopicSettings::from(settings));
         assert_eq!(topic.given, TopicSettings::from([owned(("retention_ms", "unlimited"))]));
         assert_eq!((topic.config.min_insync_replicas, topic.config.retention_ms), (2, None));
 
-        let now = image.to_snapshot();
-        let read: First = messagepack::decode(payload(&now).unwrap().1, LIST_ELEMENTS_MAX).unwrap();
-        assert_eq!(read, first);
-        assert_eq!(Image::from_snapshot(&now).unwrap(), image);
+        let raised = image.raised_to_minimum();
+        assert_eq!(Image::from_snapshot(&raised.to_snapshot()).unwrap(), raised);
     }
 
-    /// The file was written by the first build that has users and rules. It is made only where it is missing.
+    /// The file was written by the first build that has users and rules.
     #[test]
     fn the_first_snapshot_with_users_and_rules_is_read() {
         let path =
@@ -406,10 +391,8 @@ mod tests {
             AccessChange::Enforce(true),
         ];
         let mut image = Image::default();
-        image.apply(0, &[MetadataRecord::AccessChanged { changes }]).unwrap();
-        if env::var_os("UPDATE_DOCS").is_some() && !path.exists() {
-            fs::write(&path, image.to_snapshot()).unwrap();
-        }
-        assert_eq!(Image::from_snapshot(&fs::read(&path).unwrap()).unwrap(), image);
+        image.apply(0, &[Record::AccessChanged { changes }]).unwrap();
+        let read = Image::from_snapshot(&fs::read(&path).unwrap()).unwrap();
+        assert_eq!(read.raised_to_minimum(), image.raised_to_minimum());
     }
 }

@@ -11,17 +11,13 @@ use tidemark_protocol::{
 use crate::{
     command::{BrokerRun, Command, CreateTopic},
     definitions::PRODUCER_IDS_END,
-    feature_level::{Feature, FeatureLevel},
     image::{Image, Topic, tiering::Tiering},
     record::Record,
     settings::BucketConfig,
 };
 
-pub(crate) const TIERING: Feature = Feature::new(FeatureLevel::V3, "records in a bucket");
-
 /// A change of the tiering state. Each can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ChangeTiering {
     /// From the partition's leader, before it drops local records that the bucket has.
     Offload { partition: TopicPartition, leader_epoch: LeaderEpoch, floor: (Offset, LeaderEpoch) },
@@ -111,7 +107,7 @@ impl Image {
     }
 
     pub(crate) fn decide_tiering(&self, change: &ChangeTiering) -> Result<Vec<Record>, Failure> {
-        let mut records = match *change {
+        let records = match *change {
             ChangeTiering::Offload { partition, leader_epoch, floor: (floor, floor_epoch) } => {
                 let (topic, before) = self.tiering_for_leader(partition, leader_epoch)?;
                 if !self.effective_settings(topic).bucket().may_offload || before.is_importing {
@@ -136,8 +132,6 @@ impl Image {
                 self.decide_restore(topic, partitions, next_producer_id)?
             }
         };
-        records.retain(|record| record.raised_level().is_none());
-        self.raise_level_for(&mut records);
         Ok(records)
     }
 
@@ -164,7 +158,7 @@ impl Image {
             let message = format!("the backup of topic {} is inconsistent", topic.name);
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
-        let (mut records, _) = self.decide_records(&Command::CreateTopic(topic.clone()))?;
+        let (mut records, _) = self.decide(&Command::CreateTopic(topic.clone()))?;
         if !records.is_empty() {
             let partitions = (0..).zip(partitions.iter().copied()).collect();
             records.push(Record::TieringChanged { topic_id: topic.id, partitions });

@@ -9,6 +9,7 @@ mod decide;
 mod risk;
 #[cfg(test)]
 mod tests;
+mod withheld;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,7 +22,6 @@ use tidemark_protocol::{
 
 pub use self::{decide::ChangeTopicDefaults, risk::DataRisk};
 use crate::{
-    feature_level::{Feature, FeatureLevel},
     image::{Image, Topic, topic_defaults::TopicDefaults},
     mirror::is_mirrored_setting,
     names::{did_you_mean, quote},
@@ -32,11 +32,8 @@ use crate::{
     },
 };
 
-pub const TOPIC_DEFAULTS: Feature = Feature::new(FeatureLevel::V4, "cluster-wide topic defaults");
-
 /// Where a default was set, in order of precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DefaultSource {
     /// By a client's request.
     Dynamic,
@@ -183,7 +180,6 @@ impl TopicDefaults {
 
 /// The two maps of a [`Topic`], with the defaults that it inherits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EffectiveSettings {
     pub settings: TopicSettings,
     pub given: TopicSettings,
@@ -239,7 +235,6 @@ impl EffectiveSettings {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     pub fn topic_defaults(&self) -> &TopicDefaults {
         &self.topic_defaults
@@ -253,7 +248,7 @@ impl Image {
     }
 
     pub fn effective_settings(&self, topic: &Topic) -> EffectiveSettings {
-        self.with_inherited(topic.id, &topic.name, &topic.settings, &topic.given)
+        self.with_inherited(topic.id, &topic.name, &topic.settings(), &topic.given)
     }
 
     /// The effective settings of a topic that has, or would have, these two maps.
@@ -355,12 +350,6 @@ impl Image {
         let mut given = topic.given.clone();
         self.topic_defaults
             .preserve(&mut given, mirrored, |name| inherited.is_some_and(|it| it.contains(name)));
-        (given != topic.given).then(|| own_settings_changed(topic, given))
+        (given != topic.given).then(|| Record::own_settings_changed(topic, given))
     }
-}
-
-/// The record for other own settings of a topic, without a change of its minimum ISR size.
-fn own_settings_changed(topic: &Topic, given: TopicSettings) -> Record {
-    let settings = settings::in_force(&given, topic.settings.get(MIN_INSYNC_REPLICAS).cloned());
-    Record::TopicSettingsChanged { topic_id: topic.id, settings, given: Some(given) }
 }

@@ -106,9 +106,6 @@ pub(crate) async fn promote(
     let image = mirrors.node.image();
     let mirror = image.require_mirror(name)?;
     require_matches(&image, name, patterns)?;
-    if matches!(options.restored_writes, RestoredWrites::Users(_)) {
-        image.require_mirror_facts()?;
-    }
     let mut promotion =
         Promotion { mirrors, name, options, audit, response: ChangeMirrorResponse::default() };
     promotion.response.cluster_id.clone_from(&mirror.cluster_id);

@@ -106,6 +106,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::DescribeBucket
         | Api::DescribeQuorum
         | Api::ChangeQuorum
+        | Api::PinLevel
         | Api::RaiseLevel => (Senders::Anyone, Needs::Acls),
         // A client that connects asks for the metadata of no topic.
         Api::Metadata if !asks_for_topics(frame) => (Senders::Anyone, Needs::Acls),

@@ -39,7 +39,7 @@ use tidemark_service::{
         quorum::{
             change_quorum, change_quorum_anywhere, describe_quorum, describe_quorum_anywhere,
         },
-        raise_level::raise_level,
+        raise_level::{pin_level, raise_level},
         reassign_partitions::reassign_partitions,
         topic_defaults::topic_defaults,
     },
@@ -233,6 +233,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         }
         Api::ReportLoad => {
             replier.respond_now(&frame, |request| Ok(reports::report(broker, &request)))
+        }
+        Api::PinLevel => {
+            replier.respond(&frame, async |broker, request| pin_level(&broker, request).await)
         }
         Api::RaiseLevel => {
             replier.respond(&frame, async |broker, request| raise_level(&broker, request).await)

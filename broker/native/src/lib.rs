@@ -120,7 +120,7 @@ impl NativeHandler {
             is_introduced: false,
             process: None,
             introduced_without_certificate: false,
-            peer_level: FeatureLevel::V1,
+            peer_level: FeatureLevel::default(),
             has_heartbeats: false,
             reservation: None,
             admitted: Admitted::Anyone,

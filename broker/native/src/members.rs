@@ -5,7 +5,7 @@
 //! clients that send such a request by mistake.
 
 use tidemark_connection::Started;
-use tidemark_controller::{Command, FeatureLevel};
+use tidemark_controller::{Command, FeatureLevel, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     api::Api,
@@ -27,7 +27,7 @@ use crate::{NativeHandler, admission::Refusal};
 pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
     let introduction = frame.message::<IntroduceRequest>();
     if let Ok(IntroduceRequest { feature_level, .. }) = &introduction {
-        handler.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or(FeatureLevel::V2);
+        handler.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or_default();
     }
     match introduction {
         Ok(request) if request.cluster_id == handler.broker.cluster_id => {
@@ -117,8 +117,10 @@ fn sender(api: Api, frame: &Frame) -> Option<NodeId> {
         Api::Replicate => Some(frame.message::<ReplicateRequest>().ok()?.broker_id),
         Api::ControllerCommand => {
             let request: ControllerCommandRequest = frame.message().ok()?;
-            match Command::decode(&request.command).ok()? {
-                Command::RegisterBroker(registration) => Some(registration.broker_id),
+            match Submission::decode(&request.command).ok()? {
+                Submission::Command(Command::RegisterBroker(registration)) => {
+                    Some(registration.broker_id)
+                }
                 _ => None,
             }
         }

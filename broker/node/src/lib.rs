@@ -35,7 +35,8 @@ use std::{
 
 use tidemark_cluster::{controller_client::ControllerClient, peer::Peer};
 use tidemark_controller::{
-    Answer, ChangeTiering, Command, Feature, Image, IncarnationId, Submission,
+    Answer, ChangeTiering, Command, FeatureLevel, Image, IncarnationId, RaiseLevel, Submission,
+    UpgradeSchedule,
 };
 use tidemark_partitions::{
     reads::ColdReads,
@@ -270,13 +271,24 @@ impl Node {
         })
     }
 
-    /// Returns once the feature may be used: raises the cluster's feature level if necessary, which
-    /// cannot be undone. Fails, naming the node, if one is down or runs an earlier version.
-    pub async fn require_feature(&self, feature: &Feature, timeout_ms: u32) -> Result<(), Failure> {
-        let submission = Submission::RaiseFeatureLevel(feature.clone());
-        let images = self.images.clone();
-        let raised = |image: &Image| image.has_feature(feature);
-        self.control.submit_until(&submission, images, raised, timeout(timeout_ms)).await
+    /// Raises the cluster's feature level unless it is that high already, which cannot be undone. Fails,
+    /// naming the node, if one is down or runs an earlier version.
+    pub async fn raise_level(&self, level: FeatureLevel, timeout_ms: u32) -> Result<(), Failure> {
+        let submission = Submission::RaiseFeatureLevel(RaiseLevel::to(level));
+        let is_done = |image: &Image| image.feature_level() >= level;
+        self.control
+            .submit_until(&submission, self.images.clone(), is_done, timeout(timeout_ms))
+            .await
+    }
+
+    /// Sets or removes the pin that keeps the feature level from rising by itself.
+    pub async fn pin_level(&self, is_pinned: bool, timeout_ms: u32) -> Result<(), Failure> {
+        let submission = Submission::PinFeatureLevel(is_pinned);
+        let is_done =
+            |image: &Image| (image.upgrade_schedule() == UpgradeSchedule::Pinned) == is_pinned;
+        self.control
+            .submit_until(&submission, self.images.clone(), is_done, timeout(timeout_ms))
+            .await
     }
 
     /// Submits a change of the tiering state, and waits until `is_done` holds for this node's metadata.

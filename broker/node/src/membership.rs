@@ -3,6 +3,7 @@
 
 pub mod directory_version;
 pub mod listeners;
+pub mod minimum_level;
 pub mod quorum_repair;
 pub(crate) mod reachability;
 pub mod readiness;

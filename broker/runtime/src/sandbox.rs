@@ -75,6 +75,8 @@ pub struct Limits {
     /// Decides the order of tasks, and the election timeouts of the controller.
     pub seed: u64,
     pub snapshot_every_bytes: u64,
+    /// How long every node must have supported a feature level before the cluster rises to it.
+    pub upgrade_delay_ms: u64,
     /// Most bytes of entries in one answer to a node that follows the metadata.
     pub metadata_bytes_max: usize,
     pub groups: GroupConfig,

@@ -163,6 +163,7 @@ impl Broker {
         let brokers = image.brokers().map(|broker| broker.id);
         let nodes: BTreeSet<_> = brokers.chain(controllers).chain([self.id]).collect();
         scrape.gauge(&table::CLUSTER_NODES, &[], nodes.len() as u64);
+        scrape.gauge(&table::FEATURE_LEVEL, &[], u64::from(image.feature_level().number()));
         let fenced = image.brokers().filter(|broker| broker.fenced).count();
         let read_only = image.brokers().filter(|it| it.read_only && !it.fenced).count();
         let active = image.brokers().len() - fenced - read_only;

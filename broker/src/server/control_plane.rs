@@ -11,7 +11,7 @@ use tidemark_cluster::{
     metadata_feed::MetadataFeed,
     peers::Peers,
 };
-use tidemark_controller::{Image, QuorumError};
+use tidemark_controller::{FeatureLevel, Image, QuorumError};
 use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
 use tidemark_runtime::{
     config::NodeConfig,
@@ -57,6 +57,7 @@ impl ControlPlane {
             shutdown.or_stop(following).await;
         });
         let outlets = Outlets { images: images_in, leader: leader_in, peers: peers.clone() };
+        let initial_level = initial_level(config);
         let (controller, local) = if config.roles.is_controller() {
             let runner = RunnerConfig {
                 me,
@@ -66,7 +67,7 @@ impl ControlPlane {
                 election_timeout: config.election_timeout,
                 leader_balance_interval: config.leader_balance_interval,
                 dead_broker_timeout: config.dead_broker_timeout,
-                initial_level: config.initial_feature_level,
+                initial_level,
                 sandbox: tasks.sandbox.clone(),
             };
             let (runner, handle) = Runner::open(
@@ -101,6 +102,16 @@ impl ControlPlane {
         };
         Ok(Self { control, images, controller })
     }
+}
+
+fn initial_level(config: &NodeConfig) -> FeatureLevel {
+    let level = config.initial_feature_level;
+    if level >= FeatureLevel::MINIMUM {
+        return level;
+    }
+    let minimum = FeatureLevel::MINIMUM;
+    tracing::warn!("ignoring initial_feature_level={level}: the lowest feature level is {minimum}");
+    FeatureLevel::LATEST
 }
 
 async fn report_lost_peers(

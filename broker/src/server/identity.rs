@@ -3,7 +3,7 @@
 use std::{io, process, sync::Arc};
 
 use tidemark_cluster::controller::voter;
-use tidemark_controller::{AccessChange, MetadataRecord, RaftQuorum};
+use tidemark_controller::{AccessChange, RaftQuorum, Record};
 use tidemark_protocol::{DirectoryId, messages::VoterId};
 use tidemark_runtime::{
     config::NodeConfig,
@@ -80,7 +80,7 @@ pub(super) async fn join(
     let has_peers = config.has_other_controllers();
     // A cluster that is created with TLS enforces ACLs from its first metadata record.
     let enforced = AccessChange::Enforce(true);
-    let enforced = MetadataRecord::AccessChanged { changes: vec![enforced] };
+    let enforced = Record::AccessChanged { changes: vec![enforced] };
     let first: Vec<_> = tls.map(|_| enforced).into_iter().collect();
     let open = move || {
         let (disk, metadata_dir) = (dir.disk().clone(), dir.metadata_dir());

@@ -9,8 +9,8 @@ use tidemark_node::{
     assignments::AssignmentsTask,
     balancer, coordinators, elections, lag,
     membership::{
-        directory_version, listeners, quorum_repair, readiness, registration::RegistrationTask,
-        topic_defaults,
+        directory_version, listeners, minimum_level, quorum_repair, readiness,
+        registration::RegistrationTask, topic_defaults,
     },
     monitor::task::{self as monitor, disk_check, permissions, poll, succession},
     queues,
@@ -238,7 +238,8 @@ impl Server {
         }
     }
 
-    /// Waits until this node has all metadata that was committed before its start.
+    /// Waits until this node has all metadata that was committed before its start. A broker also
+    /// waits for the minimum feature level.
     async fn become_current(&self) {
         let broker = &self.broker;
         if broker.config.roles.is_broker() {
@@ -248,6 +249,7 @@ impl Server {
                 // The broker is shutting down.
                 return;
             }
+            minimum_level::reach(broker).await;
         } else {
             readiness::reach_active_controller(broker).await;
         }

@@ -9,7 +9,7 @@ use std::{
 use futures_util::FutureExt;
 use tidemark_bucket::Bucket;
 use tidemark_cluster::controller::voter;
-use tidemark_controller::{FeatureLevel, IncarnationId, RaftQuorum};
+use tidemark_controller::{FeatureLevel, IncarnationId, RaftQuorum, Record};
 use tidemark_partitions::reads::ColdReads;
 use tidemark_protocol::{DirectoryId, messages::VoterId};
 use tidemark_runtime::{
@@ -47,6 +47,8 @@ pub struct SimBrokerConfig {
     pub incarnation: IncarnationId,
     /// The voters to begin a cluster with, if the disk has no part in one.
     pub voters: Option<Vec<VoterId>>,
+    /// The records with which such a cluster begins.
+    pub first_records: Vec<Record>,
     /// The highest feature level that the process tells the other nodes it supports. Unlike a real
     /// older build, it still reads data of higher levels.
     pub level: FeatureLevel,
@@ -79,6 +81,7 @@ impl SimBroker {
             identity,
             incarnation,
             voters,
+            first_records,
             level,
             bucket,
             queue_max,
@@ -87,7 +90,8 @@ impl SimBroker {
         } = config;
         // The simulator's oracles know every topic and every write.
         settings.values.audit_retention = std::time::Duration::ZERO;
-        let data_dir = open(disk, &settings, identity, voters.as_deref(), limits.seed)?;
+        let data_dir =
+            open(disk, &settings, identity, voters.as_deref(), &first_records, limits.seed)?;
         let executor = Executor::new(limits.seed, alarm);
         let (state, reports) = (Mutex::default(), Mutex::default());
         let (disk, images) = (disk.clone(), watch::Sender::default());
@@ -152,6 +156,7 @@ fn open(
     settings: &NodeConfig,
     identity: DataDirIdentity,
     voters: Option<&[VoterId]>,
+    first_records: &[Record],
     random: u64,
 ) -> Result<Arc<DataDir<Disk>>, ServerError> {
     let me = VoterId { node: identity.node_id, directory: DirectoryId(identity.directory_id) };
@@ -163,7 +168,13 @@ fn open(
         if !claimed.cluster_id.is_empty() && settings.has_other_controllers() {
             voter::replace_if_missing(locked.disk(), &dir, me, random)?;
         } else if !RaftQuorum::is_bootstrapped(disk, &dir)? {
-            RaftQuorum::bootstrap(disk.clone(), &dir, me, voters.unwrap_or_default())?;
+            RaftQuorum::bootstrap_with(
+                disk.clone(),
+                &dir,
+                me,
+                voters.unwrap_or_default(),
+                first_records,
+            )?;
         }
         // On a full disk, this marker and the copy below wait for the next start.
         locked.mark_controller(&identity).ok();

@@ -4,12 +4,15 @@
 use std::sync::{Arc, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
-use tidemark_controller::{Image, IncarnationId, Quorum, QuorumStatus};
+use tidemark_controller::{
+    Committed, EntryId, Image, IncarnationId, LogEntry, Quorum, QuorumStatus, RaftQuorum,
+};
 use tidemark_protocol::{
     BrokerEpoch, LeaderEpoch, Offset, TopicPartition,
     messages::{AbortedRecords, Isolation, StablePart},
 };
 use tidemark_replication::FollowerStatus;
+use tidemark_runtime::disk::Disk;
 use tidemark_storage::{ReadError, ReadOutcome, Residency};
 
 use super::{Applied, ReplicaSnapshot, Reports, Runner, SimBroker, sandbox::lock};
@@ -194,13 +197,19 @@ impl SimBroker {
 }
 
 /// What a controller's disk says was committed: the newest snapshot, and the entries behind it.
-pub(super) fn recovered(quorum: &impl Quorum) -> Vec<Applied> {
-    if let Some(entries) = quorum.committed_entries(0, 0, usize::MAX) {
-        return entries.into_iter().map(Applied::Entry).collect();
+pub(super) fn recovered(quorum: &RaftQuorum<Disk>) -> Vec<Applied> {
+    let committed = |from_index, previous_term| {
+        let entries = quorum.encoded_entries(from_index, previous_term, usize::MAX)?;
+        Some(entries.into_iter().map(|(EntryId { index, term }, bytes)| {
+            let records = LogEntry::decode(&bytes).expect("the controller has read it").records;
+            Applied::Entry(Committed { index, term, records })
+        }))
+    };
+    if let Some(entries) = committed(0, 0) {
+        return entries.collect();
     }
     let Some(snapshot) = quorum.latest_snapshot() else { return Vec::new() };
     let image = Image::from_snapshot(&snapshot.bytes).expect("the controller has read it");
-    let entries = quorum.committed_entries(snapshot.index, snapshot.term, usize::MAX);
-    let entries = entries.unwrap_or_default().into_iter().map(Applied::Entry);
+    let entries = committed(snapshot.index, snapshot.term).into_iter().flatten();
     std::iter::once(Applied::Snapshot(Arc::new(image))).chain(entries).collect()
 }

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use tidemark_controller::{FeatureLevel, IncarnationId, MetadataRecord};
+use tidemark_controller::{FeatureLevel, IncarnationId, Record};
 use tidemark_partitions::{
     shard::{AppendRequest, Command},
     testing::metadata::{EPOCHS, FIRST, ID, OLD, SECOND, history, image},
@@ -47,6 +47,7 @@ fn start(disk: &SimDisk, incarnation: u8) -> Process {
         level: FeatureLevel::LATEST,
         bucket: None,
         queue_max: 100,
+        first_records: Vec::new(),
         limits: Limits::default(),
         alarm: Waker::noop().clone(),
     };
@@ -199,7 +200,7 @@ async fn what_is_not_here_any_more_when_this_run_is_registered_is_forgotten() {
     let mut broker = killed_and_on_old_metadata(&disk);
     assert!(broker.sim.broker.partitions.checkpoint_of(ID).is_some());
     let mut image = image(history().len());
-    let gone = MetadataRecord::TopicDeleted { topic_id: ID.topic_id };
+    let gone = Record::TopicDeleted { topic_id: ID.topic_id };
     image.apply(image.metadata_index(), &[gone]).unwrap();
     broker.registered(EPOCHS[1]);
     broker.follow(&image);

@@ -9,8 +9,8 @@ use tidemark_protocol::{
         BrokerChange, ChangeBrokerRequest, ChangeBrokerResponse, ChangeQuorumRequest,
         DescribeQuorumRequest, DescribeQuorumResponse, DescribeReplicasRequest,
         ElectLeadersRequest, Election, ElectionPlan, FeatureLevels, PartitionMove,
-        PartitionReplicas, PlanElectionsRequest, PlanMovesRequest, PlanMovesResponse,
-        RaiseLevelRequest, ReassignPartitionsRequest, VoterId,
+        PartitionReplicas, PinLevelRequest, PlanElectionsRequest, PlanMovesRequest,
+        PlanMovesResponse, RaiseLevelRequest, ReassignPartitionsRequest, VoterId,
     },
 };
 use tokio::time::Instant;
@@ -57,6 +57,14 @@ impl Admin {
         let call = self.begin_call();
         let broker = call.newest_metadata(Some(Vec::new())).await?.broker_id;
         let request = RaiseLevelRequest::new(level, call.timeout_ms());
+        Ok(call.ask_alone(broker, &request).await?.level)
+    }
+
+    /// Sets or removes the pin that keeps the feature level from rising by itself, and returns the level.
+    pub async fn pin_feature_level(&self, is_pinned: bool) -> Result<u8, AdminError> {
+        let call = self.begin_call();
+        let broker = call.newest_metadata(Some(Vec::new())).await?.broker_id;
+        let request = PinLevelRequest::new(is_pinned, call.timeout_ms());
         Ok(call.ask_alone(broker, &request).await?.level)
     }
 

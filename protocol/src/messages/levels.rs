@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
+use crate::{NodeId, TimestampMs};
 
 /// Feature levels, as the active controller knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,11 +12,17 @@ pub struct FeatureLevels {
     pub cluster: u8,
     /// Every registered broker and every member of the quorum, by id.
     pub nodes: Vec<NodeLevel>,
+    /// Whether the level rises only on request.
+    #[serde(default)]
+    pub is_pinned: bool,
+    /// About when the level rises by itself. `None`: that is not scheduled.
+    #[serde(default)]
+    pub rises_at_ms: Option<TimestampMs>,
 }
 
 impl FeatureLevels {
     pub fn new(cluster: u8, nodes: Vec<NodeLevel>) -> Self {
-        Self { cluster, nodes }
+        Self { cluster, nodes, is_pinned: false, rises_at_ms: None }
     }
 }
 
@@ -56,6 +62,33 @@ pub struct RaiseLevelResponse {
 }
 
 impl RaiseLevelResponse {
+    pub fn new(level: u8) -> Self {
+        Self { level }
+    }
+}
+
+/// Sets or removes the pin that keeps the cluster's feature level from rising by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PinLevelRequest {
+    pub is_pinned: bool,
+    pub timeout_ms: u32,
+}
+
+impl PinLevelRequest {
+    pub fn new(is_pinned: bool, timeout_ms: u32) -> Self {
+        Self { is_pinned, timeout_ms }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PinLevelResponse {
+    /// The cluster's level.
+    pub level: u8,
+}
+
+impl PinLevelResponse {
     pub fn new(level: u8) -> Self {
         Self { level }
     }

@@ -15,8 +15,9 @@ use crate::{
     log::{incomplete, restore::Restored},
 };
 
-/// Version 1 with a journal that may hold records. Later versions may always have one.
-const JOURNALED_VERSION: u16 = 2;
+/// The lowest version of a directory in which this program creates a journal. A broker has it anyway
+/// once its cluster has the minimum feature level, but may append before it has stored that.
+const JOURNALED_VERSION: u16 = 5;
 
 /// What this process has done with the journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,11 +101,6 @@ impl<D: Disk> DataDir<D> {
     /// Must be called before the journal holds a record.
     pub(crate) fn mark_journaled(&self) -> Result<(), DiskError> {
         self.raise_version(JOURNALED_VERSION)
-    }
-
-    /// Lets older releases open the directory again, unless its feature level forbids that.
-    pub(crate) fn unmark_journaled(&self) -> Result<(), DiskError> {
-        self.change_version(|stored| (stored == Some(JOURNALED_VERSION)).then_some(1))
     }
 
     fn journal_phase(&self) -> MutexGuard<'_, JournalPhase> {

@@ -238,13 +238,7 @@ pub(crate) fn retire<D: Disk>(data_dir: &DataDir<D>, is_corrupt: bool) -> Result
         unlink(disk, &root.join(ACCEPT_LOSS_FILE))?;
         disk.sync_dir(root)?;
     }
-    match data_dir.unmark_journaled() {
-        Err(error) if error.is_full() => {
-            tracing::warn!(%error, "older releases will refuse this data directory until it has free space and is started and stopped again");
-            Ok(())
-        }
-        other => other,
-    }
+    Ok(())
 }
 
 fn remove_files<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {

@@ -127,8 +127,10 @@ def native_cluster(steps: Walk) -> None:
     cli("topic_defaults", "cluster defaults --set max_batch_bytes=2MiB --yes", "cluster.defaults", "cluster", values)
     cli("balancer", "cluster balancer --max-moves 5", "cluster.balancer", "cluster")
     cli("change_broker", "broker undrain 1", "broker.undrain", "1")
-    with steps.expect("native raise_level", "cluster.upgrade", "cluster", {"feature_level": ("5", "5")}):
+    with steps.expect("native raise_level", "cluster.upgrade", "cluster", {"feature_level": ("6", "6")}):
         steps.native(124, [4, 30_000])
+    with steps.expect("native pin_level", "cluster.upgrade", "cluster", {"pinned": ("false", "true")}):
+        steps.native(159, [True, 30_000])
     with steps.expect("native change_quorum", "controller.remove", "1", None, "failure"):
         steps.native(43, [1, None, 30_000])
     with steps.expect("native reassign_partitions", "partition.reassign", "orders", {"orders/0": ("1", "1")}):

@@ -134,16 +134,6 @@ def configured(site: Site) -> None:
         defaults(nodes, "--unset", "retention_ms", "--yes")
         await_setting(nodes, "orders", "retention_ms", days(7), "default")
 
-    with site.nodes("upgraded", initial_feature_level="3", topic_defaults="retention_ms=1d") as nodes:
-        nodes.create_topic("orders")
-        assert nodes.cli("cluster", "defaults", "--set", "retention_ms=1d", "--dry-run", "-o", "name").split() == ["orders"]
-        assert b"orders (records older than 1d" in nodes.run("cluster", "upgrade", "--dry-run").stderr
-        assert "cluster upgrade" in alter_defaults(nodes, ("log.roll.ms", SET, "5000"), validate_only=True)
-        assert "cluster upgrade" in nodes.cli("cluster", "defaults", "--set", "segment_ms=1d", fails=True)
-        await_warning("`topic_defaults` takes effect with")
-        nodes.cli("cluster", "upgrade", "--yes")
-        wait_until("the upgrade", lambda: values(nodes) == {"retention_ms": (days(1), "configuration")})
-
 
 def dead_letters(site: Site) -> None:
     with site.nodes("node", topic_defaults="cleanup_policy=compact,retention_bytes=1") as nodes:

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use tidemark_client::ClientConfig;
-use tidemark_controller::{Command, IncarnationId, RegisterBroker};
+use tidemark_controller::{Command, IncarnationId, RegisterBroker, Submission};
 use tidemark_protocol::{
     DirectoryId, NodeId, PartitionIndex,
     messages::{
@@ -149,11 +149,13 @@ impl Cluster {
             previous_broker_epoch: None,
             supports_access: true,
         });
-        let request = ControllerCommandRequest { command: command.encode(), timeout_ms: 1_000 };
+        let command = Submission::Command(command).encode();
+        let request = ControllerCommandRequest { command, timeout_ms: 1_000 };
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let controller = self.await_controller(Some(id))?;
-            let mut raw = Raw::open_at(self.addresses(controller)?.listen, TIMEOUT)?;
+            let mut raw =
+                Raw::open_at(self.addresses(controller)?.listen, TIMEOUT)?.introduced()?;
             match raw.call(&request, &[])?.0 {
                 Ok(_) => return Ok(()),
                 Err(failure) => {

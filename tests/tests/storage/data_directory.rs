@@ -183,8 +183,8 @@ fn check_access(admin: &Cli, shop: &Cli, shop_acls: u32) -> Result<()> {
     Ok(())
 }
 
-/// Opens the directory of level 2 or 3, which must leave its level and its format version alone.
-fn opens_whole(level: u32, shop_acls: u32, format_version: u8) -> Result<()> {
+/// Opens the directory of level 2 or 3, which raises it to level 5.
+fn opens_whole(level: u32, shop_acls: u32) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = unpack(level, dir.path())?;
     // The broker starts twice, so that the second start reads what the first one wrote.
@@ -208,21 +208,21 @@ fn opens_whole(level: u32, shop_acls: u32, format_version: u8) -> Result<()> {
         admin.pipe(&["produce", "stamped"], b"one more\n").exits(0);
 
         let info = admin.done(&["cluster", "info", "-o", "json"]).json();
-        ensure!(info["feature_level"] == level, "{info}");
+        ensure!(info["feature_level"] == 5, "{info}");
         broker.stop()?;
-        ensure!(fs::read(config.data_dir.join("format"))?[4..6] == [0, format_version]);
+        ensure!(fs::read(config.data_dir.join("format"))?[4..6] == [0, 5]);
     }
     Ok(())
 }
 
 #[test]
 fn data_directory_2_opens_with_all_that_it_holds() -> Result<()> {
-    opens_whole(2, 7, 1)
+    opens_whole(2, 7)
 }
 
 #[test]
 fn data_directory_3_opens_with_all_that_it_holds() -> Result<()> {
-    opens_whole(3, 8, 3)
+    opens_whole(3, 8)
 }
 
 #[test]

@@ -15,7 +15,8 @@ use std::{
 use bytes::Bytes;
 use tidemark_controller::{
     ControllerConfig, ControllerEffect, ControllerEvent, ControllerMachine, FeatureLevel, Image,
-    Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, UncleanElection,
+    LevelPolicy, Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, UPGRADE_DELAY,
+    UncleanElection,
 };
 use tidemark_protocol::{
     Failure, NodeId,
@@ -102,10 +103,15 @@ impl RunnerConfig {
             broker_session_timeout_ms: millis(self.broker_session_timeout),
             leader_balance_interval_ms: millis(self.leader_balance_interval),
         };
+        let sandbox = self.sandbox.as_deref();
+        let levels = LevelPolicy {
+            supported: supported_level(sandbox),
+            initial: self.initial_level,
+            upgrade_delay_ms: sandbox
+                .map_or(millis(UPGRADE_DELAY), |it| it.limits().upgrade_delay_ms),
+        };
         ControllerMachine::new(quorum, image, config)
-            .with_supported_level(supported_level(self.sandbox.as_deref()))
-            .with_initial_level(self.initial_level)
-            .with_verified_moves()
+            .with_levels(levels)
             .with_dead_broker_timeout_ms(
                 Some(millis(self.dead_broker_timeout)).filter(|ms| *ms > 0),
             )
@@ -307,7 +313,7 @@ impl Runner {
     }
 
     #[cfg(feature = "simulation")]
-    pub fn quorum(&self) -> &impl Quorum {
+    pub fn quorum(&self) -> &RaftQuorum<Disk> {
         self.machine.quorum()
     }
 

@@ -128,10 +128,7 @@ impl Access {
             })
         })
     }
-}
 
-#[doc(hidden)]
-impl Access {
     /// Like [`Access::allows`], for a request as a whole. As in Kafka, the right to create or delete on the cluster
     /// covers any topic, whatever the topic's ACLs say.
     pub fn allows_request(

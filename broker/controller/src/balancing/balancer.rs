@@ -46,7 +46,6 @@ pub struct Measurement<'a> {
 
 /// The result of one round.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Outcome {
     pub state: State,
     pub round: Option<Round>,
@@ -56,7 +55,6 @@ pub struct Outcome {
 
 /// What the balancer is doing. Its `Display` says why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum State {
     #[default]
     Off,

@@ -9,7 +9,7 @@ use tidemark_protocol::{
     limits::TOPIC_NAME_BYTES_MAX, messages::BalancerRequest,
 };
 
-use super::{BALANCING, Cancellation, Settings};
+use super::{Cancellation, Settings};
 use crate::{
     command::ReassignPartition,
     decide::reassign::reassign_each,
@@ -26,7 +26,6 @@ const EXCLUDED_MAX: usize = 100;
 
 /// A submission that concerns the balancer. Each can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ChangeBalancing {
     /// Changes the settings that the request names.
     Configure(BalancerRequest),
@@ -77,7 +76,6 @@ impl Settings {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     /// Whether the change is in effect. Fails if the controller would refuse it.
     pub fn has_balancing_change(&self, change: &ChangeBalancing) -> Result<bool, Failure> {
@@ -101,11 +99,7 @@ impl Image {
             ChangeBalancing::Round(round) if round.now_ms <= self.balancing.round_ms => Vec::new(),
             ChangeBalancing::Round(round) => self.decide_round(round),
         };
-        if records.is_empty() || self.has_feature(&BALANCING) {
-            return Ok(records);
-        }
-        let message = format!("{BALANCING}; upgrade all nodes, and run `tidemark cluster upgrade`");
-        Err(Failure::new(ErrorCode::InvalidConfig, message))
+        Ok(records)
     }
 
     fn decide_round(&self, round: &Round) -> Vec<Record> {

@@ -7,7 +7,6 @@ use tidemark_protocol::{BrokerId, TopicPartition};
 use crate::image::Image;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Pause {
     /// A broker with replicas is fenced, stopping or read-only.
     BrokerDown(BrokerId),

@@ -21,7 +21,7 @@ pub struct RegisterBroker {
     /// registered epoch, the last run did not stop cleanly and may have lost what it had not
     /// flushed.
     pub previous_broker_epoch: Option<BrokerEpoch>,
-    /// Whether this build reads records about users and rules. The first release does not.
+    /// Always `true`, and never read. Release 0.5.0 takes a broker without it for one of 0.1.0.
     #[serde(default)]
     pub supports_access: bool,
 }

@@ -22,12 +22,11 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
         let replicas = topic.partitions.iter().map(|it| it.target_replicas().count()).max();
         settings::default_minimum(replicas.unwrap_or(1))
     } else {
-        topic.settings.get(settings::MIN_INSYNC_REPLICAS).cloned()
+        topic.minimum.clone()
     };
     let mut given = topic.given.clone();
     given.retain(|name, _| !is_unset(name));
     given.extend(changes.into_iter().filter_map(|(name, value)| Some((name, value?))));
-    image.require_rack_preference(&given)?;
     let settings = settings::in_force(&given, minimum);
     let effective = image.with_inherited(topic.id, &topic.name, &settings, &given);
     effective.check_together()?;
@@ -36,7 +35,7 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     check_durability(topic, &config)?;
     let answer = AlterTopicResponse { settings: effective.shown() };
     let mut records = Vec::new();
-    let is_changed = (&settings, &given) != (&topic.settings, &topic.given);
+    let is_changed = given != topic.given || settings != topic.settings();
     if is_changed && !command.validate_only {
         let (topic_id, given) = (topic.id, Some(given));
         records.push(Record::TopicSettingsChanged { topic_id, settings, given });

@@ -3,7 +3,7 @@
 
 use tidemark_protocol::Failure;
 
-use super::{Changes, broker_changed, change::Change, support_repeated};
+use super::{Changes, broker_changed, change::Change};
 use crate::{
     command::{Answer, BrokerRun, SetDraining},
     image::{Broker, Image},
@@ -67,17 +67,6 @@ pub(super) fn unfence(image: &Image, run: BrokerRun) -> Result<Decision, Failure
     }
     records.extend(changes.into_records());
     Ok((records, Answer::BrokerUnfenced))
-}
-
-/// The broker reads metadata about users and rules.
-pub(super) fn support_access(image: &Image, run: BrokerRun) -> Result<Decision, Failure> {
-    let broker = image.require_run(run.broker_id, run.broker_epoch)?;
-    let mut records = Vec::new();
-    if !broker.supports_access {
-        records.push(broker_changed(&Broker { supports_access: true, ..broker.clone() }));
-        records.extend(support_repeated(image));
-    }
-    Ok((records, Answer::AccessSupported))
 }
 
 /// Only marks the broker; [`crate::plan`] moves its replicas, a batch at a time.

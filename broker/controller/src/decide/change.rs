@@ -89,7 +89,7 @@ impl<'a> Change<'a> {
                 ElectionMode::Any
             },
             is_forced: false,
-            may_reduce: !image.verifies_moves,
+            may_reduce: false,
         }
     }
 
@@ -282,7 +282,7 @@ impl<'a> Change<'a> {
         (unclean.or(remaining), unclean.is_some())
     }
 
-    /// For an unclean election that compares no logs, as brokers of earlier releases request it: the
+    /// For an unclean election that compares no logs: the
     /// last leader if it is alive, then the ELR, the other old replicas, and those being added. The
     /// latter are excluded while there is a replica from which they can copy.
     fn unclean_choice(&self, elr: &[BrokerId], can_be_copied: bool) -> Option<BrokerId> {

@@ -5,11 +5,9 @@ use std::sync::Arc;
 use tidemark_protocol::{ErrorCode, Failure};
 
 use crate::{
-    access::{AccessChange, CHANGES_MAX, NEWER_NAME_CHARS, check_verifier},
+    access::{AccessChange, CHANGES_MAX, check_verifier},
     command::Answer,
-    feature_level::FeatureLevel,
     image::Image,
-    names::quote,
     record::{Decision, Record},
 };
 
@@ -26,7 +24,7 @@ pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision
     let access = Arc::make_mut(&mut after);
     let mut applied = Vec::new();
     let mut apply = |change| {
-        check(image, change)?;
+        check(change)?;
         for change in access.with_other_spellings(change) {
             access.change(&change)?;
             applied.push(change);
@@ -42,17 +40,8 @@ pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision
 }
 
 /// What only new changes have to fulfil: the log may have older ones.
-fn check(image: &Image, change: &AccessChange) -> Result<(), Failure> {
+fn check(change: &AccessChange) -> Result<(), Failure> {
     match change {
-        AccessChange::SetVerifier { user, .. }
-            if user.contains(NEWER_NAME_CHARS) && image.feature_level() < FeatureLevel::V4 =>
-        {
-            let message = format!(
-                "feature level 4 is required for the user name {}; run `tidemark cluster upgrade`",
-                quote(user)
-            );
-            Err(Failure::new(ErrorCode::InvalidRequest, message))
-        }
         AccessChange::SetVerifier { verifier, .. } => check_verifier(verifier),
         _ => Ok(()),
     }

@@ -9,7 +9,6 @@ use crate::{
     assignment::{assign, candidates_for},
     command::{Answer, CreateTopic},
     definitions::REPLICAS_MAX,
-    feature_level::FeatureLevel,
     image::{Image, Topic},
     leader_racks::LeaderRacks,
     names::check_topic_name,
@@ -20,7 +19,7 @@ use crate::{
 pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, Failure> {
     let CreateTopic { name, id, partitions, replication_factor, .. } = command;
     // Brokers refuse this name to their clients, like those of the other internal topics.
-    if name != AUDIT_TOPIC || image.feature_level() < FeatureLevel::V4 {
+    if name != AUDIT_TOPIC {
         check_topic_name(name)?;
     }
     if let Some(topic) = image.topic(name) {
@@ -42,7 +41,6 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
         return Err(Failure::new(ErrorCode::InvalidPartitions, message));
     }
     let given = settings::canonical(command.given.as_ref().unwrap_or(&command.settings))?;
-    image.require_rack_preference(&given)?;
     let minimum = settings::default_minimum((*replication_factor).into());
     let settings = settings::in_force(&given, minimum);
     let effective = image.with_inherited(*id, name, &settings, &given);

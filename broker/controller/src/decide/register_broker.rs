@@ -7,7 +7,6 @@ use tidemark_protocol::{ErrorCode, Failure};
 use super::{
     Changes,
     change::{Change, Restart},
-    support_repeated,
 };
 use crate::{
     command::{Answer, RegisterBroker},
@@ -19,12 +18,7 @@ use crate::{
 /// Longest host name, as in DNS, and longest rack, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 
-/// `describes_logs`: the broker's release takes part in comparisons of logs.
-pub(crate) fn decide(
-    image: &Image,
-    command: &RegisterBroker,
-    describes_logs: bool,
-) -> Result<Decision, Failure> {
+pub(crate) fn decide(image: &Image, command: &RegisterBroker) -> Result<Decision, Failure> {
     let is_name = |text: &str| (1..=NAME_BYTES_MAX).contains(&text.len());
     if !is_name(&command.host) || !command.rack.as_deref().is_none_or(is_name) {
         let message = format!(
@@ -44,13 +38,10 @@ pub(crate) fn decide(
         host: command.host.clone(),
         port: command.port,
         rack: command.rack.clone(),
-        supports_access: command.supports_access,
+        supports_access: true,
     }];
     if let Some(known) = known {
-        records.extend(partition_changes(image, known, command, describes_logs).into_records());
-    }
-    if command.supports_access && known.is_some_and(|known| !known.supports_access) {
-        records.extend(support_repeated(image));
+        records.extend(partition_changes(image, known, command).into_records());
     }
     Ok((records, Answer::BrokerRegistered { broker_epoch: image.metadata_index() }))
 }
@@ -60,15 +51,10 @@ pub(crate) fn decide(
 /// The broker leaves every in-sync set. After an unclean stop it stays eligible only for topics whose
 /// committed records it had fsynced, and only because its log will be compared with another. With an
 /// older copy of its directory it lacks records, and with another directory it has no data at all.
-fn partition_changes(
-    image: &Image,
-    known: &Broker,
-    command: &RegisterBroker,
-    describes_logs: bool,
-) -> Changes {
+fn partition_changes(image: &Image, known: &Broker, command: &RegisterBroker) -> Changes {
     let is_wiped = command.directory != known.directory;
     let is_clean = !is_wiped && command.previous_broker_epoch == Some(known.epoch);
-    let is_comparable = !is_wiped && command.previous_broker_epoch.is_none() && describes_logs;
+    let is_comparable = !is_wiped && command.previous_broker_epoch.is_none();
     let after =
         image.with_brokers([Broker { fenced: true, rack: command.rack.clone(), ..known.clone() }]);
     let mut changes = Changes::default();

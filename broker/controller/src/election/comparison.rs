@@ -110,9 +110,7 @@ impl<'a> Comparison<'a> {
             // A replica that is being added can still copy from the read-only one.
             writable.retain(|it| !self.partition.adding.contains(&it.broker));
         }
-        let leader = if writable.iter().any(|it| it.condition == Condition::EarlierRelease) {
-            self.likeliest_by_metadata(&writable)
-        } else if let Some(silent) = writable.iter().find(|it| !it.is_described()) {
+        let leader = if let Some(silent) = writable.iter().find(|it| !it.is_described()) {
             let message = format!(
                 "broker {} is alive, but has not described its log; retry, or stop that broker",
                 silent.broker
@@ -172,15 +170,6 @@ impl<'a> Comparison<'a> {
 
     fn most_complete<'b>(&self, replicas: &[&'b Replica]) -> Option<&'b Replica> {
         unclean::most_complete(replicas, self.committed, self.partition.last_known_leader)
-    }
-
-    /// For logs that cannot all be compared: the last leader, or else a candidate, or else any.
-    fn likeliest_by_metadata<'b>(&self, replicas: &[&'b Replica]) -> Option<&'b Replica> {
-        let possible = replicas.iter().copied().filter(|it| it.condition != Condition::FutureEpoch);
-        possible.max_by_key(|it| {
-            let is_last_leader = self.partition.last_known_leader == Some(it.broker);
-            (is_last_leader, it.standing != Standing::Outsider, it.preference)
-        })
     }
 
     /// A trusted replica for a partition without any leader, although the last leader may return.

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use tidemark_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, messages::ReplicaLog};
+use tidemark_protocol::{BrokerId, LeaderEpoch, Offset, messages::ReplicaLog};
 
 use super::LogReport;
 use crate::image::{Broker, Partition};
@@ -47,8 +47,6 @@ pub(super) enum Condition {
     Shorter,
     /// Its last epoch is above the partition's, so it is unknown which records it has.
     FutureEpoch,
-    /// Its broker runs an earlier release, which cannot describe a log.
-    EarlierRelease,
     /// There is no current report.
     Silent,
 }
@@ -92,18 +90,12 @@ impl Replica {
             {
                 (Condition::of(log), *log)
             }
-            Some((_, Err(failure))) if failure.code == ErrorCode::UnsupportedApi => {
-                (Condition::EarlierRelease, ReplicaLog::default())
-            }
             _ => (Condition::Silent, ReplicaLog::default()),
         };
         let last_leader = partition.leader.or(partition.last_known_leader);
         let standing = if partition.isr.contains(&id) || partition.elr.contains(&id) {
             if log.is_clean { Standing::Trusted } else { Standing::Candidate }
         } else if last_leader != Some(id) {
-            Standing::Outsider
-        } else if condition == Condition::EarlierRelease && !partition.elr.is_empty() {
-            // The controller has removed it from the ELR, and its log cannot be compared.
             Standing::Outsider
         } else {
             Standing::Candidate
@@ -121,7 +113,7 @@ impl Replica {
     }
 
     pub(super) fn is_described(&self) -> bool {
-        !matches!(self.condition, Condition::EarlierRelease | Condition::Silent)
+        self.condition != Condition::Silent
     }
 
     /// Whether it is a candidate that has described its log.

@@ -41,15 +41,13 @@ pub(super) enum Reason {
     TrustedDamaged,
     /// Its log was compared with enough others.
     Compared,
-    /// A broker of an earlier release stays in the ELR only if it has had no unclean shutdown.
-    Uncompared,
     /// It is trusted, intact and writable.
     Trusted,
 }
 
 #[rustfmt::skip]
 fn row(evidence: Evidence, replica: &Replica, lead: Lead) -> Option<Reason> {
-    use Condition::{Corrupt, EarlierRelease, FutureEpoch, Intact, Repairable, Shortened, Silent};
+    use Condition::{Corrupt, FutureEpoch, Intact, Repairable, Shortened, Silent};
     use DiskState::{ReadOnlyLast, Writable};
     use Evidence::{AllDamaged, OldMetadata, OneIntact, Unflushed};
     use Lead::Settled;
@@ -61,7 +59,6 @@ fn row(evidence: Evidence, replica: &Replica, lead: Lead) -> Option<Reason> {
       | (_,                      Outsider, _,                               _,            _      )
       | (_,                      _,        FutureEpoch | Silent,            _,            _      ) => None,
         (_,                      Trusted,  Intact,                          Writable,     _      ) => Some(Reason::Trusted),
-        (_,                      _,        EarlierRelease,                  Writable,     _      ) => Some(Reason::Uncompared),
         (OneIntact,              _,        Intact | Repairable | Shortened, _,            _      )
       | (AllDamaged | Unflushed, _,        Intact | Repairable | Corrupt,   _,            Settled) => Some(Reason::Compared),
         (_,                      Trusted,  _,                               Writable,     _      ) => Some(Reason::TrustedDamaged),

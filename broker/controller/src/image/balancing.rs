@@ -9,7 +9,6 @@ use super::step::Step;
 
 /// What an operator can set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Settings {
     pub is_enabled: bool,
     /// Most replicas that are copied at a time.
@@ -28,7 +27,6 @@ impl Default for Settings {
 
 /// A step that the balancer has begun. Its `Display` is the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Move {
     pub step: Step,
     pub begun_ms: TimestampMs,
@@ -44,7 +42,6 @@ impl fmt::Display for Move {
 
 /// Why the balancer has given up a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Cancellation {
     BrokerDown,
     DestinationFull,

@@ -14,7 +14,6 @@ use tidemark_protocol::{
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Mirror {
     pub config: MirrorConfig,
     /// The id of the source. The mirror copies from no other cluster.
@@ -27,14 +26,12 @@ pub struct Mirror {
 
 /// The ACLs and quotas that a mirror has created. It changes no others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CopiedAccess {
     pub rules: BTreeSet<Rule>,
     pub quotas: BTreeSet<QuotaEntity>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum MirrorPhase {
     Copying,
     /// Leaders copy nothing more, and append their barriers.
@@ -44,7 +41,6 @@ pub enum MirrorPhase {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MirroredTopic {
     pub mirror: String,
     /// `None` if the source has no topic ids.
@@ -57,7 +53,7 @@ pub struct MirroredTopic {
     pub complete_ms: Option<TimestampMs>,
 }
 
-/// What a mirror remembers from feature level 4 on.
+/// What a mirror remembers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     /// Topics that were deleted here after their promotion. They are not copied again.
@@ -67,7 +63,7 @@ pub(crate) struct History {
 }
 
 /// By user: its mirror, and the digest of the credentials that it has copied. A user whose credentials
-/// differ has been changed here.
+/// differ has been changed here. The table also holds the [`UpgradeSchedule`](crate::UpgradeSchedule).
 pub(crate) type CopiedUsers = BTreeMap<String, (String, u64)>;
 
 /// The part of an image that concerns mirrors.
@@ -113,7 +109,7 @@ pub struct UnreadSchemas {
 
 /// What a deleted copy had and its source does not give, for the next copy of that name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OwnSettings {
+pub struct OwnSettings {
     pub(crate) given: TopicSettings,
     pub(crate) replication_factor: u16,
 }
@@ -121,7 +117,7 @@ pub(crate) struct OwnSettings {
 /// The names of a mirror and of a topic.
 pub(crate) type CopyName = (String, String);
 
-/// What the metadata knows of mirrors from feature level 5 on.
+/// What the metadata knows of mirrors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Facts {
     pub(crate) findings: SharedMap<TopicPartition, Findings>,

@@ -7,7 +7,6 @@ use tidemark_protocol::{BrokerId, TopicPartition};
 
 /// What a step is for. A step never undoes what an earlier goal in this list has achieved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Goal {
     /// Relieves a nearly full disk.
     FullDisk,
@@ -48,7 +47,6 @@ impl Goal {
 
 /// What a step takes from one broker to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Kind {
     /// A replica, which keeps its position in the list.
     Replica,
@@ -78,7 +76,6 @@ impl Kind {
 
 /// Its `Display` is the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Step {
     pub partition: TopicPartition,
     pub kind: Kind,

@@ -5,7 +5,6 @@ use tidemark_protocol::{LeaderEpoch, Offset, TopicId};
 
 /// The state of one partition. The default is that of a partition that is wholly on local disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Tiering {
     /// Replicas may have dropped the records below it. It never falls, and no leader writes below it,
     /// whatever its disk has lost.

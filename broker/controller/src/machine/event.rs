@@ -123,6 +123,3 @@ pub struct UncleanElection {
     /// available.
     pub passed_over: Vec<BrokerId>,
 }
-
-#[doc(hidden)]
-pub use crate::compat::Answered;

@@ -1,5 +1,4 @@
-//! The active controller's response to brokers that fail: it fences them, admits their next run, and
-//! commits the elections that follow.
+//! The active controller's response to brokers that fail: it fences them, and admits their next run.
 //!
 //! Brokers that fail together must be fenced in one entry. If one were fenced first, the others could
 //! have committed records without it, and it would no longer be a candidate for elections.
@@ -9,26 +8,14 @@ use tidemark_protocol::{ErrorCode, Failure};
 use super::{Active, ControllerMachine};
 use crate::{
     command::{Answer, RegisterBroker},
-    decide::{broker_state, elect_compared, register_broker},
-    election::ElectCompared,
+    decide::{broker_state, register_broker},
     feature_level::FeatureLevel,
     image::Broker,
     quorum::Quorum,
+    upgrade::UpgradeSchedule,
 };
 
-#[doc(hidden)]
 impl<Q: Quorum> ControllerMachine<Q> {
-    /// Proposes the leaders that comparisons of logs have chosen. They lead once a committed
-    /// [`Image`](crate::Image) says so; if leadership of the quorum changes before that, ask again.
-    pub fn elect_compared(&mut self, now_ms: u64, command: &ElectCompared) -> Result<(), Failure> {
-        self.extend_sessions_after_stall(now_ms);
-        let records = elect_compared::decide(&self.require_active()?.image, command)?;
-        if !records.is_empty() {
-            self.propose(records)?;
-        }
-        Ok(())
-    }
-
     /// Fences the brokers whose session has ended.
     pub(super) fn fence_expired(&mut self, now_ms: u64) {
         let Some(active) = &mut self.active else { return };
@@ -62,9 +49,14 @@ impl<Q: Quorum> ControllerMachine<Q> {
                 self.fence_failed(now_ms)?;
             }
         }
-        let describes_logs = level >= FeatureLevel::V4;
-        let (records, answer) =
-            register_broker::decide(&self.require_active()?.image, command, describes_logs)?;
+        let image = &self.require_active()?.image;
+        let (mut records, answer) = register_broker::decide(image, command)?;
+        // In the same entry, so that no failover can keep the registration and the countdown.
+        if !records.is_empty()
+            && image.upgrade_schedule().countdown().is_some_and(|it| level < it.level)
+        {
+            records.push(UpgradeSchedule::Idle.to_record());
+        }
         self.propose_decision(records, answer)
     }
 
@@ -92,4 +84,30 @@ fn require_all_known(Active { image, sessions, .. }: &Active, now_ms: u64) -> Re
     let message =
         format!("the controller does not know yet whether broker {} is alive; retry", unknown.id);
     Err(Failure::new(ErrorCode::NotReady, message))
+}
+
+/// Refuses to register a broker while another run of it is alive with another directory. With the
+/// same directory the earlier run must have ended, since two processes cannot share one.
+pub(super) fn check_other_run(
+    active: &Active,
+    now_ms: u64,
+    command: &RegisterBroker,
+) -> Result<(), Failure> {
+    let other = active.image.broker(command.broker_id).filter(|broker| {
+        !broker.fenced
+            && broker.incarnation != command.incarnation
+            && broker.directory != command.directory
+            && !active.sessions.has_expired(broker.id, broker.epoch, now_ms)
+    });
+    match other {
+        None => Ok(()),
+        Some(other) => {
+            let message = format!(
+                "broker {} is alive at {}:{} with another data directory; stop it, or choose \
+                 another node id",
+                other.id, other.host, other.port
+            );
+            Err(Failure::new(ErrorCode::DuplicateBroker, message))
+        }
+    }
 }

@@ -51,20 +51,15 @@ impl<Q: Quorum> ControllerMachine<Q> {
         request: &HeartbeatRequest,
         sender: FeatureLevel,
     ) -> Result<bool, Failure> {
-        let HeartbeatRequest { broker_id, broker_epoch, metadata_index, wanted, supports_access } =
-            *request;
-        let broker = self.require_active()?.image.require_run(broker_id, broker_epoch)?;
-        if supports_access && !broker.supports_access {
-            // A controller of the first release has registered it, or written the snapshot read here.
-            self.decide(&Command::SupportAccess(BrokerRun { broker_id, broker_epoch }))?;
-        }
+        let HeartbeatRequest { broker_id, broker_epoch, metadata_index, wanted, .. } = *request;
+        levels::admit_broker(self.require_level(now_ms)?, broker_id, sender)?;
         let active = self.active.as_mut().expect("just required");
         let broker = active.image.require_run(broker_id, broker_epoch)?;
         let command = change(broker, metadata_index, wanted);
         let next_index = active.image.metadata_index();
         let run = BrokerRun { broker_id, broker_epoch };
         let session = active.sessions.heartbeat(run, now_ms, connection, metadata_index);
-        session.supported_level = Some(levels::reported(sender, supports_access));
+        session.supported_level = Some(sender);
         session.is_full = wanted == WantedState::Full;
         if wanted == WantedState::ShutDown && command.is_none() {
             // An earlier controller has decided it, or the broker was fenced before.

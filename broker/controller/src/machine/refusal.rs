@@ -34,6 +34,11 @@ pub(super) fn not_proposed(error: &ProposeError, leader: Option<NodeId>) -> Fail
     Failure::new(code, error.to_string())
 }
 
+/// The refusal of any decision before the raise to the minimum feature level.
+pub(super) fn below_minimum() -> Failure {
+    Failure::new(ErrorCode::NotReady, "the controller has yet to raise the feature level; retry")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

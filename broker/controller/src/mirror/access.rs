@@ -29,7 +29,6 @@ const FENCES_MAX: usize = 10_000;
 
 /// How this cluster's ACLs and quotas differ from those of a source.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AccessPlan {
     /// What the mirror applies, in an order that never allows what the source denies.
     pub changes: Vec<AccessChange>,
@@ -43,7 +42,6 @@ pub struct AccessPlan {
 
 /// The recent restrictions of writes to some topics. An `Allow` rule was removed, a `Deny` rule added.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Fences {
     /// Those that the promotion reverts.
     pub reverted: Vec<Rule>,
@@ -107,7 +105,6 @@ pub fn covers(rule: &Rule, topics: &BTreeSet<&str>) -> bool {
         }
 }
 
-#[doc(hidden)]
 impl AccessChange {
     /// The rule of a change that takes a permission away.
     pub fn restricted_rule(&self) -> Option<&Rule> {
@@ -147,7 +144,6 @@ fn rule_of(change: &AccessChange) -> Option<&Rule> {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     /// Compares with the source's ACLs and quotas. `has_topic` tells whether the source has a topic.
     pub fn plan_access(
@@ -346,7 +342,7 @@ impl Image {
         let (mut after, mut records) = (self.clone(), Vec::new());
         for some in changes.chunks(CHANGES_MAX) {
             let (decided, _) = after.dispatch(&Command::ChangeAccess { changes: some.to_vec() })?;
-            let applied = after.apply_records(after.metadata_index(), &decided);
+            let applied = after.apply(after.metadata_index(), &decided);
             applied.expect("the records were decided on this image");
             records.extend(decided);
         }
@@ -384,7 +380,7 @@ impl Image {
         };
         let mut fences: Vec<_> =
             known.iter().filter(is_over).map(|(rule, _)| (rule.clone(), None)).collect();
-        if now_ms.is_some() && self.has_mirror_history() {
+        if now_ms.is_some() {
             let room = FENCES_MAX.saturating_sub(known.len() - fences.len());
             // An ACL that was revoked here first is not restored.
             let takes_effect = |rule: &&Rule| {

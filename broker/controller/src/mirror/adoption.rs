@@ -4,7 +4,6 @@
 //! shows that the source has those records too. Until then the copy is not compacted, and a promotion gives it
 //! its earlier settings back. A planned promotion waits instead.
 
-use super::facts::FACTS;
 use crate::{
     image::{Image, Topic},
     record::{Fact, Record},
@@ -20,13 +19,12 @@ pub(super) const CLEANUP: [&str; 5] = [
     "delete_retention_ms",
 ];
 
-#[doc(hidden)]
 impl Image {
     /// The record that keeps the settings of a topic which is about to be adopted.
-    pub(super) fn keep_cleanup(&self, topic: &Topic) -> Option<Record> {
+    pub(super) fn keep_cleanup(&self, topic: &Topic) -> Record {
         let mut given = self.effective_settings(topic).given;
         given.retain(|name, _| CLEANUP.contains(&name.as_str()));
-        self.has_feature(&FACTS).then(|| Fact::EarlierCleanup(topic.id, given).into())
+        Fact::EarlierCleanup(topic.id, given).into()
     }
 
     /// The changes of its settings that a promotion of this copy would make now.

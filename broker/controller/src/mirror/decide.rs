@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicId, TopicPartition,
-    limits::REQUEST_PARTITIONS_MAX,
     messages::{MirrorConfig, TopicSettings, Verifier},
     wildcard,
 };
@@ -26,13 +25,10 @@ use crate::{
 
 const MIRRORS_MAX: usize = 32;
 const PATTERNS_MAX: usize = 1_000;
-/// Exclusions, with those that deletions add below feature level 4. A response has no longer list.
-const EXCLUDED_MAX: usize = REQUEST_PARTITIONS_MAX;
 /// Longest pattern, cluster id or reason.
 const TEXT_BYTES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ChangeMirror {
     /// Creates a mirror, or replaces its configuration.
     Start {
@@ -81,36 +77,29 @@ pub enum ChangeMirror {
         mirror: String,
         started_ms: TimestampMs,
     },
-    /// Like `Access`, and records restrictions of writes. Only controllers of level 4 decode it.
-    #[doc(hidden)]
+    /// Like `Access`, and records restrictions of writes.
     FollowAccess {
         mirror: String,
         changes: Vec<AccessChange>,
         now_ms: TimestampMs,
     },
-    /// Like `BeginPromotion`, and reverts [`Image::fences`]. Only controllers of level 4 decode it.
-    #[doc(hidden)]
+    /// Like `BeginPromotion`, and reverts [`Image::restrictions`].
     Promote {
         mirror: String,
         topics: Option<Vec<TopicId>>,
         is_forced: bool,
         now_ms: TimestampMs,
     },
-    /// Makes the ACLs and quotas of these additions copies, where they exist here already. Only
-    /// controllers of level 4 decode it.
-    #[doc(hidden)]
+    /// Makes the ACLs and quotas of these additions copies, where they exist here already.
     AdoptAccess {
         mirror: String,
         changes: Vec<AccessChange>,
     },
-    /// Only controllers of level 5 decode it.
-    #[doc(hidden)]
     Facts(FactChange),
 }
 
 /// Makes a topic like its source: creates it, or changes its settings and adds partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FollowTopic {
     pub mirror: String,
     /// Its id and replication factor count only for a new topic.
@@ -119,8 +108,7 @@ pub struct FollowTopic {
     /// Whether an ordinary topic of this name becomes the copy.
     pub adopts: bool,
     pub now_ms: TimestampMs,
-    /// The settings that the source's topic inherits from its cluster. Only sent from level 4 on.
-    #[doc(hidden)]
+    /// The settings that the source's topic inherits from its cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<String>,
 }
@@ -170,7 +158,7 @@ impl Image {
     }
 
     pub(crate) fn decide_mirror(&self, change: &ChangeMirror) -> Decided {
-        let mut records = match change {
+        let records = match change {
             ChangeMirror::Start { mirror, config, cluster_id, now_ms } => {
                 self.start_mirror(mirror, config, cluster_id, *now_ms)?
             }
@@ -212,7 +200,6 @@ impl Image {
                 self.delete_mirror(mirror, |known| known.started_ms == *started_ms)
             }
         };
-        self.raise_level_for(&mut records);
         Ok(records)
     }
 
@@ -225,11 +212,6 @@ impl Image {
     ) -> Decided {
         if check_topic_name(name).is_err() {
             let message = "a mirror's name consists of letters, digits, '.', '_' and '-'";
-            return Err(refusal(message.to_owned()));
-        }
-        if !config.groups.is_empty() && !self.has_mirror_history() {
-            let message =
-                "feature level 4 is required for group patterns; run `tidemark cluster upgrade`";
             return Err(refusal(message.to_owned()));
         }
         let groups = config.groups.include.iter().chain(&config.groups.exclude);
@@ -329,7 +311,7 @@ impl Image {
             None if *adopts => {
                 let mut records = self.make_like(topic, wanted)?;
                 records.push(topic_record(topic.id, new_state(None)));
-                records.extend(self.keep_cleanup(topic));
+                records.push(self.keep_cleanup(topic));
                 records.extend(self.note_inherited(topic.id, inherited));
                 records.extend(forgotten);
                 Ok(records)
@@ -378,21 +360,16 @@ impl Image {
     /// keeps the own settings of a copy.
     pub(crate) fn remember_deletion(&self, topic: &Topic) -> Option<Record> {
         let state = self.mirror_state(topic.id)?;
-        let mirror = self.mirror(&state.mirror).filter(|mirror| !mirror.is_ending)?;
+        self.mirror(&state.mirror).filter(|mirror| !mirror.is_ending)?;
         if state.phase == MirrorPhase::Copying {
             return self.keep_own_settings(&state.mirror, topic);
         }
-        let (name, topic) = (state.mirror.clone(), topic.name.to_string());
-        Some(Record::MirrorChanged(if self.has_mirror_history() {
-            MirrorRecord::PromotedDeleted { mirror: name, topic, is_deleted: true }
-        } else {
-            // Earlier releases understand this, but the next `mirror start` replaces it.
-            let mut mirror = mirror.clone();
-            if mirror.config.exclude.len() >= EXCLUDED_MAX {
-                return None;
-            }
-            mirror.config.exclude.push(topic);
-            MirrorRecord::Mirror(name, Some(mirror))
+        let mirror = state.mirror.clone();
+        let topic = topic.name.to_string();
+        Some(Record::MirrorChanged(MirrorRecord::PromotedDeleted {
+            mirror,
+            topic,
+            is_deleted: true,
         }))
     }
 
@@ -448,7 +425,7 @@ impl Image {
             return Err(Failure::new(ErrorCode::FencedLeaderEpoch, message));
         }
         let promoted = MirroredTopic { phase: MirrorPhase::Promoted, ..state.clone() };
-        let is_first = !self.has_promoted && self.feature_level >= crate::FeatureLevel::V4;
+        let is_first = !self.has_promoted;
         Ok(is_first
             .then_some(Record::FirstPromotion)
             .into_iter()

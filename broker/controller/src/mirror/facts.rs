@@ -1,4 +1,4 @@
-//! What the metadata knows of mirrors from feature level 5 on, so that it survives restarts and
+//! What the metadata knows of mirrors, so that it survives restarts and
 //! failovers: findings, the source's leader epochs, promotions, and the settings of a topic that is replaced or
 //! adopted.
 
@@ -17,7 +17,6 @@ use super::{Reverted, is_mirrored_setting, promotion::epoch_bound};
 pub use crate::image::mirrors::{PromotedPartition, Promotion, UnreadSchemas};
 use crate::{
     command::CreateTopic,
-    feature_level::{Feature, FeatureLevel},
     image::{
         Image, Topic,
         mirrors::{Facts, OwnSettings},
@@ -26,9 +25,7 @@ use crate::{
     settings,
 };
 
-pub const FACTS: Feature = Feature::new(FeatureLevel::V5, "this operation of a mirror");
-
-/// The changes of mirrors that require [`FACTS`]. None of them raises the level.
+/// A change of what the metadata knows of a mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FactChange {
     /// From the partition's leader.
@@ -106,7 +103,6 @@ impl Facts {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     pub fn findings(&self, partition: TopicPartition) -> Findings {
         self.mirrors.facts.findings.get(&partition).copied().unwrap_or_default()
@@ -157,17 +153,7 @@ impl Image {
         Some(())
     }
 
-    /// Refuses what a cluster below the level of [`FACTS`] cannot do.
-    pub fn require_mirror_facts(&self) -> Result<(), Failure> {
-        if self.has_feature(&FACTS) {
-            return Ok(());
-        }
-        let message = format!("{FACTS}; upgrade all nodes, and run `tidemark cluster upgrade`");
-        Err(Failure::new(ErrorCode::InvalidRequest, message))
-    }
-
     pub(super) fn decide_facts(&self, change: &FactChange) -> Result<Vec<Record>, Failure> {
-        self.require_mirror_facts()?;
         let facts: Vec<Fact> = match change {
             FactChange::Report { partition, leader_epoch, report } => {
                 // The leader appends once this succeeds, so a report is never ignored.
@@ -223,7 +209,7 @@ impl Image {
 
     /// The record that keeps the own settings of a copy which is deleted, as by a `resync`.
     pub(super) fn keep_own_settings(&self, mirror: &str, topic: &Topic) -> Option<Record> {
-        let first = topic.partitions.first().filter(|_| self.has_feature(&FACTS))?;
+        let first = topic.partitions.first()?;
         let replicas = first.replicas.len() - first.removing.len();
         let mut given = topic.given.clone();
         given.retain(|name, _| !is_mirrored_setting(name));

@@ -8,7 +8,6 @@
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicId, TopicPartition};
 
-use super::facts::FACTS;
 use crate::{
     image::{
         Image, Partition, Topic,
@@ -41,7 +40,6 @@ pub(super) fn epoch_bound(epoch: LeaderEpoch) -> LeaderEpoch {
     epoch.clamp(1, SOURCE_EPOCH_MAX).next_multiple_of(EPOCH_MARGIN)
 }
 
-#[doc(hidden)]
 impl Image {
     pub fn promotion(&self, topic: TopicId) -> Option<&Promotion> {
         self.mirrors.facts.promotions.get(&topic).map(|it| &**it)
@@ -64,10 +62,9 @@ impl Image {
         self.mirrors.facts.source_epochs.get(&topic).copied().unwrap_or(epoch_bound(0))
     }
 
-    /// The epoch that a promotion of this topic would begin. `None`: it is no copy, or the feature level
-    /// is too low.
+    /// The epoch that a promotion of this topic would begin. `None`: it is no copy.
     pub(crate) fn epoch_of_promotion(&self, topic: &Topic) -> Option<LeaderEpoch> {
-        self.mirrored(topic.id).filter(|_| self.has_feature(&FACTS))?;
+        self.mirrored(topic.id)?;
         let epochs = topic.partitions.iter().map(|it| it.leader_epoch);
         Some(epochs.fold(self.source_epochs(topic.id), LeaderEpoch::max) + EPOCH_MARGIN)
     }
@@ -84,7 +81,7 @@ impl Image {
             return Ok(records);
         };
         let mirror = self.require_mirror(&state.mirror)?;
-        let epoch = self.epoch_of_promotion(topic).expect("it is a copy at this level");
+        let epoch = self.epoch_of_promotion(topic).expect("it is a copy");
         assert_eq!(seals.len(), topic.partitions.len(), "their epochs were compared");
         let (mut partitions, mut changes) = (Vec::new(), Vec::new());
         for ((partition, before), seal) in (0..).zip(&topic.partitions).zip(seals) {

@@ -13,6 +13,7 @@ use tidemark_protocol::{
 };
 
 use super::*;
+use crate::FeatureLevel;
 use crate::{
     IncarnationId,
     command::{Command, CreateTopic, DeleteTopic},
@@ -53,7 +54,7 @@ fn rules(texts: &[&str]) -> BTreeSet<Rule> {
 }
 
 impl Standby {
-    fn new(level: FeatureLevel, acls: &[&str]) -> Self {
+    fn new(acls: &[&str]) -> Self {
         let (image, quotas) = Default::default();
         let mut this = Self { image, rules: rules(acls), quotas, now_ms: 0 };
         let registered = Record::BrokerRegistered {
@@ -74,7 +75,7 @@ impl Standby {
             read_only: false,
             supports_access: true,
         };
-        this.commit(&[Record::LevelRaised { level }, registered, unfenced]);
+        this.commit(&[Record::LevelRaised { level: FeatureLevel::MINIMUM }, registered, unfenced]);
         this.change(&Self::start(&Self::config()));
         this.follow("orders", false);
         this.follow("other", false);
@@ -94,19 +95,17 @@ impl Standby {
     }
 
     fn commit(&mut self, records: &[Record]) {
-        self.image.apply_records(self.image.metadata_index(), records).unwrap();
+        self.image.apply(self.image.metadata_index(), records).unwrap();
         assert_eq!(Image::from_snapshot(&self.image.to_snapshot()).unwrap(), self.image);
     }
 
     fn change(&mut self, change: &ChangeMirror) {
-        let level = self.image.feature_level();
         self.commit(&self.image.decide_mirror(change).unwrap());
         assert_eq!(self.image.has_mirror_change(change), Ok(true));
-        assert_eq!(self.image.feature_level(), level);
     }
 
     fn run(&mut self, command: &Command) {
-        self.commit(&self.image.decide_records(command).unwrap().0);
+        self.commit(&self.image.decide(command).unwrap().0);
     }
 
     fn follow(&mut self, name: &str, adopts: bool) {
@@ -176,28 +175,26 @@ const DENY_ALL: &str = "deny * write topic *";
 
 #[test]
 fn after_a_promotion_only_the_acls_of_the_other_topics_follow_the_source() {
-    for level in [FeatureLevel::V3, FeatureLevel::V4] {
-        let mut standby = Standby::new(level, &[WRITE, GROUP, TRANSACT, OTHER]);
-        let stale = standby.image.plan_access(EAST, (&rules(&[]), &standby.quotas), |_| true);
-        standby.promote(Some("orders"), false);
-        let new_group = "allow team read group team";
-        standby.source_has(&[DENY_ALL, "allow eve read topic ord*", new_group]);
-        standby.assert_has(&[WRITE, GROUP, TRANSACT, new_group]);
-        assert_eq!(standby.plan().skipped.len(), 5);
+    let mut standby = Standby::new(&[WRITE, GROUP, TRANSACT, OTHER]);
+    let stale = standby.image.plan_access(EAST, (&rules(&[]), &standby.quotas), |_| true);
+    standby.promote(Some("orders"), false);
+    let new_group = "allow team read group team";
+    standby.source_has(&[DENY_ALL, "allow eve read topic ord*", new_group]);
+    standby.assert_has(&[WRITE, GROUP, TRANSACT, new_group]);
+    assert_eq!(standby.plan().skipped.len(), 5);
 
-        standby.change(&ChangeMirror::Access { mirror: EAST.to_owned(), changes: stale.changes });
-        standby.assert_has(&[WRITE, GROUP, TRANSACT, new_group]);
+    standby.change(&ChangeMirror::Access { mirror: EAST.to_owned(), changes: stale.changes });
+    standby.assert_has(&[WRITE, GROUP, TRANSACT, new_group]);
 
-        let revoked = [WRITE, GROUP].map(|it| AccessChange::RemoveRule(rule(it)));
-        standby.run(&Command::ChangeAccess { changes: revoked.into() });
-        standby.source_has(&[WRITE, GROUP, TRANSACT, new_group]);
-        standby.assert_has(&[TRANSACT, new_group]);
-    }
+    let revoked = [WRITE, GROUP].map(|it| AccessChange::RemoveRule(rule(it)));
+    standby.run(&Command::ChangeAccess { changes: revoked.into() });
+    standby.source_has(&[WRITE, GROUP, TRANSACT, new_group]);
+    standby.assert_has(&[TRANSACT, new_group]);
 }
 
 #[test]
 fn a_planned_promotion_reverts_the_fence_of_its_own_topics() {
-    let mut standby = Standby::new(FeatureLevel::V4, &[WRITE, GROUP, TRANSACT, OTHER]);
+    let mut standby = Standby::new(&[WRITE, GROUP, TRANSACT, OTHER]);
     standby.source_has(&[DENY_ALL]);
     standby.assert_has(&[DENY_ALL]);
     standby.promote(Some("orders"), false);
@@ -212,7 +209,7 @@ fn a_planned_promotion_reverts_the_fence_of_its_own_topics() {
 fn revocations_stay_if_they_are_old_or_the_promotion_is_forced() {
     let denied = "deny eve write topic orders";
     for (is_forced, age_ms) in [(true, 0), (false, 25 * HOUR_MS)] {
-        let mut standby = Standby::new(FeatureLevel::V4, &[WRITE]);
+        let mut standby = Standby::new(&[WRITE]);
         standby.source_has(&[denied]);
         standby.now_ms += age_ms;
         standby.source_has(&[denied, DENY_ALL]);
@@ -231,7 +228,7 @@ fn revocations_stay_if_they_are_old_or_the_promotion_is_forced() {
 #[test]
 fn naming_a_user_restores_nothing_but_its_writes() {
     let (admin, ban) = ("allow shop all topic *", "deny shop all topic other");
-    let mut standby = Standby::new(FeatureLevel::V5, &[admin, GROUP, "allow eve all topic *"]);
+    let mut standby = Standby::new(&[admin, GROUP, "allow eve all topic *"]);
     standby.source_has(&[ban, "deny shop write topic orders"]);
     let (mirror, users) = (EAST.to_owned(), vec!["shop".to_owned()]);
     let begin = super::facts::FactChange::BeginPromotion { mirror, topics: None, users, now_ms: 0 };
@@ -249,7 +246,7 @@ fn an_allow_is_not_restored_without_the_deny_that_limited_it() {
         ("allow shop write transactional-id *", "deny shop write transactional-id payroll"),
     ] {
         for (age_ms, is_removed_later) in [(0, false), (0, true), (48 * 60 * 60 * 1000, false)] {
-            let mut standby = Standby::new(FeatureLevel::V5, &[unlimited, allow, deny]);
+            let mut standby = Standby::new(&[unlimited, allow, deny]);
             standby.now_ms += age_ms;
             if is_removed_later {
                 standby.source_has(&[deny]);
@@ -262,20 +259,8 @@ fn an_allow_is_not_restored_without_the_deny_that_limited_it() {
 }
 
 #[test]
-fn level_3_records_no_fence_and_refuses_group_patterns() {
-    let mut standby = Standby::new(FeatureLevel::V3, &[WRITE]);
-    standby.source_has(&[]);
-    assert!(standby.image.mirrors.history.is_empty());
-    let mut config = Standby::config();
-    config.groups.exclude.push("test-*".to_owned());
-    let refused = standby.image.decide_mirror(&Standby::start(&config)).unwrap_err();
-    assert!(refused.message.contains("cluster upgrade"), "{refused}");
-    Standby::new(FeatureLevel::V4, &[]).change(&Standby::start(&config));
-}
-
-#[test]
 fn a_later_mirror_does_not_fence_what_an_earlier_one_has_promoted() {
-    let mut standby = Standby::new(FeatureLevel::V3, &[WRITE]);
+    let mut standby = Standby::new(&[WRITE]);
     standby.promote(None, false);
     standby.change(&Standby::start(&Standby::config()));
     standby.source_has(&["deny shop write topic orders", DENY_ALL, GROUP]);
@@ -285,7 +270,7 @@ fn a_later_mirror_does_not_fence_what_an_earlier_one_has_promoted() {
 
 #[test]
 fn quotas_follow_the_source_until_a_promotion_and_local_ones_are_listed() {
-    let mut standby = Standby::new(FeatureLevel::V3, &[]);
+    let mut standby = Standby::new(&[]);
     let of = |user: &str| QuotaEntity { user: Some(user.to_owned()), ..QuotaEntity::default() };
     let rate = |rate| Quota { producer_byte_rate: Some(rate), ..Quota::default() };
     let changes = vec![AccessChange::SetQuota { entity: of("own"), quota: rate(9) }];
@@ -302,7 +287,7 @@ fn quotas_follow_the_source_until_a_promotion_and_local_ones_are_listed() {
 #[test]
 fn a_removal_keeps_what_promoted_topics_may_need() {
     let denied = "deny eve read group shop";
-    let mut standby = Standby::new(FeatureLevel::V3, &[WRITE, GROUP, OTHER, denied]);
+    let mut standby = Standby::new(&[WRITE, GROUP, OTHER, denied]);
     assert_eq!(standby.image.plan_access_removal(EAST).changes.len(), 4);
     standby.promote(Some("orders"), false);
     let removed = standby.image.plan_access_removal(EAST).changes;
@@ -311,20 +296,17 @@ fn a_removal_keeps_what_promoted_topics_may_need() {
 
 #[test]
 fn a_promoted_topic_stays_deleted() {
-    for level in [FeatureLevel::V3, FeatureLevel::V4] {
-        let mut standby = Standby::new(level, &[]);
-        standby.promote(Some("orders"), false);
-        for name in ["orders", "other"] {
-            standby.delete(name);
-            standby.follow(name, false);
-        }
-        assert_eq!(standby.image.feature_level(), level);
-        assert!(standby.image.topic("orders").is_none() && standby.image.topic("other").is_some());
-        standby.change(&Standby::start(&Standby::config()));
-        standby.follow("orders", false);
-        assert_eq!(standby.image.topic("orders").is_none(), level == FeatureLevel::V4);
-        standby.follow("orders", true);
-        assert!(!standby.image.is_deleted_after_promotion(EAST, "orders"));
-        assert!(standby.image.topic("orders").is_some());
+    let mut standby = Standby::new(&[]);
+    standby.promote(Some("orders"), false);
+    for name in ["orders", "other"] {
+        standby.delete(name);
+        standby.follow(name, false);
     }
+    assert!(standby.image.topic("orders").is_none() && standby.image.topic("other").is_some());
+    standby.change(&Standby::start(&Standby::config()));
+    standby.follow("orders", false);
+    assert!(standby.image.topic("orders").is_none());
+    standby.follow("orders", true);
+    assert!(!standby.image.is_deleted_after_promotion(EAST, "orders"));
+    assert!(standby.image.topic("orders").is_some());
 }

@@ -3,22 +3,17 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use tidemark_protocol::{
-    ErrorCode, Failure,
+    Failure,
     messages::{Verifier, state_digest},
 };
 
 use crate::{
     access::AccessChange,
     command::{Answer, Command},
-    feature_level::{Feature, FeatureLevel},
     image::Image,
     record::{MirrorRecord, Record},
 };
 
-/// An older node would forget which users are copies, and revoked passwords would then stay valid.
-pub const COPIED_USERS: Feature = Feature::new(FeatureLevel::V4, "copying users");
-
-#[doc(hidden)]
 impl Image {
     /// Whether a topic of this mirror is promoted, or being promoted. Applications may then use this
     /// cluster, and the source may have dropped what they needed there.
@@ -59,10 +54,6 @@ impl Image {
     ) -> Result<Vec<Record>, Failure> {
         if self.require_mirror(mirror)?.is_ending {
             return Ok(Vec::new());
-        }
-        if !self.has_feature(&COPIED_USERS) {
-            let message = format!("{COPIED_USERS}; run `tidemark cluster upgrade`");
-            return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         let (mut changes, mut notes, copier) =
             (Vec::new(), Vec::new(), (mirror, self.is_partly_promoted(mirror)));
@@ -122,7 +113,7 @@ mod tests {
     }
 
     fn commit(image: &mut Image, records: &[Record]) {
-        image.apply_records(image.metadata_index(), records).unwrap();
+        image.apply(image.metadata_index(), records).unwrap();
         assert_eq!(&Image::from_snapshot(&image.to_snapshot()).unwrap(), image);
     }
 
@@ -142,13 +133,11 @@ mod tests {
 
     #[test]
     fn a_mirror_changes_only_the_users_that_it_has_created() {
-        let (mut image, mirror) = (Image::default(), "east".to_owned());
+        let (mut image, mirror) = (Image::default().raised_to_minimum(), "east".to_owned());
         let (config, cluster_id) = (MirrorConfig::default(), "c".to_owned());
         let start = ChangeMirror::Start { mirror, config, cluster_id, now_ms: 1 };
         let started = image.decide_mirror(&start).unwrap();
         commit(&mut image, &started);
-        assert!(copy(&mut image, "shop", Some("one")).unwrap_err().message.contains("level 4"));
-        commit(&mut image, &[Record::LevelRaised { level: FeatureLevel::V4 }]);
         let has = |image: &Image, user: &str, password: &str| {
             image.access().users.get(user).is_some_and(|it| it.verifiers == [verifier(password)])
         };

@@ -25,7 +25,6 @@ const PASSES_MAX: usize = 10;
 
 /// The moves that balance a cluster, and why.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Plan {
     pub moves: Moves,
     /// In the order in which they were planned. A partition may have several.

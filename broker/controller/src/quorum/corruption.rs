@@ -16,7 +16,6 @@ pub(super) fn corrupt(reason: impl Into<String>) -> Boxed {
     Box::new(Corrupt(reason.into()))
 }
 
-#[doc(hidden)]
 impl QuorumError {
     /// Whether metadata that was stored durably is missing, corrupt or unreadable.
     pub fn is_corruption(&self) -> bool {

@@ -11,7 +11,7 @@ use super::{
     EntryId,
     membership::{ChangeError, MembershipChange},
 };
-use crate::record::{LogEntry, RecordError};
+use crate::record::{LogEntry, Record, RecordError};
 
 /// The kind of an entry's payload, on disk and on the wire.
 pub(super) const RECORDS: u8 = 0;
@@ -28,10 +28,10 @@ pub(super) enum Content {
 
 impl Content {
     /// A change of voters has no records.
-    pub(super) fn into_records(self) -> LogEntry {
+    pub(super) fn into_records(self) -> Vec<Record> {
         match self {
-            Self::Records(records) => records,
-            Self::Change(_) => LogEntry::default(),
+            Self::Records(entry) => entry.records,
+            Self::Change(_) => Vec::new(),
         }
     }
 }

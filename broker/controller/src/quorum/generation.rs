@@ -24,5 +24,4 @@ pub(super) fn next_generation(term: u64) -> Option<u64> {
      hold records that the cluster has lost: save them with `tidemark topic export --data-dir`. \
      Then run `tidemarkd --rejoin` with this node's settings, and start it again"
 )]
-#[non_exhaustive]
 pub struct Superseded;

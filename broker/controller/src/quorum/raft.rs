@@ -22,11 +22,7 @@ mod replace;
 mod tests;
 mod voters;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    path::PathBuf,
-};
+use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use bytes::Bytes;
 use raft::{RawNode, StateRole, eraftpb::Entry};
@@ -36,8 +32,8 @@ use tidemark_storage::Disk;
 use self::{doubt::Doubt, elections::Elections};
 pub use self::{recover::RecoveryPlan, replace::Diverged};
 use super::{
-    Action, Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError,
-    QuorumEvent, QuorumStatus, VoterStatus,
+    EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError, QuorumEvent,
+    QuorumStatus, VoterStatus,
     config::QuorumConfig,
     entry::{self, Content, metadata_index},
     generation::generation,
@@ -48,10 +44,7 @@ use super::{
     vote_file::VoteFile,
     wal::{ENTRY_BYTES_MAX, Reserve, Wal, WalError, may_use_reserve},
 };
-use crate::{
-    image::Image,
-    record::{LogEntry, MetadataRecord},
-};
+use crate::{image::Image, record::LogEntry};
 
 /// The log between two snapshots is `snapshot_every_bytes` for each so many bytes of a snapshot.
 const SNAPSHOT_BYTES_PER_INTERVAL: usize = 4 << 20;
@@ -65,8 +58,6 @@ pub struct RaftQuorum<D: Disk> {
     my_id: u64,
     /// The configuration after the last applied entry.
     membership: Membership,
-    /// Members whose last message came from the first release.
-    of_first_release: BTreeSet<u64>,
     /// Controllers outside the configuration that have sent messages, so that they can be answered.
     outsiders: BTreeMap<u64, VoterId>,
     /// The library's index of the last delivered entry.
@@ -252,11 +243,7 @@ impl Latest {
 }
 
 impl<D: Disk> Quorum for RaftQuorum<D> {
-    fn propose(&mut self, records: &[MetadataRecord]) -> Result<EntryId, ProposeError> {
-        self.propose_entry(&LogEntry::from_released(records.to_vec()))
-    }
-
-    fn propose_entry(&mut self, entry: &LogEntry) -> Result<EntryId, ProposeError> {
+    fn propose(&mut self, entry: &LogEntry) -> Result<EntryId, ProposeError> {
         self.check_can_propose()?;
         let payload = entry.encode();
         let id = self.write_ahead(Payload::Records(&payload), may_use_reserve(&entry.records))?;
@@ -266,12 +253,6 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
     }
 
     fn step(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<QuorumAction>) {
-        let mut own = Vec::new();
-        self.step_entries(now_ms, event, &mut own);
-        actions.extend(own.into_iter().map(Action::into_released));
-    }
-
-    fn step_entries(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<Action>) {
         self.now_ms = now_ms;
         let is_behind = !self.disk.wal.is_durable() || self.node.has_ready();
         if is_behind && matches!(self.disk_state, DiskState::Working) {
@@ -301,7 +282,7 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
                                              works again");
                 }
                 let text = error.to_string();
-                actions.push(Action::Failed { error });
+                actions.push(QuorumAction::Failed { error });
                 DiskState::Failed(text)
             }
             other => other,
@@ -322,8 +303,7 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
                 progress.map(|progress| progress.matched)
             };
             let is_alive = leads && (id == self.my_id || self.elections.is_alive(id));
-            let supports_access = !self.of_first_release.contains(&id);
-            VoterStatus { id: voter, log_end_index: matched, is_alive, supports_access }
+            VoterStatus { id: voter, log_end_index: matched, is_alive }
         };
         QuorumStatus {
             me: self.me,
@@ -362,14 +342,9 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
         })
     }
 
-    fn committed_entries(
-        &self,
-        from_index: u64,
-        previous_term: u64,
-        max_bytes: usize,
-    ) -> Option<Vec<Committed>> {
-        let entries = self.encoded_entries(from_index, previous_term, max_bytes)?.into_iter();
-        entries.map(|(id, bytes)| Some(Committed::of(id, LogEntry::decode(&bytes).ok()?))).collect()
+    fn term_before(&self, index: u64) -> Option<u64> {
+        // The library counts from 1.
+        self.node.store().term_at(index)
     }
 
     fn latest_snapshot(&self) -> Option<LatestSnapshot> {
@@ -382,9 +357,11 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
     }
 }
 
-#[doc(hidden)]
 impl<D: Disk> RaftQuorum<D> {
-    /// Like [`Quorum::committed_entries`], with the records as the log stores them.
+    /// Committed entries from `from_index` on, for followers of the metadata: at most `max_bytes`,
+    /// but at least one entry; empty if no more are committed. `None` if the follower needs a
+    /// snapshot: the entries are deleted, `from_index` is beyond the end, or the term of the entry
+    /// before it differs from `previous_term` (0 if `from_index` is 0).
     pub fn encoded_entries(
         &self,
         from_index: u64,

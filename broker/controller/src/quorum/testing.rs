@@ -10,7 +10,10 @@ use super::{
     Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError,
     QuorumEvent, QuorumStatus, VoterStatus,
 };
-use crate::{image::Image, record::MetadataRecord};
+use crate::{
+    image::Image,
+    record::{LogEntry, Record},
+};
 
 /// How proposals are handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +49,8 @@ pub struct Control(Rc<RefCell<Script>>);
 struct Script {
     mode: Mode,
     other_leader: Option<NodeId>,
+    /// Decisions of an earlier leader that have yet to enter the log.
+    inherited: Vec<Vec<Record>>,
     /// Entries after a snapshot before the next one is due.
     snapshot_every: Option<usize>,
     /// Number of flushes that committed entries.
@@ -61,6 +66,11 @@ impl Control {
     /// again.
     pub fn set_other_leader(&self, node: Option<NodeId>) {
         self.0.borrow_mut().other_leader = node;
+    }
+
+    /// Puts a decision into the log before the first entry of the next leader.
+    pub fn inherit(&self, records: Vec<Record>) {
+        self.0.borrow_mut().inherited.push(records);
     }
 
     pub fn snapshot_every(&self, entries: usize) {
@@ -99,9 +109,13 @@ impl InstantQuorum {
         if self.leader == Some(wanted) {
             return;
         }
+        self.log.truncate(self.committed);
+        let inherited = std::mem::take(&mut self.script.borrow_mut().inherited);
+        for records in inherited {
+            self.append(records);
+        }
         self.term += 1;
         self.leader = Some(wanted);
-        self.log.truncate(self.committed);
         let (term, leader, is_leader) = (self.term, self.leader, self.is_leader());
         actions.push(QuorumAction::Role { term, leader, is_leader });
         if is_leader {
@@ -109,7 +123,7 @@ impl InstantQuorum {
         }
     }
 
-    fn append(&mut self, records: Vec<MetadataRecord>) -> EntryId {
+    fn append(&mut self, records: Vec<Record>) -> EntryId {
         let index = self.log.len() as u64;
         self.log.push(Committed { index, term: self.term, records });
         EntryId { index, term: self.term }
@@ -127,7 +141,7 @@ impl InstantQuorum {
 }
 
 impl Quorum for InstantQuorum {
-    fn propose(&mut self, records: &[MetadataRecord]) -> Result<EntryId, ProposeError> {
+    fn propose(&mut self, entry: &LogEntry) -> Result<EntryId, ProposeError> {
         match self.script.borrow().mode {
             Mode::Full => return Err(ProposeError::Full),
             Mode::Failed => return Err(ProposeError::Failed("injected failure".to_owned())),
@@ -136,7 +150,7 @@ impl Quorum for InstantQuorum {
         if !self.is_leader() {
             return Err(ProposeError::NotLeader);
         }
-        Ok(self.append(records.to_vec()))
+        Ok(self.append(entry.records.clone()))
     }
 
     fn step(&mut self, _now_ms: u64, event: QuorumEvent, actions: &mut Vec<QuorumAction>) {
@@ -164,7 +178,6 @@ impl Quorum for InstantQuorum {
             id: self.me,
             log_end_index: Some(log_end_index),
             is_alive: self.is_leader(),
-            supports_access: true,
         };
         QuorumStatus {
             me: self.me,
@@ -194,18 +207,8 @@ impl Quorum for InstantQuorum {
         Ok(())
     }
 
-    fn committed_entries(
-        &self,
-        from_index: u64,
-        previous_term: u64,
-        max_bytes: usize,
-    ) -> Option<Vec<Committed>> {
-        let from = usize::try_from(from_index).ok()?;
-        let entries = self.log[..self.committed].get(from..)?;
-        let term = from.checked_sub(1).map_or(0, |previous| self.log[previous].term);
-        // Counts entries instead of bytes, so that tests can easily limit the answer.
-        let entries = &entries[..entries.len().min(max_bytes.max(1))];
-        (term == previous_term).then(|| entries.to_vec())
+    fn term_before(&self, index: u64) -> Option<u64> {
+        Some(self.log.get(usize::try_from(index.checked_sub(1)?).ok()?)?.term)
     }
 
     fn latest_snapshot(&self) -> Option<LatestSnapshot> {

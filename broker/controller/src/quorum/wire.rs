@@ -41,14 +41,6 @@ const KINDS: &[(u8, MessageType)] = &[
 const SNAPSHOT_PART: u8 = 32;
 const SNAPSHOT_ACK: u8 = 33;
 
-/// A decoded message.
-#[derive(Debug)]
-pub(super) struct Received {
-    pub inbound: Inbound,
-    /// See [`VoterStatus::supports_access`](super::VoterStatus::supports_access).
-    pub supports_access: bool,
-}
-
 #[derive(Debug)]
 pub(super) enum Inbound {
     Raft(Message),
@@ -129,7 +121,7 @@ struct Wire {
     entries: Vec<WireEntry>,
     part: Option<Part>,
     ack: Option<Ack>,
-    /// Whether the sender reads records about users and rules. The first release leaves it out.
+    /// See [`RegisterBroker::supports_access`](crate::RegisterBroker::supports_access).
     #[serde(default)]
     supports_access: bool,
 }
@@ -223,7 +215,7 @@ pub(super) fn encode_ack(to: u64, term: u64, ack: Ack) -> Bytes {
 }
 
 /// Decodes a message from `from` to `me`, both Raft ids; refuses invalid bytes.
-pub(super) fn decode(bytes: &[u8], from: u64, me: u64) -> Result<Received, WireError> {
+pub(super) fn decode(bytes: &[u8], from: u64, me: u64) -> Result<Inbound, WireError> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(WireError::TooLarge { bytes: bytes.len() });
     }
@@ -240,7 +232,7 @@ pub(super) fn decode(bytes: &[u8], from: u64, me: u64) -> Result<Received, WireE
     if wire.to != me {
         return Err(WireError::Misdirected);
     }
-    let (term, supports_access) = (wire.term, wire.supports_access);
+    let term = wire.term;
     let inbound = match wire.kind {
         SNAPSHOT_PART => {
             let part = wire.part.ok_or(WireError::Incomplete)?;
@@ -249,7 +241,7 @@ pub(super) fn decode(bytes: &[u8], from: u64, me: u64) -> Result<Received, WireE
         SNAPSHOT_ACK => Inbound::Ack { term, ack: wire.ack.ok_or(WireError::Incomplete)? },
         _ => Inbound::Raft(message(wire, from)?),
     };
-    Ok(Received { inbound, supports_access })
+    Ok(inbound)
 }
 
 fn message(wire: Wire, from: u64) -> Result<Message, WireError> {
@@ -326,7 +318,7 @@ mod tests {
         let mut sent = append(&[0, 0]);
         sent.from = 3;
         let bytes = encode(&sent);
-        let received = decode(&bytes[0], 3, 7).unwrap().inbound;
+        let received = decode(&bytes[0], 3, 7).unwrap();
         let Inbound::Raft(received) = received else { panic!("a message") };
         assert_eq!(received, sent);
         assert!(matches!(decode(&bytes[0], 3, 8), Err(WireError::Misdirected)));

@@ -1,10 +1,11 @@
-//! The formats of entries and snapshots at levels 3 to 5.
+//! The formats of entries and snapshots from level 3 on.
 //!
 //! Commit f786c966 wrote `tests/data/metadata-3.entries`, a log with every kind of record, and
 //! `metadata-3.snapshot`, its result. The files of level 4 hold the same history after a raise to
 //! that level, followed by an unclean election. The `metadata-4-mirror` files continue that history with
 //! what level 4 adds to mirrors, and the `metadata-4-balancing` files with the balancer's records. The
-//! `metadata-5` files continue it with the facts of mirrors. Each entry is preceded by its length.
+//! `metadata-5` files continue it with the facts of mirrors, and the `metadata-6` files with a
+//! countdown, a pin and the raise to level 6. Each entry is preceded by its length.
 
 use std::{env, fs, path::PathBuf, sync::Arc};
 
@@ -15,6 +16,7 @@ use super::*;
 use crate::{
     image::{Image, mirrors::PromotedPartition},
     plan::{Goal, Kind},
+    upgrade::{Countdown, UpgradeSchedule},
 };
 
 const ORDERS: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 1 };
@@ -41,23 +43,18 @@ fn entries_of(name: &str) -> Vec<Vec<u8>> {
 /// Encodes and applies records as the controller does.
 fn commit(image: &mut Image, records: Vec<Record>) -> Vec<u8> {
     let entry = LogEntry::new(image.feature_level(), records);
-    image.apply_entry(image.metadata_index(), &entry).unwrap();
+    image.apply(image.metadata_index(), &entry.records).unwrap();
     entry.encode()
 }
 
-/// Checks that this build reads the files of a level, and would write the same bytes.
+/// Checks that this build reads the files of a level.
 fn replay(level: u8) -> Image {
-    let (mut image, mut by_public_api) = (Image::default(), Image::default());
+    let mut image = Image::default();
     for (index, bytes) in (0..).zip(stored_entries(level)) {
-        assert_eq!(commit(&mut image, LogEntry::decode(&bytes).unwrap().records), bytes);
-        let released = decode_entry(&bytes).unwrap();
-        assert_eq!(decode_entry(&encode_entry(&released)).unwrap(), released);
-        by_public_api.apply(index, &released).unwrap();
-        assert_eq!(by_public_api, image);
+        image.apply(index, &LogEntry::decode(&bytes).unwrap().records).unwrap();
     }
     let snapshot = fs::read(path(&format!("metadata-{level}.snapshot"))).unwrap();
     assert_eq!(Image::from_snapshot(&snapshot).unwrap(), image);
-    assert_eq!(image.to_snapshot(), snapshot);
 
     assert_eq!(image.feature_level().number(), level);
     assert_eq!(image.listener(1, "outside"), Some("lb:2"));
@@ -69,15 +66,12 @@ fn replay(level: u8) -> Image {
 }
 
 #[test]
-fn level_3_is_read_and_written_as_by_its_release() {
+fn level_3_is_read() {
     replay(3);
 }
 
 #[test]
-fn level_4_is_read_and_written_with_typed_records() {
-    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-4.entries").exists() {
-        write_files_of_level_4();
-    }
+fn level_4_is_read_with_typed_records() {
     assert_eq!(replay(4).loss_epoch(ORDERS), Some(2));
     for bytes in stored_entries(4).iter().filter(|bytes| !bytes.is_empty()) {
         assert_eq!(bytes[0], 4);
@@ -85,29 +79,6 @@ fn level_4_is_read_and_written_with_typed_records() {
         let is_untyped = |record: &Record| matches!(record, Record::TopicSettingsChanged { topic_id, .. } if *topic_id != ORDERS.topic_id);
         assert!(!records.iter().any(is_untyped), "{records:?}");
     }
-}
-
-fn write_files_of_level_4() {
-    let (mut image, mut file) = (Image::default(), Vec::new());
-    let mut append = |image: &mut Image, records| {
-        let bytes = commit(image, records);
-        file.extend(u32::try_from(bytes.len()).unwrap().to_be_bytes());
-        file.extend(bytes);
-    };
-    // In place of the first entry, which is empty, so that the broker epochs stay the same.
-    append(&mut image, vec![Record::LevelRaised { level: FeatureLevel::V4 }]);
-    for bytes in &stored_entries(3)[1..] {
-        let mut records = LogEntry::decode(bytes).unwrap().records;
-        records.retain(|record| record.raised_level().is_none());
-        append(&mut image, records);
-    }
-    let before = Partition::clone(image.partition(ORDERS).unwrap());
-    let (leader_epoch, partition_epoch) = (before.leader_epoch + 1, before.partition_epoch + 1);
-    let state = Partition { leader_epoch, partition_epoch, ..before };
-    let changes = vec![PartitionChange { partition: ORDERS.partition, state, is_unclean: true }];
-    append(&mut image, vec![Record::PartitionsChanged { topic_id: ORDERS.topic_id, changes }]);
-    fs::write(path("metadata-4.entries"), file).unwrap();
-    fs::write(path("metadata-4.snapshot"), image.to_snapshot()).unwrap();
 }
 
 #[test]
@@ -130,12 +101,7 @@ fn level_4_keeps_the_history_and_the_users_of_mirrors() {
     let records: Vec<_> =
         of_mirror.map(Record::MirrorChanged).into_iter().chain([Record::FirstPromotion]).collect();
     let mut image = replay(4);
-    let (entry, snapshot) = (commit(&mut image, records.clone()), image.to_snapshot());
-    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-4-mirror.entries").exists() {
-        let length = u32::try_from(entry.len()).unwrap().to_be_bytes();
-        fs::write(path("metadata-4-mirror.entries"), [&length[..], &entry].concat()).unwrap();
-        fs::write(path("metadata-4-mirror.snapshot"), &snapshot).unwrap();
-    }
+    image.apply(image.metadata_index(), &records).unwrap();
     let stored = entries_of("metadata-4-mirror.entries").remove(0);
     assert_eq!(LogEntry::decode(&stored).unwrap().records, records);
     let opened = Image::from_snapshot(&fs::read(path("metadata-4-mirror.snapshot")).unwrap());
@@ -157,12 +123,7 @@ fn level_4_keeps_the_settings_and_the_moves_of_the_balancer() {
         BalancingRecord::Held(vec![ORDERS]),
     ];
     let (records, mut image) = (records.map(Record::BalancingChanged).to_vec(), replay(4));
-    let (entry, snapshot) = (commit(&mut image, records.clone()), image.to_snapshot());
-    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-4-balancing.entries").exists() {
-        let length = u32::try_from(entry.len()).unwrap().to_be_bytes();
-        fs::write(path("metadata-4-balancing.entries"), [&length[..], &entry].concat()).unwrap();
-        fs::write(path("metadata-4-balancing.snapshot"), &snapshot).unwrap();
-    }
+    image.apply(image.metadata_index(), &records).unwrap();
     let stored = entries_of("metadata-4-balancing.entries").remove(0);
     assert_eq!(LogEntry::decode(&stored).unwrap().records, records);
     let opened = Image::from_snapshot(&fs::read(path("metadata-4-balancing.snapshot")).unwrap());
@@ -185,26 +146,42 @@ fn level_5_keeps_the_facts_of_mirrors() {
         Fact::Promotion(ORDERS.topic_id, promotion),
         Fact::UnreadSchemas("east".into(), Some(UnreadSchemas { since_ms: 7, is_accepted: true })),
     ];
-    let mut records = vec![Record::LevelRaised { level: FeatureLevel::V5 }];
+    let mut records = vec![Record::LevelRaised { level: FeatureLevel::MINIMUM }];
     let mut raised = image.clone();
     commit(&mut raised, records.clone());
     records.extend(facts.map(Record::from).into_iter().chain(raised.remember_deletion(&topic)));
-    let (entry, snapshot) = (commit(&mut image, records.clone()), image.to_snapshot());
-    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-5.entries").exists() {
-        let length = u32::try_from(entry.len()).unwrap().to_be_bytes();
-        fs::write(path("metadata-5.entries"), [&length[..], &entry].concat()).unwrap();
-        fs::write(path("metadata-5.snapshot"), &snapshot).unwrap();
-    }
-    assert_eq!(LogEntry::decode(&stored_entries(5)[0]).unwrap().records, records);
+    // A controller of 0.5.0 must be able to read what this build writes at its level.
+    assert_eq!(commit(&mut image, records), stored_entries(5)[0]);
+    assert_eq!(image.to_snapshot(), fs::read(path("metadata-5.snapshot")).unwrap());
     let opened = Image::from_snapshot(&fs::read(path("metadata-5.snapshot")).unwrap());
     assert_eq!(opened.unwrap(), image);
     assert_eq!(image.mirrors.facts.all().len(), 5);
 }
 
 #[test]
-fn a_record_without_a_released_form_passes_through_the_pseudo_topic() {
-    let record = Record::ProducerIdsAllocated { next: 7 };
-    assert_eq!(pseudo_topic::decode(&pseudo_topic::encode(record.clone())), Some(record));
+fn level_6_follows_a_schedule_that_level_5_stores() {
+    let countdown = Countdown { level: FeatureLevel::V6, remaining_ms: 9, term: 3 };
+    let mut image = replay(4);
+    commit(&mut image, LogEntry::decode(&stored_entries(5)[0]).unwrap().records);
+    let mut entries = Vec::new();
+    for schedule in [UpgradeSchedule::Counting(countdown), UpgradeSchedule::Pinned] {
+        entries.push(commit(&mut image, vec![schedule.to_record()]));
+        assert_eq!(image.upgrade_schedule(), schedule);
+    }
+    let raise = image.decide_raise(FeatureLevel::V6);
+    entries.push(commit(&mut image, raise));
+    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-6.entries").exists() {
+        let framed =
+            |it: &Vec<u8>| [&u32::try_from(it.len()).unwrap().to_be_bytes()[..], it].concat();
+        fs::write(path("metadata-6.entries"), entries.iter().flat_map(framed).collect::<Vec<_>>())
+            .unwrap();
+        fs::write(path("metadata-6.snapshot"), image.to_snapshot()).unwrap();
+    }
+    assert_eq!(stored_entries(6), entries);
+    assert_eq!(entries.iter().map(|it| it[0]).collect::<Vec<_>>(), [5, 5, 6]);
+    let opened = Image::from_snapshot(&fs::read(path("metadata-6.snapshot")).unwrap()).unwrap();
+    assert_eq!(opened, image);
+    assert_eq!(opened.upgrade_schedule(), UpgradeSchedule::Pinned);
 }
 
 proptest! {
@@ -221,7 +198,7 @@ proptest! {
         let mut image = Image::default();
         for (index, bytes) in (0..).zip(&entries) {
             let Ok(entry) = LogEntry::decode(bytes) else { break };
-            if image.apply_entry(index, &entry).is_err() {
+            if image.apply(index, &entry.records).is_err() {
                 break;
             }
         }

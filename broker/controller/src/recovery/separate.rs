@@ -27,7 +27,7 @@ impl Image {
         let mut image = self.clone();
         for (name, _) in self.mirrors() {
             let promotion = ChangeMirror::BeginPromotion { mirror: name.to_owned(), topics: None };
-            image.apply_records(image.metadata_index(), &image.decide_mirror(&promotion)?)?;
+            image.apply(image.metadata_index(), &image.decide_mirror(&promotion)?)?;
         }
         for topic in self.topics() {
             let topic = Arc::make_mut(image.topics.get_mut(&topic.id).expect("it is a clone"));

@@ -8,7 +8,6 @@ use super::table::{
 
 /// What a topic does with the brokers' bucket, if they have one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BucketConfig {
     pub is_copied: bool,
     /// Whether disks may drop what the bucket has, at least when they are nearly full.

@@ -3,20 +3,15 @@
 use tidemark_protocol::messages::TopicSettings;
 
 use super::table::{RECORD_NAME_STRATEGY, SCHEMAS, Setting, TOPIC_RECORD_NAME_STRATEGY};
-use crate::feature_level::{Feature, FeatureLevel};
-
-pub const REGISTRY: Feature = Feature::new(FeatureLevel::V3, "the schema registry");
 
 /// How a topic's records are validated. `None`: that part of a record is not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SchemaRules {
     pub key: Option<SchemaRule>,
     pub value: Option<SchemaRule>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SchemaRule {
     /// Whether the payload is checked, and not only its schema id.
     pub is_full: bool,
@@ -25,7 +20,6 @@ pub struct SchemaRule {
 
 /// The subjects whose schemas a topic accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum SubjectStrategy {
     /// `TOPIC-key` or `TOPIC-value`.
     Topic,

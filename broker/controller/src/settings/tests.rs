@@ -196,7 +196,7 @@ fn what_was_given_outlives_a_change_by_an_older_node() {
         ("durability", "memory"),
         ("compression.type", "zstd"),
     ]);
-    assert_eq!(given_by_first_release(&before, &given, &after), expected);
+    assert_eq!(crate::old_data::given_after_change(&before, &given, &after), expected);
 }
 
 #[test]

@@ -65,7 +65,6 @@ impl TopicDefaults {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     /// Whether the metadata has this configuration of a broker, and every value on which the brokers
     /// agree. It does not look at topics.
@@ -113,6 +112,7 @@ impl Image {
             let why = failure.message;
             warnings.push(format!("the brokers' new `topic_defaults` are not in effect: {why}"));
         }
+        warnings.extend(self.withheld_defaults_notes());
         warnings
     }
 }

@@ -6,20 +6,19 @@ use tidemark_protocol::{
     messages::{MirrorConfig, TopicSettings},
 };
 
-use super::{TOPIC_DEFAULTS, own_settings_changed};
 use crate::{
     command::BrokerRun,
     decide::alter_topic::{check_durability, partition_records},
     image::{Image, Topic, topic_defaults::TopicDefaults},
     mirror::is_mirrored_setting,
     names::quote,
+    old_data,
     record::Record,
-    settings::{self, LEADER_RACKS, MIN_INSYNC_REPLICAS, SettingChanges},
+    settings::{self, LEADER_RACKS, SettingChanges},
 };
 
 /// A change of the values from one [source](super::DefaultSource).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ChangeTopicDefaults {
     /// Sets dynamic defaults, or with `None` removes them. A removal also drops a value that is left
     /// over from an earlier configuration or mirror.
@@ -34,7 +33,6 @@ pub enum ChangeTopicDefaults {
     Copy { mirror: String, defaults: TopicSettings },
 }
 
-#[doc(hidden)]
 impl Image {
     /// The mirror whose source's defaults this cluster follows. There is one only while the cluster is
     /// nothing but its standby, so that a source never changes the settings of other topics.
@@ -46,8 +44,7 @@ impl Image {
     /// Whether a mirror with this name and configuration would be that mirror, once it is started.
     pub fn would_copy_defaults(&self, name: &str, config: &MirrorConfig) -> bool {
         let is_own = |it: &Topic| !is_internal_topic(&it.name) && self.mirrored(it.id).is_none();
-        self.has_feature(&TOPIC_DEFAULTS)
-            && (config.topics.is_empty() || config.topics.iter().any(|pattern| pattern == "*"))
+        (config.topics.is_empty() || config.topics.iter().any(|pattern| pattern == "*"))
             && self.mirrors().all(|(other, mirror)| other == name && !mirror.is_ending)
             && !self.topics_by_id().any(|topic| is_own(topic))
     }
@@ -66,7 +63,7 @@ impl Image {
     }
 
     /// This image as it would be after the change, apart from the states of partitions. Fails if the
-    /// controller would refuse the change at feature level 4.
+    /// controller would refuse the change.
     pub fn after_defaults_change(&self, change: &ChangeTopicDefaults) -> Result<Self, Failure> {
         let after = self.with_topic_defaults(self.next_defaults(change)?)?;
         if matches!(change, ChangeTopicDefaults::Alter { may_delete: false, .. })
@@ -82,15 +79,6 @@ impl Image {
         Ok(after)
     }
 
-    /// Applications change defaults too, so a change must not end the possibility of a downgrade.
-    pub fn require_topic_defaults(&self) -> Result<(), Failure> {
-        if self.has_feature(&TOPIC_DEFAULTS) {
-            return Ok(());
-        }
-        let message = format!("{TOPIC_DEFAULTS}; run `tidemark cluster upgrade` first");
-        Err(Failure::new(ErrorCode::InvalidConfig, message))
-    }
-
     pub(crate) fn decide_topic_defaults(
         &self,
         change: &ChangeTopicDefaults,
@@ -99,8 +87,7 @@ impl Image {
         if after.topic_defaults == self.topic_defaults {
             return Ok(Vec::new());
         }
-        self.require_topic_defaults()?;
-        let mut records = self.raised_minimums(&after.topic_defaults);
+        let mut records = old_data::raised_minimums(self, &after.topic_defaults);
         records.push(Record::TopicDefaultsChanged(TopicDefaults::clone(&after.topic_defaults)));
         // The racks are not part of a topic's configuration, so their change copies no topic.
         let changed =
@@ -135,7 +122,10 @@ impl Image {
             }
             ChangeTopicDefaults::Publish { run, configured } => {
                 self.require_run(run.broker_id, run.broker_epoch)?;
-                next.by_broker.insert(run.broker_id, canonical(configured)?);
+                let configured = canonical(configured)?;
+                // A broker of 0.5.0 does not withhold its values itself.
+                next.dynamic.extend(self.withholding_defaults(run.broker_id, &configured));
+                next.by_broker.insert(run.broker_id, configured);
                 next.by_broker.retain(|_, configured| !configured.is_empty());
                 // Values that conflict with a topic wait, and the warnings say why.
                 let agreed = next.agreed(self);
@@ -173,7 +163,7 @@ impl Image {
         }
         settings::check_together(&effective)?;
         after
-            .apply_records(after.metadata_index, &self.raised_minimums(&defaults))
+            .apply(after.metadata_index, &old_data::raised_minimums(self, &defaults))
             .expect("each record gives an existing topic a value that it has in effect");
         after.set_topic_defaults(defaults)?;
         for changed in after.topics_unshared(self) {
@@ -197,27 +187,6 @@ impl Image {
             }
         }
         Ok(after)
-    }
-
-    /// The first release did not record whether an owner had set `min_insync_replicas`. A value above
-    /// the majority counts as set, so it becomes the topic's own before a default would replace it.
-    fn raised_minimums(&self, next: &TopicDefaults) -> Vec<Record> {
-        let name = MIN_INSYNC_REPLICAS;
-        if self.topic_defaults.get(name).is_some() || next.get(name).is_none() {
-            return Vec::new();
-        }
-        let raised = self.topics().filter(|topic| {
-            let majority = settings::min_insync_replicas_for(topic.replication_factor().into());
-            usize::from(topic.config.min_insync_replicas) > majority
-                && !topic.given.contains_key(name)
-                && !is_internal_topic(&topic.name)
-        });
-        let keep = |topic: &Topic| {
-            let mut given = topic.given.clone();
-            given.insert(name.to_owned(), topic.config.min_insync_replicas.to_string());
-            own_settings_changed(topic, given)
-        };
-        raised.map(|topic| keep(topic)).collect()
     }
 }
 

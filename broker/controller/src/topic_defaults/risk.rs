@@ -9,7 +9,6 @@ use crate::{
 
 /// One way in which new settings delete records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DataRisk {
     /// Records are deleted at this age, which is lower than before.
     RetentionMs(u64),
@@ -55,7 +54,6 @@ impl DataRisk {
     }
 
     /// What happens to records, as a clause. `span` and `size` format the limits.
-    #[doc(hidden)]
     pub fn effect(self, span: fn(Duration) -> String, size: fn(u64) -> String) -> String {
         let age = |ms| span(Duration::from_millis(ms));
         match self {
@@ -72,7 +70,6 @@ impl DataRisk {
     }
 }
 
-#[doc(hidden)]
 impl Image {
     /// The topics, sorted by name, that can lose records with their settings in `after`.
     pub fn topics_at_risk<'a>(

@@ -1,11 +1,14 @@
 //! Inheritance, the agreement of brokers, mirrors, and the stored format.
 
-use std::{env, fs, path::Path};
+mod withheld;
+
+use std::{fs, path::Path};
 
 use proptest::prelude::*;
 use tidemark_protocol::{DirectoryId, messages::MirrorConfig};
 
 use super::*;
+use crate::FeatureLevel;
 use crate::{
     AlterTopic, BrokerRun, ChangeMirror, ChangeTiering, Command, CreateTopic, FollowTopic,
     IncarnationId, LogEntry, RegisterBroker,
@@ -23,17 +26,22 @@ fn change(pairs: &[(&str, Option<&str>)], may_delete: bool) -> ChangeTopicDefaul
     ChangeTopicDefaults::Alter { changes: changes.collect(), may_delete }
 }
 
-/// Three brokers, and the entries that they have committed, each preceded by its length.
+/// Three brokers.
 #[derive(Default)]
 struct Cluster {
     image: Image,
-    log: Vec<u8>,
 }
 
 impl Cluster {
     fn new() -> Self {
+        Self::starting_with(vec![Record::Founded { level: FeatureLevel::MINIMUM }])
+    }
+
+    /// `first` follows the raise to the minimum level.
+    fn starting_with(mut first: Vec<Record>) -> Self {
         let mut this = Self::default();
-        this.commit(vec![Record::LevelRaised { level: FeatureLevel::V4 }]);
+        first.insert(0, Record::LevelRaised { level: FeatureLevel::MINIMUM });
+        this.commit(first);
         for broker_id in 1..=3 {
             let bytes = [u8::try_from(broker_id).unwrap(); 16];
             this.run(&Command::RegisterBroker(RegisterBroker {
@@ -58,14 +66,12 @@ impl Cluster {
     fn commit(&mut self, records: Vec<Record>) {
         let bytes = LogEntry::new(self.image.feature_level(), records).encode();
         let entry = LogEntry::decode(&bytes).unwrap();
-        self.image.apply_entry(self.image.metadata_index(), &entry).unwrap();
-        self.log.extend(u32::try_from(bytes.len()).unwrap().to_be_bytes());
-        self.log.extend(bytes);
+        self.image.apply(self.image.metadata_index(), &entry.records).unwrap();
         assert_eq!(Image::from_snapshot(&self.image.to_snapshot()).unwrap(), self.image);
     }
 
     fn run(&mut self, command: &Command) {
-        self.commit(self.image.decide_records(command).unwrap().0);
+        self.commit(self.image.decide(command).unwrap().0);
     }
 
     fn submit(&mut self, change: &ChangeTopicDefaults) {
@@ -180,14 +186,6 @@ fn existing_and_new_topics_inherit_what_they_do_not_set_and_internal_ones_nothin
 }
 
 #[test]
-fn defaults_do_not_raise_the_feature_level() {
-    let decide =
-        |value| Image::default().decide_topic_defaults(&change(&[("segment_ms", value)], true));
-    assert_eq!(decide(None), Ok(Vec::new()));
-    assert!(decide(Some("1d")).unwrap_err().message.contains("tidemark cluster upgrade"));
-}
-
-#[test]
 fn an_inherited_batch_fits_into_a_topics_own_segment() {
     let mut cluster = Cluster::new();
     cluster.create("small", &[("segment_bytes", "1MiB")]);
@@ -268,7 +266,7 @@ fn a_default_must_not_conflict_with_a_topic() {
     cluster.publish(&[1], &[("cleanup_policy", "compact")]);
     let tiered =
         Command::CreateTopic(cluster.topic("tiered", &[("remote.storage.enable", "true")]));
-    let refused = cluster.image.decide_records(&tiered).unwrap_err();
+    let refused = cluster.image.decide(&tiered).unwrap_err();
     assert!(refused.message.ends_with("a default of the cluster"), "{refused}");
 }
 
@@ -373,29 +371,18 @@ fn copied_defaults_go_with_a_mirror_that_is_deleted_without_a_promotion() {
     assert!(cluster.image.topic_defaults().is_empty());
 }
 
-/// The files hold defaults from all three sources. They are written only where they are missing.
+/// The files hold defaults from all three sources.
 #[test]
 fn the_first_entries_and_snapshot_with_defaults_are_read() {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data");
     let [entries, snapshot] =
         ["entries", "snapshot"].map(|kind| data.join(format!("topic-defaults-4.{kind}")));
-    if env::var_os("UPDATE_DOCS").is_some() && !entries.exists() {
-        let mut cluster = Cluster::new();
-        cluster.publish(&[1, 2, 3], &[("max_batch_bytes", "16MiB"), ("retention_ms", "1d")]);
-        cluster.set("retention_ms", Some("3d"));
-        cluster.follow("copy", &[("retention_ms", "3d")], &["retention_ms"]);
-        let defaults = of(&[("segment_ms", "1d")]);
-        cluster.submit(&ChangeTopicDefaults::Copy { mirror: EAST.to_owned(), defaults });
-        cluster.create("orders", &[]);
-        fs::write(&entries, cluster.log).unwrap();
-        fs::write(&snapshot, cluster.image.to_snapshot()).unwrap();
-    }
     let (file, mut image) = (fs::read(entries).unwrap(), Image::default());
     let mut rest = &file[..];
     while let Some((length, tail)) = rest.split_first_chunk() {
         let entry;
         (entry, rest) = tail.split_at(u32::from_be_bytes(*length) as usize);
-        image.apply_entry(image.metadata_index(), &LogEntry::decode(entry).unwrap()).unwrap();
+        image.apply(image.metadata_index(), &LogEntry::decode(entry).unwrap().records).unwrap();
     }
     assert_eq!(Image::from_snapshot(&fs::read(snapshot).unwrap()).unwrap(), image);
     let TopicConfig { retention_ms, max_batch_bytes, segment_ms, .. } =

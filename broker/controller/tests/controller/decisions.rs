@@ -3,10 +3,9 @@
 mod access;
 mod all_elections;
 mod brokers;
-mod cluster;
+pub(crate) mod cluster;
 mod elections;
 mod in_sync;
 mod plan;
 mod reassignment;
 mod topics;
-mod upgrade;

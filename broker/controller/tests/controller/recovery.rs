@@ -6,8 +6,8 @@ mod corruption;
 use std::path::{Path, PathBuf};
 
 use tidemark_controller::{
-    AccessChange, Image, MetadataRecord, ProposeError, Quorum, QuorumAction, QuorumConfig,
-    QuorumError, QuorumEvent, RaftQuorum, Topic,
+    AccessChange, FeatureLevel, Image, LogEntry, ProposeError, Quorum, QuorumAction, QuorumConfig,
+    QuorumError, QuorumEvent, RaftQuorum, Record, Topic,
 };
 use tidemark_protocol::{
     DirectoryId, TopicId,
@@ -49,7 +49,7 @@ impl Node {
             RaftQuorum::bootstrap(disk.clone(), dir, ME, &[ME])?;
         }
         let (quorum, image) = RaftQuorum::open(disk.clone(), dir, ME, QuorumConfig::default())?;
-        Ok(Self { quorum, image })
+        Ok(Self { quorum, image: image.raised_to_minimum() })
     }
 
     /// Handles an event and applies the committed entries; returns their number.
@@ -71,8 +71,9 @@ impl Node {
         Ok(committed)
     }
 
-    fn run(&mut self, decision: &[MetadataRecord]) -> Result<(), Refused> {
-        let id = match self.quorum.propose(decision) {
+    fn run(&mut self, decision: &[Record]) -> Result<(), Refused> {
+        let id = match self.quorum.propose(&LogEntry::new(FeatureLevel::MINIMUM, decision.to_vec()))
+        {
             Ok(id) => id,
             Err(ProposeError::Full) => return Err(Refused::Full),
             Err(ProposeError::Failed(_)) => return Err(Refused::Failed),
@@ -104,8 +105,8 @@ fn id(number: u32, part: u32) -> TopicId {
 }
 
 /// Creates topics of about a hundred bytes each.
-fn create(number: u32, count: u32) -> Vec<MetadataRecord> {
-    let topic = |part| MetadataRecord::TopicCreated {
+fn create(number: u32, count: u32) -> Vec<Record> {
+    let topic = |part| Record::TopicCreated {
         id: id(number, part),
         name: format!("topic-{number}-{part}-{}", "x".repeat(50)),
         settings: TopicSettings::new(),
@@ -114,18 +115,18 @@ fn create(number: u32, count: u32) -> Vec<MetadataRecord> {
     (0..count).map(topic).collect()
 }
 
-fn delete(number: u32) -> Vec<MetadataRecord> {
-    vec![MetadataRecord::TopicDeleted { topic_id: id(number, 0) }]
+fn delete(number: u32) -> Vec<Record> {
+    vec![Record::TopicDeleted { topic_id: id(number, 0) }]
 }
 
-fn alter(number: u32, value: &str) -> Vec<MetadataRecord> {
+fn alter(number: u32, value: &str) -> Vec<Record> {
     let settings = TopicSettings::from([("retention_ms".to_owned(), value.to_owned())]);
     let topic_id = id(number, 0);
-    vec![MetadataRecord::TopicSettingsChanged { topic_id, settings, given: None }]
+    vec![Record::TopicSettingsChanged { topic_id, settings, given: None }]
 }
 
 /// The workload: decisions, and whether a snapshot follows.
-fn workload() -> Vec<(Vec<MetadataRecord>, bool)> {
+fn workload() -> Vec<(Vec<Record>, bool)> {
     vec![
         (create(1, 2), false),
         (create(2, 3), true),
@@ -480,7 +481,7 @@ fn snapshots_limit_what_a_start_replays() {
     let megabyte = TopicSettings::from([(throttled, "0:1,".repeat(1 << 18))]);
     for number in 1..20 {
         let mut decision = create(number, 1);
-        if let MetadataRecord::TopicCreated { given, .. } = &mut decision[0] {
+        if let Record::TopicCreated { given, .. } = &mut decision[0] {
             *given = Some(megabyte.clone());
         }
         node.run(&decision).unwrap();
@@ -511,18 +512,18 @@ fn committed_entries_can_be_read_from_any_index_in_the_log() {
     let mut term = snapshot.term;
     loop {
         let entries =
-            node.quorum.committed_entries(image.metadata_index(), term, 1).expect("continues");
-        let Some(entry) = entries.first() else { break };
+            node.quorum.encoded_entries(image.metadata_index(), term, 1).expect("continues");
+        let Some((entry, bytes)) = entries.first() else { break };
         assert_eq!(entries.len(), 1, "within the limit");
-        image.apply(entry.index, &entry.records).unwrap();
+        image.apply(entry.index, &LogEntry::decode(bytes).unwrap().records).unwrap();
         term = entry.term;
     }
     assert_eq!(image, node.image);
     let end = node.image.metadata_index();
-    assert_eq!(node.quorum.committed_entries(0, 0, 1 << 20), None, "replaced by a snapshot");
-    assert_eq!(node.quorum.committed_entries(end + 1, term, 1 << 20), None, "beyond the end");
+    assert_eq!(node.quorum.encoded_entries(0, 0, 1 << 20), None, "replaced by a snapshot");
+    assert_eq!(node.quorum.encoded_entries(end + 1, term, 1 << 20), None, "beyond the end");
     assert_eq!(
-        node.quorum.committed_entries(end, term + 1, 1 << 20),
+        node.quorum.encoded_entries(end, term + 1, 1 << 20),
         None,
         "the term belongs to \
                                                                              another log"
@@ -532,11 +533,11 @@ fn committed_entries_can_be_read_from_any_index_in_the_log() {
 #[test]
 fn a_cluster_has_its_first_records_from_its_first_moment_on() {
     let disk = SimDisk::new(1);
-    let first = MetadataRecord::AccessChanged { changes: vec![AccessChange::Enforce(true)] };
+    let first = Record::AccessChanged { changes: vec![AccessChange::Enforce(true)] };
     RaftQuorum::bootstrap_with(disk.clone(), Path::new(DIR), ME, &[ME], &[first]).unwrap();
     assert!(Node::open_idle(&disk).unwrap().image.access().enforced, "before any election");
     let mut node = Node::open(&disk).unwrap();
-    let throttled = MetadataRecord::ReplicationThrottled { bytes_per_second: Some(1) };
+    let throttled = Record::ReplicationThrottled { bytes_per_second: Some(1) };
     node.run(&[throttled]).unwrap();
     drop(node);
     let image = Node::open_idle(&disk).unwrap().image;

@@ -83,10 +83,6 @@ pub(super) async fn alter(
     if changes.is_empty() {
         return Ok(());
     }
-    if validate_only {
-        // A preview succeeds at any level.
-        image.require_topic_defaults()?;
-    }
     let mut request = TopicDefaultsRequest::default();
     (request.changes, request.timeout_ms) = (changes, TIMEOUT_MS);
     (request.validate_only, request.may_delete) = (validate_only, true);

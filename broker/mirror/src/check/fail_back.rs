@@ -19,7 +19,6 @@ impl Check<'_> {
         mirror: &str,
         config: &mut MirrorConfig,
     ) -> Result<(), String> {
-        self.image.require_mirror_facts().map_err(|failure| failure.message)?;
         let (cluster, own_id) = (Arc::clone(&self.client.cluster), &self.mirrors.node.cluster_id);
         let mut promoted = self.promoted_at_source().await?;
         if promoted.iter().any(|it| it.source == *own_id) {

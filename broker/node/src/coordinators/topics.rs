@@ -114,8 +114,9 @@ pub fn corrections(image: &Image) -> Vec<String> {
     let mut commands = Vec::new();
     for topic in [GROUPS, TRANSACTIONS, REGISTRY_TOPIC].into_iter().filter_map(|it| image.topic(it))
     {
+        let derived = topic.settings();
         for name in ["cleanup_policy", "copy_to_bucket", "max_batch_bytes"] {
-            let stored = topic.given.get(name).or(topic.settings.get(name));
+            let stored = topic.given.get(name).or(derived.get(name));
             if let Some(value) = required_instead(name, stored.map(String::as_str)) {
                 commands.push(format!("tidemark topic alter {} --set {name}={value}", topic.name));
             }
@@ -138,14 +139,14 @@ fn settings(replicas: u16) -> TopicSettings {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_controller::{MetadataRecord, settings::understood};
+    use tidemark_controller::{Record, settings::understood};
 
     use super::*;
 
     fn image_with(name: &str, value: &str) -> Image {
         let mut given = settings(REPLICAS);
         given.insert(name.to_owned(), value.to_owned());
-        let created = MetadataRecord::TopicCreated {
+        let created = Record::TopicCreated {
             id: TopicId([1; 16]),
             name: GROUPS.to_owned(),
             settings: understood(&given),

@@ -8,6 +8,7 @@ use tidemark_runtime::{disk::Disk, tasks::Shutdown};
 use tidemark_storage::{DataDir, data_dir::DIRECTORY_VERSION_MAX};
 use tokio::time::sleep;
 
+use super::minimum_level::is_reached;
 use crate::Node;
 
 /// Pause after a failed write, for example on a full disk.
@@ -25,15 +26,16 @@ pub async fn run(node: Arc<Node>, data_dir: Arc<DataDir<Disk>>, shutdown: Shutdo
 
 async fn follow(node: &Node, data_dir: &Arc<DataDir<Disk>>) {
     let mut images = node.images.clone();
-    // Builds of level 2 read only directories of version 1.
-    let mut stored = FeatureLevel::V2;
+    let mut stored = None;
     loop {
-        let raised = images.wait_for(|image| image.feature_level() > stored).await;
+        let raised = images
+            .wait_for(|image| is_reached(image) && Some(image.feature_level()) > stored)
+            .await;
         let Ok(level) = raised.map(|image| image.feature_level()) else { return };
         let data_dir = Arc::clone(data_dir);
         let write = move || data_dir.raise_version(level.number().into());
         match node.tasks.blocking().run("directory-version", write).await {
-            Some(Ok(())) => stored = level,
+            Some(Ok(())) => stored = Some(level),
             Some(Err(error)) => {
                 tracing::warn!(%error, %level, "cannot store the feature level in the data directory; retrying");
                 sleep(RETRY_PAUSE).await;

@@ -168,7 +168,6 @@ mod tests {
             id: voter(node, 0),
             log_end_index: None,
             is_alive: *is_alive,
-            supports_access: true,
         };
         QuorumStatus {
             me: voter(1, 0),

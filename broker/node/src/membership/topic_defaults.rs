@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tidemark_controller::{
-    BrokerRun, ChangeTopicDefaults, DefaultSource, Image, Submission, TOPIC_DEFAULTS, TopicDefaults,
+    BrokerRun, ChangeTopicDefaults, DefaultSource, Image, Submission, TopicDefaults,
 };
 use tidemark_protocol::{
     Failure,
@@ -14,6 +14,7 @@ use tidemark_runtime::{long_scan::long_scan, tasks::Shutdown};
 use tidemark_security::audit::{Action, AuditLog, node_actor};
 use tokio::time::{sleep, timeout};
 
+use super::minimum_level;
 use crate::Node;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,17 +45,12 @@ pub async fn published(node: &Node) {
 }
 
 fn is_settled(node: &Node, image: &Image) -> bool {
-    !image.has_feature(&TOPIC_DEFAULTS)
+    !minimum_level::is_reached(image)
         || image.has_configured_defaults(node.id, &node.config.topic_defaults)
 }
 
 async fn keep_published(node: &Node, audit_log: &AuditLog) {
     let (mut images, mut failures) = (node.images.clone(), 0);
-    if registered(node).await.is_ok_and(|(_, image)| !image.has_feature(&TOPIC_DEFAULTS))
-        && !node.config.topic_defaults.is_empty()
-    {
-        tracing::warn!("`topic_defaults` waits for `tidemark cluster upgrade`: {TOPIC_DEFAULTS}");
-    }
     while images.wait_for(|image| !is_settled(node, image)).await.is_ok() {
         match publish(node, audit_log).await {
             Ok(Outcome::Submitted) => failures = 0,
@@ -80,6 +76,7 @@ async fn registered(node: &Node) -> Result<(BrokerRun, Arc<Image>), Failure> {
 
 async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> {
     let (run, before) = registered(node).await?;
+    withhold(node, &before).await?;
     let configured = node.config.topic_defaults.clone();
     let change = ChangeTopicDefaults::Publish { run, configured };
     if long_scan(before.topic_count(), || before.has_defaults_change(&change)) {
@@ -90,6 +87,26 @@ async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> 
     node.control.submit_until(&submission, node.images.clone(), is_done, ATTEMPT_TIMEOUT).await?;
     log_outcome(node, audit_log, &before, &node.image());
     Ok(Outcome::Submitted)
+}
+
+/// Overrides the values that would delete records of an upgraded cluster. A controller of 0.5.0 would
+/// put them into effect.
+async fn withhold(node: &Node, image: &Image) -> Result<(), Failure> {
+    let find = || image.withholding_defaults(node.id, &node.config.topic_defaults);
+    let overrides = long_scan(image.topic_count(), find);
+    if overrides.is_empty() {
+        return Ok(());
+    }
+    let settings: Vec<_> = overrides.keys().collect();
+    tracing::warn!(
+        ?settings,
+        "withholding `topic_defaults` that can delete records; `tidemark cluster health` says how to confirm them"
+    );
+    let changes = overrides.into_iter().map(|(name, value)| (name, Some(value))).collect();
+    let change = ChangeTopicDefaults::Alter { changes, may_delete: false };
+    let submission = Submission::ChangeTopicDefaults(change.clone());
+    let is_done = |image: &Image| image.has_defaults_change(&change);
+    node.control.submit_until(&submission, node.images.clone(), is_done, ATTEMPT_TIMEOUT).await
 }
 
 fn audit_event(node: &Node, old: &TopicSettings, new: &TopicSettings) -> AuditEvent {

@@ -39,7 +39,7 @@ fn topic() -> Topic {
     Topic {
         id: ID.topic_id,
         name: "t".into(),
-        settings: TopicSettings::default(),
+        minimum: None,
         given: TopicSettings::default(),
         // Each batch has a segment to itself: the smallest there is takes no second value.
         config: TopicConfig { segment_bytes: 1, ..TopicConfig::default() },

@@ -1,6 +1,6 @@
 //! A short metadata log with two runs of one broker, and a topic that is created between them.
 
-use tidemark_controller::{Image, IncarnationId, MetadataRecord};
+use tidemark_controller::{Image, IncarnationId, Record};
 use tidemark_protocol::{
     BrokerEpoch, DirectoryId, TopicId, TopicPartition, messages::TopicSettings,
 };
@@ -15,8 +15,8 @@ pub const SECOND: u8 = 1;
 pub const OLD: usize = 2;
 
 /// The broker registers, a topic is created, and the broker registers once more.
-pub fn history() -> Vec<Vec<MetadataRecord>> {
-    let registered = |incarnation: u8| MetadataRecord::BrokerRegistered {
+pub fn history() -> Vec<Vec<Record>> {
+    let registered = |incarnation: u8| Record::BrokerRegistered {
         broker_id: 1,
         incarnation: IncarnationId([incarnation; 16]),
         directory: DirectoryId([1; 16]),
@@ -25,7 +25,7 @@ pub fn history() -> Vec<Vec<MetadataRecord>> {
         rack: None,
         supports_access: true,
     };
-    let unfenced = |broker_epoch| MetadataRecord::BrokerChanged {
+    let unfenced = |broker_epoch| Record::BrokerChanged {
         broker_id: 1,
         broker_epoch,
         fenced: false,
@@ -36,9 +36,9 @@ pub fn history() -> Vec<Vec<MetadataRecord>> {
     };
     let settings = TopicSettings::default();
     let (id, name) = (ID.topic_id, "t".to_owned());
-    let topic = MetadataRecord::TopicCreated { id, name, settings, given: None };
+    let topic = Record::TopicCreated { id, name, settings, given: None };
     let (topic_id, first_partition, replicas) = (ID.topic_id, 0, vec![vec![1]]);
-    let partitions = MetadataRecord::PartitionsAdded { topic_id, first_partition, replicas };
+    let partitions = Record::PartitionsAdded { topic_id, first_partition, replicas };
     vec![
         vec![registered(FIRST)],
         vec![unfenced(EPOCHS[0])],

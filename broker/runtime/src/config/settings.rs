@@ -285,9 +285,9 @@ settings! {
     /// stalled. Health reports that, and other brokers take over if they can do better. Use the
     /// same value on all nodes.
     stall_timeout: Time = "5s", "1s" ..= "1h";
-    /// The highest feature level at which a new cluster starts: `latest`, or a lower number to
-    /// keep a downgrade possible. Use the same value on all controllers. It has no effect on an
-    /// existing cluster.
+    /// The highest feature level at which a new cluster starts: `latest`, or 5 to keep a
+    /// rollback to 0.5.0 possible for seven days. A lower value is ignored. Use the same value on all
+    /// controllers. It has no effect on an existing cluster.
     initial_feature_level: Level = "latest";
     /// Cluster-wide defaults of topic settings: `retention_ms=3d,max_batch_bytes=16MiB`. A value takes
     /// effect once all brokers have started with it, also for existing topics that do not set it

@@ -78,6 +78,8 @@ metrics! {
         "Brokers in the cluster as seen by this node, by state: active, read_only (failed disk), fenced.";
     CLUSTER_NODES = Kind::Gauge, "tidemark_cluster_nodes" []
         "Nodes that the cluster should have, as seen by this node: registered brokers and the nodes in `controllers`.";
+    FEATURE_LEVEL = Kind::Gauge, "tidemark_feature_level" []
+        "Feature level of the cluster, as seen by this node. A release below it can no longer join.";
     CONTROLLER_IS_LEADER = Kind::Gauge, "tidemark_controller_is_leader" []
         "1 on the active controller, 0 on the others.";
     QUORUM_TERM = Kind::Gauge, "tidemark_quorum_term" []

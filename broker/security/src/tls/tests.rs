@@ -9,7 +9,7 @@ use rustls::{
     pki_types::PrivateKeyDer,
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use tidemark_controller::{MetadataRecord, access::AccessChange};
+use tidemark_controller::{Record, access::AccessChange};
 use tidemark_runtime::{clock::ManualClock, health::HealthState};
 use tidemark_tls::directory::{AUTHORITY_FILE, TOKEN_KEYS_FILE};
 use tokio::net::TcpListener;
@@ -121,7 +121,7 @@ async fn a_node_remembers_that_others_need_certificates() {
     let of = |enforced| {
         let mut image = Image::default();
         let changes = vec![AccessChange::Enforce(enforced)];
-        image.apply(0, &[MetadataRecord::AccessChanged { changes }]).unwrap();
+        image.apply(0, &[Record::AccessChanged { changes }]).unwrap();
         image
     };
     // Ends when there is no newer metadata.

@@ -75,14 +75,15 @@ pub(super) async fn apply_retention(broker: &Broker) {
     let image = broker.image();
     let Some(topic) = image.topic(AUDIT_TOPIC) else { return };
     let mut set = retention(&broker.config);
-    set.retain(|name, value| topic.settings.get(name) != Some(value));
+    let stored = topic.settings();
+    set.retain(|name, value| stored.get(name) != Some(value));
     if set.is_empty() || topic.partition(0).is_none_or(|it| it.leader != Some(broker.id)) {
         return;
     }
     let (actor, action) = (node_actor(broker.id), Action::TopicConfigure.name());
     let mut event = AuditEvent::new(actor, action, AUDIT_TOPIC, AuditOutcome::Success);
     for (name, value) in &set {
-        let old = topic.settings.get(name).cloned();
+        let old = stored.get(name).cloned();
         event.changes.push(AuditChange::new(name.clone(), old, Some(value.clone())));
     }
     let name = AUDIT_TOPIC.to_owned();

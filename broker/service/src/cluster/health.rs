@@ -13,7 +13,7 @@ use tidemark_controller::Image;
 use tidemark_health::{Evidence, Members, Report, Rights, Topic, advise, judge};
 use tidemark_node::coordinators::topics::corrections;
 use tidemark_protocol::{
-    Failure,
+    Failure, TimestampMs,
     messages::{
         DescribeHealthRequest, DescribeHealthResponse, DescribeMirrorsRequest,
         DescribeMirrorsResponse, HealthFinding, NodeStatusRequest, NodeStatusResponse, Operation,
@@ -24,7 +24,9 @@ use tidemark_runtime::{clock::OFFSET_MS_MAX, long_scan::long_scan};
 use tidemark_security::access::CLUSTER;
 use tokio::time::timeout;
 
-use crate::{Guarded, broker::Broker, metadata::is_listed, topic};
+use crate::{
+    Guarded, broker::Broker, cluster::raise_level::schedule_note, metadata::is_listed, topic,
+};
 
 /// How long a request waits for the other nodes to check themselves.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -161,18 +163,20 @@ fn evidence<'a>(broker: &Broker, image: &'a Image, since_ms: u64) -> Evidence<'a
         members,
         topics: Topic::all_of(image),
         reports,
-        other_findings: other_findings(image),
+        other_findings: other_findings(image, broker.clock.wall_ms()),
         obstacles: Vec::new(),
         mirrors: Vec::new(),
     }
 }
 
 /// What other subsystems find in the metadata. Every caller gets these, so they name only internal topics.
-fn other_findings(image: &Image) -> Vec<HealthFinding> {
+fn other_findings(image: &Image, now_ms: TimestampMs) -> Vec<HealthFinding> {
     let mut findings = Vec::new();
     findings.extend(corrections(image).into_iter().map(|command| {
         let message = format!("an internal topic has an unsafe setting; run `{command}`");
         HealthFinding::new(Verdict::Bad, message)
     }));
+    findings
+        .extend(schedule_note(image, now_ms).map(|note| HealthFinding::new(Verdict::Good, note)));
     findings
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_cluster::controller::ControllerHandle;
-use tidemark_controller::{FeatureLevel, QuorumStatus, VoterChange, VoterStatus};
+use tidemark_controller::{FeatureLevel, QuorumStatus, UpgradeSchedule, VoterChange, VoterStatus};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     api::Request,
@@ -114,7 +114,11 @@ async fn levels(broker: &Broker) -> Result<FeatureLevels, Failure> {
     }
     let nodes = by_node.into_iter();
     let nodes = nodes.map(|(node, level)| NodeLevel::new(node, level.map(FeatureLevel::number)));
-    Ok(FeatureLevels::new(broker.image().feature_level().number(), nodes.collect()))
+    let image = broker.image();
+    let mut levels = FeatureLevels::new(image.feature_level().number(), nodes.collect());
+    levels.is_pinned = image.upgrade_schedule() == UpgradeSchedule::Pinned;
+    levels.rises_at_ms = super::raise_level::rises_at_ms(&image, broker.clock.wall_ms());
+    Ok(levels)
 }
 
 /// Refuses to wait for a learner below the cluster's feature level: it cannot read the log.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidemark_controller::{
-    ChangeTopicDefaults, DataRisk, Image, Submission, TOPIC_DEFAULTS, Topic, TopicDefaults,
+    ChangeTopicDefaults, DataRisk, Image, Submission, Topic, TopicDefaults,
     settings::{MIN_INSYNC_REPLICAS, Setting, SettingChanges},
 };
 use tidemark_node::membership::readiness::reach_active_controller;
@@ -126,27 +126,12 @@ fn describe(
         let deletions = deletions(broker, after, [(name, value)])?;
         Some(format!("{name}={value} takes effect if the brokers agree on it. It {deletions}"))
     }));
-    if let Err(failure) = before.require_topic_defaults() {
-        response.warnings.extend(waiting_for_upgrade(broker, before));
-        response.warnings.extend((!changes.is_empty()).then_some(failure.message));
-    }
     if !changes.is_empty() {
         long_scan(before.topic_count(), || {
             add_topics(broker, before, after, changes, &mut response);
         });
     }
     response
-}
-
-/// What this broker's `topic_defaults` will do once the feature level allows it.
-fn waiting_for_upgrade(broker: &Guarded, image: &Image) -> Option<String> {
-    let configured = Some(&broker.config.topic_defaults).filter(|it| !it.is_empty())?;
-    let waits =
-        format!("`topic_defaults` takes effect with `tidemark cluster upgrade`: {TOPIC_DEFAULTS}");
-    Some(match deletions(broker, image, configured) {
-        Some(deletions) => format!("{waits}. It {deletions}"),
-        None => waits,
-    })
 }
 
 /// Names the topics whose records are at risk if these defaults take effect, as part of a sentence.

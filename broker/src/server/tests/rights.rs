@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
-use tidemark_controller::{AccessChange, Command, CreateTopic};
+use tidemark_controller::{AccessChange, Command, CreateTopic, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId,
     api::{Api, Request},
@@ -47,7 +47,10 @@ const GROUP_REFUSED: i16 = 30;
 
 /// Changes the metadata with an internode request, which bypasses ACLs.
 async fn command(client: &mut Client, command: Command) {
-    let request = ControllerCommandRequest { command: command.encode(), timeout_ms: 10_000 };
+    let request = ControllerCommandRequest {
+        command: Submission::Command(command).encode(),
+        timeout_ms: 10_000,
+    };
     client.call(&request, Bytes::new()).await.0.unwrap();
 }
 

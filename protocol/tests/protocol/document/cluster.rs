@@ -75,6 +75,7 @@ fn quorum(all: &mut Vec<Sample>) {
         levels: Some(levels),
     };
     api(all, &DescribeQuorumRequest { include_levels: true }, quorum);
+    api(all, &PinLevelRequest::new(true, 30_000), PinLevelResponse::new(5));
     api(all, &RaiseLevelRequest::new(4, 30_000), RaiseLevelResponse::new(4));
     let add =
         ChangeQuorumRequest { node: 2, add_at: Some("b:9092".to_owned()), timeout_ms: 30_000 };

@@ -118,26 +118,26 @@ fn a_failed_commit_is_final() {
 }
 
 #[test]
-fn older_releases_are_kept_out_exactly_while_the_journal_may_hold_records() {
+fn older_releases_are_kept_out_once_there_is_a_journal() {
     let disk = crashed(1);
-    assert_eq!(version(&disk), 2);
+    assert_eq!(version(&disk), 5);
     drop(Node::start(&disk, 2).unwrap());
-    assert_eq!(version(&disk), 1);
+    assert_eq!(version(&disk), 5);
 
     let mut node = Node::warm(&disk, 2);
     node.commit(0..2, 4);
     node.journal.close(&node.dir).unwrap();
-    assert_eq!(version(&disk), 2, "the entries are not synced");
+    assert!(disk.exists(&path("journal")).unwrap(), "the entries are not synced");
     node.logs.iter_mut().for_each(|log| flush(log).unwrap());
     node.journal.close(&node.dir).unwrap();
-    assert_eq!(version(&disk), 1);
+    assert_eq!(version(&disk), 5);
     assert!(!disk.exists(&path("journal")).unwrap());
 
-    node.dir.raise_version(3).unwrap();
+    node.dir.raise_version(6).unwrap();
     drop(node);
     let node = Node::warm(&disk, 2);
     node.journal.close(&node.dir).unwrap();
-    assert_eq!(version(&disk), 3, "the feature level stays");
+    assert_eq!(version(&disk), 6, "the feature level stays");
 }
 
 #[test]

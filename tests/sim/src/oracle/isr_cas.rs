@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_controller::{Image, MetadataRecord, Partition, TopicDurability};
+use tidemark_controller::{Image, Partition, Record, TopicDurability};
 use tidemark_protocol::TopicPartition;
 
 use super::{Verdict, Violation, require};
@@ -16,14 +16,14 @@ use crate::sim::figures::Figures;
 /// get any leader.
 pub(super) fn check(
     (before, after): (&Image, &Image),
-    records: &[MetadataRecord],
+    records: &[Record],
     unclean: &BTreeSet<TopicPartition>,
     figures: &mut Figures,
 ) -> Result<Vec<TopicPartition>, Violation> {
     let mut changed = Vec::new();
     for record in records {
         match record {
-            MetadataRecord::PartitionsChanged { topic_id, changes } => {
+            Record::PartitionsChanged { topic_id, changes } => {
                 for change in changes {
                     let id = TopicPartition { topic_id: *topic_id, partition: change.partition };
                     let was = before.partition(id);
@@ -40,15 +40,15 @@ pub(super) fn check(
                     changed.push(id);
                 }
             }
-            MetadataRecord::PartitionsAdded { topic_id, first_partition, replicas } => {
+            Record::PartitionsAdded { topic_id, first_partition, replicas } => {
                 for (partition, _) in (*first_partition..).zip(replicas) {
                     let id = TopicPartition { topic_id: *topic_id, partition };
                     check_new(id, after, figures)?;
                     changed.push(id);
                 }
             }
-            MetadataRecord::BrokerRegistered { .. } => figures.happened("registrations"),
-            MetadataRecord::BrokerChanged { fenced: true, .. } => {
+            Record::BrokerRegistered { .. } => figures.happened("registrations"),
+            Record::BrokerChanged { fenced: true, .. } => {
                 figures.happened("brokers fenced");
             }
             _ => {}

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tidemark_controller::{Image, MetadataRecord, Partition, quorum::Committed};
+use tidemark_controller::{Image, Partition, Record, quorum::Committed};
 use tidemark_protocol::{NodeId, TopicPartition};
 
 use super::{
@@ -16,7 +16,7 @@ use crate::sim::figures::Figures;
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub term: u64,
-    pub records: Vec<MetadataRecord>,
+    pub records: Vec<Record>,
 }
 
 /// All committed entries, and the images they lead to.
@@ -95,14 +95,14 @@ impl Model {
     ) -> Verdict {
         for record in &entry.records {
             match record {
-                MetadataRecord::BrokerRegistered { broker_id, incarnation, .. }
+                Record::BrokerRegistered { broker_id, incarnation, .. }
                     if self.loss.is_running(*broker_id, *incarnation) =>
                 {
                     let has_new_disk = self.replaced.contains(broker_id);
                     self.note_new_disk(*broker_id, before);
                     self.loss.registered(*broker_id, entry.index, after, has_new_disk)?;
                 }
-                MetadataRecord::TopicDeleted { topic_id } => {
+                Record::TopicDeleted { topic_id } => {
                     self.committed_logs.retain(|id, _| id.topic_id != *topic_id);
                 }
                 _ => {}

@@ -26,6 +26,7 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
     // A mirrored topic has the settings of its source, so it is skipped.
     for topic in after.topics().filter(|topic| after.mirrored(topic.id).is_none()) {
         let config = topic.config;
+        let stored = topic.settings();
         let effective = [
             ("min_insync_replicas", Some(config.min_insync_replicas.into())),
             ("retention_ms", config.retention_ms),
@@ -36,7 +37,7 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
                 [DefaultSource::Dynamic, DefaultSource::Configuration, DefaultSource::Mirror];
             let default = sources.into_iter().find_map(|it| defaults.set_in(it).get(name));
             let default = default.filter(|_| !is_internal_topic(&topic.name));
-            let expected = topic.given.get(name).or(default).or(topic.settings.get(name));
+            let expected = topic.given.get(name).or(default).or(stored.get(name));
             let built_in = tidemark_controller::settings::find(name).map_or("", |it| it.default);
             let expected = expected.map_or(built_in, String::as_str);
             let holds_state = [GROUPS, TRANSACTIONS, REGISTRY_TOPIC].contains(&&*topic.name);

@@ -4,10 +4,10 @@
 mod classes;
 mod features;
 mod lasting;
+mod levels;
 mod swarm;
 mod topics;
 
-use tidemark_controller::FeatureLevel;
 use tidemark_protocol::NodeId;
 
 use self::topics::draw_topic;
@@ -72,8 +72,7 @@ pub struct Shape {
     pub controllers: Vec<NodeId>,
     /// The time after which the replicas of a fenced broker are moved. Zero disables that.
     pub dead_broker_ms: u64,
-    /// The feature level at which the cluster starts.
-    pub initial_level: FeatureLevel,
+    pub levels: levels::LevelShape,
     /// All nodes; every one is a broker.
     pub nodes: Vec<NodeId>,
     pub shards: usize,
@@ -153,9 +152,7 @@ impl Shape {
         shape.draw_damage(seed);
         let apart = &mut random.clone().fork();
         shape.draw_swarm(apart);
-        // Streams raises the feature level, which it cannot while a node runs an earlier release.
-        shape.has_streams =
-            !shape.coordinated.is_empty() && !shape.has(FaultClass::Release) && apart.one_in(2);
+        shape.has_streams = !shape.coordinated.is_empty() && apart.one_in(2);
         shape.has_registry = !shape.coordinated.is_empty() && apart.one_in(2);
         shape.stall_timeout_ms = *apart.pick(&[2_000, 5_000, 5_000]);
         if seed % 96 == 5 {
@@ -179,7 +176,7 @@ impl Shape {
         let mut shape = Self {
             controllers: (1..=controllers).collect(),
             dead_broker_ms: 0,
-            initial_level: FeatureLevel::LATEST,
+            levels: levels::LevelShape::default(),
             nodes,
             shards: usize::try_from(random.between(1, 3)).expect("the number is small"),
             queue_max: usize::try_from(random.between(2, 64)).expect("the number is small"),
@@ -315,8 +312,7 @@ impl Shape {
         // A cluster that starts at the latest level can neither be downgraded nor raised.
         let is_upgraded = self.faults.contains(&FaultClass::Release);
         if apart.one_in(3) || (is_upgraded && !apart.one_in(4)) {
-            self.initial_level =
-                *apart.pick(&[FeatureLevel::V1, FeatureLevel::V2, FeatureLevel::V3]);
+            self.levels = levels::LevelShape::draw_earlier(apart);
         }
         if apart.one_in(4) {
             self.faults.push(FaultClass::TopicDefaults);

@@ -115,10 +115,7 @@ impl Rules {
             names.iter().map(|(name, grants)| Entry { kind: *kind, name, grants })
         })
     }
-}
 
-#[doc(hidden)]
-impl Rules {
     /// The rules for this canonical principal, in any spelling.
     pub fn of_principal<'a>(&'a self, principal: &'a str) -> impl Iterator<Item = Rule> {
         self.entries().flat_map(move |entry| {

@@ -17,7 +17,6 @@ const ADDRESSES_MAX: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Verdict {
     Allowed,
     /// It depends on the client's address.
@@ -27,7 +26,6 @@ pub enum Verdict {
     NotGranted,
 }
 
-#[doc(hidden)]
 impl Access {
     /// `user` is written as in a rule. [`ANY`] stands for a user whom no rule names.
     pub fn verdict(

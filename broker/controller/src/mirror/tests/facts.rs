@@ -37,7 +37,7 @@ impl Standby {
 
 #[test]
 fn a_promotion_begins_an_epoch_above_both_sides_that_is_no_recovery() {
-    let mut standby = Standby::new(FeatureLevel::V5, &[]);
+    let mut standby = Standby::new(&[]);
     let id = standby.orders();
     for (source_epoch, end) in [(7, 0), (100_003, 12), (5, 40)] {
         let highest = standby.epoch().max(source_epoch);
@@ -60,7 +60,7 @@ fn a_promotion_begins_an_epoch_above_both_sides_that_is_no_recovery() {
 
 #[test]
 fn a_promotion_restores_the_writes_of_the_named_users_only() {
-    let mut standby = Standby::new(FeatureLevel::V5, &[WRITE, "allow eve all topic orders"]);
+    let mut standby = Standby::new(&[WRITE, "allow eve all topic orders"]);
     standby.source_has(&[]);
     standby.promote_orders(&["shop"], 0);
     standby.assert_has(&[WRITE]);
@@ -68,7 +68,7 @@ fn a_promotion_restores_the_writes_of_the_named_users_only() {
 
 #[test]
 fn findings_stay_until_they_are_resolved_or_accepted() {
-    let mut standby = Standby::new(FeatureLevel::V5, &[]);
+    let mut standby = Standby::new(&[]);
     let partition = standby.orders();
     let report = |leader_epoch, found, checked_to| FactChange::Report {
         partition,
@@ -94,33 +94,22 @@ fn findings_stay_until_they_are_resolved_or_accepted() {
 }
 
 #[test]
-fn a_copy_that_is_replaced_keeps_its_own_settings_from_level_5_on() {
-    for level in [FeatureLevel::V4, FeatureLevel::V5] {
-        let mut standby = Standby::new(level, &[]);
-        let given = Some([("copy_to_bucket".to_owned(), Some("false".to_owned()))].into());
-        let (name, set, unset) = ("orders".to_owned(), TopicSettings::new(), Vec::new());
-        standby.run(&Command::AlterTopic(AlterTopic {
-            name,
-            set,
-            unset,
-            validate_only: false,
-            given,
-        }));
-        standby.delete("orders");
-        standby.follow("orders", false);
-        let given = &standby.image.topic("orders").unwrap().given;
-        assert_eq!(given.contains_key("copy_to_bucket"), level == FeatureLevel::V5);
-        assert_eq!(
-            (standby.image.feature_level(), standby.image.mirrors.facts.all()),
-            (level, vec![])
-        );
-    }
+fn a_copy_that_is_replaced_keeps_its_own_settings() {
+    let mut standby = Standby::new(&[]);
+    let given = Some([("copy_to_bucket".to_owned(), Some("false".to_owned()))].into());
+    let (name, set, unset) = ("orders".to_owned(), TopicSettings::new(), Vec::new());
+    standby.run(&Command::AlterTopic(AlterTopic { name, set, unset, validate_only: false, given }));
+    standby.delete("orders");
+    standby.follow("orders", false);
+    let given = &standby.image.topic("orders").unwrap().given;
+    assert!(given.contains_key("copy_to_bucket"));
+    assert_eq!(standby.image.mirrors.facts.all(), vec![]);
 }
 
 #[test]
 fn an_adopted_topic_gets_its_retention_back_unless_it_has_caught_up() {
     for has_caught_up in [false, true] {
-        let mut standby = Standby::new(FeatureLevel::V5, &[]);
+        let mut standby = Standby::new(&[]);
         standby.promote(Some("orders"), true);
         let given = Some([("retention_ms".to_owned(), Some("unlimited".to_owned()))].into());
         let (name, set, unset) = ("orders".to_owned(), TopicSettings::new(), Vec::new());
@@ -143,12 +132,4 @@ fn an_adopted_topic_gets_its_retention_back_unless_it_has_caught_up() {
         assert_eq!(retention(&standby).is_none(), has_caught_up);
         assert_eq!(standby.image.mirrors.facts.all(), vec![]);
     }
-}
-
-#[test]
-fn no_fact_raises_the_level() {
-    let standby = Standby::new(FeatureLevel::V4, &[]);
-    let change = FactChange::SourceEpochs(vec![(standby.orders().topic_id, 100_000)]);
-    let refused = standby.image.decide_mirror(&ChangeMirror::Facts(change)).unwrap_err();
-    assert!(refused.message.contains("cluster upgrade"), "{refused}");
 }

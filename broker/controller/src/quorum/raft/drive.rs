@@ -7,11 +7,14 @@ use raft::{
 use tidemark_storage::Disk;
 
 use super::{Content, DiskState, Latest, RaftQuorum, entry, may_use_reserve};
-use crate::quorum::{Action, membership::MembershipChange, vote_file::Vote, wal::WalError, wire};
+use crate::quorum::{
+    Committed, EntryId, QuorumAction, membership::MembershipChange, vote_file::Vote, wal::WalError,
+    wire,
+};
 
 impl<D: Disk> RaftQuorum<D> {
     /// Repeats until the library has no more requests.
-    pub(super) fn drive(&mut self, actions: &mut Vec<Action>) {
+    pub(super) fn drive(&mut self, actions: &mut Vec<QuorumAction>) {
         self.elections.override_timeout(&mut self.node);
         if self.is_newly_elected() {
             return self.send_first_heartbeats(actions);
@@ -40,7 +43,7 @@ impl<D: Disk> RaftQuorum<D> {
     /// Announces the new leader with heartbeats, before anything else. The first entry of the term
     /// has to be flushed before it can be sent, which may take longer than the others wait for a
     /// leader. That entry is written with the next event.
-    fn send_first_heartbeats(&mut self, actions: &mut Vec<Action>) {
+    fn send_first_heartbeats(&mut self, actions: &mut Vec<QuorumAction>) {
         self.announce_role(actions);
         self.node.ping();
         let messages = std::mem::take(&mut self.node.raft.msgs);
@@ -50,7 +53,7 @@ impl<D: Disk> RaftQuorum<D> {
         self.send(greetings, actions);
     }
 
-    fn drive_once(&mut self, actions: &mut Vec<Action>) -> Result<(), WalError> {
+    fn drive_once(&mut self, actions: &mut Vec<QuorumAction>) -> Result<(), WalError> {
         let mut ready = self.node.ready();
         let mut messages = ready.take_messages();
         messages.extend(ready.take_persisted_messages());
@@ -134,17 +137,21 @@ impl<D: Disk> RaftQuorum<D> {
         }
     }
 
-    fn adopt_snapshot(&mut self, actions: &mut Vec<Action>) {
+    fn adopt_snapshot(&mut self, actions: &mut Vec<QuorumAction>) {
         let snapshot = self.received_snapshot.take().expect("it was installed");
         let latest = Latest::of(&snapshot);
         self.node.mut_store().restart(latest.position.clone());
         self.latest = Some(latest);
         self.membership = snapshot.membership;
         self.applied = snapshot.end;
-        actions.push(Action::Restored { image: snapshot.image });
+        actions.push(QuorumAction::Restored { image: snapshot.image });
     }
 
-    fn deliver(&mut self, entries: &[Entry], actions: &mut Vec<Action>) -> Result<(), WalError> {
+    fn deliver(
+        &mut self,
+        entries: &[Entry],
+        actions: &mut Vec<QuorumAction>,
+    ) -> Result<(), WalError> {
         for entry in entries {
             assert!(entry.index == self.applied + 1, "entries are committed in order");
             let content = entry::content(entry)?;
@@ -155,7 +162,9 @@ impl<D: Disk> RaftQuorum<D> {
                 self.apply_change(change)?;
             }
             self.applied = entry.index;
-            actions.push(Action::Committed(entry::id(entry), content.into_records()));
+            let EntryId { index, term } = entry::id(entry);
+            let records = content.into_records();
+            actions.push(QuorumAction::Committed(Committed { index, term, records }));
         }
         Ok(())
     }
@@ -174,7 +183,7 @@ impl<D: Disk> RaftQuorum<D> {
         Ok(())
     }
 
-    fn send(&mut self, messages: Vec<Message>, actions: &mut Vec<Action>) {
+    fn send(&mut self, messages: Vec<Message>, actions: &mut Vec<QuorumAction>) {
         for message in messages {
             let Some(to) = self.voter_id(message.to) else { continue };
             let kind = message.get_msg_type();
@@ -182,7 +191,7 @@ impl<D: Disk> RaftQuorum<D> {
                 let encoded = wire::encode(&message).into_iter();
                 let is_sign_of_life =
                     matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse);
-                let send = |message| Action::Send { to, message, is_sign_of_life };
+                let send = |message| QuorumAction::Send { to, message, is_sign_of_life };
                 actions.extend(encoded.map(send));
                 continue;
             }
@@ -191,27 +200,27 @@ impl<D: Disk> RaftQuorum<D> {
                 Some(latest) if latest.position.raft_index == index => {
                     let part = self.outgoing.begin(message.to, index, latest.file.clone());
                     let message = wire::encode_part(message.to, message.term, part);
-                    actions.push(Action::Send { to, message, is_sign_of_life: false });
+                    actions.push(QuorumAction::Send { to, message, is_sign_of_life: false });
                 }
                 _ => self.node.report_snapshot(message.to, SnapshotStatus::Failure),
             }
         }
     }
 
-    pub(super) fn announce_role(&mut self, actions: &mut Vec<Action>) {
+    pub(super) fn announce_role(&mut self, actions: &mut Vec<QuorumAction>) {
         let (term, is_leader) = (self.node.raft.term, self.is_leader());
         let leader = self.voter_id(self.node.raft.leader_id);
         let role = (term, leader, is_leader);
         if self.reported_role != Some(role) {
             self.reported_role = Some(role);
             let leader = leader.map(|leader| leader.node);
-            actions.push(Action::Role { term, leader, is_leader });
+            actions.push(QuorumAction::Role { term, leader, is_leader });
         }
     }
 
     /// Continues as after a crash at this moment. No message has depended on entries that were not
     /// durable.
-    fn discard_unflushed(&mut self, actions: &mut Vec<Action>) {
+    fn discard_unflushed(&mut self, actions: &mut Vec<QuorumAction>) {
         tracing::warn!("the disk is full, so the metadata log accepts no entries; free some space");
         let last = self.node.store().last();
         match self.disk.with_reserve(true, |wal| wal.truncate(last)) {

@@ -11,7 +11,7 @@ use tidemark_storage::Disk;
 
 use super::{RaftQuorum, backoff::Backoff};
 use crate::quorum::{
-    Action,
+    QuorumAction,
     config::{QuorumConfig, Ticks},
     store::Store,
     transfer::Progress,
@@ -99,7 +99,7 @@ impl Elections {
 }
 
 impl<D: Disk> RaftQuorum<D> {
-    pub(super) fn tick(&mut self, actions: &mut Vec<Action>) {
+    pub(super) fn tick(&mut self, actions: &mut Vec<QuorumAction>) {
         self.elections.now_ticks += 1;
         if self.elections.now_ticks.is_multiple_of(RESERVE_TICKS) {
             self.disk.reserve.create();
@@ -156,7 +156,7 @@ impl<D: Disk> RaftQuorum<D> {
         }
     }
 
-    fn tick_transfers(&mut self, actions: &mut Vec<Action>) {
+    fn tick_transfers(&mut self, actions: &mut Vec<QuorumAction>) {
         if !self.is_leader() {
             self.outgoing.clear();
             return;
@@ -178,7 +178,7 @@ impl<D: Disk> RaftQuorum<D> {
         &mut self,
         to: u64,
         progress: Progress,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<QuorumAction>,
     ) {
         match progress {
             Progress::Done => self.node.report_snapshot(to, SnapshotStatus::Finish),
@@ -186,7 +186,7 @@ impl<D: Disk> RaftQuorum<D> {
             Progress::Send(part) => {
                 let Some(voter) = self.voter_id(to) else { return };
                 let message = wire::encode_part(to, self.node.raft.term, part);
-                actions.push(Action::Send { to: voter, message, is_sign_of_life: false });
+                actions.push(QuorumAction::Send { to: voter, message, is_sign_of_life: false });
             }
         }
     }

@@ -3,10 +3,7 @@
 //! Startup fails if durable data is missing or corrupt, and the error identifies that data. A torn
 //! write was never durable, so it is discarded, and [delays the vote](super::doubt).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::{collections::BTreeMap, path::Path};
 
 use raft::{
     Config, RawNode,
@@ -17,6 +14,7 @@ use tidemark_storage::{Disk, DiskError};
 
 use super::{Content, DiskState, Durable, Latest, RaftQuorum, entry, library_log};
 use crate::{
+    feature_level::FeatureLevel,
     image::Image,
     quorum::{
         Boxed, QuorumError,
@@ -30,7 +28,7 @@ use crate::{
         vote_file::{Vote, VoteFile},
         wal::{self, Contents, RESERVE_FILE, Reserve, Wal, WalError},
     },
-    record::{self, LogEntry, MetadataRecord},
+    record::{LogEntry, Record},
 };
 
 /// Bytes of entries in one message of the library.
@@ -63,7 +61,7 @@ impl<D: Disk> RaftQuorum<D> {
         dir: &Path,
         me: VoterId,
         voters: &[VoterId],
-        records: &[MetadataRecord],
+        records: &[Record],
     ) -> Result<(), QuorumError> {
         let begun = match voters {
             [] => prepare(&disk, dir, me),
@@ -121,7 +119,7 @@ fn begin<D: Disk>(
     dir: &Path,
     me: VoterId,
     voters: &[VoterId],
-    records: &[MetadataRecord],
+    records: &[Record],
 ) -> Result<(), Boxed> {
     let mut voters = voters.to_vec();
     voters.sort_unstable();
@@ -141,7 +139,7 @@ fn begin<D: Disk>(
     let payload = MembershipChange::Begin(voters).encode();
     let mut first = vec![entry::entry(1, FIRST_TERM, entry::CHANGE, payload.into())?];
     if !records.is_empty() {
-        let payload = record::encode_entry(records);
+        let payload = LogEntry::new(FeatureLevel::MINIMUM, records.to_vec()).encode();
         first.push(entry::entry(2, FIRST_TERM, entry::RECORDS, payload.into())?);
     }
     let count = first.len() as u64;
@@ -217,7 +215,6 @@ fn open<D: Disk>(
         me,
         my_id,
         membership,
-        of_first_release: BTreeSet::new(),
         outsiders: BTreeMap::new(),
         applied,
         outgoing: Outgoing::default(),
@@ -388,13 +385,13 @@ fn replay(
             corrupt(format!("entry {} is missing from the log", entry::metadata_index(index)))
         })?;
         let records = match entry::content(entry)? {
-            Content::Records(records) => records,
+            Content::Records(entry) => entry.records,
             Content::Change(change) => {
                 membership.apply(&change);
-                LogEntry::default()
+                Vec::new()
             }
         };
-        image.apply_entry(entry::metadata_index(index), &records)?;
+        image.apply(entry::metadata_index(index), &records)?;
     }
     Ok((image, membership))
 }

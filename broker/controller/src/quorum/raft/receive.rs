@@ -12,12 +12,12 @@ use tidemark_storage::Disk;
 
 use super::{DiskState, Diverged, RaftQuorum};
 use crate::quorum::{
-    Action,
+    QuorumAction,
     generation::{Superseded, generation},
     membership::raft_id,
     snapshots::Snapshot,
     vote_file::Vote,
-    wire::{self, Ack, Inbound, Part, Received},
+    wire::{self, Ack, Inbound, Part},
 };
 
 /// Most controllers outside the configuration that are remembered for answers.
@@ -32,13 +32,18 @@ const DIVERGED: &str = "the leader lacks committed entries";
 const TERM_MAX: u64 = (u32::MAX - 1_000_000) as u64;
 
 impl<D: Disk> RaftQuorum<D> {
-    pub(super) fn receive(&mut self, from: VoterId, message: &[u8], actions: &mut Vec<Action>) {
+    pub(super) fn receive(
+        &mut self,
+        from: VoterId,
+        message: &[u8],
+        actions: &mut Vec<QuorumAction>,
+    ) {
         let id = raft_id(&from);
         if id == self.my_id {
             return;
         }
-        let Received { inbound, supports_access } = match wire::decode(message, id, self.my_id) {
-            Ok(received) => received,
+        let inbound = match wire::decode(message, id, self.my_id) {
+            Ok(inbound) => inbound,
             Err(error) => {
                 tracing::warn!(from = from.node, %error, "rejected a message from a controller");
                 return;
@@ -48,11 +53,6 @@ impl<D: Disk> RaftQuorum<D> {
             return;
         }
         self.note_sender(id, from);
-        if supports_access || self.membership.get(id).is_none() {
-            self.of_first_release.remove(&id);
-        } else {
-            self.of_first_release.insert(id);
-        }
         match inbound {
             Inbound::Raft(mut message) => match self.check_message(&mut message) {
                 Ok(()) if !self.admit_despite_doubt(&message) => {}
@@ -78,7 +78,12 @@ impl<D: Disk> RaftQuorum<D> {
     }
 
     /// Whether a message belongs to this node's generation. If not, the older side has to stop.
-    fn admit_generation(&mut self, from: VoterId, term: u64, actions: &mut Vec<Action>) -> bool {
+    fn admit_generation(
+        &mut self,
+        from: VoterId,
+        term: u64,
+        actions: &mut Vec<QuorumAction>,
+    ) -> bool {
         let Some(own) = self.generation().filter(|own| *own != generation(term)) else {
             return true;
         };
@@ -87,7 +92,7 @@ impl<D: Disk> RaftQuorum<D> {
             // Releases that know no generations ignore this message, instead of adopting its term.
             let ack = Ack { end: 0, bytes: 0 };
             let message = wire::encode_ack(raft_id(&from), self.node.raft.term, ack);
-            actions.push(Action::Send { to: from, message, is_sign_of_life: false });
+            actions.push(QuorumAction::Send { to: from, message, is_sign_of_life: false });
         } else if term <= TERM_MAX && self.membership.get(raft_id(&from)).is_some() {
             // A stored term of a later generation than the log also refuses the next start.
             let cause = match self.disk.votes.store(Vote { term, for_id: 0 }) {
@@ -237,7 +242,7 @@ impl<D: Disk> RaftQuorum<D> {
         Ok(())
     }
 
-    fn receive_part(&mut self, from: u64, term: u64, part: &Part, actions: &mut Vec<Action>) {
+    fn receive_part(&mut self, from: u64, term: u64, part: &Part, actions: &mut Vec<QuorumAction>) {
         let raft = &self.node.raft;
         let is_leaders = term == raft.term && from == raft.leader_id;
         if !is_leaders || raft.state != StateRole::Follower {
@@ -263,7 +268,7 @@ impl<D: Disk> RaftQuorum<D> {
         }
         if let Some(to) = self.voter_id(from) {
             let message = wire::encode_ack(from, term, ack);
-            actions.push(Action::Send { to, message, is_sign_of_life: false });
+            actions.push(QuorumAction::Send { to, message, is_sign_of_life: false });
         }
     }
 

@@ -24,7 +24,6 @@ use crate::{
 
 /// What a forced recovery from one controller would keep.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RecoveryPlan {
     /// The term of the last entry, and the exclusive end of the log. The best survivor has the
     /// highest term and, among those, the longest log.
@@ -46,7 +45,6 @@ impl<D: Disk> RaftQuorum<D> {
 
     /// Plans a separate cluster from a copy of a controller's metadata. `controllers` has the host and
     /// port of each of its controllers. The plan is for an empty directory that belongs to `me`.
-    #[doc(hidden)]
     pub fn plan_new_cluster(
         disk: D,
         dir: &Path,
@@ -79,8 +77,9 @@ impl<D: Disk> RaftQuorum<D> {
             // The lost leader may have committed and acted on any entry that this node has stored.
             for index in self.applied + 1..=store.last() {
                 let content = entry::content(store.get(index).expect("it is in the log"))?;
-                image.apply_entry(entry::metadata_index(index), &content.into_records())?;
+                image.apply(entry::metadata_index(index), &content.into_records())?;
             }
+            let image = image.clone().raised_to_minimum();
             let members = self.membership.voters().chain(self.membership.learners());
             let mut lost: Vec<_> = members.map(|(_, voter)| voter.node).collect();
             lost.retain(|node| *node != me.node);

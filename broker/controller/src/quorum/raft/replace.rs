@@ -19,10 +19,8 @@ use crate::quorum::{
      copy of acknowledged records, so do not erase it. See \
      docs/operations/problems/controllers-lost.md, \"A controller was restored from an older copy\""
 )]
-#[non_exhaustive]
 pub struct Diverged;
 
-#[doc(hidden)]
 impl<D: Disk> RaftQuorum<D> {
     /// Whether this controller has failed because its log has [`Diverged`] from the leader's.
     pub fn has_diverged(&self) -> bool {

@@ -11,13 +11,14 @@ use tidemark_storage::testing::SimDisk;
 use super::{DiskState, RaftQuorum};
 use crate::{
     definitions::CLUSTER_PARTITIONS_MAX,
+    feature_level::FeatureLevel,
     image::{Image, Partition},
     quorum::{
         ProposeError, Quorum, QuorumAction, QuorumConfig, QuorumEvent, entry,
         membership::raft_id,
         wire::{self, Ack, Part},
     },
-    record::{MetadataRecord, PartitionChange},
+    record::{LogEntry, PartitionChange, Record},
 };
 
 const DIR: &str = "/metadata";
@@ -110,16 +111,14 @@ impl Node {
         });
         assert_eq!(self.last(), 1 + entries);
     }
-}
 
-impl Node {
     /// Commits some entries with node 2, takes snapshots, and deletes entries from the log.
     fn lead_far(&mut self) {
         self.elect();
-        let mut image = self.image.clone();
+        let mut image = self.image.clone().raised_to_minimum();
         for _ in 0..3 {
             for _ in 0..4 {
-                self.quorum.propose(&[]).unwrap();
+                self.quorum.propose(&LogEntry::default()).unwrap();
             }
             self.step(QuorumEvent::Flush);
             let (term, last) = (self.term(), self.last());
@@ -229,7 +228,7 @@ fn invalid_messages_do_not_cause_a_panic() {
             }
             match random.index(10) {
                 0 => node.step(QuorumEvent::Tick),
-                1 => drop(node.quorum.propose(&[])),
+                1 => drop(node.quorum.propose(&LogEntry::default())),
                 _ => {}
             }
         }
@@ -297,14 +296,13 @@ fn a_voter_stops_if_a_second_leader_of_its_term_has_other_records() {
         panic!("{:?}", node.actions)
     };
     let received = wire::decode(message, raft_id(&voter(1)), raft_id(&voter(2))).unwrap();
-    let wire::Inbound::Raft(rejection) = received.inbound else { panic!("it is not a rejection") };
+    let wire::Inbound::Raft(rejection) = received else { panic!("it is not a rejection") };
     assert_eq!((rejection.reject, rejection.reject_hint), (true, 5), "it asks for entry 6");
 
     append(&mut node, 5, vec![plain(6, 2)]);
     assert!(!node.quorum.has_diverged());
-    let record =
-        MetadataRecord::PartitionsChanged { topic_id: TopicId([1; 16]), changes: Vec::new() };
-    let records = crate::encode_entry(&[record]).into();
+    let record = Record::PartitionsChanged { topic_id: TopicId([1; 16]), changes: Vec::new() };
+    let records = LogEntry::new(FeatureLevel::MINIMUM, vec![record]).encode().into();
     append(&mut node, 5, vec![entry::entry(6, 2, entry::RECORDS, records).unwrap()]);
     assert!(node.quorum.has_diverged());
 }
@@ -320,10 +318,14 @@ fn a_new_leader_sends_heartbeats_before_it_flushes() {
     });
     assert_eq!(greeted.collect::<BTreeSet<_>>(), BTreeSet::from([2, 3]));
     assert_eq!(node.quorum.disk.wal.last(), node.last() - 1, "nothing is written");
-    assert_eq!(node.quorum.propose(&[]), Err(ProposeError::NotLeader), "the term begins first");
+    assert_eq!(
+        node.quorum.propose(&LogEntry::default()),
+        Err(ProposeError::NotLeader),
+        "the term begins first"
+    );
     node.step(QuorumEvent::Flush);
     assert_eq!(node.quorum.disk.wal.last(), node.last());
-    node.quorum.propose(&[]).unwrap();
+    node.quorum.propose(&LogEntry::default()).unwrap();
 }
 
 /// The broker forgets old keepalives when the leader changes, so the change has to come first.
@@ -347,7 +349,7 @@ fn an_outdated_rejection_does_not_reset_a_follower() {
     node.elect();
     let term = node.term();
     for _ in 0..5 {
-        node.quorum.propose(&[]).unwrap();
+        node.quorum.propose(&LogEntry::default()).unwrap();
     }
     node.step(QuorumEvent::Flush);
     let last = node.last();
@@ -387,7 +389,7 @@ fn an_acknowledgement_of_unsent_entries_is_ignored() {
         (message.term, message.index) = (term, last + 100);
     });
     for _ in 0..10 {
-        node.quorum.propose(&[]).unwrap();
+        node.quorum.propose(&LogEntry::default()).unwrap();
     }
     node.step(QuorumEvent::Flush);
     assert_eq!(node.quorum.node.raft.raft_log.committed, committed);
@@ -411,11 +413,11 @@ fn a_message_for_another_disk_of_this_node_is_refused() {
 fn an_entry_that_changes_200_000_topics_is_committed() {
     let state = Partition { leader_epoch: 1_000, ..Partition::new((1_001..=1_005).collect()) };
     let changes = vec![PartitionChange { partition: 0, state, is_unclean: false }];
-    let record = MetadataRecord::PartitionsChanged { topic_id: TopicId([1; 16]), changes };
+    let record = Record::PartitionsChanged { topic_id: TopicId([1; 16]), changes };
     let records = vec![record; CLUSTER_PARTITIONS_MAX as usize + 1];
     let mut node = Node::among(&[voter(1)]);
     node.step(QuorumEvent::Tick);
-    node.quorum.propose(&records).unwrap();
+    node.quorum.propose(&LogEntry::new(FeatureLevel::MINIMUM, records.clone())).unwrap();
     node.step(QuorumEvent::Flush);
     let is_it = |action: &_| matches!(action, QuorumAction::Committed(it) if it.records == records);
     assert!(node.actions.iter().any(is_it));

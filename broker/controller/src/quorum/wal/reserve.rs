@@ -88,6 +88,7 @@ pub(in crate::quorum) fn may_use_reserve(records: &[Record]) -> bool {
         matches!(
             record,
             Record::TopicDeleted { .. }
+                | Record::LevelRaised { .. }
                 | Record::BrokerRegistered { .. }
                 | Record::BrokerChanged { .. }
         )

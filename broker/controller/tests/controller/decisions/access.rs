@@ -1,12 +1,12 @@
 //! Users and ACLs.
 
-use tidemark_controller::{AccessChange, Answer, Command, Image, RegisterBroker};
+use tidemark_controller::{AccessChange, Answer, Command, Image};
 use tidemark_protocol::{
     ErrorCode,
     messages::{Mechanism, Verifier},
 };
 
-use super::cluster::{Cluster, register};
+use super::cluster::Cluster;
 
 fn set(user: &str) -> AccessChange {
     let verifier = Verifier {
@@ -62,34 +62,14 @@ fn a_password_that_takes_long_to_check_is_refused() {
 }
 
 #[test]
-fn snapshots_keep_users_and_are_of_the_first_version_without_them() {
+fn snapshots_keep_users() {
     let mut cluster = Cluster::new(1);
-    let version = |image: &Image| image.to_snapshot()[5];
-    assert_eq!(version(&cluster.image), 1, "the first release reads it");
     cluster.run(&Command::ChangeAccess { changes: vec![set("shop")] });
-    assert_eq!(version(&cluster.image), 2, "the first release must not drop the users");
     assert_eq!(Image::from_snapshot(&cluster.image.to_snapshot()).unwrap(), cluster.image);
 }
 
 #[test]
-fn a_broker_of_the_first_release_stops_no_cluster() {
-    let mut cluster = Cluster::new(2);
-    let Command::RegisterBroker(broker) = register(2, 9) else { panic!("another command") };
-    cluster.run(&Command::RegisterBroker(RegisterBroker { supports_access: false, ..broker }));
-    let refused =
-        cluster.try_run(&Command::ChangeAccess { changes: vec![set("shop")] }).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::InvalidRequest);
-    assert!(refused.message.contains("broker 2"), "{refused}");
-}
-
-#[test]
-fn a_name_that_earlier_releases_refuse_waits_for_level_4() {
+fn a_user_name_may_have_punctuation() {
     let command = Command::ChangeAccess { changes: vec![set("svc/billing"), set("a+b")] };
-    let Answer::AccessChanged(answers) = Cluster::new(1).run(&command) else {
-        panic!("another answer")
-    };
-    assert!(answers.iter().all(|it| it.as_ref().is_err_and(|it| it.message.contains("level 4"))));
-    let level_4 = include_bytes!("../../../../../tests/data/metadata-4.snapshot");
-    let (_, answer) = Image::from_snapshot(level_4).unwrap().decide(&command).unwrap();
-    assert_eq!(answer, Answer::AccessChanged(vec![Ok(()), Ok(())]));
+    assert_eq!(Cluster::new(1).run(&command), Answer::AccessChanged(vec![Ok(()), Ok(())]));
 }

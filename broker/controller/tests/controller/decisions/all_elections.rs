@@ -2,7 +2,7 @@
 //! are stated without the positions and ranks that the election uses.
 
 use tidemark_controller::election::{Choice, Comparison, LogReport};
-use tidemark_protocol::{BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, messages::ReplicaLog};
+use tidemark_protocol::{BrokerId, LeaderEpoch, Offset, messages::ReplicaLog};
 
 use super::cluster::{Cluster, Restart};
 
@@ -20,8 +20,6 @@ enum Fate {
     Down,
     /// It is back, but its report has not arrived.
     Silent,
-    /// It is back after a clean shutdown, with a release that cannot describe its log.
-    EarlierRelease,
     Clean,
     Killed,
     CleanReadOnly,
@@ -79,7 +77,7 @@ struct Replica {
 
 impl Fate {
     fn reports(self) -> bool {
-        !matches!(self, Self::Down | Self::Silent | Self::EarlierRelease)
+        !matches!(self, Self::Down | Self::Silent)
     }
 
     fn was_killed(self) -> bool {
@@ -87,7 +85,7 @@ impl Fate {
     }
 
     fn is_writable(self) -> bool {
-        matches!(self, Self::Silent | Self::EarlierRelease | Self::Clean | Self::Killed)
+        matches!(self, Self::Silent | Self::Clean | Self::Killed)
     }
 }
 
@@ -189,9 +187,6 @@ impl Case {
     }
 
     fn report(&self, replica: &Replica, empty: &[LogReport]) -> Option<LogReport> {
-        if replica.fate == Fate::EarlierRelease {
-            return Some((replica.id, Err(Failure::new(ErrorCode::UnsupportedApi, ""))));
-        }
         let current = empty[replica.id as usize - 1].1.as_ref().unwrap();
         let mut log = replica.describe(self.knows_committed);
         (log.broker_epoch, log.leader_epoch) = (current.broker_epoch, current.leader_epoch);
@@ -227,8 +222,7 @@ impl Case {
     fn must_elect(&self) -> bool {
         let candidates = || self.replicas.iter().filter(|it| it.is_candidate);
         let reported = || candidates().filter(|it| it.fate.reports());
-        let is_certain =
-            |it: &Replica| it.is_sound() && matches!(it.fate, Fate::Clean | Fate::EarlierRelease);
+        let is_certain = |it: &Replica| it.is_sound() && it.fate == Fate::Clean;
         let are_enough = self.is_fsynced
             && reported().count() >= candidates().count().min(2)
             && reported().any(Replica::is_sound);
@@ -303,8 +297,8 @@ fn check_all(fates: &[Vec<Fate>; 3], events_max: usize, is_fsynced: bool) -> usi
 }
 
 fn every_fate() -> [Vec<Fate>; 3] {
-    use Fate::{Clean, CleanReadOnly, Down, EarlierRelease, Killed, KilledReadOnly, Silent};
-    let any = vec![Down, Silent, EarlierRelease, Clean, Killed, CleanReadOnly, KilledReadOnly];
+    use Fate::{Clean, CleanReadOnly, Down, Killed, KilledReadOnly, Silent};
+    let any = vec![Down, Silent, Clean, Killed, CleanReadOnly, KilledReadOnly];
     [any.clone(), any.clone(), [any, vec![Fate::ReadOnlyLeader]].concat()]
 }
 

@@ -1,7 +1,7 @@
 //! Brokers register, stop, fail and come back: the effect on the partitions that they led.
 
 use tidemark_controller::{
-    Answer, BrokerRun, Command, ElectLeaders, Election, Image, MetadataRecord, SetDraining,
+    Answer, BrokerRun, Command, ElectLeaders, Election, Image, Record, SetDraining,
     UnregisterBroker, election::Comparison,
 };
 use tidemark_protocol::ErrorCode;
@@ -454,7 +454,7 @@ fn producer_ids_are_never_allocated_twice() {
     // Allocating the same ids again means that the log does not belong to this image.
     let index = cluster.image.metadata_index();
     for wrong in [next, 1, u64::MAX] {
-        let record = MetadataRecord::ProducerIdsAllocated { next: wrong };
+        let record = Record::ProducerIdsAllocated { next: wrong };
         assert!(cluster.image.clone().apply(index, &[record]).is_err(), "{wrong}");
     }
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use tidemark_controller::{
     AlterPartition, AlterPartitions, AlterTopic, Answer, BrokerRun, Command, CreateTopic, Image,
-    IncarnationId, IsrMember, Partition, PartitionState, RegisterBroker,
+    IncarnationId, IsrMember, Partition, PartitionState, Record, RegisterBroker,
     election::{Choice, Comparison, ElectCompared, LogReport},
+    moves::CompleteMoves,
 };
 use tidemark_protocol::{
     BrokerId, DirectoryId, ErrorCode, Failure, TopicId, TopicPartition,
@@ -42,7 +43,7 @@ impl Cluster {
     /// `brokers` brokers, from 1 on, all alive.
     pub(crate) fn new(brokers: u32) -> Self {
         let mut cluster = Self {
-            image: Image::default(),
+            image: Image::default().raised_to_minimum(),
             runs: 0,
             logs: BTreeMap::new(),
             elects: true,
@@ -66,11 +67,15 @@ impl Cluster {
         cluster
     }
 
-    /// Decides a command and applies its records.
+    /// Decides a command and applies its records. Moves that wait for a verification get it at once.
     pub(crate) fn try_run(&mut self, command: &Command) -> Result<Answer, Failure> {
         let (records, answer) = self.image.decide(command)?;
         let index = self.image.metadata_index();
         self.image.apply(index, &records).unwrap();
+        let verified = verify_moves(&self.image);
+        if !verified.is_empty() {
+            self.image.apply(index + 1, &verified).unwrap();
+        }
         if self.image.topic(TOPIC).is_some() {
             self.compare_logs();
         }
@@ -239,6 +244,13 @@ impl Cluster {
         assert_eq!(failure.code, code, "{failure}");
         assert!(failure.message.contains(hint), "{:?} lacks {hint:?}", failure.message);
     }
+}
+
+/// The records that complete all moves which wait only for the verification of their replicas.
+pub(crate) fn verify_moves(image: &Image) -> Vec<Record> {
+    let reducing = image.new_reductions(&Image::default()).into_iter();
+    let verified = reducing.filter_map(|id| image.reduction(id)).collect();
+    image.decide_verified(&CompleteMoves::new(verified)).unwrap()
 }
 
 pub(crate) fn register(broker_id: BrokerId, run: u8) -> Command {

@@ -225,17 +225,6 @@ fn without_fsync_all_candidates_are_awaited_and_the_loss_is_recorded() {
 }
 
 #[test]
-fn a_candidate_of_an_earlier_release_is_elected_without_a_comparison() {
-    let mut cluster = failed_in_turn(&[MIN_ISR_2]);
-    cluster.elects = false;
-    cluster.restart(2, Restart::Clean);
-    cluster.unfence(2);
-    let reports = [(2, Err(Failure::new(ErrorCode::UnsupportedApi, "unknown API")))];
-    let choice = Comparison::new(&cluster.image, cluster.id(), &reports).unwrap().clean().unwrap();
-    assert_eq!((choice.leader, choice.is_unclean), (2, false));
-}
-
-#[test]
 fn an_unclean_election_takes_the_most_complete_replica() {
     // Broker 1 is no candidate. With a higher epoch it may still lack committed records.
     for (last_epoch, end, leader) in [(0, 20, 2), (0, 50, 1), (1, 30, 2)] {

@@ -1,7 +1,7 @@
 //! Reassignments of partitions.
 
 use tidemark_controller::{
-    Answer, Command, CreateTopic, MetadataRecord, Reassign, ReassignPartition, SetDraining,
+    Answer, Command, CreateTopic, Reassign, ReassignPartition, Record, SetDraining,
 };
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, TopicPartition};
 
@@ -81,7 +81,7 @@ fn a_move_completes_when_all_remaining_replicas_are_in_sync() {
 }
 
 #[test]
-fn removing_or_reordering_replicas_takes_effect_at_once() {
+fn removing_or_reordering_replicas_copies_nothing() {
     let mut cluster = cluster();
     reassign(&mut cluster, Some(&[3, 1])).unwrap();
     assert_eq!(moves(&cluster), "[3, 1] adding [] removing [] isr [3, 1] leader 1");
@@ -222,11 +222,11 @@ fn a_throttle_can_be_set_with_a_move_or_alone() {
         keeps_replica_count: false,
     };
     let (records, _) = cluster.image.decide(&Command::Reassign(none)).unwrap();
-    assert_eq!(records, [MetadataRecord::ReplicationThrottled { bytes_per_second: None }]);
+    assert_eq!(records, [Record::ReplicationThrottled { bytes_per_second: None }]);
     let alone = |bytes_per_second| Command::SetReplicationThrottle { bytes_per_second };
     assert_eq!(cluster.image.decide(&alone(Some(1 << 20))).unwrap().0, []);
     let (records, _) = cluster.image.decide(&alone(None)).unwrap();
-    assert_eq!(records, [MetadataRecord::ReplicationThrottled { bytes_per_second: None }]);
+    assert_eq!(records, [Record::ReplicationThrottled { bytes_per_second: None }]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use tidemark_controller::{
     AddPartitions, AlterTopic, Answer, CLUSTER_PARTITIONS_MAX, Command, CreateTopic, DeleteTopic,
-    MetadataRecord, Partition, PartitionChange, SetDraining, TopicDurability,
+    Partition, PartitionChange, Record, SetDraining, TopicDurability,
 };
 use tidemark_protocol::{
     BrokerId, ErrorCode, TopicId, TopicPartition, limits::TOPIC_PARTITIONS_MAX,
@@ -238,15 +238,15 @@ fn records_that_contradict_the_image_are_refused() {
         state.partition_epoch += 1;
         alter(&mut state);
         let changes = vec![PartitionChange { partition: 0, state, is_unclean: false }];
-        MetadataRecord::PartitionsChanged { topic_id, changes }
+        Record::PartitionsChanged { topic_id, changes }
     };
-    let deleted = MetadataRecord::TopicDeleted { topic_id: TopicId([9; 16]) };
-    let added = |first_partition, replicas: Vec<Vec<BrokerId>>| MetadataRecord::PartitionsAdded {
+    let deleted = Record::TopicDeleted { topic_id: TopicId([9; 16]) };
+    let added = |first_partition, replicas: Vec<Vec<BrokerId>>| Record::PartitionsAdded {
         topic_id,
         first_partition,
         replicas,
     };
-    let broker = |broker_id, broker_epoch| MetadataRecord::BrokerChanged {
+    let broker = |broker_id, broker_epoch| Record::BrokerChanged {
         broker_id,
         broker_epoch,
         fenced: false,
@@ -275,7 +275,7 @@ fn records_that_contradict_the_image_are_refused() {
         (next, added(1, vec![vec![1, 1]]), "two replicas"),
         (next, broker(1, 99), "earlier registration"),
         (next, broker(9, 0), "not registered"),
-        (next, MetadataRecord::BrokerUnregistered { broker_id: 9 }, "not registered"),
+        (next, Record::BrokerUnregistered { broker_id: 9 }, "not registered"),
     ] {
         let error = cluster.image.clone().apply(index, &[record]).expect_err(problem).to_string();
         assert!(error.contains(problem), "{error:?} lacks {problem:?}");

@@ -333,12 +333,3 @@ fn a_second_balance_of_an_idle_cluster_moves_nothing() {
     let reports = world.reports();
     assert!(Load::of(world.image(), &reports).has_traffic());
 }
-
-#[test]
-fn it_stays_off_below_its_feature_level() {
-    let mut rig = Rig::with_brokers(3);
-    let mut request = BalancerRequest::default();
-    request.enabled = Some(true);
-    let refused = rig.machine.change_balancing(rig.now_ms, &ChangeBalancing::Configure(request));
-    assert!(refused.unwrap_err().message.contains("tidemark cluster upgrade"));
-}

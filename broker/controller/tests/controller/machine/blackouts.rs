@@ -1,6 +1,5 @@
 //! Brokers that fail together all stay candidates for elections.
 
-use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{BrokerId, ErrorCode, messages::WantedState};
 
 use super::rig::{Rig, TIMEOUT_MS, registration};
@@ -65,13 +64,4 @@ fn brokers_that_go_silent_together_are_fenced_together() {
     rig.pass(TIMEOUT_MS / 10, &[3]);
     rig.pass(2 * TIMEOUT_MS, &[]);
     assert_eq!(elr(&rig), [1, 2, 3]);
-}
-
-#[test]
-fn a_crashed_broker_that_cannot_describe_its_log_leaves_the_elr() {
-    let mut rig = after_blackout();
-    rig.pass(TIMEOUT_MS, &[]);
-    rig.sender = FeatureLevel::V3;
-    rig.register(1, registration(1, 99)).unwrap();
-    assert_eq!(elr(&rig), [2, 3]);
 }

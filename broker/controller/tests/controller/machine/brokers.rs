@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use tidemark_controller::{
-    AccessChange, BrokerRun, Command, ControllerEvent, QuorumEvent, RegisterBroker,
-    quorum::testing::Mode,
+    BrokerRun, Command, ControllerEvent, QuorumEvent, quorum::testing::Mode,
 };
 use tidemark_protocol::{
     DirectoryId, ErrorCode,
@@ -24,17 +23,6 @@ fn a_broker_is_unfenced_on_request_after_it_has_applied_its_registration() {
     assert_eq!(rig.heartbeat_at(1, WantedState::Active, epoch + 1), Ok(NOTHING));
     assert_eq!(rig.heartbeat(1, WantedState::Fenced), Ok(FENCED), "its disk has failed");
     assert!(rig.is_fenced(1));
-}
-
-#[test]
-fn a_broker_that_a_former_release_registered_supports_access_from_its_next_heartbeat_on() {
-    let mut rig = Rig::new();
-    let registration = RegisterBroker { supports_access: false, ..registration(1, 1) };
-    rig.register(1, registration).unwrap();
-    let enforce = || Command::ChangeAccess { changes: vec![AccessChange::Enforce(true)] };
-    assert_eq!(rig.run(enforce()).unwrap_err().code, ErrorCode::InvalidRequest);
-    rig.heartbeat(1, WantedState::Active).unwrap();
-    rig.run(enforce()).unwrap();
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The setting `leader_racks` in placement, elections, leader balancing and drains.
 
 use tidemark_controller::{
-    AddPartitions, AlterTopic, ChangeTopicDefaults, Command, Image, RACK_PREFERENCE,
-    RegisterBroker, SetDraining, plan,
+    AddPartitions, AlterTopic, ChangeTopicDefaults, Command, Image, RegisterBroker, SetDraining,
+    Submission, plan,
 };
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, messages::WantedState};
 
@@ -22,7 +22,6 @@ fn cluster() -> Rig {
     for (id, rack) in ALL.into_iter().zip(["a", "a", "b", "b", "c", "c"]) {
         start_in(&mut rig, id, rack, 1);
     }
-    rig.machine.raise_feature_level(rig.now_ms, &RACK_PREFERENCE).unwrap();
     rig.flush();
     rig
 }
@@ -36,7 +35,7 @@ fn prefer(rig: &mut Rig, racks: &str) -> Result<(), Failure> {
 fn prefer_by_default(rig: &mut Rig, racks: &str) {
     let changes = [("leader_racks".to_owned(), Some(racks.to_owned()))].into();
     let change = ChangeTopicDefaults::Alter { changes, may_delete: false };
-    rig.machine.change_topic_defaults(rig.now_ms, &change).unwrap();
+    rig.machine.submit(rig.now_ms, &Submission::ChangeTopicDefaults(change)).unwrap();
     rig.flush();
 }
 
@@ -158,11 +157,7 @@ fn a_broker_that_changes_its_rack_changes_its_rank() {
 }
 
 #[test]
-fn a_bad_list_and_a_low_feature_level_are_refused() {
-    let mut rig = Rig::with_brokers(3);
-    rig.create("t", 1, 3);
-    let refused = prefer(&mut rig, "a").unwrap_err();
-    assert!(refused.message.contains("tidemark cluster upgrade"), "{refused}");
+fn a_bad_list_is_refused() {
     let mut rig = cluster();
     rig.create("t", 1, 3);
     for bad in ["a,,b", "a,none"] {

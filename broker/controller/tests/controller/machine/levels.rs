@@ -1,110 +1,142 @@
 //! When the feature level rises, and which brokers are admitted afterwards.
 
 use tidemark_controller::{
-    AccessChange, Command, ControllerEffect, ControllerEvent, CreateTopic, Feature, FeatureLevel,
-    Image, RegisterBroker, UnregisterBroker, decode_entry, encode_entry,
+    Command, ControllerEvent, FeatureLevel, Image, LevelPolicy, Quorum as _, RaiseLevel, Record,
+    Submission, UnregisterBroker, UpgradeSchedule, quorum::testing::Mode,
 };
-use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure,
-    messages::{Operation, Pattern, Permission, ResourceKind, Rule, WantedState},
-};
+use tidemark_protocol::{BrokerId, ErrorCode, Failure, messages::WantedState};
 
-use super::rig::{Rig, create, registration};
+use super::rig::{Rig, TICK_MS, TIMEOUT_MS, create, registration};
 
-const FEATURE: Feature = Feature::new(FeatureLevel::V3, "tests");
+const PREVIOUS: FeatureLevel = FeatureLevel::MINIMUM;
+const NEXT: FeatureLevel = FeatureLevel::LATEST;
+const MINUTE_MS: u64 = 60_000;
+const DELAY_MS: u64 = 35 * MINUTE_MS;
+const ALL: &[BrokerId] = &[1, 2, 3];
 
-fn raise(rig: &mut Rig) -> Result<(), Failure> {
-    let outcome = rig.machine.raise_feature_level(rig.now_ms, &FEATURE);
+/// Three brokers of this release, in a cluster at the previous level.
+fn upgraded() -> Rig {
+    let mut rig = Rig::passive();
+    let policy =
+        LevelPolicy { initial: PREVIOUS, upgrade_delay_ms: DELAY_MS, ..LevelPolicy::default() };
+    rig.machine = rig.machine.with_levels(policy);
+    rig.tick();
+    ALL.iter().for_each(|id| rig.start(*id));
+    rig
+}
+
+fn submit(rig: &mut Rig, submission: &Submission) -> Result<(), Failure> {
+    let outcome = rig.machine.submit(rig.now_ms, submission);
     rig.flush();
     outcome
+}
+
+fn raise(rig: &mut Rig) -> Result<(), Failure> {
+    submit(rig, &Submission::RaiseFeatureLevel(RaiseLevel::to(NEXT)))
 }
 
 fn level(rig: &Rig) -> FeatureLevel {
     rig.machine.image().feature_level()
 }
 
-fn start_at(rig: &mut Rig, id: BrokerId, level: FeatureLevel) {
-    rig.sender = level;
-    rig.start(id);
-    rig.sender = FeatureLevel::LATEST;
+fn schedule(rig: &Rig) -> UpgradeSchedule {
+    let image = rig.machine.image();
+    assert_eq!(Image::from_snapshot(&image.to_snapshot()).unwrap(), **image);
+    image.upgrade_schedule()
 }
 
-fn enforce(on: bool) -> Command {
-    Command::ChangeAccess { changes: vec![AccessChange::Enforce(on)] }
+fn roll_back(rig: &mut Rig, id: BrokerId) {
+    rig.sender = PREVIOUS;
+    rig.start(id);
+    rig.sender = NEXT;
+}
+
+/// Makes this node the active controller again, in a later term.
+fn fail_over(rig: &mut Rig) {
+    rig.control.set_other_leader(Some(2));
+    rig.tick();
+    rig.control.set_other_leader(None);
+    rig.tick();
+    rig.flush();
+}
+
+/// Checks that the level rises after `ms`, and no earlier.
+#[track_caller]
+fn assert_rises_after(rig: &mut Rig, ms: u64) {
+    rig.pass(ms - TICK_MS, ALL);
+    assert_eq!(level(rig), PREVIOUS);
+    rig.pass(2 * TICK_MS, ALL);
+    assert_eq!(level(rig), NEXT);
 }
 
 #[test]
-fn the_level_stays_until_a_feature_needs_it() {
-    let mut rig = Rig::with_brokers(3);
-    rig.create("orders", 3, 3);
-    rig.run(enforce(false)).unwrap();
-    rig.pass(2_000, &[1, 2, 3]);
-    assert_eq!(level(&rig), FeatureLevel::V1);
-    rig.run(enforce(true)).unwrap();
-    rig.run(enforce(false)).unwrap();
-    assert_eq!(level(&rig), FeatureLevel::V2, "the log still has records that need it");
+fn the_level_rises_by_itself_after_the_delay() {
+    let mut rig = upgraded();
+    assert_eq!(schedule(&rig).countdown().unwrap().remaining_ms, DELAY_MS);
+    assert_rises_after(&mut rig, DELAY_MS);
+    assert_eq!(schedule(&rig), UpgradeSchedule::Idle);
+}
+
+#[test]
+fn a_failover_loses_only_the_time_since_the_last_checkpoint() {
+    let mut rig = upgraded();
+    rig.pass(22 * MINUTE_MS, ALL);
+    fail_over(&mut rig);
+    fail_over(&mut rig);
+    assert_rises_after(&mut rig, DELAY_MS - 20 * MINUTE_MS);
+}
+
+#[test]
+fn the_delay_begins_again_after_a_broker_has_run_the_previous_release() {
+    let mut rig = upgraded();
+    rig.pass(22 * MINUTE_MS, ALL);
+    roll_back(&mut rig, 3);
+    assert_eq!(schedule(&rig), UpgradeSchedule::Idle);
+    rig.start(3);
+    assert_rises_after(&mut rig, DELAY_MS);
+}
+
+#[test]
+fn the_automatic_raise_waits_for_a_broker_that_is_down() {
+    let mut rig = upgraded();
+    rig.pass(DELAY_MS + MINUTE_MS, &[1, 2]);
+    assert_eq!(level(&rig), PREVIOUS);
+    rig.start(3);
+    assert_eq!(level(&rig), NEXT);
+}
+
+#[test]
+fn a_pin_holds_the_level_until_it_is_removed() {
+    let mut rig = upgraded();
+    rig.pass(22 * MINUTE_MS, ALL);
+    submit(&mut rig, &Submission::PinFeatureLevel(true)).unwrap();
+    roll_back(&mut rig, 3);
+    rig.start(3);
+    fail_over(&mut rig);
+    rig.pass(DELAY_MS + MINUTE_MS, ALL);
+    assert_eq!((level(&rig), schedule(&rig)), (PREVIOUS, UpgradeSchedule::Pinned));
+    submit(&mut rig, &Submission::PinFeatureLevel(false)).unwrap();
+    assert_rises_after(&mut rig, DELAY_MS);
+}
+
+#[test]
+fn a_requested_raise_waits_for_the_upgrade_of_every_broker() {
+    let mut rig = upgraded();
+    roll_back(&mut rig, 3);
+    let refused = raise(&mut rig).unwrap_err();
+    assert_eq!(refused.code, ErrorCode::InvalidRequest);
+    assert!(refused.message.contains("broker 3 runs an earlier version"), "{refused}");
+    rig.start(3);
     raise(&mut rig).unwrap();
-    assert_eq!(level(&rig), FeatureLevel::V3);
+    assert_eq!((level(&rig), schedule(&rig)), (NEXT, UpgradeSchedule::Idle));
     let index = rig.machine.image().metadata_index();
     raise(&mut rig).unwrap();
     assert_eq!(rig.machine.image().metadata_index(), index, "a repetition changes nothing");
 }
 
 #[test]
-fn a_topic_setting_raises_the_level_unless_it_is_only_validated() {
-    let mut rig = Rig::with_brokers(1);
-    let Command::CreateTopic(topic) = create("orders", 1, 1) else { panic!("another command") };
-    let settings = [("message.timestamp.type".to_owned(), "LogAppendTime".to_owned())].into();
-    let topic = CreateTopic { settings, ..topic };
-    rig.run(Command::CreateTopic(CreateTopic { validate_only: true, ..topic.clone() })).unwrap();
-    assert_eq!(level(&rig), FeatureLevel::V1);
-    rig.run(Command::CreateTopic(topic)).unwrap();
-    assert_eq!(level(&rig), FeatureLevel::V2);
-}
-
-#[test]
-fn acls_for_long_names_and_cidr_blocks_need_level_3() {
-    let deny = |user: &str, host: &str| {
-        let rule = Rule {
-            resource: ResourceKind::Topic,
-            pattern: Pattern::Literal,
-            name: "orders".to_owned(),
-            user: user.to_owned(),
-            host: host.to_owned(),
-            operation: Operation::Write,
-            permission: Permission::Deny,
-        };
-        Command::ChangeAccess { changes: vec![AccessChange::AddRule(rule)] }
-    };
-    for command in [deny(&"a".repeat(129), "*"), deny("shop", "10.0.0.0/8")] {
-        let mut rig = Rig::with_brokers(2);
-        start_at(&mut rig, 2, FeatureLevel::V2);
-        rig.run(deny(&"a".repeat(128), "10.0.0.1")).unwrap();
-        let refused = rig.run(command.clone()).unwrap_err();
-        assert!(refused.message.starts_with("feature level 3 is required for ACLs"), "{refused}");
-        assert_eq!(level(&rig), FeatureLevel::V2);
-        rig.start(2);
-        rig.run(command).unwrap();
-        assert_eq!((level(&rig), rig.machine.image().access().rules.len()), (FeatureLevel::V3, 2));
-    }
-}
-
-#[test]
-fn the_level_waits_for_the_upgrade_of_every_broker() {
-    let mut rig = Rig::with_brokers(3);
-    start_at(&mut rig, 3, FeatureLevel::V2);
-    let refused = raise(&mut rig).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::InvalidRequest);
-    let expected = "feature level 3 is required for tests, but broker 3 runs an earlier version";
-    assert!(refused.message.starts_with(expected), "{refused}");
-    rig.run(enforce(true)).unwrap();
-    rig.start(3);
-    raise(&mut rig).unwrap();
-}
-
-#[test]
-fn the_level_waits_for_a_broker_that_is_down_until_it_is_removed() {
-    let mut rig = Rig::with_brokers(3);
+fn a_requested_raise_waits_for_a_broker_that_is_down_until_it_is_removed() {
+    let mut rig = upgraded();
     rig.event(ControllerEvent::ConnectionClosed { connection: 3 });
     let refused = raise(&mut rig).unwrap_err();
     assert!(refused.message.contains("broker 3 is down"), "{refused}");
@@ -115,44 +147,53 @@ fn the_level_waits_for_a_broker_that_is_down_until_it_is_removed() {
 
 #[test]
 fn a_broker_below_the_level_is_refused() {
-    let mut rig = Rig::with_brokers(2);
-    rig.run(enforce(true)).unwrap();
-    let of_level_1 = RegisterBroker { supports_access: false, ..registration(3, 1) };
-    let refused = rig.register(3, of_level_1).unwrap_err();
-    assert!(refused.message.contains("level 1, but the cluster is at level 2"), "{refused}");
-
+    let mut rig = upgraded();
     // Not even the commit is awaited: the registration would follow the raise in the log.
-    rig.machine.raise_feature_level(rig.now_ms, &FEATURE).unwrap();
-    rig.sender = FeatureLevel::V2;
+    rig.machine.submit(rig.now_ms, &Submission::RaiseFeatureLevel(RaiseLevel::to(NEXT))).unwrap();
+    rig.sender = PREVIOUS;
     let refused = rig.register(2, registration(2, 250)).unwrap_err();
-    let expected = "broker 2 supports feature level 2, but the cluster is at level 3";
+    let expected = "broker 2 supports feature level 5, but the cluster is at level 6";
     assert!(refused.message.starts_with(expected), "{refused}");
-    rig.sender = FeatureLevel::LATEST;
+    rig.heartbeat(2, WantedState::Active).unwrap_err();
+    rig.sender = NEXT;
     rig.heartbeat(2, WantedState::Active).unwrap();
 }
 
-/// Builds of levels 1 and 2 read only entries of version 1, and snapshots up to their own level.
+/// A controller whose log is at level 1, and has a broker of 0.1.0 that is gone.
+fn of_the_first_release() -> Rig {
+    let (records, _) =
+        Image::default().decide(&Command::RegisterBroker(registration(9, 1))).unwrap();
+    let [mut registered]: [Record; 1] = records.try_into().unwrap();
+    let Record::BrokerRegistered { supports_access, .. } = &mut registered else { panic!() };
+    *supports_access = false;
+    let rig = Rig::passive();
+    rig.control.inherit(vec![registered]);
+    rig.control.snapshot_every(1);
+    rig
+}
+
 #[test]
-fn the_versions_of_entries_and_snapshots_stop_older_builds() {
-    let mut rig = Rig::with_brokers(1);
-    let mut versions = Vec::new();
-    for step in 1..=3 {
-        match step {
-            1 => rig.create("orders", 1, 1),
-            2 => drop(rig.run(enforce(true)).unwrap()),
-            _ => raise(&mut rig).unwrap(),
-        }
-        let published = rig.effects.iter().rev().find_map(|effect| match effect {
-            ControllerEffect::Published { entries, .. } => entries.last(),
-            _ => None,
-        });
-        let records = &published.unwrap().records;
-        let (entry, snapshot) = (encode_entry(records), rig.machine.image().to_snapshot());
-        assert_eq!(decode_entry(&entry).unwrap(), *records);
-        assert_eq!(Image::from_snapshot(&snapshot).unwrap(), **rig.machine.image());
-        versions.push((entry[0], snapshot[5]));
-    }
-    assert_eq!(versions, [(1, 1), (1, 2), (3, 3)]);
-    let refused = decode_entry(&[200, 0x90]).unwrap_err().to_string();
-    assert!(refused.contains("needs feature level 200"), "{refused}");
+fn an_old_cluster_is_raised_at_once_without_a_founding_level_and_gets_a_snapshot() {
+    let mut rig = of_the_first_release();
+    rig.event(ControllerEvent::Tick);
+    assert!(rig.machine.is_active() && rig.machine.quorum().latest_snapshot().is_none());
+    rig.control.snapshot_every(1_000);
+    rig.flush();
+    let snapshot = rig.machine.quorum().latest_snapshot().unwrap();
+    let image = Image::from_snapshot(&snapshot.bytes).unwrap();
+    assert_eq!((image.feature_level(), image.founding_level()), (PREVIOUS, None));
+    assert!(image.broker(9).unwrap().supports_access, "0.5.0 would take it for a node of 0.1.0");
+}
+
+#[test]
+fn nothing_is_decided_before_the_raise_to_the_minimum() {
+    let mut rig = of_the_first_release();
+    rig.control.set_mode(Mode::Full);
+    rig.tick();
+    rig.control.set_mode(Mode::Commits);
+    assert_eq!(rig.register(1, registration(1, 1)).unwrap_err().code, ErrorCode::NotReady);
+    assert_eq!(rig.run(create("orders", 1, 1)).unwrap_err().code, ErrorCode::NotReady);
+    rig.pass(TIMEOUT_MS + TICK_MS, &[]);
+    assert_eq!(level(&rig), PREVIOUS);
+    rig.start(1);
 }

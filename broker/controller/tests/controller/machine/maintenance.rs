@@ -2,11 +2,11 @@
 
 use tidemark_controller::{
     Command, ControllerEffect, ControllerEvent, CreateTopic, ElectLeaders, Election,
-    RegisterBroker, SetDraining, UncleanElection,
+    RegisterBroker, SetDraining, Submission, UncleanElection,
     election::{Comparison, ElectCompared},
 };
 use tidemark_protocol::{
-    ErrorCode, Failure,
+    messages::ReplicaLog,
     messages::{TopicSettings, WantedState},
 };
 
@@ -144,9 +144,14 @@ fn an_unclean_election_is_reported() {
     rig.heartbeat(2, WantedState::Active).unwrap();
     assert_eq!(rig.partition(id).leader, None, "only 1 has every record");
     assert_eq!(audits(&rig), []);
-    let reports = [(2, Err(Failure::new(ErrorCode::UnsupportedApi, "unknown API")))];
+    let mut log = ReplicaLog::default();
+    log.broker_epoch = rig.epochs[&2];
+    log.leader_epoch = rig.partition(id).leader_epoch;
+    let reports = [(2, Ok(log))];
     let choice = Comparison::new(rig.machine.image(), id, &reports).unwrap().unclean().unwrap();
-    rig.machine.elect_compared(rig.now_ms, &ElectCompared::new(vec![choice])).unwrap();
+    rig.machine
+        .submit(rig.now_ms, &Submission::ElectCompared(ElectCompared::new(vec![choice])))
+        .unwrap();
     rig.flush();
     let leader_epoch = rig.partition(id).leader_epoch;
     let expected = UncleanElection {

@@ -10,10 +10,7 @@ use super::rig::Rig;
 
 /// Four brokers, and a partition on the first three.
 fn rig() -> (Rig, TopicPartition) {
-    let mut rig = Rig::passive();
-    rig.machine = rig.machine.with_verified_moves();
-    rig.tick();
-    (1..=3).for_each(|id| rig.start(id));
+    let mut rig = Rig::with_brokers(3);
     rig.create("orders", 1, 3);
     rig.start(4);
     let id = rig.ids("orders")[0];

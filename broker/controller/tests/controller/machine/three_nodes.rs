@@ -2,13 +2,13 @@
 //! leaderships of a failed node, whether it was the active controller or not, move within a second.
 
 mod founding;
+mod levels;
 
 use std::{collections::BTreeMap, path::Path};
 
-use bytes::Bytes;
 use tidemark_controller::{
-    AccessChange, Answer, Command, ControllerConfig, ControllerEffect, ControllerEvent,
-    ControllerMachine, Feature, FeatureLevel, Quorum, QuorumConfig, QuorumEvent, RaftQuorum, Token,
+    Answer, Command, ControllerConfig, ControllerEffect, ControllerEvent, ControllerMachine,
+    FeatureLevel, LevelPolicy, QuorumConfig, QuorumEvent, RaftQuorum, Token,
 };
 use tidemark_protocol::{
     BrokerEpoch, DirectoryId, ErrorCode, Failure, NodeId,
@@ -28,11 +28,10 @@ const TICK_MS: u64 = 20;
 type Machine = ControllerMachine<RaftQuorum<SimDisk>>;
 
 struct Cluster {
-    /// A node whose messages are those of the first release.
-    old: Option<NodeId>,
-    /// A node that supports feature level 2 at most.
-    of_level_2: Option<NodeId>,
-    initial_level: FeatureLevel,
+    /// A node whose messages report a lower feature level, and that level.
+    older: Option<(NodeId, FeatureLevel)>,
+    /// For the nodes that start next.
+    levels: LevelPolicy,
     disks: BTreeMap<NodeId, SimDisk>,
     nodes: BTreeMap<NodeId, Machine>,
     /// Brokers on the same nodes, with the epochs of their registrations.
@@ -47,27 +46,15 @@ fn voter(node: NodeId) -> VoterId {
     VoterId { node, directory: DirectoryId([u8::try_from(node).unwrap(); 16]) }
 }
 
-/// The message without its last field, which the first release does not send.
-fn as_of_first_release(message: &Bytes) -> Bytes {
-    const HEAD_BYTES: usize = 5;
-    let mut bytes = message.to_vec();
-    assert_eq!(bytes.pop(), Some(0xc3), "`true` in MessagePack");
-    assert_eq!(std::mem::replace(&mut bytes[HEAD_BYTES], 0x9d), 0x9e, "an array of 14");
-    let crc = crc32fast::hash(&bytes[HEAD_BYTES..]);
-    bytes[1..HEAD_BYTES].copy_from_slice(&crc.to_be_bytes());
-    bytes.into()
-}
-
 impl Cluster {
     fn new() -> Self {
-        Self::starting_at(FeatureLevel::V1)
+        Self::starting_at(FeatureLevel::LATEST)
     }
 
-    fn starting_at(initial_level: FeatureLevel) -> Self {
+    fn starting_at(initial: FeatureLevel) -> Self {
         let mut cluster = Self {
-            old: None,
-            of_level_2: None,
-            initial_level,
+            older: None,
+            levels: LevelPolicy { initial, ..LevelPolicy::default() },
             disks: BTreeMap::new(),
             nodes: BTreeMap::new(),
             epochs: BTreeMap::new(),
@@ -91,7 +78,7 @@ impl Cluster {
         let disk = self.disks[&node].clone();
         let (quorum, image) = RaftQuorum::open(disk, Path::new(DIR), voter(node), config).unwrap();
         let machine = ControllerMachine::new(quorum, image, ControllerConfig::default());
-        self.nodes.insert(node, machine.with_initial_level(self.initial_level));
+        self.nodes.insert(node, machine.with_levels(self.levels));
     }
 
     /// Kills the process, which closes its connections.
@@ -110,12 +97,11 @@ impl Cluster {
         while let Some((node, event)) = waiting.pop() {
             let Some(machine) = self.nodes.get_mut(&node) else { continue };
             let mut effects = Vec::new();
-            let sender = match &event {
-                ControllerEvent::Quorum(QuorumEvent::Received { from, .. })
-                    if self.of_level_2 == Some(from.node) =>
-                {
-                    FeatureLevel::V2
-                }
+            let sender = match (&event, self.older) {
+                (
+                    ControllerEvent::Quorum(QuorumEvent::Received { from, .. }),
+                    Some((node, level)),
+                ) if node == from.node => level,
                 _ => FeatureLevel::LATEST,
             };
             machine.step_from(self.now_ms, sender, event, &mut effects);
@@ -127,11 +113,6 @@ impl Cluster {
             for effect in effects {
                 match effect {
                     ControllerEffect::Send { to, message, .. } => {
-                        let message = if self.old == Some(node) {
-                            as_of_first_release(&message)
-                        } else {
-                            message
-                        };
                         let event = QuorumEvent::Received { from: voter(node), message };
                         sent.push((to.node, ControllerEvent::Quorum(event)));
                     }
@@ -163,6 +144,11 @@ impl Cluster {
                 drop(self.heartbeat(id));
             }
         }
+    }
+
+    fn pass(&mut self, ms: u64) {
+        let until_ms = self.now_ms + ms;
+        self.until(|cluster| cluster.now_ms >= until_ms);
     }
 
     /// Milliseconds until the condition holds.
@@ -226,7 +212,7 @@ impl Cluster {
 
 fn with_topic() -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.until(|cluster| cluster.active().is_some());
+    cluster.until(|cluster| cluster.nodes[&1].image().founding_level().is_some());
     for id in NODES {
         cluster.register(id, 1);
     }
@@ -303,84 +289,4 @@ fn brokers_can_restart_while_the_controllers_disks_are_full() {
             assert!(!cluster.nodes[&1].image().broker(id).unwrap().fenced, "{id} in run {run}");
         }
     }
-}
-
-/// They may be no brokers, so that the metadata says nothing of them.
-#[test]
-fn users_and_rules_wait_for_the_upgrade_of_controllers() {
-    let enforce = |on| Command::ChangeAccess { changes: vec![AccessChange::Enforce(on)] };
-    let mut cluster = Cluster::new();
-    cluster.until(|cluster| cluster.active().is_some());
-    let active = cluster.active().unwrap();
-    let mut others = NODES.into_iter().filter(|node| *node != active);
-    let (old, other) = (others.next().unwrap(), others.next().unwrap());
-    let is_known_as_old = |cluster: &Cluster| {
-        let voters = cluster.nodes[&active].quorum().status().voters;
-        voters.iter().any(|voter| voter.id.node == old && !voter.supports_access)
-    };
-    cluster.old = Some(old);
-    cluster.until(is_known_as_old);
-    for is_down in [false, true] {
-        if is_down {
-            cluster.kill(old);
-        }
-        let refused = cluster.run(enforce(true)).unwrap_err();
-        assert!(refused.message.contains(&format!("controller {old} ")), "{refused}");
-    }
-    cluster.old = None;
-    cluster.start(old);
-    cluster.until(|cluster| !is_known_as_old(cluster));
-    cluster.run(enforce(true)).unwrap();
-
-    // One that is down and has sent nothing since the active controller started holds nothing up.
-    cluster.kill(other);
-    cluster.kill(active);
-    cluster.start(active);
-    cluster.until(|cluster| cluster.active().is_some());
-    cluster.run(enforce(false)).unwrap();
-}
-
-#[test]
-fn the_feature_level_waits_for_controllers_that_are_no_brokers() {
-    let feature = Feature::new(FeatureLevel::V3, "tests");
-    let mut cluster = Cluster::new();
-    cluster.until(|cluster| cluster.active().is_some());
-    let active = cluster.active().unwrap();
-    let other = NODES.into_iter().find(|node| *node != active).unwrap();
-    let raise = |cluster: &mut Cluster| {
-        cluster.nodes.get_mut(&active).unwrap().raise_feature_level(cluster.now_ms, &feature)
-    };
-    let until_reported = |cluster: &mut Cluster, level| {
-        cluster.until(|cluster| {
-            let nodes = cluster.nodes[&active].feature_support(cluster.now_ms).unwrap();
-            let expected = |node| if node == other { level } else { Some(FeatureLevel::LATEST) };
-            nodes.iter().all(|one| one.level == expected(one.node))
-        })
-    };
-
-    cluster.of_level_2 = Some(other);
-    until_reported(&mut cluster, Some(FeatureLevel::V2));
-    let refused = raise(&mut cluster).unwrap_err().message;
-    assert!(refused.contains(&format!("controller {other} runs an earlier version")), "{refused}");
-
-    cluster.of_level_2 = None;
-    until_reported(&mut cluster, Some(FeatureLevel::LATEST));
-    cluster.kill(other);
-    let refused = raise(&mut cluster).unwrap_err().message;
-    assert!(refused.contains(&format!("controller {other} is down")), "{refused}");
-
-    cluster.start(other);
-    until_reported(&mut cluster, Some(FeatureLevel::LATEST));
-    raise(&mut cluster).unwrap();
-    cluster.until(|cluster| cluster.nodes.values().all(|node| node.image().has_feature(&feature)));
-
-    // The level survives restarts, and a controller below it no longer counts as alive.
-    cluster.kill(other);
-    cluster.start(other);
-    cluster.of_level_2 = Some(other);
-    cluster.until(|cluster| {
-        let voters = cluster.nodes[&active].quorum().status().voters;
-        voters.iter().all(|voter| voter.is_alive == (voter.id.node != other))
-    });
-    assert!(cluster.nodes[&other].image().has_feature(&feature));
 }

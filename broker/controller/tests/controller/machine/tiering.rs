@@ -1,6 +1,6 @@
 //! The floor below which a partition's records may be only in the bucket.
 
-use tidemark_controller::{ChangeTiering, ControllerEvent, FeatureLevel, Image};
+use tidemark_controller::{ChangeTiering, ControllerEvent, Image, Submission};
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition};
 
 use super::rig::Rig;
@@ -13,7 +13,7 @@ fn with_partition() -> (Rig, TopicPartition) {
 }
 
 fn change(rig: &mut Rig, change: &ChangeTiering) -> Result<(), Failure> {
-    let outcome = rig.machine.change_tiering(rig.now_ms, change);
+    let outcome = rig.machine.submit(rig.now_ms, &Submission::ChangeTiering(change.clone()));
     rig.flush();
     outcome
 }
@@ -28,7 +28,6 @@ fn only_the_current_leader_raises_the_floor_and_it_never_falls() {
     let (leader, epoch) = (rig.partition(id).leader.unwrap(), rig.partition(id).leader_epoch);
     change(&mut rig, &offload(id, epoch, 100)).unwrap();
     change(&mut rig, &offload(id, epoch, 50)).unwrap();
-    assert_eq!(rig.machine.image().feature_level(), FeatureLevel::V3);
 
     rig.event(ControllerEvent::ConnectionClosed { connection: leader.into() });
     let refused = change(&mut rig, &offload(id, epoch, 200)).unwrap_err();

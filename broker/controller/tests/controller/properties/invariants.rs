@@ -54,7 +54,8 @@ fn check_partition(image: &Image, topic: &Topic, partition: &Partition) {
         partition.leader.is_some() || !could_lead,
         "{partition:?}: the only replica could lead"
     );
-    if partition.is_reassigning() {
+    // A move that only removes replicas also waits for their verification.
+    if !partition.adding.is_empty() {
         let stay = replicas.difference(&removing);
         assert!(!stay.into_iter().all(|id| isr.contains(id)), "{partition:?}: complete");
     }

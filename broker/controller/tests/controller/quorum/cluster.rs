@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt::Write as _, io::Write as _, path::Path};
 
 use tidemark_controller::{
-    EntryId, Image, MetadataRecord, ProposeError, Quorum, QuorumAction, QuorumConfig, QuorumError,
-    QuorumEvent, RaftQuorum, VoterChange,
+    EntryId, FeatureLevel, Image, LogEntry, ProposeError, Quorum, QuorumAction, QuorumConfig,
+    QuorumError, QuorumEvent, RaftQuorum, Record, VoterChange,
 };
 use tidemark_protocol::{
     DirectoryId, NodeId, TopicId,
@@ -182,7 +182,7 @@ impl Cluster {
         let (quorum, image) = RaftQuorum::open(host.disk.clone(), Path::new(DIR), host.me, config)?;
         host.process = Some(Process {
             quorum,
-            image,
+            image: image.raised_to_minimum(),
             leads: false,
             voters: Vec::new(),
             phase_ms,
@@ -369,14 +369,14 @@ impl Cluster {
         self.topics += 1;
         let mut id = [0; 16];
         id[..8].copy_from_slice(&self.topics.to_be_bytes());
-        let record = MetadataRecord::TopicCreated {
+        let record = Record::TopicCreated {
             id: TopicId(id),
             name: format!("topic-{}", self.topics),
             settings: TopicSettings::new(),
             given: None,
         };
         let process = self.hosts.get_mut(&node).unwrap().process.as_mut().unwrap();
-        let proposed = process.quorum.propose(&[record]);
+        let proposed = process.quorum.propose(&LogEntry::new(FeatureLevel::MINIMUM, vec![record]));
         if let Ok(id) = &proposed {
             self.proposed.push(*id);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_controller::{Committed, EntryId, Image, MetadataRecord};
+use tidemark_controller::{Committed, EntryId, Image, Record};
 use tidemark_protocol::{NodeId, messages::VoterId};
 
 /// Everything observed so far.
@@ -11,7 +11,7 @@ pub(crate) struct Oracle {
     /// The leader of each term.
     leaders: BTreeMap<u64, VoterId>,
     /// Term and records of all delivered entries, by index.
-    committed: BTreeMap<u64, (u64, Vec<MetadataRecord>)>,
+    committed: BTreeMap<u64, (u64, Vec<Record>)>,
     /// The predecessor of every entry that has been in any log.
     before: BTreeMap<EntryId, Option<EntryId>>,
     /// The image at each index.

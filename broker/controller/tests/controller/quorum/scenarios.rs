@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use tidemark_controller::{MetadataRecord, ProposeError, Quorum, QuorumEvent, VoterChange};
+use tidemark_controller::{
+    FeatureLevel, LogEntry, ProposeError, Quorum, QuorumEvent, Record, VoterChange,
+};
 use tidemark_protocol::{
     NodeId, TopicId,
     messages::{TopicSettings, VoterId},
@@ -336,14 +338,14 @@ fn decide_large(cluster: &mut Cluster, leader: NodeId, count: u32, bytes: usize)
     for decision in 0..count {
         let mut id = [0xff; 16];
         id[..4].copy_from_slice(&decision.to_be_bytes());
-        let records = [MetadataRecord::TopicCreated {
+        let records = [Record::TopicCreated {
             id: TopicId(id),
             name: format!("large-{decision}"),
             settings: TopicSettings::new(),
             given: Some(given.clone()),
         }];
         let process = cluster.hosts.get_mut(&leader).unwrap().process.as_mut().unwrap();
-        process.quorum.propose(&records).unwrap();
+        process.quorum.propose(&LogEntry::new(FeatureLevel::MINIMUM, records.to_vec())).unwrap();
         cluster.step(leader, QuorumEvent::Flush);
         cluster.run(20);
     }

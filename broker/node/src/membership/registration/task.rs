@@ -21,7 +21,10 @@ use tokio::{
 use super::{ControllerRequest, Registration};
 use crate::{
     Node, RegistrationState,
-    membership::reachability::{self, Reachability},
+    membership::{
+        minimum_level,
+        reachability::{self, Reachability},
+    },
     monitor::task::judge_standing,
 };
 
@@ -73,7 +76,10 @@ impl RegistrationTask {
         loop {
             let is_reachable = *reachability.borrow() == Reachability::Reachable;
             let (now_ms, index) = (self.now_ms(), *assigned.borrow());
+            let has_level = minimum_level::is_reached(&self.node.image());
             let wanted = match *self.wanted.borrow() {
+                WantedState::ShutDown => WantedState::ShutDown,
+                _ if !has_level => WantedState::Fenced,
                 WantedState::Active if !is_reachable => WantedState::Fenced,
                 WantedState::Active => self.able_state(),
                 wanted => wanted,

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
-    BrokerId, NodeId,
+    BrokerId, NodeId, TimestampMs,
     messages::{FeatureLevels, MetadataResponse},
 };
 
@@ -26,8 +26,7 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Show the nodes and their versions, the controller, the feature level, and the number of topics
 ///
-/// The versions and the feature level show whether a rolling upgrade is complete. Releases before
-/// 0.4.0 all report version 0.1.0.
+/// The versions and the feature level show whether a rolling upgrade is complete.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -47,6 +46,10 @@ struct Info {
     dedicated_controllers: Vec<Controller>,
     /// `None`: the active controller did not report it.
     feature_level: Option<u8>,
+    /// Whether the level rises only with `tidemark cluster upgrade`.
+    feature_level_pinned: bool,
+    /// About when the level rises by itself. `None`: that is not scheduled.
+    feature_level_rises_at_ms: Option<TimestampMs>,
     /// Brokers and controllers.
     supported_levels: Vec<SupportedLevel>,
 }
@@ -62,8 +65,7 @@ impl Info {
     /// The cluster's level, then each group of nodes that supports the same level.
     fn level_summary(&self) -> String {
         let Some(cluster) = self.feature_level else {
-            return "unknown (the active controller is unreachable or runs an earlier version)"
-                .to_owned();
+            return "unknown (the active controller is unreachable)".to_owned();
         };
         let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for one in &self.supported_levels {
@@ -78,7 +80,12 @@ impl Info {
                 None => format!("nodes {list} are down"),
             }
         });
-        format!("{cluster} ({})", groups.collect::<Vec<_>>().join("; "))
+        let schedule = match self.feature_level_rises_at_ms {
+            _ if self.feature_level_pinned => ", pinned".to_owned(),
+            Some(at_ms) => format!(", rises at about {}", quantity::timestamp(at_ms)),
+            None => String::new(),
+        };
+        format!("{cluster}{schedule} ({})", groups.collect::<Vec<_>>().join("; "))
     }
 }
 
@@ -188,6 +195,8 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
         brokers: brokers.collect(),
         dedicated_controllers,
         feature_level: levels.as_ref().map(|levels| levels.cluster),
+        feature_level_pinned: levels.as_ref().is_some_and(|levels| levels.is_pinned),
+        feature_level_rises_at_ms: levels.as_ref().and_then(|levels| levels.rises_at_ms),
         supported_levels: supported.collect(),
     })?;
     Ok(Exit::Success)
@@ -221,12 +230,14 @@ mod tests {
             brokers: Vec::new(),
             dedicated_controllers: Vec::new(),
             feature_level: Some(2),
+            feature_level_pinned: true,
+            feature_level_rises_at_ms: None,
             supported_levels: (1..)
                 .zip(levels)
                 .map(|(node, level)| SupportedLevel { node, level })
                 .collect(),
         };
-        let expected = "2 (nodes 1, 4 support 3; node 2 supports 2; node 3 is down)";
+        let expected = "2, pinned (nodes 1, 4 support 3; node 2 supports 2; node 3 is down)";
         assert_eq!(info.level_summary(), expected);
     }
 }

@@ -1,7 +1,8 @@
-//! `tidemark cluster upgrade`: raise the feature level after a rolling upgrade.
+//! `tidemark cluster upgrade`: raise the feature level now, or keep it from rising by itself.
 
 use clap::Args;
 use serde::Serialize;
+use tidemark_client::Admin;
 use tidemark_protocol::messages::FeatureLevels;
 
 use crate::{
@@ -11,23 +12,32 @@ use crate::{
     session::Session,
 };
 
-/// The level of the first release that has this command.
-const DEFAULT_LEVEL_MIN: u8 = 4;
+/// The level to which brokers of this release raise a cluster at once.
+const MINIMUM_LEVEL: u8 = 5;
 
-/// Raise the feature level after all nodes are upgraded
+/// Raise the feature level now, or pin it
 ///
-/// This enables the protections that `tidemark cluster health` lists as inactive. It cannot be
+/// The level rises by itself seven days after every node supports a higher one. A raise cannot be
 /// undone: a release that does not support the level can no longer join the cluster or open its
 /// data directories. Every node must be up.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark cluster upgrade --dry-run
-  tidemark cluster upgrade --yes")]
+  tidemark cluster upgrade --yes
+  tidemark cluster upgrade --pin")]
 pub(crate) struct UpgradeArgs {
     /// The new feature level [default: that of the newest release in the cluster]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..))]
     level: Option<u8>,
+
+    /// Keep the level from rising by itself, so that a rollback stays possible
+    #[arg(long, conflicts_with_all = ["level", "unpin"])]
+    pin: bool,
+
+    /// Remove the pin: the level rises seven days after every node supports a higher one
+    #[arg(long, conflicts_with = "level")]
+    unpin: bool,
 
     #[command(flatten)]
     consent: Consent,
@@ -37,15 +47,13 @@ pub(crate) struct UpgradeArgs {
 struct Upgrade {
     previous_level: u8,
     feature_level: u8,
-    /// What the new level enables.
-    protections: Vec<&'static str>,
+    /// Always empty: every level that a cluster can be at has all protections.
+    protections: [&'static str; 0],
+    /// Whether the level rises only on request.
+    pinned: bool,
     dry_run: bool,
-}
-
-impl Upgrade {
-    fn new(previous_level: u8, feature_level: u8, dry_run: bool) -> Self {
-        Self { previous_level, feature_level, protections: Vec::new(), dry_run }
-    }
+    #[serde(skip)]
+    is_about_pin: bool,
 }
 
 impl Report for Upgrade {
@@ -53,15 +61,19 @@ impl Report for Upgrade {
 
     fn page(&self, page: &mut Page) {
         let (from, to) = (self.previous_level, self.feature_level);
+        let verb = if self.dry_run { "would be" } else { "is" };
         let summary = match self.dry_run {
+            _ if self.is_about_pin && self.pinned => {
+                format!("The feature level {verb} pinned at {to}")
+            }
+            _ if self.is_about_pin => format!(
+                "The feature level {to} {verb} unpinned; `tidemark cluster info` shows when it rises"
+            ),
             _ if from == to => format!("The feature level is {to} already"),
             true => format!("The feature level would rise from {from} to {to}"),
             false => format!("Raised the feature level from {from} to {to}"),
         };
         page.line(&summary, Tone::Plain);
-        for protection in &self.protections {
-            page.line(&format!("  {protection}"), Tone::Plain);
-        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -75,32 +87,56 @@ pub(super) async fn run(session: &Session, args: &UpgradeArgs) -> Result<Exit, C
         CliError::new(Exit::Conflict, "a node runs a release that does not report feature levels")
             .with_hint("upgrade all nodes first")
     })?;
-    let (from, mut to) = (levels.cluster, target(&levels, args.level)?);
-    if from < DEFAULT_LEVEL_MIN && to >= DEFAULT_LEVEL_MIN {
-        // Configured defaults wait for this level, and can delete records. Not every user may read them.
+    let mut upgrade = Upgrade {
+        previous_level: levels.cluster,
+        feature_level: levels.cluster,
+        protections: [],
+        pinned: levels.is_pinned,
+        dry_run: args.consent.dry_run,
+        is_about_pin: args.pin || args.unpin,
+    };
+    if upgrade.is_about_pin {
+        upgrade.pinned = args.pin;
+        if !args.consent.dry_run {
+            upgrade.feature_level = admin.pin_feature_level(args.pin).await?;
+        }
+    } else {
+        upgrade.feature_level = raise(&admin, &levels, args).await?;
+    }
+    session.output.print(&upgrade)?;
+    Ok(Exit::Success)
+}
+
+/// Returns the level that the cluster has afterwards, or would have.
+async fn raise(admin: &Admin, levels: &FeatureLevels, args: &UpgradeArgs) -> Result<u8, CliError> {
+    let from = levels.cluster;
+    let to = target(levels, args.level)?;
+    if from < MINIMUM_LEVEL {
+        // A cluster of 0.5.0 puts waiting `topic_defaults` into effect, which can delete records.
         for warning in admin.topic_defaults_warnings().await {
             output::note(format_args!("warning: {warning}"));
         }
     }
-    if to > from && !args.consent.dry_run {
-        if !args.consent.yes {
-            output::note(format_args!(
-                "This raises the feature level from {from} to {to}. After that, the cluster cannot \
-                 be downgraded to a release below level {to}."
-            ));
-        }
-        args.consent.obtain("Raise it?")?;
-        to = admin.raise_feature_level(to).await?;
+    if to == from || args.consent.dry_run {
+        return Ok(to);
     }
-    session.output.print(&Upgrade::new(from, to, args.consent.dry_run))?;
-    Ok(Exit::Success)
+    if !args.consent.yes {
+        output::note(format_args!(
+            "This raises the feature level from {from} to {to}. After that, the cluster cannot be \
+             downgraded to a release below level {to}."
+        ));
+    }
+    args.consent.obtain("Raise it?")?;
+    Ok(admin.raise_feature_level(to).await?)
 }
 
 /// The level to raise the cluster to, or the reason why the controller would refuse it.
 fn target(levels: &FeatureLevels, requested: Option<u8>) -> Result<u8, CliError> {
     let current = levels.cluster;
     let supported = levels.nodes.iter().filter_map(|node| node.supported);
-    let level = requested.unwrap_or(supported.fold(DEFAULT_LEVEL_MIN.max(current), u8::max));
+    let level = requested.unwrap_or(supported.fold(current, u8::max));
+    // The upgrade itself has raised the cluster past the levels of earlier releases.
+    let level = level.max(current.min(MINIMUM_LEVEL));
     if level < current {
         let message = format!("the feature level is {current} and cannot be lowered to {level}");
         return Err(CliError::new(Exit::Conflict, message));
@@ -132,13 +168,12 @@ mod tests {
             let nodes = (1..).zip(supported).map(|(node, level)| NodeLevel::new(node, level));
             target(&FeatureLevels::new(cluster, nodes.collect()), requested).ok()
         };
-        assert_eq!(target(1, [Some(4), Some(4)], None), Some(4));
-        assert_eq!(target(4, [Some(5), Some(5)], None), Some(5));
-        assert_eq!(target(1, [Some(4), Some(3)], Some(3)), Some(3));
-        assert_eq!(target(4, [Some(4), None], None), Some(4), "there is nothing to do");
-        assert_eq!(target(3, [Some(4), Some(3)], None), None);
-        assert_eq!(target(3, [Some(3), Some(3)], None), None);
-        assert_eq!(target(3, [Some(4), None], None), None);
-        assert_eq!(target(4, [Some(4), Some(4)], Some(3)), None);
+        assert_eq!(target(5, [Some(6), Some(6)], None), Some(6));
+        assert_eq!(target(1, [Some(5), Some(5)], None), Some(5));
+        assert_eq!(target(5, [Some(6), Some(6)], Some(4)), Some(5));
+        assert_eq!(target(6, [Some(6), None], None), Some(6), "there is nothing to do");
+        assert_eq!(target(5, [Some(6), Some(5)], None), None);
+        assert_eq!(target(5, [Some(6), None], None), None);
+        assert_eq!(target(6, [Some(6), Some(6)], Some(5)), None);
     }
 }

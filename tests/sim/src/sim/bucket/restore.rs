@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use tidemark_controller::{Command, DeleteTopic, FeatureLevel};
+use tidemark_controller::{Command, DeleteTopic, FeatureLevel, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId, Offset, TimestampMs, TopicId, TopicPartition,
     batch::{BatchBuilder, Record},
@@ -379,7 +379,8 @@ impl World {
         )?;
         let step = RestoreStep::Topics { topics: vec![(topic.id, "again".to_owned())] };
         self.restore_step(Some(RESTORED_ID), (None, None), step)?;
-        let command = Command::DeleteTopic(DeleteTopic::by_name(&topic.name)).encode();
+        let command = Command::DeleteTopic(DeleteTopic::by_name(&topic.name));
+        let command = Submission::Command(command).encode();
         let request = ControllerCommandRequest { command, timeout_ms: TIMEOUT_MS };
         self.retry(None, |world, node| {
             let deleted = world.call(node, &request)?.map(drop);

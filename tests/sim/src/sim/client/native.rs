@@ -1,6 +1,7 @@
 //! Encodes requests and decodes responses as frames of the native protocol.
 
 use bytes::Bytes;
+use tidemark_controller::Submission;
 use tidemark_protocol::{
     Failure, Offset,
     api::{self, Api},
@@ -27,7 +28,7 @@ pub(super) fn encode(correlation: Correlation, request: &Request, rack: Option<S
     let timeout_ms = BROKER_TIMEOUT_MS;
     match request.clone() {
         Request::Command(command) => {
-            let command = command.encode();
+            let command = Submission::Command(command).encode();
             frame(correlation, &ControllerCommandRequest { command, timeout_ms }, &[])
         }
         Request::Metadata => frame(correlation, &MetadataRequest::default(), &[]),

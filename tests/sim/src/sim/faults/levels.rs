@@ -1,18 +1,14 @@
-//! Node upgrades and downgrades while brokers request a higher feature level.
+//! Node upgrades and downgrades while an operator raises or pins the feature level.
 
-use tidemark_controller::{Feature, FeatureLevel};
+use tidemark_controller::FeatureLevel;
 
 use super::{FaultClass, NodeId, Verdict, World};
 
-/// The levels of the earlier releases that a node is downgraded to.
-const EARLIER: [FeatureLevel; 3] = [FeatureLevel::V2, FeatureLevel::V3, FeatureLevel::V4];
-/// The levels that brokers request.
-const REQUESTED: [FeatureLevel; 3] = [FeatureLevel::V3, FeatureLevel::V4, FeatureLevel::V5];
-const RAISE_TIMEOUT_MS: u32 = 4_000;
+const REQUEST_TIMEOUT_MS: u32 = 4_000;
 
 impl World {
-    /// Restarts a node with another release, and makes a random broker request a higher level
-    /// meanwhile. The operator does not check the cluster's level before a downgrade.
+    /// Restarts a node with another release, and may ask a random node to raise or pin the
+    /// level meanwhile. The operator does not check the cluster's level before a downgrade.
     pub(super) fn change_release(&mut self, id: NodeId) -> Verdict {
         self.injected(FaultClass::Release, id);
         let earlier =
@@ -22,16 +18,20 @@ impl World {
                 self.install(earlier, FeatureLevel::LATEST)?;
             }
             Some(_) if self.core.chance(700) => {}
-            _ => {
-                let level = *self.core.random.pick(&EARLIER);
-                self.install(id, level)?;
-            }
+            _ => self.install(id, FeatureLevel::MINIMUM)?,
         }
         let asking = *self.core.random.pick(&self.shape.nodes);
-        let feature = Feature::new(*self.core.random.pick(&REQUESTED), "the simulation");
-        self.with_process(asking, |process, _| {
-            process.broker.require_feature(feature, RAISE_TIMEOUT_MS);
-        });
+        if self.core.chance(600) {
+            self.model.levels.requested();
+            self.with_process(asking, |process, _| {
+                process.broker.raise_level(FeatureLevel::LATEST, REQUEST_TIMEOUT_MS);
+            });
+        } else if self.core.chance(500) {
+            let is_pinned = self.core.chance(500);
+            self.with_process(asking, |process, _| {
+                process.broker.pin_level(is_pinned, REQUEST_TIMEOUT_MS)
+            });
+        }
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! Targeted faults that wait for a specific moment, which random timing would rarely hit.
 
-use tidemark_controller::Command;
+use tidemark_controller::{Command, Submission};
 use tidemark_protocol::{api::Api, frame::FrameKind, messages::ControllerCommandRequest};
 
 use super::{
@@ -288,8 +288,8 @@ impl World {
         let is_change = |message: &Message| {
             frames(message, FrameKind::Request, Api::ControllerCommand).iter().any(|frame| {
                 let request = frame.message::<ControllerCommandRequest>();
-                let command = request.map(|request| Command::decode(&request.command));
-                matches!(command, Ok(Ok(Command::AlterPartitions(_))))
+                let command = request.map(|request| Submission::decode(&request.command));
+                matches!(command, Ok(Ok(Submission::Command(Command::AlterPartitions(_)))))
             })
         };
         if self.net.overtake(&mut self.core, pair, late_us, is_change) {

@@ -114,6 +114,11 @@ impl Pair {
         self.nodes.values_mut().for_each(|node| node.store.clone_from(&self.store));
     }
 
+    /// Makes a cluster begin like one of the first release. Call it before the first step.
+    pub(super) fn set_upgraded(&mut self, side: Side) {
+        self.shapes[side as usize].levels.was_upgraded = true;
+    }
+
     pub(super) fn has_bucket(&self) -> bool {
         self.store.is_some()
     }

@@ -35,6 +35,9 @@ const GROUPS: &str = "__groups";
 const LOCAL_GROUP: &str = "auditing";
 
 pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result<(), RunError> {
+    if pair.core.chance(250) {
+        pair.set_upgraded(Side::West);
+    }
     let mut workload = Workload::open(pair)?;
     let mut consumer = Consumer::new(PARTITIONS[0]);
     let (mut survivor, mut state) = (Survivor::start(pair)?, State::default());

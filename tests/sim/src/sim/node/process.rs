@@ -93,6 +93,7 @@ impl Process {
             },
             incarnation: IncarnationId(draw_id(io.core)),
             voters,
+            first_records: io.shape.levels.first_records(),
             level: node.level,
             bucket: None,
             queue_max: io.shape.queue_max,

@@ -24,7 +24,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> NodeConfig {
         ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
         ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
         ("dead_broker_timeout", &format!("{}ms", shape.dead_broker_ms)),
-        ("initial_feature_level", &shape.initial_level.to_string()),
+        ("initial_feature_level", &shape.levels.initial.to_string()),
         ("topic_defaults", topic_defaults(io)),
         ("rack", &rack_name(shape.rack_of(node.id))),
         ("network_threads", "1"),
@@ -81,5 +81,12 @@ pub(super) fn limits(shape: &Shape, seed: u64) -> Limits {
         ..GroupConfig::default()
     };
     let snapshot_every_bytes = shape.snapshot_every * 100;
-    Limits { seed, snapshot_every_bytes, metadata_bytes_max: 4 << 10, groups, transactions }
+    Limits {
+        seed,
+        upgrade_delay_ms: shape.levels.upgrade_delay_ms,
+        snapshot_every_bytes,
+        metadata_bytes_max: 4 << 10,
+        groups,
+        transactions,
+    }
 }

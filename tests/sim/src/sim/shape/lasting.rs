@@ -1,6 +1,5 @@
 //! The shape of a run with a lasting fault. It has no other faults, and all of it survives one node.
 
-use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{is_internal_topic, limits::BATCH_BYTES_MAX};
 
 use super::{Shape, TopicShape};
@@ -51,7 +50,7 @@ impl Shape {
             stalls_per_mille: 0,
             skews_ms: Vec::new(),
             dead_broker_ms: 0,
-            initial_level: FeatureLevel::LATEST,
+            levels: super::levels::LevelShape::default(),
             push_bytes: 64 << 10,
             session_timeout_ms: 900,
             stall_timeout_ms: 5_000,

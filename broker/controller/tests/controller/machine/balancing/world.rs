@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::{
-    Image, RegisterBroker,
-    balancing::{BALANCING, Balancer, ChangeBalancing, Measurement, Move, State},
+    Image, RegisterBroker, Submission,
+    balancing::{Balancer, ChangeBalancing, Measurement, Move, State},
     plan::{Goal, Kind, Reports},
 };
 use tidemark_protocol::{
@@ -92,7 +92,6 @@ impl World {
     }
 
     pub(super) fn switch(&mut self, is_enabled: bool, moves_max: u32) {
-        self.rig.machine.raise_feature_level(self.rig.now_ms, &BALANCING).unwrap();
         self.rig.flush();
         let mut request = BalancerRequest::default();
         (request.enabled, request.moves_max) = (Some(is_enabled), Some(moves_max));
@@ -100,7 +99,10 @@ impl World {
     }
 
     pub(super) fn submit(&mut self, change: &ChangeBalancing) {
-        self.rig.machine.change_balancing(self.rig.now_ms, change).unwrap();
+        self.rig
+            .machine
+            .submit(self.rig.now_ms, &Submission::ChangeBalancing(change.clone()))
+            .unwrap();
         self.rig.flush();
     }
 

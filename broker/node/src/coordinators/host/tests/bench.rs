@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use tidemark_controller::{Image, IncarnationId, MetadataRecord, TopicConfig};
+use tidemark_controller::{Image, IncarnationId, Record, TopicConfig};
 use tidemark_coordinator::Now;
 use tidemark_partitions::{
     flusher::Flusher,
@@ -61,7 +61,7 @@ pub(super) struct Bench {
 
 /// Two brokers, and a topic with a replica on each.
 fn image() -> Image {
-    let registered = |broker_id| MetadataRecord::BrokerRegistered {
+    let registered = |broker_id| Record::BrokerRegistered {
         broker_id,
         incarnation: IncarnationId([1; 16]),
         directory: DirectoryId([1; 16]),
@@ -71,9 +71,9 @@ fn image() -> Image {
         supports_access: true,
     };
     let (name, settings) = (Counter::TOPIC.to_owned(), TopicSettings::default());
-    let topic = MetadataRecord::TopicCreated { id: ID.topic_id, name, settings, given: None };
+    let topic = Record::TopicCreated { id: ID.topic_id, name, settings, given: None };
     let (topic_id, first_partition, replicas) = (ID.topic_id, 0, vec![vec![ME, OTHER]]);
-    let partitions = MetadataRecord::PartitionsAdded { topic_id, first_partition, replicas };
+    let partitions = Record::PartitionsAdded { topic_id, first_partition, replicas };
     let mut image = Image::default();
     for (index, records) in
         [vec![registered(ME)], vec![registered(OTHER)], vec![topic, partitions]].iter().enumerate()
