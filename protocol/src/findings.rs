@@ -1,4 +1,4 @@
-//! What the copy of a mirrored partition has found, as the metadata stores it from feature level 5 on.
+//! What the copy of a mirrored partition has found, as the metadata stores it.
 //!
 //! A report only raises offsets, and clears only the checks that end below what was checked. Reports of
 //! one leader can therefore be repeated or reordered without hiding a finding.

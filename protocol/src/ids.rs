@@ -27,8 +27,7 @@ pub type TimestampMs = i64;
 /// "No timestamp", as Kafka writes it.
 pub const NO_TIMESTAMP: TimestampMs = -1;
 
-/// The internal topic of the schema registry. Earlier releases left all other names to users, so it has
-/// one that they are unlikely to have chosen.
+/// The internal topic of the schema registry. Users are unlikely to have chosen its name.
 pub const REGISTRY_TOPIC: &str = "__tidemark_registry";
 /// The internal topic of the audit log. No release lets a user create a topic with `+` in its name.
 /// Metadata includes it only if a request names it.

@@ -479,8 +479,7 @@ fn mark_deleted<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
     disk.sync_dir(dir).or_else(unless_missing)
 }
 
-/// Deletes `partition.meta` durably, and then the rest. A full disk may have refused the mark, and an
-/// earlier release ignores it.
+/// Deletes `partition.meta` durably, and then the rest. A full disk may have refused the mark.
 fn delete_marked<D: Disk>(disk: &D, dir: &Path) -> Result<(), DiskError> {
     if !disk.exists(dir)? {
         return Ok(());

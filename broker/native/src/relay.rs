@@ -95,7 +95,7 @@ async fn open(broker: &Guarded, frame: &Frame) -> Result<Option<Halves>, Failure
     let opened = dial::open(&address, protection).await;
     let (mut halves, is_encrypted) = opened.map_err(|error| unreachable(broker_id, &error))?;
     let actor = DeclareActorRequest::new(broker.actor());
-    // A broker of an earlier release refuses `declare_actor`, which only affects its audit events.
+    // A refusal of `declare_actor` only affects that broker's audit events.
     drop(ask(&mut halves, &actor).await.map_err(|error| unreachable(broker_id, &error))?);
     // Without TLS the connection is anonymous, like all others of a cluster that has no certificates.
     if let Some(user) = user.filter(|_| is_encrypted) {

@@ -7,7 +7,6 @@
 use std::{
     collections::BTreeMap,
     fmt, io,
-    panic::{RefUnwindSafe, UnwindSafe},
     sync::{Arc, Mutex, PoisonError},
     thread,
     time::Duration,
@@ -69,10 +68,6 @@ pub struct Tasks {
     /// `None` outside of the simulator.
     pub sandbox: Option<Arc<dyn Sandbox>>,
 }
-
-// As in the first release: the register ignores poisoning, and only the simulator has a sandbox.
-impl UnwindSafe for Tasks {}
-impl RefUnwindSafe for Tasks {}
 
 /// Where work runs that waits for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

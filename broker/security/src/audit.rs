@@ -26,7 +26,7 @@ pub use self::action::Action;
 use self::{lines::Lines, queue::Queue};
 use crate::access::{Caller, Identity};
 
-/// The message of a log line, unless earlier releases had another for the event.
+/// The message of a log line, unless the event has its own.
 const MESSAGE: &str = "audit event";
 
 #[derive(Debug)]

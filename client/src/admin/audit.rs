@@ -47,8 +47,8 @@ impl Admin {
     /// Finds the newest events that match the query. The timeout applies to each page of the log.
     ///
     /// # Errors
-    /// When the user may not alter the cluster, the cluster is below feature level 4, or the audit
-    /// topic cannot be read. A node that does not respond is one of the result's gaps.
+    /// When the user may not alter the cluster, or the audit topic cannot be read.
+    /// A node that does not respond is one of the result's gaps.
     pub async fn search_audit(&self, query: &AuditQuery) -> Result<AuditResult, AdminError> {
         let mut matches = Matches::new(query.limit);
         let mut request = SearchAuditRequest::new(query.clone(), None);

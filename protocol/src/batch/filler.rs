@@ -31,7 +31,7 @@ pub fn barrier(timestamp_ms: TimestampMs) -> Batch {
 }
 
 /// A [`barrier`] after which the source's idempotent producers may continue, if their ids are at least
-/// `kept_from`. Earlier releases take it for a plain one.
+/// `kept_from`.
 pub fn barrier_keeping(timestamp_ms: TimestampMs, kept_from: i64) -> Batch {
     barrier_with(timestamp_ms, &[&BARRIER_VALUE[..], &kept_from.to_be_bytes()].concat())
 }

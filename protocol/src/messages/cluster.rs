@@ -122,7 +122,7 @@ pub struct HeartbeatRequest {
     /// How far the broker has followed the metadata (exclusive).
     pub metadata_index: u64,
     pub wanted: WantedState,
-    /// Whether this build reads metadata about users and rules. The first release does not.
+    /// Always true. 0.5.0 refuses a broker that does not send it.
     #[serde(default)]
     pub supports_access: bool,
 }

@@ -41,7 +41,7 @@ pub struct ReplicaLog {
     pub log_end_offset: Offset,
     /// The newest epoch in the log's history.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Exclusive end of the records that the replica knows to be committed. 0 below feature level 4.
+    /// Exclusive end of the records that the replica knows to be committed.
     pub committed_offset: Offset,
     /// The start of the first corrupt range of offsets, and the exclusive end of the last. An empty
     /// range at the log end says that the log may lack its newest records.

@@ -21,8 +21,7 @@ pub struct MirrorConfig {
     pub throttle: Option<u64>,
     /// Whether ACLs and quotas are copied too.
     pub copies_access: bool,
-    /// The groups that are copied. Any pattern requires feature level 4; without one the field is
-    /// left out, as the metadata of level 3 requires.
+    /// The groups that are copied. Without a pattern the field is left out.
     #[serde(default, skip_serializing_if = "GroupPatterns::is_empty")]
     pub groups: GroupPatterns,
 }
@@ -99,13 +98,12 @@ pub enum MirrorAction {
     CheckPromotion { topics: Vec<String>, force: bool },
     /// Like `Delete`, and removes the copied ACLs and quotas that no promoted topic may need.
     DeleteWithAccess,
-    /// Like `Promote` and `CheckPromotion`, with further options. It requires feature level 5.
+    /// Like `Promote` and `CheckPromotion`, with further options.
     PromoteWith(PromotionOptions),
     /// Like `Start` with `adopt`, for a source that was promoted from this cluster. It also copies access
-    /// if the source's mirror did. It requires feature level 5.
+    /// if the source's mirror did.
     FailBack { config: MirrorConfig, dry_run: bool },
-    /// Forgets the stored findings about these topics, or all of the mirror's if `topics` is empty. It
-    /// requires feature level 5.
+    /// Forgets the stored findings about these topics, or all of the mirror's if `topics` is empty.
     Accept { topics: Vec<String> },
 }
 
@@ -328,7 +326,7 @@ pub struct CopyProgress {
     pub is_following: bool,
     /// Whether the barrier of a promotion is committed.
     pub is_sealed: bool,
-    /// The copy has followed the source's log start up to here. `None` from an earlier release.
+    /// The copy has followed the source's log start up to here.
     #[serde(default)]
     pub log_start: Option<Offset>,
     /// Whether its keys have yet to be compared with the source's after an interruption.

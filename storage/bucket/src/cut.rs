@@ -28,7 +28,7 @@ pub struct Cut {
     /// Unique to each attempt to commit. It begins with [`CutWriter::id`].
     pub(crate) writer: String,
     /// The bucket has all that was committed before any broker's clock showed this time. 0 until the
-    /// first copy is complete. `None`: some brokers run an earlier release.
+    /// first copy is complete. `None`: the backup has records of 0.3.0, which kept no cut.
     pub at_ms: Option<TimestampMs>,
     /// Whether the clock has been set back before `at_ms`, so that records with earlier times may be missing.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -37,10 +37,6 @@ pub struct FileSlice {
     origin: Option<(Arc<dyn Verifier>, BatchStart)>,
 }
 
-// Programs may rely on these, and `dyn Verifier` would take them away. A panic while verifying leaves the slice unchanged.
-impl std::panic::UnwindSafe for FileSlice {}
-impl std::panic::RefUnwindSafe for FileSlice {}
-
 /// Where a batch begins in its file, and its base offset.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchStart {

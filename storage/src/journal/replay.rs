@@ -134,7 +134,7 @@ pub(crate) fn replay<D: Disk>(
 }
 
 /// Whether the last process left a journal, of which no file exists now. That does not stop the
-/// start: in earlier releases, deleting the journal is how an operator accepts its loss.
+/// start: deleting the journal is one way for an operator to accept its loss.
 fn was_deleted<D: Disk>(data_dir: &DataDir<D>) -> Result<bool, DiskError> {
     // An earlier release replays the journal without removing the marker.
     let was_deleted = data_dir.disk().exists(&data_dir.root().join(MARKER_FILE))?

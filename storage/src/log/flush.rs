@@ -13,7 +13,6 @@
 use std::{
     fmt,
     ops::Range,
-    panic::AssertUnwindSafe,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -50,9 +49,8 @@ pub struct FlushJob<D: Disk> {
     sync_names: bool,
     recovery_point: Option<RecoveryPoint>,
     truncations: u64,
-    /// Why the cached batches could not be written. The job then only reports this error. The wrapper
-    /// keeps the job `UnwindSafe`, which programs may rely on.
-    write_error: Option<AssertUnwindSafe<DiskError>>,
+    /// Why the cached batches could not be written. The job then only reports this error.
+    write_error: Option<DiskError>,
 }
 
 /// The unsynced bytes of one segment.
@@ -114,7 +112,7 @@ impl<D: Disk> FlushJob<D> {
         if self.shared.is_fenced() {
             return Err(FlushError::Fenced);
         }
-        if let Some(AssertUnwindSafe(error)) = self.write_error.take() {
+        if let Some(error) = self.write_error.take() {
             return Err(self.fail(error));
         }
         self.make_durable().map_err(|error| self.fail(error))?;
@@ -247,7 +245,7 @@ impl<D: Disk> Log<D> {
         if self.flushing.strong_count() > 0 || self.shared.is_fenced() {
             return None;
         }
-        let write_error = self.write_cached().err().map(AssertUnwindSafe);
+        let write_error = self.write_cached().err();
         self.release_entries_if_synced();
         // The epochs of journaled batches are saved already. Leaving later ones to the next job lets
         // this one succeed on a full disk.

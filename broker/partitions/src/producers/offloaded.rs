@@ -18,8 +18,7 @@ use tidemark_storage::{DiskError, Summary};
 
 use super::Producers;
 
-/// Precedes the snapshot in a partial summary. It is no version of a snapshot, so earlier releases
-/// ignore the summary.
+/// Precedes the snapshot in a partial summary. It differs from every version of a snapshot.
 const PARTIAL_VERSION: u8 = 0x81;
 /// Leaves room for the headers of a batch and its record.
 const SNAPSHOT_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;

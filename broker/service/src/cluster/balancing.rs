@@ -141,10 +141,7 @@ async fn configure(
     for (name, old, new) in values.into_iter().filter(|(.., new)| new.is_some()) {
         attempt.note(name, Some(old), new);
     }
-    let change = ChangeBalancing::Configure(request);
-    // An active controller of an earlier release could not say why it refuses.
-    image.has_balancing_change(&change)?;
-    submit(&broker, change, wait).await
+    submit(&broker, ChangeBalancing::Configure(request), wait).await
 }
 
 /// The name of the state, its reason, and the brokers' load, for a balancer that is switched on.

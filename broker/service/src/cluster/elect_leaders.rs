@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_cluster::{controller_client::UNDECODABLE, peers::pause};
+use tidemark_cluster::peers::pause;
 use tidemark_controller::{
     Answer, Command, Image,
     command::{self, ElectLeaders},
@@ -48,16 +48,10 @@ async fn elect(
         (Election::Unclean, Some(_)) if request.partitions.is_empty() => {
             return Err(invalid("an unclean election of a given broker must name its partitions"));
         }
-        (Election::Unclean, to) => match elect_unclean(&broker, &request).await {
-            // The active controller is of an earlier release, and cannot compare logs.
-            Err(failure) if failure.message.contains(UNDECODABLE) => match to {
-                None => command::Election::Unclean,
-                Some(_) => {
-                    return Err(invalid("upgrade the active controller to choose the broker"));
-                }
-            },
-            outcome => return outcome.map(|partitions| ElectLeadersResponse { partitions }),
-        },
+        (Election::Unclean, _) => {
+            let partitions = elect_unclean(&broker, &request).await?;
+            return Ok(ElectLeadersResponse { partitions });
+        }
         (Election::Transfer, None) => {
             return Err(invalid("a leadership transfer requires a target broker"));
         }

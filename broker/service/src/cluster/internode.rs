@@ -116,7 +116,7 @@ async fn execute(
     }
     let is_registration = matches!(command, Command::RegisterBroker(_));
     let committed = local(broker)?.command(sender, command).await.inspect_err(|failure| {
-        // A broker of an earlier version does not log why it is refused.
+        // The refused broker may be too old to log the reason itself.
         if is_registration && failure.code == ErrorCode::InvalidRequest {
             tracing::warn!(reason = failure.message, "refused to register a broker");
         }

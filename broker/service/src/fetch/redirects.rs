@@ -1,7 +1,7 @@
 //! Sends a consumer from the leader to a follower in its rack (KIP-392).
 //!
 //! The leader cannot know that the consumer is able to read there: the follower may be unreachable
-//! for it, have a corrupt log, or run an older release. So each connection remembers its redirects.
+//! for it, or have a corrupt log. So each connection remembers its redirects.
 //! If the consumer returns without progress, the leader serves it for a while, and for longer each
 //! time.
 

@@ -127,7 +127,7 @@ pub(super) async fn describe(client: &Client, name: &str) -> Result<Described, C
              topic {name}'`"
         ));
     }
-    // The metadata has only the settings of the first release.
+    // The metadata lacks these settings.
     let mut settings = topic.settings;
     let is_added = |name: &str| ADDED_SETTINGS.iter().any(|beginning| name.starts_with(beginning));
     let added = described.into_iter().filter(|it| is_added(&it.name) && it.source != "default");
