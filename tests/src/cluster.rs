@@ -49,7 +49,7 @@ pub struct ClusterConfig {
     pub disk: Disk,
     /// The credentials with which the harness initially connects, or `None` for plaintext.
     pub security: Option<Security>,
-    /// The `tidemarkd` that nodes run until [`Cluster::upgrade`], or `None` for the current build.
+    /// The `tidemarkd` that nodes run at first, or `None` for the current build.
     pub program: Option<PathBuf>,
 }
 
@@ -262,13 +262,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node gracefully and restarts it with the current build. Waits until its replicas
-    /// have caught up.
-    pub fn upgrade(&mut self, id: NodeId) -> Result<()> {
-        self.restart_with(id, None)
-    }
-
-    /// Like [`Cluster::upgrade`], with the `tidemarkd` of another build if one is given.
+    /// Stops a node gracefully and restarts it with this `tidemarkd`, or else with the current build.
+    /// Waits until its replicas have caught up.
     pub fn restart_with(&mut self, id: NodeId, program: Option<&Path>) -> Result<()> {
         self.terminate(id)?;
         self.node_mut(id)?.config.program = program.map(Path::to_owned);

@@ -11,6 +11,9 @@ use tidemark_tests::{
     wait::eventually,
 };
 
+/// Every cluster reaches this level without a command, and stays there so that 0.5.0 can return.
+const UPGRADED_LEVEL: u8 = 5;
+
 /// The expected contents of a cluster.
 pub(super) struct Contents {
     /// The feature level at which the fixture was written.
@@ -27,7 +30,7 @@ impl Contents {
     pub(super) fn check(&self, brokers: &[Broker]) -> Result<()> {
         let cli = cli(brokers);
         let info = ask(&cli, &["cluster", "info"]);
-        ensure!(info["feature_level"].as_u64() >= Some(self.level.into()), "{info}");
+        ensure!(info["feature_level"] == UPGRADED_LEVEL, "{info}");
         self.check_topics(&cli)?;
         self.check_records(&cli)?;
         self.check_transactions(&cli)?;
