@@ -32,7 +32,7 @@ use tidemark_runtime::long_scan::long_scan;
 use tidemark_tiering::schedule::{self, Attempt, Schedule};
 use tokio::{sync::watch, time::sleep};
 
-pub use self::participant::take_part;
+pub(crate) use self::participant::take_part;
 use crate::{
     Context,
     catalog::{committed_image, is_in_charge},
@@ -51,7 +51,7 @@ const KEPT_MIN: Duration = Duration::from_mins(10);
 
 /// A round of the catalog and the cut that has succeeded.
 #[derive(Clone, Copy, Debug)]
-pub struct Round {
+pub(crate) struct Round {
     pub(super) began: Instant,
     pub(super) is_complete: bool,
 }

@@ -16,7 +16,7 @@ use tidemark_service::{Guarded, topic};
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub async fn describe_bucket(
+pub(crate) async fn describe_bucket(
     broker: Guarded,
     request: DescribeBucketRequest,
 ) -> Result<DescribeBucketResponse, Failure> {

@@ -5,18 +5,19 @@
 
 mod catalog;
 mod compacted;
-pub mod consistent;
+mod consistent;
 mod copier;
 mod cut;
-pub mod describe;
+mod describe;
+pub mod entry;
 mod import;
 mod offload;
 mod outdated;
 mod producers;
-pub mod progress;
+mod progress;
 mod purge;
 mod reconcile;
-pub mod restore;
+mod restore;
 mod space;
 mod upload;
 mod verify;
@@ -71,7 +72,7 @@ impl Context<'_> {
 }
 
 /// Runs until `shutdown`. What is not copied by then is left to the next leaders.
-pub async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
+async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
     let node = &*coordinators.node;
     let Some(handle) = &node.bucket else { return };
     let context = Context { node, handle };

@@ -18,7 +18,7 @@ use tidemark_runtime::long_scan::long_scan;
 const TRIMMED_MAX: usize = 10_000;
 
 /// Serves [`BackupProgressRequest`].
-pub async fn report(
+pub(crate) async fn report(
     node: &Node,
     request: &BackupProgressRequest,
 ) -> Result<BackupProgressResponse, Failure> {

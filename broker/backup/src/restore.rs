@@ -14,7 +14,7 @@ mod leader_racks;
 mod origins;
 mod partition;
 mod positions;
-pub mod queues;
+pub(crate) mod queues;
 mod receipts;
 mod report;
 mod saved;
@@ -63,7 +63,10 @@ struct Restore<'a> {
     in_flight: Semaphore,
 }
 
-pub async fn restore(broker: Guarded, request: RestoreRequest) -> Result<RestoreResponse, Failure> {
+pub(crate) async fn restore(
+    broker: Guarded,
+    request: RestoreRequest,
+) -> Result<RestoreResponse, Failure> {
     let attempt = audit::cluster::restore(&broker, &request);
     attempt.run_and(|broker| restore_step(broker, request), audit::cluster::restored).await
 }

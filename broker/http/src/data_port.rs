@@ -116,21 +116,21 @@ impl Api {
     }
 
     /// Serves a connection until it ends. `None`: `close` has ended it.
-    pub async fn serve(
+    pub fn serve(
         self: &Arc<Self>,
         socket: Socket,
         version: Version,
         caller: Caller,
         close: Shutdown,
         slot: ConnectionSlot,
-    ) -> Option<Closed> {
+    ) -> BoxFuture<'_, Option<Closed>> {
         let (broker, is_encrypted) = (&self.broker, matches!(socket, Socket::Right(_)));
         let ledger = Ledger::new(broker.memory.api.clone());
         let peer = Peer { caller, is_encrypted, version, close, ledger };
         let (send, idle) = (broker.config.send_timeout, broker.config.idle_timeout);
         let timeouts = Timeouts { header: HEADER_TIMEOUT, send, idle, close: CLOSE_TIMEOUT };
         let routes = Arc::new(Routes(Arc::clone(self), slot));
-        connection::serve(socket, peer, routes, timeouts, &broker.tasks).await
+        Box::pin(connection::serve(socket, peer, routes, timeouts, &broker.tasks))
     }
 
     async fn respond(

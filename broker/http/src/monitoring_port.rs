@@ -89,7 +89,7 @@ impl HttpServer {
     }
 
     /// Serves until shutdown, then finishes the requests in progress.
-    pub async fn run(self, shutdown: Shutdown) {
+    pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
         let router = Router::new()
             .route("/", get(index))
             .route("/metrics", get(metrics))
@@ -101,7 +101,7 @@ impl HttpServer {
             .fallback(not_found)
             .layer(middleware::from_fn_with_state(self.gate.clone(), gate::check));
         let routes = Arc::new(Routes(TowerToHyperService::new(router)));
-        connections::run(self.listener, self.gate, routes, shutdown).await;
+        Box::pin(connections::run(self.listener, self.gate, routes, shutdown))
     }
 }
 

@@ -37,8 +37,9 @@ use std::{
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
+use futures_util::future::BoxFuture;
 use tidemark_connection::{
-    FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started,
+    Closed, Connection, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started,
 };
 use tidemark_controller::{Image, Topic};
 use tidemark_mirror::Mirrors;
@@ -115,6 +116,15 @@ struct Context {
     has_produced: bool,
     version: i16,
     client_id: Option<StrBytes>,
+}
+
+/// Serves a connection until it ends or `stop` completes. The future is boxed, so that this crate
+/// compiles the request path, and not the caller's.
+pub fn serve(
+    connection: Connection<KafkaHandler>,
+    stop: BoxFuture<'_, Closed>,
+) -> BoxFuture<'_, Closed> {
+    Box::pin(connection.run(stop))
 }
 
 impl KafkaHandler {

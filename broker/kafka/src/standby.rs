@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use tidemark_connection::{FramingError, Pending, Reply, Started};
-use tidemark_mirror::standby::serve::read_state;
+use tidemark_mirror::entry::read_state;
 use tidemark_protocol::{
     ErrorCode, Failure,
     kafka::messages::api_versions_response::ApiVersion,
@@ -65,7 +65,7 @@ pub(super) fn begin(handler: &KafkaHandler, Request { correlation, body }: Reque
     let request = messagepack::decode::<StateRequest>(&body, REQUEST_PARTITIONS_MAX);
     let reply = async move {
         let outcome = match request {
-            Ok(request) => read_state(&mirrors, &broker, request, is_encrypted).await,
+            Ok(request) => read_state(mirrors, broker, request, is_encrypted).await,
             Err(error) => Err(Failure::new(ErrorCode::UnsupportedApi, error.to_string())),
         };
         let mut body = Vec::new();

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// A mirror acts with the source's credentials, so even a check needs an administrator.
-pub async fn change_mirror(
+pub(crate) async fn change_mirror(
     mirrors: Arc<Mirrors>,
     broker: Guarded,
     request: ChangeMirrorRequest,
@@ -84,7 +84,7 @@ async fn change(
     allowed(&broker, Operation::Alter, timeout_ms, changing).await
 }
 
-pub async fn describe_mirrors(
+pub(crate) async fn describe_mirrors(
     mirrors: Arc<Mirrors>,
     broker: Guarded,
     request: DescribeMirrorsRequest,
@@ -127,7 +127,7 @@ impl MirrorHealth for Mirrors {
     }
 }
 
-pub async fn verify_mirror(
+pub(crate) async fn verify_mirror(
     mirrors: Arc<Mirrors>,
     broker: Guarded,
     request: VerifyMirrorRequest,

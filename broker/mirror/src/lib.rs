@@ -3,29 +3,30 @@
 //! Every broker runs a [`copier`] for each mirror, for the partitions that it leads. One broker also
 //! runs the mirror's [`supervisor`], for everything else.
 
-pub(crate) mod access;
+mod access;
 mod audit;
-pub(crate) mod check;
+mod check;
 mod client;
 mod connection;
 mod copier;
+pub mod entry;
 mod fetch;
-pub(crate) mod findings;
-pub mod handlers;
+mod findings;
+mod handlers;
 mod inventory;
 mod leaders;
 mod log;
 mod membership;
-pub mod offsets;
+mod offsets;
 mod pace;
-pub mod progress;
-pub(crate) mod promote;
+mod progress;
+mod promote;
 mod source;
-pub mod standby;
+mod standby;
 mod stored;
 mod supervisor;
 mod topics;
-pub(crate) mod verify;
+mod verify;
 
 use std::{
     collections::BTreeMap,
@@ -98,7 +99,7 @@ impl Mirrors {
     }
 
     /// Returns once this node's metadata has the change.
-    pub async fn submit(&self, change: ChangeMirror) -> Result<(), Failure> {
+    pub(crate) async fn submit(&self, change: ChangeMirror) -> Result<(), Failure> {
         let is_done = |image: &Image| image.has_mirror_change(&change) == Ok(true);
         let (submission, images) =
             (Submission::ChangeMirror(change.clone()), self.node.images.clone());
@@ -117,7 +118,7 @@ impl Mirrors {
 }
 
 /// Runs the tasks of each mirror for as long as it exists.
-pub async fn run(mirrors: Arc<Mirrors>, shutdown: Shutdown) {
+async fn run(mirrors: Arc<Mirrors>, shutdown: Shutdown) {
     let (mut images, mut newest) = (mirrors.node.images.clone(), 0);
     let mut running: BTreeMap<(String, i64), Shutdown> = BTreeMap::new();
     loop {

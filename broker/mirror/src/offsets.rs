@@ -1,6 +1,6 @@
 //! Copies the committed offsets of the source's groups.
 
-pub mod removed;
+pub(crate) mod removed;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -341,7 +341,7 @@ fn request_for<'a>(
 }
 
 /// Passes offsets to this broker's coordinators, unless a later reading has reached them.
-pub async fn receive(
+pub(crate) async fn receive(
     mirrors: &Mirrors,
     request: MirrorOffsetsRequest,
 ) -> Result<MirrorOffsetsResponse, Failure> {

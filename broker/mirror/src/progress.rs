@@ -40,7 +40,7 @@ pub(super) struct Gathered {
 }
 
 /// A page of this broker's partitions. The first has its findings too.
-pub fn local(mirrors: &Mirrors, request: &MirrorProgressRequest) -> MirrorProgressResponse {
+pub(crate) fn local(mirrors: &Mirrors, request: &MirrorProgressRequest) -> MirrorProgressResponse {
     let mut response = MirrorProgressResponse::default();
     let Some(state) = lock(&mirrors.states).get(&request.name).cloned() else { return response };
     let (image, now_ms) = (mirrors.node.image(), mirrors.node.clock.wall_ms());

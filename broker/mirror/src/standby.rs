@@ -3,12 +3,12 @@
 
 mod queue_doubts;
 mod queue_source;
-pub mod queue_store;
+pub(crate) mod queue_store;
 mod queues;
 mod remote_registry;
 mod schema_source;
 mod schemas;
-pub mod serve;
+pub(crate) mod serve;
 pub(crate) mod settings;
 mod topic_defaults;
 mod users;

@@ -2,12 +2,9 @@
 
 use std::sync::Arc;
 
-use tidemark_backup::{describe::describe_bucket, restore};
+use tidemark_backup::entry as backup;
 use tidemark_connection::{Pending, ProtocolHandler as _, Started};
-use tidemark_mirror::{
-    handlers::{change_mirror, describe_mirrors, verify_mirror},
-    standby::queue_store,
-};
+use tidemark_mirror::entry as mirror;
 use tidemark_node::{
     balancer::reports,
     coordinators::markers::write_markers,
@@ -242,44 +239,32 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         }
 
         // Backups
-        Api::DescribeBucket => replier.respond(&frame, describe_bucket),
-        Api::Restore => replier.respond(&frame, restore::restore),
-        Api::BackupProgress => replier.respond(&frame, async |broker, request| {
-            tidemark_backup::progress::report(&broker, &request).await
-        }),
-        Api::ConsistentCut => replier.respond(&frame, async |broker, request| {
-            tidemark_backup::consistent::take_part(&broker.coordinators, request).await
-        }),
+        Api::DescribeBucket => replier.respond(&frame, backup::describe_bucket),
+        Api::Restore => replier.respond(&frame, backup::restore),
+        Api::BackupProgress => replier.respond(&frame, backup::local_progress),
+        Api::ConsistentCut => replier.respond(&frame, backup::take_part_in_cut),
         Api::RecordTrims => {
             replier.respond(&frame, |broker, request| cluster::record_trims(&broker, request))
         }
-        Api::RestoreQueue => replier.respond(&frame, async |broker, request| {
-            restore::queues::store(&broker.coordinators, request).await
-        }),
+        Api::RestoreQueue => replier.respond(&frame, backup::restore_queue),
 
         // Mirrors
-        Api::ChangeMirror => replier.respond_with(mirrors, &frame, change_mirror),
-        Api::DescribeMirrors => replier.respond_with(mirrors, &frame, describe_mirrors),
-        Api::VerifyMirror => replier.respond_with(mirrors, &frame, verify_mirror),
+        Api::ChangeMirror => replier.respond_with(mirrors, &frame, mirror::change_mirror),
+        Api::DescribeMirrors => replier.respond_with(mirrors, &frame, mirror::describe_mirrors),
+        Api::VerifyMirror => replier.respond_with(mirrors, &frame, mirror::verify_mirror),
         Api::MirrorProgress => {
-            replier.respond_with(mirrors, &frame, async |mirrors, _, request| {
-                Ok(tidemark_mirror::progress::local(&mirrors, &request))
-            })
+            replier.respond_now(&frame, |request| Ok(mirror::local_progress(mirrors, &request)))
         }
-        Api::MirrorOffsets => replier.respond_with(mirrors, &frame, async |mirrors, _, request| {
-            tidemark_mirror::offsets::receive(&mirrors, request).await
-        }),
+        Api::MirrorOffsets => replier
+            .respond(&frame, |_, request| mirror::receive_offsets(Arc::clone(mirrors), request)),
         Api::ListMirrorOffsets => {
-            replier.respond_with(mirrors, &frame, async |mirrors, _, request| {
-                tidemark_mirror::offsets::removed::list(&mirrors, request).await
-            })
+            replier.respond(&frame, |_, request| mirror::list_offsets(Arc::clone(mirrors), request))
         }
-        Api::ExportQueues => replier.respond_with(mirrors, &frame, async |mirrors, _, request| {
-            queue_store::export_here(&mirrors, request).await
-        }),
-        Api::MirrorQueues => replier.respond_with(mirrors, &frame, async |mirrors, _, request| {
-            queue_store::store_here(&mirrors, request).await
-        }),
+        Api::ExportQueues => replier
+            .respond(&frame, |_, request| mirror::export_queues(Arc::clone(mirrors), request)),
+        Api::MirrorQueues => {
+            replier.respond(&frame, |_, request| mirror::store_queues(Arc::clone(mirrors), request))
+        }
 
         // Membership, metadata and replication
         Api::Introduce => members::introduce(handler, &frame),

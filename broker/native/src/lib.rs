@@ -26,9 +26,10 @@ mod subscribe;
 use std::{collections::HashMap, ops::RangeInclusive, sync::Arc};
 
 use bytes::BytesMut;
+use futures_util::future::BoxFuture;
 use tidemark_cluster::copies::Process;
 use tidemark_connection::{
-    FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started,
+    Closed, Connection, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started,
 };
 use tidemark_controller::FeatureLevel;
 use tidemark_mirror::Mirrors;
@@ -94,6 +95,15 @@ impl Drop for NativeHandler {
             local.connection_closed(self.connection);
         }
     }
+}
+
+/// Serves a connection until it ends or `stop` completes. The future is boxed, so that this crate
+/// compiles the request path, and not the caller's.
+pub fn serve(
+    connection: Connection<NativeHandler>,
+    stop: BoxFuture<'_, Closed>,
+) -> BoxFuture<'_, Closed> {
+    Box::pin(connection.run(stop))
 }
 
 impl NativeHandler {

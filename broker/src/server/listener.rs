@@ -8,7 +8,6 @@ use std::{
     collections::HashSet,
     io,
     net::{IpAddr, SocketAddr},
-    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -217,11 +216,7 @@ async fn serve(
             };
             let caller = Caller { local_address, peer_ip: peer.ip(), identity };
             let serving = api.serve(socket, version, caller, connection.leave, connection.slot);
-            return ended(
-                broker,
-                peer,
-                &Box::pin(serving).await.unwrap_or_else(|| stopped(broker)),
-            );
+            return ended(broker, peer, &serving.await.unwrap_or_else(|| stopped(broker)));
         }
         Some(Ok(Err(error))) => return refuse(broker, peer, &error),
         Some(Err(_elapsed)) => {
@@ -241,10 +236,10 @@ pub(crate) async fn serve_requests(
 ) {
     let caller = Caller { local_address, peer_ip: peer.ip(), identity };
     let (limits, pool) = (Limits::of(&broker.config), broker.read_buffers.clone());
-    let stop = async {
+    let stop = Box::pin(async {
         leave.started().await;
         stopped(broker)
-    };
+    });
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let closed = match protocol {
         Protocol::Native => {
@@ -252,11 +247,8 @@ pub(crate) async fn serve_requests(
                 NativeHandler::new(Arc::clone(broker), Arc::clone(mirrors), caller, pushes_in);
             handler.admitted = admitted;
             let activity = Arc::clone(handler.broker.activity());
-            let serving = pin!(
-                Connection::new(stream, received, handler, pushes_out, limits, pool)
-                    .with_slot(slot)
-                    .run(stop)
-            );
+            let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
+            let serving = tidemark_native::serve(connection.with_slot(slot), stop);
             or_dismissed(broker, &activity, serving).await
         }
         Protocol::Kafka if admitted == Admitted::NodesOnly => {
@@ -270,11 +262,8 @@ pub(crate) async fn serve_requests(
             // Any of its connections may be the one on which the client asks for metadata.
             handler.broker.activity().needs_leaders();
             let activity = Arc::clone(handler.broker.activity());
-            let serving = pin!(
-                Connection::new(stream, received, handler, pushes_out, limits, pool)
-                    .with_slot(slot)
-                    .run(stop)
-            );
+            let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
+            let serving = tidemark_kafka::serve(connection.with_slot(slot), stop);
             or_dismissed(broker, &activity, serving).await
         }
     };

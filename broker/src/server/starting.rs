@@ -147,7 +147,7 @@ impl Server {
         tasks.spawn("listeners", listeners::run(node(), shutdown()));
         let audit_log = Arc::clone(&broker.audit_log);
         tasks.spawn("topic-defaults", topic_defaults::run(node(), audit_log, shutdown()));
-        tasks.spawn("mirrors", tidemark_mirror::run(Arc::clone(&self.mirrors), shutdown()));
+        tasks.spawn("mirrors", tidemark_mirror::entry::run(Arc::clone(&self.mirrors), shutdown()));
         let (queues, producer) =
             (|| Arc::clone(&broker.queues), letters::producer(Arc::clone(broker)));
         tasks.spawn("queues", queues::host::run(queues(), producer, shutdown()));
@@ -188,7 +188,7 @@ impl Server {
         tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
         if broker.bucket.is_some() {
-            tasks.spawn("backup", tidemark_backup::run(coordinators(), shutdown()));
+            tasks.spawn("backup", tidemark_backup::entry::run(coordinators(), shutdown()));
         }
     }
 

@@ -32,7 +32,7 @@ const PATIENCE_MIN: Duration = Duration::from_secs(10);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves [`ConsistentCutRequest`].
-pub async fn take_part(
+pub(crate) async fn take_part(
     coordinators: &Coordinators,
     ConsistentCutRequest { id, step, .. }: ConsistentCutRequest,
 ) -> Result<ConsistentCutResponse, Failure> {

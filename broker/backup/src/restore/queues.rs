@@ -23,7 +23,7 @@ use super::{
 };
 
 /// Serves [`RestoreQueueRequest`] at the coordinator.
-pub async fn store(
+pub(crate) async fn store(
     coordinators: &Coordinators,
     request: RestoreQueueRequest,
 ) -> Result<RestoreQueueResponse, Failure> {

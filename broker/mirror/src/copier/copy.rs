@@ -35,13 +35,13 @@ pub(super) struct Ticket {
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Copy {
-    pub view: Arc<PartitionView>,
+    pub(crate) view: Arc<PartitionView>,
     leader_epoch: LeaderEpoch,
     since_ms: TimestampMs,
     number: u64,
     pub(super) phase: MirrorPhase,
     /// `None` until the end of the log has been read.
-    pub machine: Option<PartitionCopy>,
+    pub(crate) machine: Option<PartitionCopy>,
     /// Whether it is being read, fetched or sealed.
     pub(super) is_busy: bool,
     is_trimming: bool,

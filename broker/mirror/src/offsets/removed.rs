@@ -26,7 +26,7 @@ const GROUP_ID_NOT_FOUND: i16 = 69;
 type Offsets = BTreeMap<String, Vec<TopicPartition>>;
 
 /// A page of the offsets that a mirror may replace at this broker's coordinators.
-pub async fn list(
+pub(crate) async fn list(
     mirrors: &Mirrors,
     request: ListMirrorOffsetsRequest,
 ) -> Result<ListMirrorOffsetsResponse, Failure> {

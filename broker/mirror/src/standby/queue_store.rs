@@ -58,7 +58,7 @@ async fn export_at(
 
 /// Serves [`ExportQueuesRequest`]. It may include an acknowledgement that is not committed yet, whose job
 /// is done nevertheless.
-pub async fn export_here(
+pub(crate) async fn export_here(
     mirrors: &Mirrors,
     request: ExportQueuesRequest,
 ) -> Result<ExportQueuesResponse, Failure> {
@@ -90,7 +90,7 @@ pub(super) async fn store(mirrors: &Mirrors, request: MirrorQueuesRequest) -> Re
 }
 
 /// Serves [`MirrorQueuesRequest`].
-pub async fn store_here(
+pub(crate) async fn store_here(
     mirrors: &Mirrors,
     request: MirrorQueuesRequest,
 ) -> Result<MirrorQueuesResponse, Failure> {

@@ -26,7 +26,7 @@ use crate::{
 /// Below the time that a mirror waits for a response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn read_state(
+pub(crate) async fn read_state(
     mirrors: &Mirrors,
     broker: &Guarded,
     request: StateRequest,
