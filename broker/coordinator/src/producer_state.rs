@@ -358,6 +358,14 @@ impl LogState {
     }
 }
 
+/// The appended batch that this one repeats. Sequence numbers count within an epoch.
+fn find_duplicate<'a>(producer: &'a Producer, header: &BatchHeader) -> Option<&'a AppendedBatch> {
+    let same_epoch = producer.epoch == header.producer_epoch;
+    let sequences = (header.base_sequence, last_sequence(header));
+    let is_it = |batch: &&AppendedBatch| (batch.first_sequence, batch.last_sequence) == sequences;
+    producer.batches.iter().find(is_it).filter(|_| same_epoch)
+}
+
 /// The sequence number of the last record. It uses offset deltas, which compaction keeps, and wraps
 /// to 0.
 fn last_sequence(header: &BatchHeader) -> i32 {

@@ -4,24 +4,19 @@
 //! separate. The data path uses preregistered handles ([`RequestMetrics`], [`TopicMetrics`]);
 //! everything else is read at scrape time ([`ScrapeSource`]). All names are in [`table`].
 
-mod api;
-mod audit;
-mod bucket;
 pub mod cluster;
 pub mod connections;
 pub mod disk;
-pub mod groups;
 mod histogram;
 pub mod kafka;
-pub mod logins;
 mod process;
 mod racks;
 mod registry;
 pub mod requests;
 pub mod scrape;
+pub mod subsystems;
 pub mod table;
 pub mod traffic;
-pub mod transactions;
 
 use std::{
     fmt,
@@ -32,17 +27,22 @@ use tidemark_protocol::{api::Api, messages::DescribeHistoryResponse};
 
 pub use self::traffic::IDLE_TOPICS_MAX;
 use self::{
-    api::GatewayMetrics, audit::AuditMetrics, bucket::BucketMetrics, cluster::ClusterMetrics,
-    connections::ConnectionMetrics, groups::GroupMetrics, kafka::KafkaMetrics,
-    logins::LoginMetrics, racks::RackMetrics, registry::Registry, traffic::Topics,
-    transactions::TransactionMetrics,
+    cluster::ClusterMetrics,
+    connections::ConnectionMetrics,
+    kafka::KafkaMetrics,
+    racks::RackMetrics,
+    registry::Registry,
+    subsystems::{
+        AuditMetrics, BucketMetrics, GatewayMetrics, GroupMetrics, LoginMetrics, TransactionMetrics,
+    },
+    traffic::Topics,
 };
 pub use self::{
     disk::DiskMetrics,
     requests::{ApiMetrics, RequestMetrics, Stage},
     scrape::{Scrape, ScrapeDetail, ScrapeSource},
+    subsystems::TransactionEnd,
     traffic::{Flow, Protocol, TopicMetrics},
-    transactions::TransactionEnd,
 };
 pub use self::{
     racks::RackBytes,

@@ -4,7 +4,7 @@
 use tidemark_protocol::{ErrorCode, Offset, TimestampMs, batch::BatchHeader};
 
 use super::{
-    AppendedBatch, Guard, Producer, ProducerStates, is_sequence_before, last_sequence,
+    Guard, Producer, ProducerStates, find_duplicate, is_sequence_before, last_sequence,
     next_sequence, verification::Verifications,
 };
 
@@ -113,17 +113,6 @@ fn combined(before: Admission, next: Admission) -> Option<Admission> {
         }
         _ => None,
     }
-}
-
-/// The appended batch that this one repeats. Sequence numbers count within an epoch.
-pub(super) fn find_duplicate<'a>(
-    producer: &'a Producer,
-    header: &BatchHeader,
-) -> Option<&'a AppendedBatch> {
-    let same_epoch = producer.epoch == header.producer_epoch;
-    let sequences = (header.base_sequence, last_sequence(header));
-    let is_it = |batch: &&AppendedBatch| (batch.first_sequence, batch.last_sequence) == sequences;
-    producer.batches.iter().find(is_it).filter(|_| same_epoch)
 }
 
 /// An unknown producer may start with any sequence number: its state may have been removed.

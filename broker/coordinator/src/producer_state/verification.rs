@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::batch::BatchHeader;
 
-use super::{ProducerStates, check::find_duplicate, is_sequence_before};
+use super::{ProducerStates, find_duplicate, is_sequence_before};
 use crate::{ProducerEpoch, ProducerId, limits::PARTITION_PRODUCERS_MAX};
 
 /// Identifies a verification. A partition leader never issues one twice.

@@ -13,8 +13,8 @@ use tidemark_protocol::{ErrorCode, Failure, Offset, PartitionIndex};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
-    http::json_response,
     messages::{ProduceResponse, RecordResult},
+    response::json_response,
     sessions::SessionError,
 };
 

@@ -20,6 +20,7 @@ use crate::{
         AcknowledgeRequest, AlterTopicRequest, CommitRequest, Empty, Name, ReceiveRequest,
         SeekGroupRequest,
     },
+    response::{json_response, response},
 };
 
 const OPENAPI: &str = include_str!("../spec/openapi.json");
@@ -180,23 +181,6 @@ fn json_text(body: &[u8]) -> Result<&str, ApiError> {
         ))
     })?;
     Ok(text.trim_start_matches('\u{feff}'))
-}
-
-fn response(
-    status: StatusCode,
-    content_type: &'static str,
-    body: impl Into<Body>,
-) -> Response<Body> {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-pub(crate) fn json_response(status: StatusCode, value: &impl Serialize) -> Response<Body> {
-    let mut json = serde_json::to_vec(value).expect("plain data encodes into a vector");
-    json.push(b'\n');
-    response(status, "application/json", json)
 }
 
 fn ok(value: &impl Serialize) -> Response<Body> {

@@ -20,6 +20,7 @@ mod messages;
 mod produce;
 mod queue;
 mod read;
+mod response;
 mod sessions;
 mod target;
 

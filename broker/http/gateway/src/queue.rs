@@ -15,7 +15,7 @@ use crate::{
     ApiError, Call,
     messages::{AcknowledgeRequest, Empty, ReceiveRequest, RecordResult},
     read::{Delivered, Unpacked, WAIT_MAX, detach},
-    sessions::{Session, lock},
+    sessions::{QueueKey, Session, lock},
 };
 
 /// Most records that one request receives or acknowledges.
@@ -26,9 +26,6 @@ const RECEIVE_BYTES: u32 = 256 << 10;
 /// than the shortest lock.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 const QUEUES_KEPT: usize = 64;
-
-/// A group, its topic, and the duration of locks in milliseconds.
-pub(crate) type QueueKey = (String, Option<String>, u32);
 
 /// A record that is locked for the caller.
 pub(crate) struct Locked {

@@ -15,13 +15,14 @@ use tidemark_formats::schemas::{Encoder, Part};
 use tidemark_protocol::messages::{ActForRequest, AuditActor};
 use tokio::{sync::OnceCell, time::Instant};
 
-use crate::queue::QueueKey;
-
 /// A client is dropped when no request has used it for so long.
 const IDLE_MAX: Duration = Duration::from_mins(1);
 
 /// A topic, a part of its records, and the choice of a schema as the request wrote it.
 pub(crate) type EncoderKey = (String, Part, String);
+
+/// A group, its topic, and the duration of locks in milliseconds.
+pub(crate) type QueueKey = (String, Option<String>, u32);
 
 /// What the requests of one user share.
 pub(crate) struct Session {

@@ -13,7 +13,7 @@ use tidemark_protocol::{
 };
 use tidemark_runtime::config::{NodeConfig, value};
 use tidemark_security::audit::Action;
-use tidemark_service::{Guarded, audit, broker::Broker, cluster::reassign_partitions::begin_moves};
+use tidemark_service::{Guarded, audit, broker::Broker, cluster::moves::begin_moves};
 use tracing::level_filters::LevelFilter;
 
 use super::{

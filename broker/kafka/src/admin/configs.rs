@@ -25,7 +25,7 @@ use tidemark_protocol::{
     messages::{AlterTopicRequest, Operation},
 };
 use tidemark_security::{access::CLUSTER, audit::Action};
-use tidemark_service::{audit::cluster::CLUSTER_NAME, topics::alter_topic::alter_topic};
+use tidemark_service::{audit::cluster::CLUSTER_NAME, topics::change::alter_topic};
 
 use super::{
     broker_configs,

@@ -20,7 +20,7 @@ use tidemark_protocol::{
     messages::{self, Operation},
 };
 use tidemark_security::access::CLUSTER;
-use tidemark_service::{cluster::describe_log_dirs::describe_log_dirs, metadata::is_listed};
+use tidemark_service::{cluster::describe::describe_log_dirs, metadata::is_listed};
 
 use crate::{Context, reply::refused, signed};
 

@@ -21,7 +21,7 @@ use tidemark_protocol::{
     },
 };
 use tidemark_security::access::CLUSTER;
-use tidemark_service::{cluster::reassign_partitions, metadata::metadata};
+use tidemark_service::{cluster::moves::reassign, metadata::metadata};
 
 use super::create_topics::is_of_placement;
 use crate::{Context, metadata::number, reply::refused, timeout_ms};
@@ -46,13 +46,7 @@ pub(crate) async fn alter(
         validate_only: false,
         timeout_ms: timeout_ms(request.timeout_ms),
     };
-    let moves = match reassign_partitions::reassign(
-        context.broker.clone(),
-        wanted,
-        !may_change_count,
-    )
-    .await
-    {
+    let moves = match reassign(context.broker.clone(), wanted, !may_change_count).await {
         Ok(reassigned) => reassigned.moves,
         Err(failure) => {
             let code = refused(&context, ApiKey::AlterPartitionReassignments, &failure);

@@ -20,9 +20,8 @@ use tidemark_protocol::{
 };
 use tidemark_security::audit::Action;
 use tidemark_service::topics::{
-    add_partitions::add_placed,
+    change::{add_placed, delete_topic, may_delete_any},
     delete_records,
-    delete_topic::{delete_topic, may_delete_any},
 };
 use uuid::Uuid;
 

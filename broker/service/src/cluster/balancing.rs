@@ -24,7 +24,7 @@ use tidemark_protocol::{
 use tidemark_runtime::long_scan::long_scan;
 use tidemark_security::{access::CLUSTER, audit::Action};
 
-use super::{plan_moves::partitions_of, topic_defaults::latest_image};
+use super::{moves::partitions_of, topic_defaults::latest_image};
 use crate::{
     Guarded,
     audit::{Attempt, cluster::CLUSTER_NAME},

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::MirrorHealth;
 use crate::{
     broker::Broker,
-    cluster::{describe_damage, describe_log_dirs::data_directory, quorum},
+    cluster::{describe, describe::data_directory, quorum},
 };
 
 /// A check is too old after this many intervals.
@@ -43,7 +43,7 @@ pub(super) async fn check(broker: &Broker, mirrors: &dyn MirrorHealth) {
         let findings = commits(broker, &views).into_iter().chain(coordinators(broker)).collect();
         let backup = BackupReport::of(broker, &broker.image(), &views, |_, _| {});
         let facts = NodeCheck {
-            damage: describe_damage::list(broker.damage_among(&views), |_| true),
+            damage: describe::list(broker.damage_among(&views), |_| true),
             backup: backup.summary,
             backup_problems: backup.problems,
             mirror_problems: mirrors.problem_count() as u64,
