@@ -153,8 +153,8 @@ impl Taker<'_> {
         if Stored::of(&later).digests != expected.digests {
             return Err("a topic or a leader has changed during the last attempt".to_owned());
         }
-        let mut cut = ConsistentCut::default();
-        cut.at_ms = paused.iter().map(|(_, it)| it.wall_ms).min().unwrap_or(0) - 1;
+        let at_ms = paused.iter().map(|(_, it)| it.wall_ms).min().unwrap_or(0) - 1;
+        let mut cut = ConsistentCut { at_ms, ..ConsistentCut::default() };
         cut.committing.extend(paused.iter().flat_map(|(_, it)| &it.committing));
         let mut positions = self.collect(&image, id).await?;
         for topic in image.topics().filter(|topic| is_copyable(&topic.name)) {

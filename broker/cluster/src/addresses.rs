@@ -81,11 +81,13 @@ impl Addresses {
     }
 
     /// Protects connections with the certificates of this node, if it has any.
+    #[must_use]
     pub fn protected(self, tls: Option<Arc<Tls>>) -> Self {
         Self { tls, ..self }
     }
 
     /// Has this node introduce itself on each connection.
+    #[must_use]
     pub fn introducing(self, node: NodeId, cluster_id: &str, level: FeatureLevel) -> Self {
         let introduction = IntroduceRequest::new(node, cluster_id.to_owned(), level.number());
         Self { introduction: Some(introduction), ..self }

@@ -186,6 +186,7 @@ impl Reply {
 
     /// For a payload that is not entirely in the page cache: `heap_bytes` of the frame are
     /// accounted as an unsent response, and `lease` covers the rest.
+    #[must_use]
     pub fn holding(self, heap_bytes: usize, lease: Option<Lease>) -> Self {
         Self { heap_bytes, lease, ..self }
     }
@@ -209,6 +210,7 @@ impl Reply {
 
     /// Marks the reply as an authentication failure. The connection closes after it, and later
     /// requests get no response.
+    #[must_use]
     pub fn refusing_login(self) -> Self {
         Self { closes: Some(Closed::LoginRefused), ..self }
     }
@@ -218,16 +220,19 @@ impl Reply {
     }
 
     /// Throttles the client, which has exceeded its quota, for `pause`.
+    #[must_use]
     pub fn with_pause(self, pause: Duration) -> Self {
         Self { pause, ..self }
     }
 
     /// Includes the reply in the latency metrics.
+    #[must_use]
     pub fn with_timing(self, timing: Timing) -> Self {
         Self { timing: Some(timing), ..self }
     }
 
     /// Calls `placed` when the frame enters the send queue.
+    #[must_use]
     pub fn when_placed(self, placed: impl FnOnce() + Send + 'static) -> Self {
         assert!(self.placed.is_none(), "a reply tells only one that it is placed");
         Self { placed: Some(Box::new(placed)), ..self }

@@ -228,6 +228,7 @@ impl<D: ProtocolHandler> Connection<D> {
     }
 
     /// Holds a connection slot until the connection ends. The peer starts out unauthenticated.
+    #[must_use]
     pub fn with_slot(self, slot: ConnectionSlot) -> Self {
         let unauthenticated =
             Unauthenticated { since: Instant::now(), access: self.handler.anonymous_access() };

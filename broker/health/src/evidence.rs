@@ -137,7 +137,7 @@ pub struct Rights<'a> {
     /// Whether it may describe the topic with this name.
     pub may_describe: &'a dyn Fn(&str) -> bool,
     /// Whether it may describe every topic, and so read text that could name any of them.
-    pub may_describe_all: bool,
+    pub sees_all_topics: bool,
     /// Whether it may read the nodes' settings.
     pub may_read_settings: bool,
 }
@@ -145,7 +145,7 @@ pub struct Rights<'a> {
 impl Rights<'_> {
     /// For findings that anybody may get, and where only the verdict matters.
     pub const NONE: Self =
-        Self { may_describe: &|_| false, may_describe_all: false, may_read_settings: false };
+        Self { may_describe: &|_| false, sees_all_topics: false, may_read_settings: false };
 }
 
 impl fmt::Debug for Rights<'_> {

@@ -34,7 +34,7 @@ pub(crate) fn problems(node: &str, facts: &NodeFacts, rights: Rights<'_>) -> Vec
     let mut problems = Vec::new();
     for (reason, detail) in &facts.not_ready {
         // The detail can quote the path of a log.
-        problems.push(if rights.may_describe_all {
+        problems.push(if rights.sees_all_topics {
             format!("{node} is not ready: {reason}: {detail}")
         } else {
             format!("{node} is not ready: {reason}")

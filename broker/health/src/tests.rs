@@ -15,7 +15,7 @@ use tidemark_protocol::{
 use crate::{ElectionObstacle, Evidence, Members, Report, Rights, Topic, advise, judge, judge_own};
 
 const ALL: Rights<'_> =
-    Rights { may_describe: &|_| true, may_describe_all: true, may_read_settings: true };
+    Rights { may_describe: &|_| true, sees_all_topics: true, may_read_settings: true };
 /// The dedicated controller that is active.
 const CONTROLLER: NodeId = 7;
 const URL: &str = "file:///backup";

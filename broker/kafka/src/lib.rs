@@ -37,7 +37,6 @@ use std::{
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use futures_util::future::BoxFuture;
 use tidemark_connection::{
     Closed, Connection, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started,
 };

@@ -250,7 +250,7 @@ pub(super) fn explain(error: ResponseError) -> String {
     match error {
         ResponseError::Refused(code, message) if message.is_empty() => error_name(code),
         ResponseError::Refused(code, message) => format!("{}: {message}", error_name(code)),
-        other => other.to_string(),
+        malformed @ ResponseError::Malformed(_) => malformed.to_string(),
     }
 }
 

@@ -217,7 +217,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::ReassignPartitions => replier.respond(&frame, reassign_partitions),
         Api::ElectLeaders => replier.respond(&frame, elect_leaders),
         Api::PlanElections => replier.respond(&frame, plan_elections),
-        Api::DescribeReplicas => replier.respond(&frame, describe_replicas),
+        Api::DescribeReplicas => {
+            replier.respond_now(&frame, |request| Ok(describe_replicas(broker, &request)))
+        }
         Api::PlanMoves => replier.respond_now(&frame, |request| plan_moves(broker, &request)),
         Api::PlanBalance => replier
             .respond(&frame, async |broker, request| Box::pin(plan_balance(broker, request)).await),

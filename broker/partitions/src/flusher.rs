@@ -74,7 +74,7 @@ pub struct FlushedSender {
 }
 
 impl FlushedSender {
-    pub fn new(executor: Arc<ShardExecutor>) -> (Self, mpsc::UnboundedReceiver<Completion>) {
+    pub(crate) fn new(executor: Arc<ShardExecutor>) -> (Self, mpsc::UnboundedReceiver<Completion>) {
         let (completions, receiver) = mpsc::unbounded_channel();
         (Self { completions, executor }, receiver)
     }

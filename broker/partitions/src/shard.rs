@@ -52,12 +52,13 @@ use tidemark_runtime::{
 };
 
 use self::executor::PendingWork;
+pub(crate) use self::executor::ShardExecutor;
 #[cfg(feature = "simulation")]
 pub use self::snapshot::{ReplicaFingerprint, ReplicaSnapshot};
 pub use self::{
     closing::Closed,
     command::Command,
-    executor::{SHARDS_PER_THREAD, ShardExecutor, serve},
+    executor::{SHARDS_PER_THREAD, serve},
     handle::{ShardBatch, ShardHandle, owner},
     leader_answer::LeaderAnswer,
     maintenance::Maintained,

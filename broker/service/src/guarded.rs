@@ -174,6 +174,7 @@ impl Guarded {
     }
 
     /// The same caller, whose denials are recorded under this action and resource.
+    #[must_use]
     pub fn attempting(&self, action: Action, resource: &str) -> Self {
         let purpose = Purpose { action, resource: resource.to_owned(), was_denied: false.into() };
         self.derive(self.0.caller.clone(), self.0.origin.clone(), Some(purpose))

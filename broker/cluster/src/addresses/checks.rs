@@ -13,6 +13,7 @@ use crate::{
 
 impl Addresses {
     /// Enables the checks. Call it after [`Addresses::introducing`].
+    #[must_use]
     pub fn refusing_copies(mut self, copies: Copies, directory: DirectoryId) -> Self {
         if let Some(introduction) = &mut self.introduction {
             (introduction.process, introduction.directory) =

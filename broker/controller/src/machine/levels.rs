@@ -87,7 +87,7 @@ impl ControllerReports {
 
 impl NodeSupport {
     /// Refuses unless the node is known to support the level.
-    fn check(&self, level: FeatureLevel) -> Result<(), Failure> {
+    fn check(self, level: FeatureLevel) -> Result<(), Failure> {
         if self.level >= Some(level) {
             return Ok(());
         }

@@ -362,7 +362,7 @@ impl Image {
         let state = self.mirror_state(topic.id)?;
         self.mirror(&state.mirror).filter(|mirror| !mirror.is_ending)?;
         if state.phase == MirrorPhase::Copying {
-            return self.keep_own_settings(&state.mirror, topic);
+            return Self::keep_own_settings(&state.mirror, topic);
         }
         let mirror = state.mirror.clone();
         let topic = topic.name.to_string();

@@ -208,7 +208,7 @@ impl Image {
     }
 
     /// The record that keeps the own settings of a copy which is deleted, as by a `resync`.
-    pub(super) fn keep_own_settings(&self, mirror: &str, topic: &Topic) -> Option<Record> {
+    pub(super) fn keep_own_settings(mirror: &str, topic: &Topic) -> Option<Record> {
         let first = topic.partitions.first()?;
         let replicas = first.replicas.len() - first.removing.len();
         let mut given = topic.given.clone();

@@ -204,7 +204,7 @@ impl Registry {
             SubjectStrategy::TopicRecord => {
                 name.strip_prefix(&*topic.name).is_some_and(|it| it.starts_with('-'))
             }
-            _ => name == own,
+            SubjectStrategy::Topic => name == own,
         };
         let fetch = async |deadline| {
             let (filter, mut after) = (VersionFilter::Using { key, subject: own.clone() }, None);

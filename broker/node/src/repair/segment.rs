@@ -165,7 +165,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
                     pace(bytes).await;
                     continue;
                 }
-                _complete => break,
+                RepairStep::Complete => break,
             };
             let fetched;
             (job, fetched) = self.fetch(job, wanted).await?;

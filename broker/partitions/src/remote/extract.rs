@@ -88,6 +88,7 @@ impl Extract {
     }
 
     /// The consecutive parts from the one that holds `offset`, with about `bytes_max`.
+    #[must_use]
     pub fn run_from(&self, offset: Offset, bytes_max: usize) -> Self {
         let (mut next, mut size) = (offset, 0);
         let continues = |part: &&Part| {

@@ -30,7 +30,7 @@ use super::{Command, Shard};
 /// combiner copies batches from another core's cache, and their connection needs a second buffer.
 pub const SHARDS_PER_THREAD: usize = 4;
 
-pub type ShardExecutor = protocol::Executor<Shard>;
+pub(crate) type ShardExecutor = protocol::Executor<Shard>;
 pub(crate) type PendingWork = protocol::PendingWork<Shard>;
 
 impl Command {

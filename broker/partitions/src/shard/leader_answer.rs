@@ -54,6 +54,7 @@ impl LeaderAnswer {
     }
 
     /// Adds the reason for the leader's log start.
+    #[must_use]
     pub fn explained(self, deleted_below: Option<Offset>) -> Self {
         Self { deleted_below, ..self }
     }

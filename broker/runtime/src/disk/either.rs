@@ -45,6 +45,7 @@ pub enum Lock {
 
 impl Disk {
     /// The same disk, for periodic checks, which must not use up the faults that a test has planned.
+    #[must_use]
     pub fn without_faults(&self) -> Self {
         #[cfg(feature = "simulation")]
         if let Self::Faulty(_) = self {

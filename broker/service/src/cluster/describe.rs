@@ -129,12 +129,12 @@ fn sizes(broker: &Broker, from: &str, count: usize) -> (Vec<TopicSize>, Option<P
 }
 
 /// Describes the replicas of partitions, as their leader sees them.
-pub async fn describe_replicas(
-    broker: Guarded,
-    request: DescribeReplicasRequest,
-) -> Result<DescribeReplicasResponse, Failure> {
-    let partitions = request.partitions.iter().map(|id| describe(&broker, *id));
-    Ok(DescribeReplicasResponse { partitions: partitions.collect() })
+pub fn describe_replicas(
+    broker: &Guarded,
+    request: &DescribeReplicasRequest,
+) -> DescribeReplicasResponse {
+    let partitions = request.partitions.iter().map(|id| describe(broker, *id));
+    DescribeReplicasResponse { partitions: partitions.collect() }
 }
 
 fn describe(broker: &Guarded, id: TopicPartition) -> Result<PartitionReplicas, Failure> {

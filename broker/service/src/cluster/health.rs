@@ -68,7 +68,7 @@ pub async fn describe_health(
         let mut listed = rules.topics().filter(|topic| is_listed(&topic.name));
         let rights = Rights {
             may_describe: &may_describe,
-            may_describe_all: listed.all(|topic| may_describe(&topic.name)),
+            sees_all_topics: listed.all(|topic| may_describe(&topic.name)),
             may_read_settings: broker.may(&rules, Operation::DescribeConfigs, CLUSTER),
         };
         let evidence = Evidence { obstacles, mirrors, ..evidence(&broker, &image, began_ms) };

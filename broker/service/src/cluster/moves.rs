@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_controller::{
     Answer, Command, Image, ReassignPartition, Topic,
-    command::{Reassign, ReassignPartition},
+    command::Reassign,
     plan::{self, Moves},
 };
 use tidemark_protocol::{

@@ -29,7 +29,7 @@ async fn log_in(client: &mut Kafka, token: &str) -> SaslAuthenticateResponse {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_expires_with_its_token() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (secure, signer) = (dirs[0].path(), Signer::new());
+    let (secure, signer) = (dirs[0].path(), Signer::generate());
     fs::write(secure.join("token-issuer.toml"), TERMS).unwrap();
     let keys = json!({ "keys": [signer.public("1")] });
     fs::write(secure.join("token-keys.json"), keys.to_string()).unwrap();

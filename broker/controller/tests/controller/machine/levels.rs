@@ -21,7 +21,9 @@ fn upgraded() -> Rig {
         LevelPolicy { initial: PREVIOUS, upgrade_delay_ms: DELAY_MS, ..LevelPolicy::default() };
     rig.machine = rig.machine.with_levels(policy);
     rig.tick();
-    ALL.iter().for_each(|id| rig.start(*id));
+    for id in ALL {
+        rig.start(*id);
+    }
     rig
 }
 

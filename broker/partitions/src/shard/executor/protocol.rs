@@ -36,7 +36,7 @@ pub(crate) trait Work {
     fn wake_at(&self) -> Instant;
 }
 
-pub struct Executor<W> {
+pub(crate) struct Executor<W> {
     /// The combiner lock. It holds `None` before the thread starts, after the shard closes, and in a simulation.
     shard: Mutex<Option<Attached<W>>>,
     /// Set after a command is queued, and cleared before each pass over the queue.

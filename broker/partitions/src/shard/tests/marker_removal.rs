@@ -160,7 +160,7 @@ impl Changelog {
                     job.add(batch.bytes().clone(), wanted.end, compaction).unwrap();
                 }
                 RepairStep::Copied(_) => {}
-                _complete => break,
+                RepairStep::Complete => break,
             }
         }
         let done = job.finish().unwrap();

@@ -79,7 +79,7 @@ async fn log_in(issuers: &Issuers, token: &Token) -> Result<String, &'static str
 
 #[tokio::test]
 async fn the_first_token_with_a_new_key_is_accepted_and_a_withdrawn_key_is_not() {
-    let (server, old, new) = (Server::start().await, Signer::new(), Signer::new());
+    let (server, old, new) = (Server::start().await, Signer::generate(), Signer::generate());
     let issuers = server.issuers(ON_REQUEST);
     let (old_token, new_token) = (token(&old, "old"), token(&new, "new"));
     server.serve(&[old.public("old")]).await;
@@ -96,7 +96,7 @@ async fn the_first_token_with_a_new_key_is_accepted_and_a_withdrawn_key_is_not()
 
 #[tokio::test]
 async fn keys_are_fetched_periodically_and_survive_failed_fetches() {
-    let (server, signer) = (Server::start().await, Signer::new());
+    let (server, signer) = (Server::start().await, Signer::generate());
     let issuers =
         server.issuers(Timing { interval: Duration::ZERO, retry: Duration::ZERO, ..ON_REQUEST });
     let status = || issuers.status(&Clock::start()).next().unwrap();
@@ -118,7 +118,7 @@ async fn keys_are_fetched_periodically_and_survive_failed_fetches() {
 #[tokio::test]
 async fn many_unknown_keys_share_one_fetch_after_a_pause() {
     let (server, signer, pause) =
-        (Server::start().await, Signer::new(), Duration::from_millis(100));
+        (Server::start().await, Signer::generate(), Duration::from_millis(100));
     let started_at = Instant::now();
     let issuers = server.issuers(Timing { pause, ..ON_REQUEST });
     let keys = [signer.public("1")];
@@ -134,7 +134,7 @@ async fn many_unknown_keys_share_one_fetch_after_a_pause() {
 async fn a_server_that_never_responds_delays_a_login_only_briefly() {
     let server = Server::start().await;
     let issuers = server.issuers(Timing { timeout: Duration::from_millis(20), ..ON_REQUEST });
-    assert_eq!(log_in(&issuers, &token(&Signer::new(), "1")).await, Err(UNKNOWN_KEY));
+    assert_eq!(log_in(&issuers, &token(&Signer::generate(), "1")).await, Err(UNKNOWN_KEY));
 }
 
 #[tokio::test]

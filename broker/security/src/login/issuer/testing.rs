@@ -12,7 +12,7 @@ pub const TERMS: &[u8] = b"issuer = \"https://login.example\"\naudience = \"tide
 pub struct Signer(algorithms::EcdsaKeyPair);
 
 impl Signer {
-    pub fn new() -> Self {
+    pub fn generate() -> Self {
         let random = ring::rand::SystemRandom::new();
         let algorithm = &algorithms::ECDSA_P256_SHA256_FIXED_SIGNING;
         let key = algorithms::EcdsaKeyPair::generate_pkcs8(algorithm, &random)

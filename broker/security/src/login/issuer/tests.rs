@@ -34,7 +34,7 @@ fn issuer(keys: &[Value]) -> Configured {
 
 #[test]
 fn a_token_counts_if_the_issuer_has_signed_it_for_this_cluster() {
-    let (signer, other) = (Signer::new(), Signer::new());
+    let (signer, other) = (Signer::generate(), Signer::generate());
     let issuer = issuer(&[json!({ "kty": "new" }), other.public("2"), signer.public("1")]);
     let header = json!({ "alg": "ES256", "kid": "1" });
     let holder = issuer.check(&signer.sign(&header, &claims())).unwrap();
@@ -74,7 +74,7 @@ fn a_token_counts_if_the_issuer_has_signed_it_for_this_cluster() {
 /// A public key is no secret: with HMAC each client could sign with it.
 #[test]
 fn the_algorithm_is_that_of_the_key() {
-    let signer = Signer::new();
+    let signer = Signer::generate();
     let header = json!({ "alg": "HS256", "kid": "1" });
     let refused = issuer(&[signer.public("1")]).check(&signer.sign(&header, &claims()));
     assert_eq!(refused.unwrap_err(), "its algorithm does not match the issuer's key");
@@ -118,8 +118,8 @@ fn coordinates_may_have_too_many_or_too_few_leading_zeros() {
     let coordinate =
         |key: &Value, name| BASE64_URL_SAFE_NO_PAD.decode(key[name].as_str().unwrap()).unwrap();
     // One key in 256 has such a coordinate.
-    let signer =
-        std::iter::repeat_with(Signer::new).find(|it| coordinate(&it.public("1"), "x")[0] == 0);
+    let signer = std::iter::repeat_with(Signer::generate)
+        .find(|it| coordinate(&it.public("1"), "x")[0] == 0);
     let signer = signer.unwrap();
     let mut key = signer.public("1");
     key["x"] = BASE64_STANDARD.encode(&coordinate(&key, "x")[1..]).into();
@@ -130,7 +130,7 @@ fn coordinates_may_have_too_many_or_too_few_leading_zeros() {
 #[test]
 fn skipped_keys_are_named_with_the_reason() {
     let keys = json!({ "keys": [
-        Signer::new().public("good"),
+        Signer::generate().public("good"),
         { "kid": "p521", "kty": "EC", "crv": "P-521" },
         { "kid": "short", "kty": "RSA", "n": "AQAB", "e": "AQAB" },
         { "kid": "enc", "kty": "RSA", "use": "enc" },
@@ -159,7 +159,7 @@ const TWO_ISSUERS: &[u8] = b"
 
 #[test]
 fn each_issuer_has_its_own_keys_and_claims() {
-    let (keycloak, cognito) = (Signer::new(), Signer::new());
+    let (keycloak, cognito) = (Signer::generate(), Signer::generate());
     let files: [(_, &[_]); 2] =
         [("keycloak.json", &[keycloak.public("1")]), ("cognito.json", &[cognito.public("1")])];
     let issuers = Configured::new(TWO_ISSUERS, &files).unwrap();
@@ -184,7 +184,7 @@ fn each_issuer_has_its_own_keys_and_claims() {
 
 #[test]
 fn mistakes_in_the_configuration_are_explained() {
-    let keys = [Signer::new().public("1")];
+    let keys = [Signer::generate().public("1")];
     let one = "issuer = 'a'\naudience = 'b'\n";
     let listed = format!("[[issuers]]\n{one}keys_file = 'keys'\n");
     for (text, expected) in [
@@ -213,7 +213,8 @@ fn mistakes_in_the_configuration_are_explained() {
 #[test]
 fn the_log_gets_bounded_claims_on_one_line() {
     let claims = json!({ "iss": "a\nb", "aud": ["x".repeat(1000)] });
-    let token = Token::parse(&Signer::new().sign(&json!({ "alg": "ES256" }), &claims)).unwrap();
+    let token =
+        Token::parse(&Signer::generate().sign(&json!({ "alg": "ES256" }), &claims)).unwrap();
     let audience = "x".repeat(EXCERPT_CHARS_MAX - 2);
     let expected = format!(r#"iss "a\nb", aud ["{audience}…, kid missing, alg "ES256""#);
     assert_eq!(Issuers::default().describe(&token), expected);

@@ -69,6 +69,8 @@ fn a_missing_founder_is_awaited_across_restarts() {
     assert!(refusal(&mut cluster).contains("waiting for controller 3"));
     cluster.kill(1);
     cluster.kill(2);
-    NODES.into_iter().for_each(|node| cluster.start(node));
+    for node in NODES {
+        cluster.start(node);
+    }
     assert_eq!(level_at_first_registration(&mut cluster), FeatureLevel::LATEST);
 }

@@ -21,7 +21,9 @@ fn counting() -> Cluster {
 
 /// Stops all nodes and starts two. With a node down, a countdown can continue, but cannot begin.
 fn restart_two(cluster: &mut Cluster) {
-    NODES.into_iter().for_each(|node| cluster.kill(node));
+    for node in NODES {
+        cluster.kill(node);
+    }
     cluster.start(1);
     cluster.start(2);
     cluster.until(|cluster| cluster.active().is_some());
