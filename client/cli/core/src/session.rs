@@ -150,6 +150,10 @@ impl From<ConnectError> for CliError {
                 "if the broker requires authentication, pass a credentials file with --login, or \
                  set TIDEMARK_SECURITY_DIR to connect as the administrator"
             }
+            ConnectError::OldBroker { .. } => {
+                "the `tidemark` of release 0.5.0 works with older brokers; see \
+                 `docs/operations/upgrading.md`"
+            }
             ConnectError::UnknownBroker { .. } => "`tidemark broker list` shows all brokers",
             _ => {
                 "start a broker with `tidemarkd`, or specify one with --brokers or \

@@ -61,3 +61,13 @@ async fn a_member_whose_instance_name_is_taken_says_so_once() {
     let notes = text(&waited.stderr);
     assert_eq!(notes.matches("waiting: injected").count(), 1, "{notes}");
 }
+
+#[tokio::test]
+async fn a_broker_before_0_5_gives_no_list_but_its_cure() {
+    let old = FakeBroker::start().await.unwrap();
+    old.inject(Api::CheckRight, Fault::Refuse(ErrorCode::UnsupportedApi));
+    let refused = run(&old, &["txn", "list"]).await;
+    let said = text(&refused.stderr);
+    assert_eq!((refused.status.code(), text(&refused.stdout)), (Some(1), ""), "{said}");
+    assert!(said.contains("0.4.0 or earlier") && said.contains("upgrading.md"), "{said}");
+}
