@@ -145,7 +145,7 @@ fn trusted_image(broker: &Broker) -> Arc<Image> {
 
 /// Takes the reports of the last `stall_timeout`. One that was asked for before `since_ms` is late.
 fn evidence<'a>(broker: &Broker, image: &'a Image, since_ms: u64) -> Evidence<'a> {
-    let members = Members::of(image, broker.control.leader());
+    let mut members = Members::of(image, broker.control.leader());
     let mut reports = BTreeMap::from([(broker.id, own::report(broker, &members))]);
     let now_ms = broker.clock.monotonic_ms();
     let stall_ms = broker.monitor.timing.stall_ms;
@@ -157,6 +157,10 @@ fn evidence<'a>(broker: &Broker, image: &'a Image, since_ms: u64) -> Evidence<'a
             is_late: received.asked_ms < since_ms,
         };
         reports.insert(id, report);
+    }
+    // A node that is only a broker remembers the last active controller until it learns of another.
+    if !broker.monitor.is_connected() {
+        members.controller = members.controller.filter(|id| reports.contains_key(id));
     }
     Evidence {
         judge: broker.id,
