@@ -317,9 +317,37 @@ impl Admin {
         self.ask_about_itself(broker, &request).await
     }
 
+    /// One broker's verdict on the whole cluster. That of release 0.5.0 has no names and no cures, so it
+    /// is taken only if no other broker gives a better one.
+    pub(crate) async fn describe_health(
+        &self,
+        metadata: &MetadataResponse,
+    ) -> Result<DescribeHealthResponse, AdminError> {
+        let first = self.first_verdict(metadata).await?;
+        if first.advice.is_some() {
+            return Ok(first);
+        }
+        let mut asking = FuturesUnordered::new();
+        for broker in &metadata.brokers {
+            if !broker.fenced && broker.id != metadata.broker_id {
+                let target = Target::Broker(broker.id);
+                let request = DescribeHealthRequest::default();
+                asking.push(async move { self.read(&target, &request).await });
+            }
+        }
+        while let Some(outcome) = asking.next().await {
+            if let Ok(response) = outcome
+                && response.advice.is_some()
+            {
+                return Ok(response);
+            }
+        }
+        Ok(first)
+    }
+
     /// The verdict of the broker that has sent `metadata`, which has thereby shown that it responds and
     /// knows the cluster. If it has gone since, that of any other.
-    pub(crate) async fn describe_health(
+    async fn first_verdict(
         &self,
         metadata: &MetadataResponse,
     ) -> Result<DescribeHealthResponse, AdminError> {
