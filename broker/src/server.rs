@@ -193,7 +193,7 @@ impl Server {
         };
         let Some(outcome) = diverged.or_stop(superseded.or_stop(serving)).await else {
             self.abandon().await;
-            return Err(QuorumError::new("continue", Diverged::default()).into());
+            return Err(QuorumError::new("continue", Diverged).into());
         };
         match outcome {
             Some(Some(())) => {
@@ -207,7 +207,7 @@ impl Server {
             }
             None => {
                 self.abandon().await;
-                Err(QuorumError::new("continue", Superseded::default()).into())
+                Err(QuorumError::new("continue", Superseded).into())
             }
         }
     }

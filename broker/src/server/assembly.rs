@@ -149,9 +149,7 @@ impl Server {
         });
         streams.start(&node);
         let (broker, hosts) = broker_on(&node, sessions);
-        let mirrors = Arc::new(Mirrors::new(&broker));
-        node.metrics.add_source(&broker);
-        node.metrics.add_source(&mirrors);
+        let mirrors = mirrors_on(&broker);
 
         let dirs = log_dirs(&data_dir, &checkpoints, environment.open_segments_max, &node);
         let (files, orphans) = (dirs.files.clone(), dirs.orphans.clone());
@@ -264,5 +262,13 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         fetch_sessions_created: 0.into(),
         read_buffers,
     };
-    (Arc::new(broker), hosts)
+    let broker = Arc::new(broker);
+    broker.metrics.add_source(&broker);
+    (broker, hosts)
+}
+
+fn mirrors_on(broker: &Broker) -> Arc<Mirrors> {
+    let mirrors = Arc::new(Mirrors::new(broker));
+    broker.metrics.add_source(&mirrors);
+    mirrors
 }

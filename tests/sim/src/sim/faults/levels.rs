@@ -29,7 +29,7 @@ impl World {
         } else if self.core.chance(500) {
             let is_pinned = self.core.chance(500);
             self.with_process(asking, |process, _| {
-                process.broker.pin_level(is_pinned, REQUEST_TIMEOUT_MS)
+                process.broker.pin_level(is_pinned, REQUEST_TIMEOUT_MS);
             });
         }
         Ok(())
