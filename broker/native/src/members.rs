@@ -31,6 +31,12 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
     }
     match introduction {
         Ok(request) if request.cluster_id == handler.broker.cluster_id => {
+            if handler.peer_level < FeatureLevel::MINIMUM {
+                let node = request.node;
+                tracing::error!(
+                    "node {node} runs 0.4.0 or earlier; upgrade all nodes to 0.5.0 first, or stop them all"
+                );
+            }
             handler.is_introduced = true;
             handler.introduced_without_certificate = !handler.broker.demands_certificates();
             let Caller { identity, peer_ip, .. } = handler.broker.caller();

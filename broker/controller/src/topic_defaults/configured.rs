@@ -50,18 +50,7 @@ impl TopicDefaults {
     /// Whether a configured value stays after all brokers have dropped it, because the next value
     /// in precedence deletes more. A missing file or variable must not delete records.
     fn is_retained(&self, name: &str) -> bool {
-        let config = |value: Option<&String>| {
-            let mut given = TopicSettings::new();
-            if name != "cleanup_policy" {
-                // Every limit applies under this policy.
-                given.insert("cleanup_policy".to_owned(), "compact,delete".to_owned());
-            }
-            given.extend(value.map(|value| (name.to_owned(), value.clone())));
-            TopicConfig::new(&settings::understood(&given), &given)
-                .expect("stored values are valid")
-        };
-        !DataRisk::between(&config(self.configured.get(name)), &config(self.copied.get(name)))
-            .is_empty()
+        deletes_more(name, self.configured.get(name), self.copied.get(name))
     }
 }
 
@@ -115,6 +104,20 @@ impl Image {
         warnings.extend(self.withheld_defaults_notes());
         warnings
     }
+}
+
+/// Whether a change of a default can put records at risk in any topic. `None` is the built-in value.
+pub(super) fn deletes_more(name: &str, before: Option<&String>, after: Option<&String>) -> bool {
+    let config = |value: Option<&String>| {
+        let mut given = TopicSettings::new();
+        if name != "cleanup_policy" {
+            // Every limit applies under this policy.
+            given.insert("cleanup_policy".to_owned(), "compact,delete".to_owned());
+        }
+        given.extend(value.map(|value| (name.to_owned(), value.clone())));
+        TopicConfig::new(&settings::understood(&given), &given).expect("stored values are valid")
+    };
+    !DataRisk::between(&config(before), &config(after)).is_empty()
 }
 
 fn describe_vote((value, brokers): (Option<&String>, Vec<BrokerId>)) -> String {

@@ -128,7 +128,8 @@ impl Image {
                 next.by_broker.insert(run.broker_id, configured);
                 next.by_broker.retain(|_, configured| !configured.is_empty());
                 // Values that conflict with a topic wait, and the warnings say why.
-                let agreed = next.agreed(self);
+                let mut agreed = next.agreed(self);
+                self.release_defaults(&mut agreed);
                 if self.with_topic_defaults(agreed.clone()).is_ok() {
                     next = agreed;
                 }

@@ -52,3 +52,33 @@ fn nothing_is_withheld_if_no_records_are_at_risk() {
     cluster.publish(&[1, 2, 3], &CONFIGURED);
     assert!(cluster.image.topic_defaults().dynamic.is_empty());
 }
+
+#[test]
+fn a_corrected_configuration_ends_the_override() {
+    for (corrected, retention_ms) in [
+        (&[("retention_ms", "unlimited")][..], None),
+        (&[("retention_ms", "30d")], Some(30 * DAY_MS)),
+        (&[], Some(7 * DAY_MS)),
+    ] {
+        let mut cluster = Cluster::starting_with(Vec::new());
+        cluster.create("orders", &[]);
+        cluster.publish(&[1, 2, 3], &[("retention_ms", "1h")]);
+        cluster.publish(&[1, 2, 3], &[("retention_ms", "2h")]);
+        assert_eq!(cluster.config("orders").retention_ms, Some(7 * DAY_MS));
+        cluster.publish(&[1, 2, 3], corrected);
+        assert_eq!(cluster.config("orders").retention_ms, retention_ms);
+        assert!(cluster.image.topic_defaults().dynamic.is_empty(), "{corrected:?}");
+    }
+}
+
+#[test]
+fn a_value_in_effect_is_not_overridden_for_a_broker_that_disagrees() {
+    let mut cluster = Cluster::starting_with(Vec::new());
+    cluster.create("orders", &[]);
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "10d")]);
+    cluster.publish(&[3], &[]);
+    cluster.publish(&[3], &[("retention_ms", "1h")]);
+    assert_eq!(cluster.config("orders").retention_ms, Some(10 * DAY_MS));
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "30d")]);
+    assert_eq!(cluster.config("orders").retention_ms, Some(30 * DAY_MS));
+}
