@@ -183,7 +183,8 @@ fn random_headers_get_a_response_and_the_connection_stays_open() -> Result<()> {
         let api = Api::ALL[round % Api::ALL.len()];
         // These APIs never get a response.
         let is_silent = matches!(api, Api::QuorumMessage | Api::ReplicaPositions | Api::Introduce);
-        if api == Api::Subscribe || is_silent {
+        // Without the cluster's certificate, `ActFor` ends the connection whatever its header is.
+        if matches!(api, Api::Subscribe | Api::ActFor) || is_silent {
             continue;
         }
         let count = usize::try_from(noise.next() % 100)?;
