@@ -163,7 +163,7 @@ impl Monitor {
         self.standing.subscribe()
     }
 
-    pub(crate) fn is_connected(&self) -> bool {
+    pub fn is_connected(&self) -> bool {
         self.is_connected.load(Ordering::Relaxed)
     }
 
