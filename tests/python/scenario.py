@@ -67,17 +67,18 @@ def example_requests() -> dict:
     fetch = tidemark.FetchPartition(EXAMPLE_TOPIC, None, 0, MIB)
     subscribe = tidemark.SubscribePartition(EXAMPLE_TOPIC, None, 0)
     request = Kind.REQUEST
+    # Three examples spell out an optional last field, which this client otherwise omits.
     return {
-        "metadata-request": Frame(request, Api.METADATA, 1, tidemark.MetadataRequest(None, [])),
+        "metadata-request": Frame(request, Api.METADATA, 1, [*tidemark.MetadataRequest(None, []), None]),
         "create-topic-request": Frame(
             request, Api.CREATE_TOPIC, 2, tidemark.CreateTopicRequest("clicks", 1, None, {}, False, 30_000)
         ),
         "produce-request": Frame(
             request, Api.PRODUCE, 4, tidemark.ProduceRequest(Acks.ALL, 0, 30_000, [produce]), batch
         ),
-        "fetch-request": Frame(request, Api.FETCH, 5, tidemark.FetchRequest(500, 1, MIB, [fetch])),
+        "fetch-request": Frame(request, Api.FETCH, 5, [*tidemark.FetchRequest(500, 1, MIB, [fetch]), 0]),
         "subscribe-request": Frame(
-            request, Api.SUBSCRIBE, 6, tidemark.SubscribeRequest(MIB, MIB // 4, [subscribe])
+            request, Api.SUBSCRIBE, 6, [*tidemark.SubscribeRequest(MIB, MIB // 4, [subscribe]), 0]
         ),
         "credit": Frame(Kind.CREDIT, Api.SUBSCRIBE, 6, tidemark.CreditHeader(79)),
         "cancel": Frame(Kind.CANCEL, Api.SUBSCRIBE, 6, None),
