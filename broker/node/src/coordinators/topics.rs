@@ -139,7 +139,7 @@ fn settings(replicas: u16) -> TopicSettings {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_controller::{Record, settings::understood};
+    use tidemark_controller::{FeatureLevel, Record, settings::understood};
 
     use super::*;
 
@@ -153,7 +153,7 @@ mod tests {
             given: Some(given),
         };
         let mut image = Image::default();
-        image.apply(0, &[created]).unwrap();
+        image.apply(0, &[Record::LevelRaised { level: FeatureLevel::MINIMUM }, created]).unwrap();
         image
     }
 

@@ -192,6 +192,8 @@ fn what_was_cut_off_is_forgotten_and_taken_again() {
         pair[1].work();
         pair.drop_effects();
     }
+    // An unclean election loses them.
+    pair[1].view.candidacy.set_loss_epoch(Some(3));
     pair.lead(2, 3, &[2]);
     pair.pump();
     assert_eq!(pair.ends(1).log_end_offset, 2);
@@ -305,6 +307,7 @@ fn before_a_truncation_below_the_summary() -> Pair {
     let _lost = pair.produce(1, 1, Acks::All);
     pair.drop_effects();
     assert_eq!(pair[1].store_summaries(), 1);
+    pair[1].view.candidacy.set_loss_epoch(Some(2));
     pair.lead(2, 2, &[2]);
     pair
 }
