@@ -10,6 +10,7 @@
 
 pub mod accept;
 mod backlog;
+mod closed;
 mod handler;
 mod in_flight;
 mod intake;
@@ -19,7 +20,7 @@ mod stream;
 mod ticks;
 mod usage;
 
-use std::{future::Future, io, pin::Pin, sync::Arc, time::Duration};
+use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use tidemark_runtime::{
@@ -44,6 +45,7 @@ use self::{
     usage::Usage,
 };
 pub use self::{
+    closed::Closed,
     handler::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
     read_buffer::BufferPool,
     stream::{Stream, TlsSession},
@@ -117,48 +119,6 @@ impl Limits {
             ..self
         }
     }
-}
-
-/// Why a connection ended.
-#[derive(Debug, thiserror::Error)]
-pub enum Closed {
-    #[error("the peer closed it")]
-    ByPeer,
-    #[error("the broker is stopping")]
-    Stopping,
-    #[error("the broker is cut off from its cluster")]
-    CutOff,
-    #[error("{0}")]
-    BadFrame(String),
-    #[error("the peer is not reading its responses")]
-    NeverReads,
-    #[error("idle")]
-    Idle,
-    #[error(
-        "the client did not authenticate within {AUTHENTICATION_TIMEOUT:?}, and no ACL allows \
-         anonymous access"
-    )]
-    Unauthenticated,
-    #[error("the node is starting, and does not have the cluster's metadata yet")]
-    Starting,
-    #[error("authentication failed")]
-    LoginRefused,
-    #[error("evicted an unauthenticated client at the connection limit")]
-    Evicted,
-    #[error("the password of the client's user has changed")]
-    Lapsed,
-    #[error(
-        "the client sends its request too slowly while others wait for memory; see `memory_bytes`"
-    )]
-    SlowRequest,
-    #[error(
-        "the client reads its responses too slowly while others wait for memory; see `memory_bytes`"
-    )]
-    SlowResponse,
-    #[error("the client's request has waited too long for memory; see `memory_bytes`")]
-    NoMemory,
-    #[error("{0}")]
-    Io(#[from] io::Error),
 }
 
 /// A connection after its handshake.

@@ -31,10 +31,6 @@ pub enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsSession>),
     /// A simulated connection, whose writes never block.
-    #[cfg_attr(
-        not(feature = "simulation"),
-        expect(dead_code, reason = "only the simulator creates it")
-    )]
     Simulated(Halves),
 }
 
