@@ -393,6 +393,10 @@ def a_log_that_has_led_since_its_acceptance_confirms_no_other(cluster: Cluster) 
         node.kill()
     leaders[0].start()
     long.start()
+    # Until both have registered again, health reports the leader from before the restart.
+    deadline = time.monotonic() + PATIENCE_S
+    while not (leaders[0].is_ready() and long.is_ready()):
+        assert time.monotonic() < deadline
     report(cluster, "acks=all: orders/0")
     next(node for node in short if node is not leaders[0]).start()
     cluster.await_health()
