@@ -78,7 +78,7 @@ pub struct Broker {
 pub struct Topic {
     pub id: TopicId,
     pub name: Arc<str>,
-    /// The `min_insync_replicas` that is in force without a cluster-wide default, unless it is 1. If the
+    /// The `min_insync_replicas` that is in effect without a cluster-wide default, unless it is 1. If the
     /// owner has set none, it follows from the replication factor at the creation of the topic.
     pub minimum: Option<String>,
     /// What the topic's owner has set, in canonical form. See [`crate::settings`].
@@ -282,7 +282,7 @@ impl Image {
 }
 
 impl Topic {
-    /// The settings that are in force and differ from their built-in default, in the form that records,
+    /// The settings that are in effect and differ from their built-in default, in the form that records,
     /// snapshots and metadata responses have. See [`crate::settings`].
     pub fn settings(&self) -> TopicSettings {
         settings::in_force(&self.given, self.minimum.clone())

@@ -143,7 +143,7 @@ pub(crate) fn default_minimum(replication_factor: usize) -> Option<String> {
     (min != default_of(MIN_INSYNC_REPLICAS)).then_some(min)
 }
 
-/// What is in force of `given`, with `minimum` where no `min_insync_replicas` is given.
+/// The effective values of `given`, with `minimum` where no `min_insync_replicas` is given.
 pub(crate) fn in_force(given: &TopicSettings, minimum: Option<String>) -> TopicSettings {
     let mut settings = understood(given);
     if let Some(minimum) = minimum {
@@ -152,7 +152,7 @@ pub(crate) fn in_force(given: &TopicSettings, minimum: Option<String>) -> TopicS
     settings
 }
 
-/// What is in force of settings in canonical form, as the map `settings` has it.
+/// The effective values of settings in canonical form, as the map `settings` has them.
 pub fn understood(given: &TopicSettings) -> TopicSettings {
     let original = |(name, value): (&String, &String)| {
         let setting = SETTINGS[..ORIGINAL].iter().find(|setting| setting.name == name)?;

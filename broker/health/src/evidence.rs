@@ -18,7 +18,7 @@ pub struct Evidence<'a> {
     /// The node that has collected it.
     pub judge: NodeId,
     pub members: Members,
-    /// All topics, whoever asks.
+    /// All topics, regardless of the rights of the caller.
     pub topics: Vec<Topic<'a>>,
     /// The recent reports of the nodes, with the judge's own.
     pub reports: BTreeMap<NodeId, Report>,
