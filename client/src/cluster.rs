@@ -35,6 +35,9 @@ use crate::{
 
 /// With less time left than this a request is not retried: its answer would come too late.
 pub(crate) const ATTEMPT_MIN: Duration = Duration::from_millis(50);
+/// A retried request gets a quarter of its timeout, up to this. If the deadline cut it short, its
+/// timeout would hide why the broker has refused the earlier attempts.
+const LAST_ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// How long to wait for the controller's answer about a topic that other brokers do not know.
 const CONTROLLER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an advertised address may take to accept a connection before it counts as wrong.
@@ -303,6 +306,8 @@ impl Cluster {
         if matches!(target, Target::Broker(id) if self.metadata().broker(*id).is_none()) {
             self.refresh(&[], deadline).await?;
         }
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let attempt_time = (timeout / 4).clamp(ATTEMPT_MIN, LAST_ATTEMPT_MAX);
         let mut backoff = self.backoff();
         let mut earlier = None;
         loop {
@@ -331,8 +336,7 @@ impl Cluster {
                     return Err(retry.failure(Some(error), last));
                 }
             }
-            if Instant::now() + ATTEMPT_MIN >= deadline {
-                // The last failure says more than a timeout that is certain to come.
+            if Instant::now() + attempt_time >= deadline {
                 return Err(error);
             }
             earlier = Some(error);
