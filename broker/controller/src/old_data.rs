@@ -54,6 +54,11 @@ pub(crate) fn records_losses(level: FeatureLevel) -> bool {
     level.number() >= TYPED_LEVEL
 }
 
+/// Whether the brokers' `topic_defaults` had any effect at this level.
+pub(crate) fn has_topic_defaults(level: FeatureLevel) -> bool {
+    level.number() >= TYPED_LEVEL
+}
+
 /// What the owner has set in a topic that release 0.1.0 has created. That release writes the default
 /// of `min_insync_replicas` as if it were set.
 pub(crate) fn given_at_creation(settings: &TopicSettings) -> TopicSettings {

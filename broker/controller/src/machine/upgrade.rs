@@ -88,7 +88,9 @@ impl<Q: Quorum> ControllerMachine<Q> {
         if image.feature_level() < FeatureLevel::MINIMUM {
             // Messages from older controllers are dropped, so the majority that has made this one
             // active supports the level.
-            return Some(image.decide_raise(FeatureLevel::MINIMUM));
+            let mut records = image.decide_raise(FeatureLevel::MINIMUM);
+            records.extend(image.defaults_of_raise(self.leader?).map(Record::TopicDefaultsChanged));
+            return Some(records);
         }
         let next_level = self.levels.supported;
         if image.feature_level() >= next_level {

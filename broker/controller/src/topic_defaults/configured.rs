@@ -2,6 +2,9 @@
 //!
 //! A value changes only when all registered brokers agree on it, so one node with a wrong file changes
 //! nothing. Brokers that are down count, or the first node to return from an outage would decide alone.
+//!
+//! An edit of a file is no consent: a value that puts a topic's records at risk waits until the operator
+//! has set it by command, which lists the topics first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +50,15 @@ impl TopicDefaults {
         agreed
     }
 
+    /// The settings whose configured value in `next` would take effect, and can delete more.
+    fn riskier_in(&self, next: &Self) -> Vec<String> {
+        let is_riskier = |(name, value): &(&String, &String)| {
+            let before = self.configured.get(*name).or(self.copied.get(*name));
+            !self.dynamic.contains_key(*name) && deletes_more(name, before, Some(value))
+        };
+        next.configured.iter().filter(is_riskier).map(|(name, _)| name.clone()).collect()
+    }
+
     /// Whether a configured value stays after all brokers have dropped it, because the next value
     /// in precedence deletes more. A missing file or variable must not delete records.
     fn is_retained(&self, name: &str) -> bool {
@@ -55,6 +67,43 @@ impl TopicDefaults {
 }
 
 impl Image {
+    /// `published` with the agreed values that may take effect now.
+    pub(super) fn with_agreed_values(&self, published: TopicDefaults) -> TopicDefaults {
+        let mut next = published.agreed(self);
+        self.release_defaults(&mut next);
+        // Values that conflict with a topic wait, and the warnings say why.
+        let Ok(after) = self.with_topic_defaults(next.clone()) else { return published };
+        if self.topics_at_risk(&after).next().is_none() {
+            return next;
+        }
+        let mut harmless = published.agreed(self);
+        for name in published.riskier_in(&harmless) {
+            match published.configured.get(&name) {
+                Some(value) => harmless.configured.insert(name, value.clone()),
+                None => harmless.configured.remove(&name),
+            };
+        }
+        self.release_defaults(&mut harmless);
+        match self.with_topic_defaults(harmless.clone()) {
+            Ok(after) if self.topics_at_risk(&after).next().is_none() => harmless,
+            _ => published,
+        }
+    }
+
+    /// One sentence for each agreed value that waits for the operator, with the command that confirms it.
+    fn unconfirmed_defaults_notes(&self) -> Vec<String> {
+        let defaults = self.topic_defaults();
+        let agreed = defaults.agreed(self);
+        let note = |name: String| {
+            let value = agreed.configured.get(&name)?;
+            Some(format!(
+                "{name}={value} in `topic_defaults` is withheld, because it can delete records; \
+                 `tidemark cluster defaults --set {name}={value}` lists the topics, and confirms it"
+            ))
+        };
+        defaults.riskier_in(&agreed).into_iter().filter_map(note).collect()
+    }
+
     /// Whether the metadata has this configuration of a broker, and every value on which the brokers
     /// agree. It does not look at topics.
     pub fn has_configured_defaults(&self, broker: BrokerId, configured: &TopicSettings) -> bool {
@@ -100,6 +149,8 @@ impl Image {
         if let Err(failure) = self.with_topic_defaults(defaults.agreed(self)) {
             let why = failure.message;
             warnings.push(format!("the brokers' new `topic_defaults` are not in effect: {why}"));
+        } else {
+            warnings.extend(self.unconfirmed_defaults_notes());
         }
         warnings.extend(self.withheld_defaults_notes());
         warnings

@@ -123,16 +123,9 @@ impl Image {
             ChangeTopicDefaults::Publish { run, configured } => {
                 self.require_run(run.broker_id, run.broker_epoch)?;
                 let configured = canonical(configured)?;
-                // A broker of 0.5.0 does not withhold its values itself.
-                next.dynamic.extend(self.withholding_defaults(run.broker_id, &configured));
                 next.by_broker.insert(run.broker_id, configured);
                 next.by_broker.retain(|_, configured| !configured.is_empty());
-                // Values that conflict with a topic wait, and the warnings say why.
-                let mut agreed = next.agreed(self);
-                self.release_defaults(&mut agreed);
-                if self.with_topic_defaults(agreed.clone()).is_ok() {
-                    next = agreed;
-                }
+                next = self.with_agreed_values(next);
             }
             ChangeTopicDefaults::Copy { mirror, defaults } => {
                 if self.mirror_of_defaults() == Some(mirror.as_str()) {

@@ -86,6 +86,8 @@ impl Cluster {
 
     fn publish(&mut self, brokers: &[BrokerId], pairs: &[(&str, &str)]) {
         for broker in brokers {
+            let overrides = self.image.withholding_defaults(*broker, &of(pairs));
+            overrides.iter().for_each(|(name, value)| self.set(name, Some(value)));
             let run = self.run_of(*broker);
             self.submit(&ChangeTopicDefaults::Publish { run, configured: of(pairs) });
         }
@@ -274,17 +276,17 @@ fn a_default_must_not_conflict_with_a_topic() {
 fn a_configured_value_changes_when_all_brokers_agree_and_yields_to_a_dynamic_one() {
     let mut cluster = Cluster::new();
     cluster.create("orders", &[]);
-    cluster.publish(&[1, 2], &[("retention_ms", "3d")]);
+    cluster.publish(&[1, 2], &[("retention_ms", "30d")]);
     cluster.run(&Command::FenceBroker(cluster.run_of(3)));
     assert_eq!(cluster.days("orders"), Some(7));
-    assert!(cluster.warnings().contains("(unset on [3], 259200000 on [1, 2])"));
-    cluster.publish(&[3], &[("retention_ms", "3d"), ("segment_ms", "1d")]);
+    assert!(cluster.warnings().contains("(unset on [3], 2592000000 on [1, 2])"));
+    cluster.publish(&[3], &[("retention_ms", "30d"), ("segment_ms", "1d")]);
     assert_eq!(
         (cluster.days("orders"), cluster.config("orders").segment_ms),
-        (Some(3), 7 * DAY_MS)
+        (Some(30), 7 * DAY_MS)
     );
     cluster.publish(&[3], &[("retention_ms", "1d")]);
-    assert_eq!(cluster.days("orders"), Some(3));
+    assert_eq!(cluster.days("orders"), Some(30));
 
     cluster.set("retention_ms", Some("5d"));
     cluster.publish(&[1, 2], &[("retention_ms", "1d")]);
@@ -293,6 +295,24 @@ fn a_configured_value_changes_when_all_brokers_agree_and_yields_to_a_dynamic_one
     assert_eq!((cluster.days("orders"), &*cluster.warnings()), (Some(1), ""));
     cluster.publish(&[1, 2, 3], &[]);
     assert_eq!(*cluster.image.topic_defaults(), TopicDefaults::default());
+}
+
+#[test]
+fn a_configured_value_that_puts_records_at_risk_waits_for_the_operator() {
+    let configured = [("retention_ms", "1d"), ("segment_ms", "1d")];
+    let mut cluster = Cluster::new();
+    cluster.create("orders", &[]);
+    cluster.publish(&[1, 2, 3], &configured);
+    assert_eq!(cluster.days("orders"), Some(7));
+    assert_eq!(cluster.config("orders").segment_ms, DAY_MS);
+    let warnings = cluster.warnings();
+    assert!(warnings.contains("defaults --set retention_ms=86400000`"), "{warnings}");
+
+    cluster.set("retention_ms", Some("1d"));
+    cluster.publish(&[1], &configured);
+    assert_eq!((cluster.days("orders"), &*cluster.warnings()), (Some(1), ""));
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "2d")]);
+    assert_eq!(cluster.days("orders"), Some(2), "the confirmation hides no later value");
 }
 
 #[test]
@@ -408,6 +428,21 @@ fn some_settings() -> impl Strategy<Value = TopicSettings> {
 }
 
 proptest! {
+    #[test]
+    fn no_edit_of_the_configuration_puts_records_at_risk(
+        (own, first, second) in (some_settings(), some_settings(), some_settings()),
+    ) {
+        fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
+            settings.iter().map(|(name, value)| (&**name, &**value)).collect()
+        }
+        let mut cluster = Cluster::new();
+        cluster.publish(&[1, 2, 3], &pairs(&first));
+        cluster.create("orders", &pairs(&own));
+        let before = cluster.image.clone();
+        cluster.publish(&[1, 2, 3], &pairs(&second));
+        prop_assert_eq!(before.topics_at_risk(&cluster.image).count(), 0);
+    }
+
     #[test]
     fn preserved_settings_have_the_same_effect_under_any_defaults(
         (own, there, here) in (some_settings(), some_settings(), some_settings()),

@@ -19,14 +19,13 @@ use crate::Node;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// While agreed values conflict with a topic, which can last for days. Each attempt looks at every topic.
+/// While agreed values conflict with a topic or await confirmation, which can last for days. Each attempt
+/// looks at every topic.
 const CONFLICT_PAUSE: Duration = Duration::from_secs(15);
 /// Failures after which the reason is logged. The first ones are normal while a cluster starts.
 const FAILURES_TOLERATED: u32 = 5;
 /// How long a starting broker waits for its values to be published before it reports that it is ready.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most topics that one log line names.
-const TOPICS_NAMED_MAX: usize = 20;
 
 enum Outcome {
     Submitted,
@@ -52,10 +51,14 @@ fn is_settled(node: &Node, image: &Image) -> bool {
 async fn keep_published(node: &Node, audit_log: &AuditLog) {
     let (mut images, mut failures) = (node.images.clone(), 0);
     while images.wait_for(|image| !is_settled(node, image)).await.is_ok() {
+        let defaults = node.image().topic_defaults().clone();
         match publish(node, audit_log).await {
             Ok(Outcome::Submitted) => failures = 0,
             Ok(Outcome::Unchanged) if is_settled(node, &node.image()) => {}
-            Ok(Outcome::Unchanged) => sleep(CONFLICT_PAUSE).await,
+            Ok(Outcome::Unchanged) => {
+                let confirmed = images.wait_for(|image| *image.topic_defaults() != defaults);
+                drop(timeout(CONFLICT_PAUSE, confirmed).await);
+            }
             Err(failure) => {
                 failures += 1;
                 if failures == FAILURES_TOLERATED {
@@ -125,11 +128,6 @@ fn log_outcome(node: &Node, audit_log: &AuditLog, before: &Image, after: &Image)
         [before, after].map(|it| it.topic_defaults().set_in(DefaultSource::Configuration));
     if old != new {
         audit_log.record(audit_event(node, old, new));
-        let at_risk: Vec<_> = before.topics_at_risk(after).map(|(it, _)| &*it.name).collect();
-        if !at_risk.is_empty() {
-            let (count, topics) = (at_risk.len(), &at_risk[..at_risk.len().min(TOPICS_NAMED_MAX)]);
-            tracing::warn!(count, ?topics, "topics keep fewer records under the new defaults");
-        }
     }
     let dynamic = after.topic_defaults().set_in(DefaultSource::Dynamic);
     for (name, configured) in &node.config.topic_defaults {

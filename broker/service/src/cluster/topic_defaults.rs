@@ -124,7 +124,9 @@ fn describe(
     response.warnings.extend(after.default_rack_warnings());
     response.warnings.extend(after.disputed_defaults().into_iter().filter_map(|(name, value)| {
         let deletions = deletions(broker, after, [(name, value)])?;
-        Some(format!("{name}={value} takes effect if the brokers agree on it. It {deletions}"))
+        Some(format!(
+            "{name}={value} will need confirmation once the brokers agree on it. It {deletions}"
+        ))
     }));
     if !changes.is_empty() {
         long_scan(before.topic_count(), || {

@@ -1,6 +1,6 @@
 //! S41, topic defaults: a topic has its own value of a setting, or else the cluster's, and a node that
 //! starts from a snapshot derives the same. With S14, all nodes therefore agree on effective settings.
-//! Retention never applies to the state of coordinators.
+//! Retention never applies to the state of coordinators, and no broker's configuration puts records at risk.
 
 use tidemark_controller::{DefaultSource, Image};
 use tidemark_protocol::{ids::REGISTRY_TOPIC, is_internal_topic};
@@ -19,6 +19,11 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
         let restored = Image::from_snapshot(&after.to_snapshot());
         require(restored.is_ok_and(|restored| restored == *after), "S41", || {
             format!("a snapshot with the defaults {defaults:?} gives other metadata")
+        })?;
+        // Only a command can be confirmed, and a command publishes nothing.
+        let is_published = defaults.by_broker != before.topic_defaults().by_broker;
+        require(!is_published || before.topics_at_risk(after).next().is_none(), "S41", || {
+            format!("the configured defaults in {defaults:?} delete records without consent")
         })?;
     } else if defaults.is_empty() {
         return Ok(());

@@ -79,6 +79,9 @@ impl<D: Disk> RaftQuorum<D> {
                 let content = entry::content(store.get(index).expect("it is in the log"))?;
                 image.apply(entry::metadata_index(index), &content.into_records())?;
             }
+            if let Some(defaults) = image.defaults_of_raise(me.node) {
+                image.set_topic_defaults(defaults)?;
+            }
             let image = image.clone().raised_to_minimum();
             let members = self.membership.voters().chain(self.membership.learners());
             let mut lost: Vec<_> = members.map(|(_, voter)| voter.node).collect();

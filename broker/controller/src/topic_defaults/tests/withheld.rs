@@ -23,25 +23,54 @@ fn a_value_that_puts_records_at_risk_waits_for_the_operator() {
     assert_eq!(cluster.image.withheld_defaults_notes(), Vec::<String>::new());
 }
 
-/// A controller of 0.5.0 may complete the agreement.
+const RISKY: [(&str, &str); 6] = [
+    ("retention_ms", "1h"),
+    ("retention_bytes", "1GiB"),
+    ("cleanup_policy", "compact"),
+    ("delete_retention_ms", "1s"),
+    ("unclean_leader_election", "true"),
+    ("durability", "memory"),
+];
+
+fn upgraded_cluster() -> Cluster {
+    let mut cluster = Cluster::starting_with(Vec::new());
+    cluster.create("orders", &[]);
+    cluster.create("table", &[("cleanup_policy", "compact")]);
+    cluster.create("archive", &[("cleanup_policy", "none")]);
+    cluster
+}
+
+/// The number of topics that lose records if a controller of 0.5.0 completes an agreement on one value.
+fn at_risk_under_old_controller(image: &Image, name: &str, value: &str) -> usize {
+    let mut defaults = image.topic_defaults().clone();
+    defaults.configured = TopicDefaults::canonical([(name, value)]).unwrap();
+    let after = image.with_topic_defaults(defaults).unwrap();
+    image.topics_at_risk(&after).count()
+}
+
 #[test]
-fn every_risky_value_is_overridden_before_the_brokers_agree() {
-    for (name, value) in [
-        ("retention_ms", "1h"),
-        ("retention_bytes", "1GiB"),
-        ("cleanup_policy", "compact"),
-        ("delete_retention_ms", "1s"),
-        ("unclean_leader_election", "true"),
-        ("durability", "memory"),
-    ] {
-        let mut cluster = Cluster::starting_with(Vec::new());
-        cluster.create("orders", &[]);
-        cluster.create("table", &[("cleanup_policy", "compact")]);
-        let before = cluster.image.clone();
+fn a_broker_overrides_every_risky_value_before_the_brokers_agree() {
+    for (name, value) in RISKY {
+        let mut cluster = upgraded_cluster();
+        assert_ne!(at_risk_under_old_controller(&cluster.image, name, value), 0, "{name}");
         cluster.publish(&[1], &[(name, value)]);
-        assert!(cluster.image.topic_defaults().dynamic.contains_key(name), "{name}");
-        cluster.publish(&[2, 3], &[(name, value)]);
-        assert_eq!(before.topics_at_risk(&cluster.image).count(), 0, "{name}");
+        assert_eq!(at_risk_under_old_controller(&cluster.image, name, value), 0, "{name}");
+    }
+}
+
+#[test]
+fn a_controller_that_is_no_broker_overrides_every_risky_setting_with_the_raise() {
+    let mut cluster = upgraded_cluster();
+    let old = Image { feature_level: FeatureLevel::new(3).unwrap(), ..cluster.image.clone() };
+    assert_eq!(old.defaults_of_raise(1), None, "broker 1 knows the values");
+    assert_eq!(cluster.image.defaults_of_raise(9), None, "the values are in effect");
+    cluster.commit(vec![Record::TopicDefaultsChanged(old.defaults_of_raise(9).unwrap())]);
+    for topic in old.topics() {
+        assert_eq!(cluster.config(&topic.name), topic.config);
+    }
+    assert_eq!(cluster.warnings(), "");
+    for (name, value) in RISKY {
+        assert_eq!(at_risk_under_old_controller(&cluster.image, name, value), 0, "{name}");
     }
 }
 
