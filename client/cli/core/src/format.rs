@@ -1,6 +1,5 @@
 //! Input and output formats: records, tables, JSON, CSV, templates and quantities.
 
-pub(crate) mod csv;
 pub(crate) mod encoding;
 pub mod escape;
 pub mod input;
@@ -9,4 +8,5 @@ pub mod progress;
 pub mod quantity;
 pub(crate) mod template;
 
+pub(crate) use tidemark_formats::csv;
 pub use tidemark_formats::topic_changes::parse_setting;

@@ -1,6 +1,8 @@
 //! CSV output for spreadsheets: a header and rows, written so that user data is treated as text.
 //! `produce --csv` reads it back.
 
+mod table;
+
 use std::{borrow::Cow, fmt};
 
 use serde::{
@@ -9,17 +11,28 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
+pub use self::table::{Row, RowError, Table};
+
 /// What makes a spreadsheet take text for a formula, at the beginning of a cell.
 const FORMULA_BEGINS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 
 /// Text as a cell has it: with an apostrophe before what would be a formula. Also where there is one already, so that
-/// [`from_cell`] finds the same text again.
+/// [`from_cell`] finds the same text again. A signed number is no formula.
 fn to_cell(text: &str) -> Cow<'_, str> {
-    if is_marked_or_formula(text) { format!("'{text}").into() } else { text.into() }
+    if is_marked_or_formula(text) && !is_number(text) {
+        format!("'{text}").into()
+    } else {
+        text.into()
+    }
+}
+
+/// Whether the text is a decimal number. A spreadsheet takes `-inf` and `-nan` for formulas.
+fn is_number(text: &str) -> bool {
+    text.parse::<f64>().is_ok() && text.contains(|it: char| it.is_ascii_digit())
 }
 
 /// The text of a cell.
-pub(crate) fn from_cell(cell: &str) -> &str {
+pub fn from_cell(cell: &str) -> &str {
     match cell.strip_prefix('\'') {
         Some(text) if is_marked_or_formula(text) => text,
         _ => cell,
@@ -31,28 +44,29 @@ fn is_marked_or_formula(text: &str) -> bool {
 }
 
 /// Appends a row of texts.
-pub(crate) fn push_texts<'a>(texts: impl IntoIterator<Item = &'a str>, out: &mut Vec<u8>) {
+fn push_texts<'a>(texts: impl IntoIterator<Item = &'a str>, out: &mut Vec<u8>) {
     push_row(texts.into_iter().map(to_cell), out);
 }
 
-/// Appends a row of JSON values: texts without quotes, `null` as an empty cell, and the rest as it is written.
-pub(crate) fn push_values<'a>(
-    values: impl IntoIterator<Item = Option<&'a RawValue>>,
-    out: &mut Vec<u8>,
-) {
-    let cell = |value: Option<&'a RawValue>| match value.map(RawValue::get) {
+/// A JSON value as a cell has it: text without quotes, `null` as an empty cell, and the rest as it is written.
+fn value_cell(value: Option<&RawValue>) -> Cow<'_, str> {
+    match value.map(RawValue::get) {
         None | Some("null") => "".into(),
         Some(raw) if raw.starts_with('"') => {
             let text: String = serde_json::from_str(raw).unwrap_or_else(|_| raw.to_owned());
             to_cell(&text).into_owned().into()
         }
         Some(raw) => Cow::Borrowed(raw),
-    };
-    push_row(values.into_iter().map(cell), out);
+    }
 }
 
 fn push_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>, out: &mut Vec<u8>) {
     let begin = out.len();
+    push_cells(cells, out);
+    end_row(begin, out);
+}
+
+fn push_cells<'a>(cells: impl Iterator<Item = Cow<'a, str>>, out: &mut Vec<u8>) {
     for (at, cell) in cells.enumerate() {
         if at > 0 {
             out.push(b',');
@@ -64,6 +78,10 @@ fn push_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>, out: &mut Vec<u8>) {
             out.extend_from_slice(cell.as_bytes());
         }
     }
+}
+
+/// Ends the row that starts at `begin`.
+fn end_row(begin: usize, out: &mut Vec<u8>) {
     if out.len() == begin {
         // An empty line is no row.
         out.extend_from_slice(b"\"\"");
@@ -73,10 +91,10 @@ fn push_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>, out: &mut Vec<u8>) {
 
 /// The fields of a JSON object in their order, with values as they are written.
 #[derive(Debug)]
-pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
+struct Fields<'a>(Vec<(String, &'a RawValue)>);
 
 impl Fields<'_> {
-    pub(crate) fn get(&self, name: &str) -> Option<&RawValue> {
+    fn get(&self, name: &str) -> Option<&RawValue> {
         // The last one counts, as for other readers of JSON.
         self.0.iter().rev().find(|(known, _)| known == name).map(|(_, value)| *value)
     }
@@ -106,7 +124,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
 
 /// A report's JSON form as CSV: the list in the field `rows`, or else its only list, or else a single row. Without names of
 /// columns if `headers` is false.
-pub(crate) fn of_report(json: &str, rows: Option<&str>, headers: bool) -> Vec<u8> {
+pub fn of_report(json: &str, rows: Option<&str>, headers: bool) -> Vec<u8> {
     let mut report: Fields<'_> = serde_json::from_str(json).expect("a report is an object");
     report.0.retain(|(name, _)| rows.map_or(name != "schema", |rows| name == rows));
     let mut lists = report.0.iter().filter(|(_, value)| value.get().starts_with('['));
@@ -127,7 +145,7 @@ pub(crate) fn of_report(json: &str, rows: Option<&str>, headers: bool) -> Vec<u8
         push_texts(columns.iter().copied(), &mut out);
     }
     for row in &rows {
-        push_values(columns.iter().map(|column| row.get(column)), &mut out);
+        push_row(columns.iter().map(|column| value_cell(row.get(column))), &mut out);
     }
     out
 }
@@ -138,12 +156,14 @@ mod tests {
 
     #[test]
     fn text_of_users_is_no_formula_and_is_read_back() {
-        for text in ["=1+1", "+1", "-1", "@a", "\t=1", "\r=1", "'=1", "''-1"] {
+        for text in
+            ["=1+1", "+1+1", "-1-1", "-inf", "-1e", "-", "@a", "\t=1", "\r=1", "'=1", "''-1"]
+        {
             let cell = to_cell(text);
             assert_eq!(cell, format!("'{text}"));
             assert_eq!(from_cell(&cell), text);
         }
-        for text in ["", "'", "'tis", "a=1", "1-1", "é"] {
+        for text in ["", "'", "'tis", "a=1", "1-1", "é", "-40.00", "+1", "-.5", "-1e-3"] {
             assert_eq!((&*to_cell(text), from_cell(text)), (text, text));
         }
     }
