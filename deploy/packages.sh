@@ -197,7 +197,7 @@ deploy/maven/build.sh "$work/maven" "${maven_programs[@]}"
 archive "tidemark-$version-maven.tar.gz" "$work/maven" tidemark
 archive "tidemark-$version-chart.tgz" deploy/helm tidemark
 
-cargo package --locked --allow-dirty --target-dir "$work/crates" -p tidemark-protocol -p tidemark-tls -p tidemark-client
+cargo package --locked --allow-dirty --target-dir "$work/crates" -p tidemark-protocol -p tidemark-text -p tidemark-tls -p tidemark-client
 mv "$work"/crates/package/*.crate "$packages"
 
 rm -r "$work"

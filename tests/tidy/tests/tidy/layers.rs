@@ -24,7 +24,8 @@ const CRATES: &[Crate] = &[
     row("storage", "storage", &["protocol"]),
     row("bucket", "storage/bucket", &["protocol"]),
     // Clients
-    row("tls", "client/tls", &[]),
+    row("text", "client/text", &[]),
+    row("tls", "client/tls", &["text"]),
     row("client", "client", &["protocol", "tls"]),
     row("formats", "client/formats", &["client", "schema"]),
     row("local", "client/local", &["client"]),
