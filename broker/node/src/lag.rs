@@ -73,9 +73,9 @@ pub async fn measure_committed(
     measured
 }
 
-/// The records that a share group has finished above its start offset. They are not part of its lag.
+/// The records that a share group has finished or kept above its start offset. They are not part of its lag.
 pub fn finished_above_start(stored: &QueuePartition) -> u64 {
-    (stored.frontier - stored.start_offset).saturating_sub(stored.records.total())
+    (stored.frontier - stored.start_offset).saturating_sub(stored.records.outstanding())
 }
 
 /// Measures offsets in any partitions, in the given order.

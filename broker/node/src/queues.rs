@@ -30,7 +30,10 @@ use tidemark_queue::{Holder, Now, Settings};
 use tokio::sync::{Notify, Semaphore};
 
 pub use self::queue::{Queue, Readiness, Wait, Waiting};
-use self::{metrics::Totals, writer::Writer};
+use self::{
+    metrics::{Kept, Totals},
+    writer::Writer,
+};
 use crate::{Node, coordinators::Coordinators};
 
 /// The memory of a queue without records.
@@ -47,6 +50,8 @@ pub struct Queues {
     table: Mutex<Table>,
     /// Notes the slots whose partitions have changed.
     waiter: Arc<Waiter>,
+    /// Of the groups that are coordinated here.
+    kept: Mutex<Kept>,
 }
 
 /// What the queues use together. Its locks are taken after that of a queue.
@@ -86,7 +91,12 @@ impl Queues {
             totals: Totals::default(),
             locks_lost_ms: AtomicU64::new(0),
         };
-        Self { shared: Arc::new(shared), table: Mutex::default(), waiter: Arc::default() }
+        Self {
+            shared: Arc::new(shared),
+            table: Mutex::default(),
+            waiter: Arc::default(),
+            kept: Mutex::default(),
+        }
     }
 
     /// The group's queue in a partition, if there is one.
@@ -137,7 +147,7 @@ impl Queues {
         let queues = lock(&self.table).by_group.get(group).cloned().unwrap_or_default();
         for queue in queues.values() {
             // A queue that is not open has no locks.
-            queue.step(|machine, _| machine.release_all(holder)).ok();
+            queue.step(|machine, now| machine.release_all(now, holder)).ok();
         }
     }
 

@@ -16,7 +16,7 @@ pub mod scan;
 pub mod settings;
 mod unfinished;
 
-pub use queue::{Acquisition, Counters, Demand, Failed, Queue, Ticket, Write};
+pub use queue::{Acquisition, Counters, Demand, Failed, KEPT_SPANS_MAX, Queue, Ticket, Write};
 pub use settings::Settings;
 use tidemark_protocol::TimestampMs;
 

@@ -17,10 +17,10 @@ use tidemark_protocol::{
     messages::{PAGE_RANGES_MAX, QueuePage, StoredRange},
 };
 
-use crate::unfinished::Unfinished;
+use crate::unfinished::{State, Unfinished};
 
 /// Most records in a page. It bounds the number of pages that one can split into, which must all be in
-/// the same write.
+/// the same write. Kept records do not count: only an operator changes them, and there may be any number.
 const PAGE_RECORDS_MAX: u32 = 4_096;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +38,8 @@ struct Size {
 
 impl Size {
     fn of(ranges: &[StoredRange]) -> Self {
-        let records = ranges.iter().map(|range| range.count).fold(0, u32::saturating_add);
+        let outstanding = ranges.iter().filter(|range| !range.is_kept());
+        let records = outstanding.map(|range| range.count).fold(0, u32::saturating_add);
         Self { ranges: ranges.len(), records }
     }
 
@@ -149,11 +150,14 @@ impl Pages {
         let next = self.by_start.range(start + 1..).next().map_or(Offset::MAX, |(at, _)| *at);
         let (mut ranges, mut room) = (Vec::<StoredRange>::new(), PAGE_RECORDS_MAX);
         for (offsets, entry) in unfinished.within(start..next.min(self.frontier)) {
-            let count = u32::try_from(offsets.end - offsets.start).map_or(room, |it| it.min(room));
+            let is_kept = entry.state == State::Kept;
+            let most = if is_kept { u32::MAX } else { room };
+            let count = u32::try_from(offsets.end - offsets.start).map_or(most, |it| it.min(most));
             let is_full = ranges.len() == PAGE_RANGES_MAX;
             match ranges.last_mut() {
                 Some(last)
-                    if last.end() == offsets.start
+                    if !is_kept
+                        && last.end() == offsets.start
                         && *last == entry.stored(last.start, last.count) =>
                 {
                     last.count += count;
@@ -161,7 +165,7 @@ impl Pages {
                 _ if is_full || room == 0 => return (ranges, Some(offsets.start)),
                 _ => ranges.push(entry.stored(offsets.start, count)),
             }
-            room -= count;
+            room -= if is_kept { 0 } else { count };
             let end = offsets.start + u64::from(count);
             if end < offsets.end {
                 return (ranges, Some(end));

@@ -10,11 +10,14 @@
 //!   | delivery time              ^     timeout        dead letter written
 //!   +----------------------------+
 //! ```
+//!
+//! Without a dead-letter topic, a failed record is Kept or Parked instead of Archiving.
 
 mod delivery;
 mod failures;
 mod inspect;
 mod intake;
+mod kept;
 
 use std::ops::Range;
 
@@ -27,6 +30,7 @@ pub use self::{
     delivery::{Acquisition, Demand},
     failures::Failed,
     inspect::Counters,
+    kept::KEPT_SPANS_MAX,
 };
 use crate::{
     Settings,
@@ -76,6 +80,10 @@ pub struct Queue {
     /// How many records to keep ready for fetches.
     lookahead: u64,
     is_short_of_memory: bool,
+    /// The limit on spans of kept records.
+    kept_spans_max: usize,
+    /// Records that the log has deleted before their delivery, and that no worker was told of.
+    unreported_gap: u64,
     latest: Ticket,
     committed: Ticket,
     counters: Counters,
@@ -110,6 +118,8 @@ impl Queue {
             resumes_at_ms: None,
             lookahead: 1,
             is_short_of_memory: false,
+            kept_spans_max: KEPT_SPANS_MAX,
+            unreported_gap: 0,
             latest: Ticket::default(),
             committed: Ticket::default(),
             counters: Counters::default(),
@@ -123,11 +133,16 @@ impl Queue {
             }
             end = range.end();
             let offsets = range.start..end.min(frontier);
-            if !offsets.is_empty() {
-                queue.unfinished.set(offsets.clone(), Some(Entry::restored(range, ready)));
-                if let Some(keys) = &mut queue.keys {
-                    keys.add_unread(offsets);
-                }
+            if offsets.is_empty() {
+                continue;
+            }
+            let entry = Entry::restored(range, ready, queue.settings.parks);
+            queue.unfinished.set(offsets.clone(), Some(entry));
+            if entry.state == State::Kept && !range.is_kept() {
+                queue.touch(&offsets);
+            }
+            if let Some(keys) = queue.keys.as_mut().filter(|_| entry.state != State::Kept) {
+                keys.add_unread(offsets);
             }
         }
         Ok(queue)
@@ -137,12 +152,13 @@ impl Queue {
         &self.settings
     }
 
-    /// Takes new settings. `false`: they change what a scan must find, so the queue has to be opened
-    /// again.
+    /// Takes new settings. `false`: they change what a scan must find or what the stored state means, so
+    /// the queue has to be opened again.
     #[must_use]
     pub fn configure(&mut self, settings: Settings) -> bool {
-        let of_scans = |it: &Settings| (it.orders_keys, it.honours_delay_header, it.isolation);
-        if of_scans(&settings) != of_scans(&self.settings) {
+        let fixed =
+            |it: &Settings| (it.orders_keys, it.parks, it.honours_delay_header, it.isolation);
+        if fixed(&settings) != fixed(&self.settings) {
             return false;
         }
         (self.settings, self.resumes_at_ms) = (settings, None);
@@ -163,7 +179,10 @@ impl Queue {
     }
 
     pub fn set_short_of_memory(&mut self, is_short: bool) {
-        self.is_short_of_memory = is_short;
+        if std::mem::replace(&mut self.is_short_of_memory, is_short) != is_short {
+            let present = self.unfinished.kept_span_count().clamp(RESERVE_RECORDS, KEPT_SPANS_MAX);
+            self.kept_spans_max = if is_short { present } else { KEPT_SPANS_MAX };
+        }
     }
 
     /// Covers all changes so far.
@@ -247,6 +266,7 @@ impl Queue {
     /// Finishes records that retention or compaction has deleted.
     fn expire(&mut self, offsets: Range<Offset>) {
         self.counters.expired += offsets.end - offsets.start;
+        self.unreported_gap += offsets.end.min(self.log_start_offset).saturating_sub(offsets.start);
         self.finish(offsets);
     }
 }

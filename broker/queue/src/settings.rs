@@ -58,8 +58,8 @@ pub const SETTINGS: &[Setting] = &[
         "Most acquired records in one partition."),
     row(name::OFFSET_RESET, "latest", Kind::Start,
         "Where the group starts in a topic that is new to it."),
-    row(name::ISOLATION, "read_uncommitted", Kind::OneOf(&["read_uncommitted", "read_committed"]),
-        "Whether records of open and aborted transactions are delivered."),
+    row(name::ISOLATION, "read_committed", Kind::OneOf(&["read_uncommitted", "read_committed"]),
+        "`read_uncommitted` also delivers the records of open and aborted transactions."),
     row(name::RENEW, "true", Kind::Switch,
         "Whether workers may renew locks."),
     row(name::SESSION_TIMEOUT, "", Kind::Number(1_000..=HOUR_MS),
@@ -69,10 +69,10 @@ pub const SETTINGS: &[Setting] = &[
     row(name::ASSIGNMENT_INTERVAL, "1000", Kind::Number(0..=15_000),
         "Accepted for compatibility with Kafka; has no effect."),
     row(name::DEAD_LETTER_TOPIC, "", Kind::Topic,
-        "The topic for dead letters. Without one, failed records are discarded."),
+        "The topic for dead letters. Without one, failed records are kept in place."),
     row(name::DEAD_LETTER_COPIES, "false", Kind::Switch,
         "Whether a dead letter has the key, value and headers of its record."),
-    row(name::BACKOFF, "0", Kind::Number(0..=YEAR_MS),
+    row(name::BACKOFF, "1000", Kind::Number(0..=YEAR_MS),
         "The wait before the first retry. It doubles with each further one."),
     row(name::BACKOFF_MAX, "300000", Kind::Number(0..=YEAR_MS),
         "The doubling ends at this wait."),
@@ -117,6 +117,7 @@ pub struct Settings {
     pub backoff_ms: u64,
     pub backoff_max_ms: u64,
     pub orders_keys: bool,
+    /// Whether a failed record blocks its key. It needs key order.
     pub parks: bool,
     pub delay_ms: u64,
     pub honours_delay_header: bool,
@@ -138,6 +139,7 @@ impl Settings {
         let optional = |name: &str| text(name).parse::<u64>().ok();
         let number = |name: &str| optional(name).unwrap_or_default();
         let is_committed = text(name::ISOLATION) == "read_committed";
+        let orders_keys = text(name::ORDER) == "key";
         Self {
             lock_ms: number(name::LOCK_DURATION),
             delivery_limit: u16::try_from(number(name::DELIVERY_LIMIT)).unwrap_or(u16::MAX),
@@ -158,8 +160,8 @@ impl Settings {
             copies_records: text(name::DEAD_LETTER_COPIES) == "true",
             backoff_ms: number(name::BACKOFF),
             backoff_max_ms: number(name::BACKOFF_MAX),
-            orders_keys: text(name::ORDER) == "key",
-            parks: text(name::ON_DEAD) == "block",
+            orders_keys,
+            parks: orders_keys && text(name::ON_DEAD) == "block",
             delay_ms: number(name::DELAY),
             honours_delay_header: text(name::DELAY_HEADER) == "true",
             waiting_max: number(name::WAITING_MAX),
@@ -172,7 +174,9 @@ impl Settings {
         let mut policy = QueuePolicy::default();
         policy.delivery_limit = self.delivery_limit;
         policy.has_dead_letters = self.dead_letter_topic.is_some();
-        (policy.orders_keys, policy.parks) = (self.orders_keys, self.orders_keys && self.parks);
+        policy.orders_keys = self.orders_keys;
+        policy.parks = self.parks;
+        policy.keeps = true;
         policy
     }
 }

@@ -31,6 +31,7 @@ pub(crate) enum State {
         is_rejected: bool,
     },
     Parked,
+    Kept,
 }
 
 /// What is known of a record.
@@ -53,6 +54,7 @@ impl State {
             Self::Blocked => RecordState::Blocked,
             Self::Archiving { .. } => RecordState::Archiving,
             Self::Parked => RecordState::Parked,
+            Self::Kept => RecordState::Kept,
         }
     }
 
@@ -72,19 +74,22 @@ impl Entry {
             State::Archiving { is_rejected: true } => (StoredState::Rejected, 0),
             State::Archiving { is_rejected: false } => (StoredState::Exhausted, 0),
             State::Parked => (StoredState::Parked, 0),
+            State::Kept => (StoredState::Parked, StoredRange::NEVER_MS),
         };
         let mut range = StoredRange::new(start, count, state);
         (range.deliveries, range.due_ms) = (self.deliveries, due_ms);
         range
     }
 
-    /// The inverse of [`Self::stored`]. `ready` stands for what is stored as available.
-    pub(crate) fn restored(range: &StoredRange, ready: State) -> Self {
+    /// The inverse of [`Self::stored`]. `ready` stands for what is stored as available. Parked records
+    /// become kept ones if the group no longer `parks`.
+    pub(crate) fn restored(range: &StoredRange, ready: State, parks: bool) -> Self {
         let state = match range.state {
             StoredState::Delayed => State::Delayed { due_ms: range.due_ms },
             StoredState::Rejected => State::Archiving { is_rejected: true },
             StoredState::Exhausted => State::Archiving { is_rejected: false },
-            StoredState::Parked => State::Parked,
+            StoredState::Parked if parks && !range.is_kept() => State::Parked,
+            StoredState::Parked => State::Kept,
             _ => ready,
         };
         Self { state, deliveries: range.deliveries }
@@ -101,6 +106,7 @@ pub(crate) struct Unfinished {
     /// By due time.
     delayed: BTreeSet<(TimestampMs, Offset)>,
     archiving: BTreeSet<Offset>,
+    kept: BTreeSet<Offset>,
     counts: RecordCounts,
 }
 
@@ -113,8 +119,21 @@ impl Unfinished {
         self.spans.len()
     }
 
-    pub(crate) fn first_offset(&self) -> Option<Offset> {
-        self.spans.keys().next().copied()
+    pub(crate) fn kept_span_count(&self) -> usize {
+        self.kept.len()
+    }
+
+    pub(crate) fn outstanding_span_count(&self) -> usize {
+        self.spans.len() - self.kept.len()
+    }
+
+    /// The spans in a range that are not kept, cut to it, in order.
+    pub(crate) fn outstanding(&self, offsets: Range<Offset>) -> impl Iterator<Item = Span> {
+        self.within(offsets).filter(|(_, entry)| entry.state != State::Kept)
+    }
+
+    pub(crate) fn is_outstanding(&self, offset: Offset) -> bool {
+        self.get(offset).is_some_and(|entry| entry.state != State::Kept)
     }
 
     pub(crate) fn get(&self, offset: Offset) -> Option<Entry> {
@@ -142,6 +161,10 @@ impl Unfinished {
 
     pub(crate) fn archiving(&self) -> impl Iterator<Item = Span> {
         self.archiving.iter().map(|start| self.span(*start))
+    }
+
+    pub(crate) fn kept(&self) -> impl Iterator<Item = Span> {
+        self.kept.iter().map(|start| self.span(*start))
     }
 
     /// The earliest deadline of a lock, and the start of its span.
@@ -196,6 +219,7 @@ impl Unfinished {
             State::Acquired { deadline_ms, .. } => self.acquired.insert((deadline_ms, start)),
             State::Delayed { due_ms } => self.delayed.insert((due_ms, start)),
             State::Archiving { .. } => self.archiving.insert(start),
+            State::Kept => self.kept.insert(start),
             State::Blocked | State::Parked => true,
         };
     }
@@ -208,6 +232,7 @@ impl Unfinished {
             State::Acquired { deadline_ms, .. } => self.acquired.remove(&(deadline_ms, start)),
             State::Delayed { due_ms } => self.delayed.remove(&(due_ms, start)),
             State::Archiving { .. } => self.archiving.remove(&start),
+            State::Kept => self.kept.remove(&start),
             State::Blocked | State::Parked => true,
         };
     }

@@ -63,7 +63,7 @@ pub struct DescribeQueueResponse {
 #[non_exhaustive]
 pub struct QueuePartition {
     pub partition: TopicPartition,
-    /// Every record below it is finished.
+    /// Every record below it is finished or kept.
     pub start_offset: Offset,
     /// The end of what the leader has looked at. Records from here on count as available.
     pub frontier: Offset,
@@ -72,12 +72,23 @@ pub struct QueuePartition {
     pub records: RecordCounts,
     /// Why some or all records are not being delivered.
     pub stall: Option<QueueStall>,
+    /// The offset of the first kept record.
+    #[serde(default)]
+    pub first_kept: Option<Offset>,
 }
 
 impl QueuePartition {
     pub fn new(partition: TopicPartition, start_offset: Offset, frontier: Offset) -> Self {
         let records = RecordCounts::default();
-        Self { partition, start_offset, frontier, end_offset: None, records, stall: None }
+        Self {
+            partition,
+            start_offset,
+            frontier,
+            end_offset: None,
+            records,
+            stall: None,
+            first_kept: None,
+        }
     }
 }
 
@@ -98,6 +109,8 @@ pub enum RecordState {
     Archiving,
     /// It has failed, and blocks its key until an operator redrives or skips it.
     Parked,
+    /// It has failed without a dead letter, and can be redriven while the log has it. It holds up nothing.
+    Kept,
 }
 wire_enum!(RecordState {
     Available = 0,
@@ -105,17 +118,19 @@ wire_enum!(RecordState {
     Delayed = 2,
     Blocked = 3,
     Archiving = 4,
-    Parked = 5
+    Parked = 5,
+    Kept = 6
 });
 
 impl RecordState {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Available,
         Self::Acquired,
         Self::Delayed,
         Self::Blocked,
         Self::Archiving,
         Self::Parked,
+        Self::Kept,
     ];
 
     /// Name for commands, metrics labels and documents.
@@ -127,6 +142,7 @@ impl RecordState {
             Self::Blocked => "blocked",
             Self::Archiving => "archiving",
             Self::Parked => "parked",
+            Self::Kept => "kept",
         }
     }
 }
@@ -141,6 +157,8 @@ pub struct RecordCounts {
     pub blocked: u64,
     pub archiving: u64,
     pub parked: u64,
+    #[serde(default)]
+    pub kept: u64,
 }
 
 impl RecordCounts {
@@ -156,11 +174,17 @@ impl RecordCounts {
             RecordState::Blocked => &mut self.blocked,
             RecordState::Archiving => &mut self.archiving,
             RecordState::Parked => &mut self.parked,
+            RecordState::Kept => &mut self.kept,
         }
     }
 
     pub fn total(self) -> u64 {
         RecordState::ALL.into_iter().map(|state| self.get(state)).fold(0, u64::saturating_add)
+    }
+
+    /// All but the kept records. They are the group's lag.
+    pub fn outstanding(self) -> u64 {
+        Self { kept: 0, ..self }.total()
     }
 }
 
@@ -195,7 +219,7 @@ pub struct ListQueueRecordsRequest {
     pub group: String,
     pub partition: TopicPartition,
     pub from: Offset,
-    /// `None`: all states.
+    /// `None`: all states except [`RecordState::Kept`].
     pub state: Option<RecordState>,
     /// At most 1,000 are listed.
     pub max_records: u32,
@@ -220,7 +244,8 @@ pub struct ListQueueRecordsResponse {
 pub struct UnfinishedRecord {
     pub offset: Offset,
     pub state: RecordState,
-    /// Deliveries so far, including one in progress.
+    /// Deliveries so far, including one in progress. A kept record has 0 if its range was merged with
+    /// others, and it may be one that has not failed.
     pub delivery_count: u16,
     /// When a delayed record is due, or when the lock of an acquired one expires.
     pub until_ms: Option<TimestampMs>,
@@ -242,7 +267,7 @@ impl UnfinishedRecord {
 #[serde(into = "u8", try_from = "u8")]
 #[non_exhaustive]
 pub enum RecordChange {
-    /// Makes finished, archiving and parked records available again, with a delivery count of 0.
+    /// Makes finished and failed records available again, with a delivery count of 0.
     Requeue,
     /// Finishes records without delivering them, and without dead letters.
     Skip,

@@ -20,6 +20,7 @@ pub enum StoredState {
     Rejected,
     /// Archiving, because it has reached the delivery limit.
     Exhausted,
+    /// It has failed, and waits for an operator. Also see [`StoredRange::is_kept`].
     Parked,
 }
 wire_enum!(StoredState { Available = 0, Delayed = 1, Rejected = 2, Exhausted = 3, Parked = 4 });
@@ -44,17 +45,24 @@ pub struct StoredRange {
     pub state: StoredState,
     /// Deliveries that have ended.
     pub deliveries: u16,
-    /// 0 unless the state is `Delayed`.
+    /// When a delayed record is due, [`Self::NEVER_MS`] for a kept one, and otherwise 0.
     pub due_ms: TimestampMs,
 }
 
 impl StoredRange {
+    pub const NEVER_MS: TimestampMs = TimestampMs::MAX;
+
     pub fn new(start: Offset, count: u32, state: StoredState) -> Self {
         Self { start, count, state, deliveries: 0, due_ms: 0 }
     }
 
     pub fn end(&self) -> Offset {
         self.start.saturating_add(self.count.into())
+    }
+
+    /// Kept records are stored as parked ones that are never due, so that every release holds on to them.
+    pub fn is_kept(&self) -> bool {
+        self.state == StoredState::Parked && self.due_ms == Self::NEVER_MS
     }
 }
 
@@ -148,7 +156,7 @@ pub struct WriteQueuesResponse {
 pub struct MeasureQueuesRequest {
     pub group: String,
     /// Each with its fence and its stored state. The leader drops what it has opened under an older
-    /// fence, and opens a partition that has archiving records.
+    /// fence, and opens a partition that has archiving records, or kept ones that its log no longer has.
     pub partitions: Vec<(u64, QueuePartition)>,
 }
 

@@ -76,6 +76,26 @@ pub struct QueueFetchResponse {
     pub needs_heartbeat: bool,
     /// The broker's position in the metadata log. When it grows, leaders may have changed.
     pub metadata_index: u64,
+    /// Each is reported once, to the next request that asks for records.
+    #[serde(default)]
+    pub gaps: Vec<QueueGap>,
+}
+
+/// Records that retention or a trim has deleted while they were waiting for a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueGap {
+    pub partition: TopicPartition,
+    /// Where the leader had not looked yet, every offset counts as a record.
+    pub records: u64,
+    /// All of them were below this offset.
+    pub log_start_offset: Offset,
+}
+
+impl QueueGap {
+    pub fn new(partition: TopicPartition, records: u64, log_start_offset: Offset) -> Self {
+        Self { partition, records, log_start_offset }
+    }
 }
 
 /// The records of one partition in a response. Its batches may have other records too.
@@ -103,6 +123,9 @@ pub struct QueuePolicy {
     pub orders_keys: bool,
     /// Whether a failed record with a key is parked.
     pub parks: bool,
+    /// Whether a failed record without a dead letter is kept. Brokers before 0.6.0 discard it.
+    #[serde(default)]
+    pub keeps: bool,
 }
 
 impl AcquiredPartition {
@@ -140,7 +163,7 @@ pub enum QueueOutcome {
     Accept,
     /// It is to be retried, after the group's backoff and up to its delivery limit.
     Release,
-    /// It cannot be processed, and becomes a dead letter.
+    /// It cannot be processed, and is kept or becomes a dead letter.
     Reject,
     /// It is still being processed: the lock starts again.
     Renew,

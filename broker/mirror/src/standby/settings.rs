@@ -127,7 +127,7 @@ fn report(round: &mut Round<'_>, memory: &Memory, kept: BTreeSet<String>) {
     }
     warnings.extend(memory.hidden.iter().map(|why| {
         format!(
-            "not copying all group settings, so `read_committed` workers may get aborted jobs: {why}; \
+            "not copying all group settings, so share groups may lack their key order or delays: {why}; \
              grant that ACL at the source"
         )
     }));

@@ -1,7 +1,7 @@
 //! The current state of a share group's partitions, which its coordinator asks their leaders for.
 //!
 //! The question carries the coordinator's fences and stored state. It thus also tells leaders of a reset,
-//! and has them open queues whose dead letters are unwritten although no worker is left.
+//! and has them open queues without workers whose dead letters are unwritten, or whose kept records are deleted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,13 +15,15 @@ use tidemark_protocol::{
 use tidemark_runtime::tasks::Shutdown;
 use tokio::time::{sleep, timeout};
 
-use super::{Queue, Queues, settings_of};
+use super::{Queue, Queues, lock, metrics::Kept, settings_of};
 use crate::coordinators::{topics::GROUPS, watch::led};
 
 /// Longest wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How often coordinators look for unwritten dead letters.
+/// How often coordinators look for archiving and kept records.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
+/// Groups whose leaders are reminded at the same time.
+const REMINDED_AT_ONCE: usize = 32;
 
 /// The fence and the stored state of partitions.
 pub type Stored = Vec<(u64, QueuePartition)>;
@@ -52,7 +54,8 @@ fn one(
     }
     // The letters of a mirrored partition are the source's to write, until it is promoted.
     let is_copy = queues.shared.node.image().mirrored(view.id.topic_id).is_some();
-    let is_needed = stored.records.archiving > 0 && !is_copy;
+    let has_lost_kept = stored.first_kept.is_some_and(|first| first < view.log_start_offset());
+    let is_needed = (stored.records.archiving > 0 || has_lost_kept) && !is_copy;
     let queue = is_needed.then(|| queues.get(group, &view).ok()).flatten();
     let queue = queue.or_else(|| queues.find(group, view.id));
     let (current, trouble) = queue.as_ref().map(|queue| queue.describe()).unwrap_or_default();
@@ -122,26 +125,45 @@ pub async fn anywhere(queues: &Queues, group: &str, stored: Stored) -> Vec<Queue
     all
 }
 
-/// Until shutdown, reminds leaders of the unwritten dead letters of the groups coordinated here.
+/// Until shutdown, reminds leaders of the archiving and kept records of the groups coordinated here, and
+/// counts the kept ones for the metrics.
 pub async fn remind_leaders(queues: Arc<Queues>, shutdown: Shutdown) {
     let rounds = async {
         loop {
             sleep(REMINDER_INTERVAL).await;
-            for coordinator in led(&queues.shared.node, GROUPS) {
-                let found = queues.shared.coordinators.groups.visit(coordinator, |machine| {
-                    let groups = machine.state().share_groups().filter(|(_, it)| it.is_archiving());
-                    let archiving = groups.map(|(name, group)| {
-                        let stored = group.partitions().filter(|(_, it)| it.records.archiving > 0);
-                        (name.to_owned(), stored.collect::<Stored>())
-                    });
-                    archiving.collect::<Vec<_>>()
-                });
-                // An error means that the coordinator is loading or has moved.
-                for (group, stored) in found.await.unwrap_or_default() {
-                    anywhere(&queues, &group, stored).await;
-                }
-            }
+            let kept = remind(&queues).await;
+            *lock(&queues.kept) = kept;
         }
     };
     let _stopped: Option<()> = shutdown.or_stop(rounds).await;
+}
+
+async fn remind(queues: &Queues) -> Kept {
+    let mut kept = Kept::default();
+    let image = queues.shared.node.image();
+    for coordinator in led(&queues.shared.node, GROUPS) {
+        let found = queues.shared.coordinators.groups.visit(coordinator, |machine| {
+            let groups = machine.state().share_groups().filter(|(_, it)| it.has_failed_records());
+            let failed = groups.map(|(name, group)| {
+                let stored =
+                    group.partitions().filter(|(_, it)| it.records.archiving + it.records.kept > 0);
+                (name.to_owned(), stored.collect::<Stored>())
+            });
+            failed.collect::<Vec<_>>()
+        });
+        // An error means that the coordinator is loading or has moved.
+        let groups = found.await.unwrap_or_default();
+        for (group, stored) in &groups {
+            for (_, one) in stored.iter().filter(|(_, one)| one.records.kept > 0) {
+                if let Some(topic) = image.topic_by_id(one.partition.topic_id) {
+                    kept.add(group, &topic.name, one.records.kept);
+                }
+            }
+        }
+        for some in groups.chunks(REMINDED_AT_ONCE) {
+            join_all(some.iter().map(|(group, stored)| anywhere(queues, group, stored.clone())))
+                .await;
+        }
+    }
+    kept
 }

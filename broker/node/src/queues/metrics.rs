@@ -16,6 +16,17 @@ const SERIES_MAX: usize = 1_000;
 
 type Labels = (Arc<str>, Arc<str>);
 
+/// The kept records of groups. Coordinators count them, because a leader closes a queue that is idle.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Kept(BTreeMap<Labels, u64>);
+
+impl Kept {
+    pub(super) fn add(&mut self, group: &str, topic: &Arc<str>, records: u64) {
+        let labels = within_limit(&self.0, (group.into(), Arc::clone(topic)));
+        *self.0.entry(labels).or_default() += records;
+    }
+}
+
 /// The counters of all queues that this process has had.
 #[derive(Debug, Default)]
 pub(super) struct Totals(Mutex<BTreeMap<Labels, Counters>>);
@@ -33,7 +44,10 @@ impl Totals {
 }
 
 fn labels<T>(series: &BTreeMap<Labels, T>, queue: &Queue) -> Labels {
-    let own = (Arc::clone(&queue.group), Arc::clone(&queue.view.topic));
+    within_limit(series, (Arc::clone(&queue.group), Arc::clone(&queue.view.topic)))
+}
+
+fn within_limit<T>(series: &BTreeMap<Labels, T>, own: Labels) -> Labels {
     let has_room = series.len() < SERIES_MAX || series.contains_key(&own);
     if has_room { own } else { ("other".into(), "other".into()) }
 }
@@ -55,7 +69,7 @@ impl Queues {
             gauges.entry(labels(&gauges, &queue)).or_default().0 += records;
         }
         for ((group, topic), (records, stalls)) in &gauges {
-            for state in RecordState::ALL {
+            for state in RecordState::ALL.into_iter().filter(|state| *state != RecordState::Kept) {
                 scrape.gauge(
                     &table::QUEUE_RECORDS,
                     &[group, topic, state.name()],
@@ -65,6 +79,10 @@ impl Queues {
             for (reason, partitions) in stalls {
                 scrape.gauge(&table::QUEUE_STALLED, &[group, topic, reason], *partitions);
             }
+        }
+        let Kept(kept) = lock(&self.kept).clone();
+        for ((group, topic), records) in &kept {
+            scrape.gauge(&table::QUEUE_KEPT_RECORDS, &[group, topic], *records);
         }
         let totals = lock(&self.shared.totals.0).clone();
         for ((group, topic), it) in &totals {
@@ -81,7 +99,6 @@ impl Queues {
                 (table::QUEUE_ACKNOWLEDGEMENTS, "release", it.released),
                 (table::QUEUE_ACKNOWLEDGEMENTS, "reject", it.rejected),
                 (table::QUEUE_ACKNOWLEDGEMENTS, "renew", it.renewed),
-                (table::QUEUE_DISCARDED, "failed", it.discarded),
                 (table::QUEUE_DISCARDED, "retention", it.expired),
                 (table::QUEUE_DISCARDED, "skipped", it.skipped),
             ] {

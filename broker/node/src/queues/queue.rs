@@ -12,7 +12,7 @@ use tidemark_controller::Image;
 use tidemark_partitions::view::PartitionView;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, PartitionIndex, TimestampMs,
-    messages::{Isolation, QueuePartition, QueueStall, QueueWrite},
+    messages::{Isolation, QueueGap, QueuePartition, QueueStall, QueueWrite},
 };
 use tidemark_queue::{Acquisition, Demand, Now, Queue as Machine, Settings, Ticket, Write};
 use tidemark_runtime::memory::Lease;
@@ -263,6 +263,12 @@ impl Queue {
                 (inner.readiness(now), Acquisition::default())
             }
         }
+    }
+
+    /// The deleted records that no worker was told of yet.
+    pub fn take_gap(&self) -> Option<QueueGap> {
+        let Phase::Open(open) = &mut lock(&self.inner).phase else { return None };
+        open.machine.take_gap(self.view.id)
     }
 
     /// Starts what the state calls for. `is_starved`: a fetch has just found nothing.

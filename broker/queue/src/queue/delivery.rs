@@ -143,8 +143,8 @@ impl Queue {
             .collect()
     }
 
-    /// Applies all acknowledgements or none. Those of finished records have no effect, so a request may
-    /// be repeated. The work depends on the holder's locks, not on the length of the ranges.
+    /// Applies all acknowledgements or none. Those of finished and kept records have no effect, so a request
+    /// may be repeated. The work depends on the holder's locks, not on the length of the ranges.
     ///
     /// With a `lock_ms` of 0, a renewed lock lasts as long as it did before.
     pub fn acknowledge(
@@ -197,7 +197,7 @@ impl Queue {
             return refuse(format!("offset {} was not delivered", one.offsets.end - 1));
         }
         let mut held = 0;
-        for (offsets, entry) in self.unfinished.within(one.offsets.clone()) {
+        for (offsets, entry) in self.unfinished.outstanding(one.offsets.clone()) {
             if !entry.state.is_held_by(holder) {
                 return refuse(format!("the lock of offset {} was lost", offsets.start));
             }
@@ -210,12 +210,13 @@ impl Queue {
     }
 
     /// Unlocks all records of a holder that has gone. That counts as a delivery, or a record that
-    /// crashes its workers would return for ever (KAFKA-19972). There is no backoff, so that a
-    /// deployment delays nothing.
-    pub fn release_all(&mut self, holder: Holder) {
+    /// crashes its workers would return for ever (KAFKA-19972). A first delivery gets no backoff, so
+    /// that a deployment delays nothing.
+    pub fn release_all(&mut self, now: Now, holder: Holder) {
         let held = self.unfinished.acquired().filter(|(_, entry)| entry.state.is_held_by(holder));
         for span in held.collect::<Vec<_>>() {
-            self.retry(span, None);
+            let backoff_from = (span.1.deliveries > 0).then_some(now);
+            self.retry(span, backoff_from);
         }
     }
 

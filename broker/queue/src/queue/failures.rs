@@ -52,27 +52,25 @@ impl Queue {
         if self.settings.dead_letter_topic.is_some() {
             return self.store(offsets, State::Archiving { is_rejected }, deliveries);
         }
-        self.counters.discarded += self.archive(offsets, deliveries);
+        if !self.settings.parks {
+            return self.keep(offsets, deliveries);
+        }
+        for offset in offsets {
+            self.set_aside(offset, deliveries, false);
+        }
     }
 
-    /// Finishes or parks failed records. Returns how many have finished.
-    fn archive(&mut self, offsets: Range<Offset>, deliveries: u16) -> u64 {
-        if !self.settings.parks || self.keys.is_none() {
-            let count = offsets.end - offsets.start;
-            self.finish(offsets);
-            return count;
+    /// Parks a failed record if it is to block its key. Otherwise only a dead letter finishes it.
+    fn set_aside(&mut self, offset: Offset, deliveries: u16, has_letter: bool) {
+        let one = offset..offset + 1;
+        let has_key = self.keys.as_ref().is_some_and(|keys| keys.has_key(offset));
+        if self.settings.parks && has_key && offset >= self.log_start_offset {
+            self.store(one, State::Parked, deliveries);
+        } else if has_letter {
+            self.finish(one);
+        } else {
+            self.keep(one, deliveries);
         }
-        let mut finished = 0;
-        for offset in offsets {
-            let has_key = self.keys.as_ref().is_some_and(|keys| keys.has_key(offset));
-            if has_key && offset >= self.log_start_offset {
-                self.store(offset..offset + 1, State::Parked, deliveries);
-            } else {
-                self.finish(offset..offset + 1);
-                finished += 1;
-            }
-        }
-        finished
     }
 
     /// The first records that need a dead letter. The host writes the letters once the current ticket is
@@ -94,8 +92,7 @@ impl Queue {
             let entry = Entry { state: State::Archiving { is_rejected }, deliveries };
             let is_unread = self.keys.as_ref().is_some_and(|keys| keys.is_unread(offset));
             if self.unfinished.get(offset) == Some(entry) && !is_unread {
-                let finished = self.archive(offset..offset + 1, deliveries);
-                self.counters.discarded += if has_letters { 0 } else { finished };
+                self.set_aside(offset, deliveries, has_letters);
             }
         }
         self.counters.dead_letters += if has_letters { records.len() as u64 } else { 0 };
@@ -108,7 +105,7 @@ impl Queue {
             return state.is_some();
         }
         (self.log_start_offset..self.frontier).contains(&offset)
-            && matches!(state, None | Some(State::Archiving { .. } | State::Parked))
+            && matches!(state, None | Some(State::Archiving { .. } | State::Parked | State::Kept))
     }
 
     pub fn is_delayed(&self, offset: Offset) -> bool {
@@ -130,7 +127,7 @@ impl Queue {
     /// Requeues or skips records. Those that it [does not affect](Self::is_affected) are ignored.
     pub fn change(&mut self, change: RecordChange, offsets: &[Offset]) -> Result<(), Failure> {
         let is_skip = change == RecordChange::Skip;
-        let adds = |offset: &Offset| self.unfinished.get(*offset).is_none();
+        let adds = |offset: &Offset| !self.unfinished.is_outstanding(*offset);
         let has_no_room = self.is_full() || self.is_out_of_memory();
         if self.is_backlogged() || (!is_skip && has_no_room && offsets.iter().any(adds)) {
             let message = format!(

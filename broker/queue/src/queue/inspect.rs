@@ -4,7 +4,7 @@ use std::ops::AddAssign;
 
 use tidemark_protocol::{
     Offset, TopicPartition,
-    messages::{QueuePartition, QueueStall, RecordCounts, RecordState, UnfinishedRecord},
+    messages::{QueueGap, QueuePartition, QueueStall, RecordCounts, RecordState, UnfinishedRecord},
     queue::setting,
 };
 
@@ -25,8 +25,6 @@ pub struct Counters {
     pub renewed: u64,
     pub timed_out: u64,
     pub dead_letters: u64,
-    /// Failed in a group without a dead-letter topic.
-    pub discarded: u64,
     /// Deleted by retention or compaction before they were finished.
     pub expired: u64,
     pub skipped: u64,
@@ -43,7 +41,6 @@ impl AddAssign for Counters {
         self.renewed += other.renewed;
         self.timed_out += other.timed_out;
         self.dead_letters += other.dead_letters;
-        self.discarded += other.discarded;
         self.expired += other.expired;
         self.skipped += other.skipped;
         self.malformed_headers += other.malformed_headers;
@@ -65,10 +62,18 @@ impl Queue {
         self.log_start_offset
     }
 
+    /// The records that the log has deleted before their delivery, since the last call.
+    pub fn take_gap(&mut self, partition: TopicPartition) -> Option<QueueGap> {
+        let records = std::mem::take(&mut self.unreported_gap);
+        (records > 0).then(|| QueueGap::new(partition, records, self.log_start_offset))
+    }
+
     /// The state of a partition whose high watermark is `end`.
     pub fn describe(&self, partition: TopicPartition, end: Offset) -> QueuePartition {
-        let start = self.unfinished.first_offset().unwrap_or(self.frontier);
+        let first = self.unfinished.outstanding(0..Offset::MAX).next();
+        let start = first.map_or(self.frontier, |(offsets, _)| offsets.start);
         let mut described = QueuePartition::new(partition, start, self.frontier);
+        described.first_kept = self.unfinished.kept().next().map(|(offsets, _)| offsets.start);
         (described.end_offset, described.records) = (Some(end), self.counts());
         let unscanned = end.saturating_sub(self.frontier);
         let state = if self.resumes_at_ms.is_some() {
@@ -115,7 +120,7 @@ impl Queue {
         self.keys.as_ref().and_then(Keys::longest)
     }
 
-    /// The unfinished records from an offset on, without their keys.
+    /// The unfinished records from an offset on, without their keys. Kept ones only if they are `wanted`.
     pub fn records(
         &self,
         now: Now,
@@ -123,8 +128,9 @@ impl Queue {
         wanted: Option<RecordState>,
     ) -> impl Iterator<Item = UnfinishedRecord> {
         let spans = self.unfinished.within(from..Offset::MAX);
-        let spans =
-            spans.filter(move |(_, it)| wanted.is_none_or(|state| state == it.state.shown()));
+        let spans = spans.filter(move |(_, Entry { state, .. })| {
+            wanted.map_or(*state != State::Kept, |wanted| wanted == state.shown())
+        });
         spans.flat_map(move |(offsets, entry)| offsets.map(move |offset| show(now, offset, entry)))
     }
 }
@@ -140,7 +146,11 @@ fn show(now: Now, offset: Offset, Entry { state, deliveries }: Entry) -> Unfinis
             record.lease = Some(holder & !u64::from(u32::MAX));
         }
         State::Delayed { due_ms } => record.until_ms = Some(due_ms),
-        State::Available | State::Blocked | State::Archiving { .. } | State::Parked => {}
+        State::Available
+        | State::Blocked
+        | State::Archiving { .. }
+        | State::Parked
+        | State::Kept => {}
     }
     record
 }

@@ -45,11 +45,12 @@ impl Queue {
     /// Whether more records wait than the group allows.
     pub(super) fn is_full(&self) -> bool {
         let counts = self.unfinished.counts();
-        counts.total() - counts.available - counts.acquired > self.settings.waiting_max
+        counts.outstanding() - counts.available - counts.acquired > self.settings.waiting_max
     }
 
     pub(super) fn is_out_of_memory(&self) -> bool {
-        let size = self.unfinished.span_count() + self.keys.as_ref().map_or(0, Keys::len);
+        let size =
+            self.unfinished.outstanding_span_count() + self.keys.as_ref().map_or(0, Keys::len);
         self.is_short_of_memory && size >= RESERVE_RECORDS
     }
 
@@ -108,10 +109,10 @@ impl Queue {
             let first = scan.found.partition_point(|found| found.offsets.end <= at);
             for found in scan.found[first..].iter().take_while(|found| found.offsets.start < end) {
                 let offsets = found.offsets.start.max(at)..found.offsets.end.min(end);
-                self.counters.expired += self.drop_waiting(at..offsets.start);
+                self.drop_waiting(at..offsets.start);
                 at = offsets.end;
                 if let (Some(keys), Some(key)) = (&mut self.keys, found.key) {
-                    if self.unfinished.get(offsets.start).is_some() {
+                    if self.unfinished.is_outstanding(offsets.start) {
                         keys.learn(offsets.start, key);
                     } else if self.committed < self.latest {
                         // It was skipped meanwhile, and its successors wait until that is committed.
@@ -121,7 +122,7 @@ impl Queue {
                 }
                 offsets.for_each(|offset| self.unblock(offset));
             }
-            self.counters.expired += self.drop_waiting(at..end);
+            self.drop_waiting(at..end);
         }
     }
 
@@ -134,21 +135,26 @@ impl Queue {
         if let Some(keys) = &mut self.keys {
             keys.take_unread(&(0..offset));
         }
-        self.counters.expired +=
-            self.drop_waiting(0..offset) + offset.saturating_sub(self.frontier);
+        self.drop_waiting(0..offset);
+        let unscanned = offset.saturating_sub(self.frontier);
+        self.counters.expired += unscanned;
+        self.unreported_gap += unscanned;
         self.pass(offset);
     }
 
-    /// Finishes records that the log no longer has, and returns their number. A worker may still finish
-    /// one that it holds, and one that has failed still gets its dead letter.
-    fn drop_waiting(&mut self, offsets: Range<Offset>) -> u64 {
-        let is_waiting = |state| !matches!(state, State::Acquired { .. } | State::Archiving { .. });
-        let spans = self.unfinished.within(offsets).filter(|(_, entry)| is_waiting(entry.state));
-        let gone: Vec<_> = spans.map(|(offsets, _)| offsets).collect();
-        let count = gone.iter().map(|offsets| offsets.end - offsets.start).sum();
-        for offsets in gone {
-            self.finish(offsets);
+    /// Finishes records that the log no longer has. A worker may still finish one that it holds, and one
+    /// that is archiving still gets its dead letter.
+    fn drop_waiting(&mut self, offsets: Range<Offset>) {
+        for (offsets, entry) in self.unfinished.within(offsets).collect::<Vec<_>>() {
+            match entry.state {
+                State::Acquired { .. } | State::Archiving { .. } => {}
+                State::Available | State::Delayed { .. } | State::Blocked => self.expire(offsets),
+                // No worker would have got them.
+                State::Parked | State::Kept => {
+                    self.counters.expired += offsets.end - offsets.start;
+                    self.finish(offsets);
+                }
+            }
         }
-        count
     }
 }

@@ -99,7 +99,7 @@ impl Model {
                 self.acknowledge(outcome, stride, is_holder);
             }
             Step::Disconnect(gone) => {
-                rig.queue.release_all(gone);
+                rig.queue.release_all(rig.now, gone);
                 self.locks.retain(|_, (holder, _)| *holder != gone);
             }
             Step::WriteLetters if rig.queue.is_committed(rig.queue.ticket()) => {

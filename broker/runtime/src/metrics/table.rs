@@ -362,6 +362,8 @@ metrics! {
         "Requests over HTTP on the data port, by API (registry, http, grpc) and outcome: ok, refused (the caller's error, or backpressure), failed. A stream counts when it begins.";
     QUEUE_RECORDS = Kind::Gauge, "tidemark_queue_records" ["group", "topic", "state"]
         "Unfinished records of a share group in the open queues here, by state: available, acquired, delayed, blocked, archiving, parked.";
+    QUEUE_KEPT_RECORDS = Kind::Gauge, "tidemark_queue_kept_records" ["group", "topic"]
+        "Failed records that a share group coordinated here keeps for a redrive. There is no series without any.";
     QUEUE_STALLED = Kind::Gauge, "tidemark_queue_stalled" ["group", "topic", "reason"]
         "Partitions led here in which delivery has stopped for this reason: locks, waiting, memory, parked, coordinator, dead_letters, unreadable, leader.";
     QUEUE_DELIVERIES = Kind::Counter, "tidemark_queue_deliveries_total" ["group", "topic"]
@@ -373,7 +375,7 @@ metrics! {
     QUEUE_DEAD_LETTERS = Kind::Counter, "tidemark_queue_dead_letters_total" ["group", "topic"]
         "Dead letters written.";
     QUEUE_DISCARDED = Kind::Counter, "tidemark_queue_discarded_total" ["group", "topic", "reason"]
-        "Records finished without an accept or a dead letter, by reason: failed, retention (also compaction), skipped.";
+        "Records finished without an accept or a dead letter, by reason: retention (also compaction), skipped.";
     QUEUE_MALFORMED_DELAYS = Kind::Counter, "tidemark_queue_malformed_delays_total" ["group", "topic"]
         "Records delivered at once because their tidemark-deliver-at header is not a number.";
     SCRUBBED_BYTES = Kind::Counter, "tidemark_scrubbed_bytes_total" []

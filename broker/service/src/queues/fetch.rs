@@ -250,6 +250,10 @@ pub async fn fetch(
     (response.lease, response.lock_ms) = (holder, u32::try_from(lock_ms).unwrap_or(u32::MAX));
     response.needs_heartbeat = !fetched.unstarted.is_empty();
     response.metadata_index = broker.image().metadata_index();
+    if request.max_records > 0 {
+        let gap = |id: &TopicPartition| broker.queues.find(group, *id)?.take_gap();
+        response.gaps = partitions.iter().filter_map(gap).collect();
+    }
     for Delivery { queue, ranges, batches, bytes, .. } in fetched.deliveries {
         let bytes = u32::try_from(bytes).expect("a response is far below 4 GiB");
         let mut acquired = AcquiredPartition::new(queue.view.id, ranges, bytes);

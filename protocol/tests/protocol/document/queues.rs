@@ -20,6 +20,8 @@ fn workers(all: &mut Vec<Sample>) {
     api(all, &request, QueueHeartbeatResponse::default());
     let (range, mut fetched) = (AcquiredRange::new(40..42, 1), QueueFetchResponse::default());
     fetched.partitions.push(AcquiredPartition::new(PARTITION, vec![range], 80));
+    fetched.gaps.push(QueueGap::new(PARTITION, 3, 40));
+    part(all, &fetched.gaps[0]);
     part(all, &range);
     part(all, &QueuePolicy::default());
     part(all, &fetched.partitions[0]);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use tidemark_protocol::{
     LeaderEpoch, Offset, TopicPartition,
     messages::{OffsetSet, QueueOrigin, RecordCounts, StoredRange},
@@ -52,7 +52,9 @@ pub(crate) struct Head {
     pub(crate) frontier: Offset,
     /// The epoch of the leader that wrote the frontier.
     pub(crate) frontier_epoch: Option<LeaderEpoch>,
-    /// The sum of the pages. The loader checks it, because a missing page would look finished.
+    /// The sum of the pages. The loader checks it, because a missing page would look finished. Kept
+    /// records count as parked, as they are stored.
+    #[serde(serialize_with = "stored_counts")]
     pub(crate) records: RecordCounts,
     /// How many partitions the topic had when the group started here. Later ones start at their
     /// beginning.
@@ -60,6 +62,11 @@ pub(crate) struct Head {
     /// Tells a mirror whether it may replace the progress. `None`: written before 0.5.0.
     #[serde(default)]
     pub(crate) origin: Option<QueueOrigin>,
+}
+
+fn stored_counts<S: Serializer>(counts: &RecordCounts, serializer: S) -> Result<S::Ok, S::Error> {
+    let RecordCounts { available, acquired, delayed, blocked, archiving, parked, .. } = *counts;
+    [available, acquired, delayed, blocked, archiving, parked].serialize(serializer)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,6 +184,7 @@ mod tests {
             let stored = [&[1, 0x98 + u8::from(origin.is_some())], &fields[..], last].concat();
             let head: Head = decode_value(&stored).unwrap();
             assert_eq!((head.frontier, head.origin), (5, origin));
+            assert!(origin.is_none() || encode(&head) == stored);
         }
     }
 

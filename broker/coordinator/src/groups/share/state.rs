@@ -49,18 +49,24 @@ impl ShareGroup {
     /// blocked records count as available, and those beyond the frontier not at all.
     pub fn partitions(&self) -> impl Iterator<Item = (u64, QueuePartition)> {
         self.heads.iter().map(|(id, head)| {
-            let starts =
-                self.pages_of(*id, 0).filter_map(|(_, ranges)| Some(ranges.first()?.start));
-            let mut stored =
-                QueuePartition::new(*id, starts.fold(head.frontier, Offset::min), head.frontier);
+            let pages = || self.pages_of(*id, 0).map(|(_, ranges)| ranges);
+            let firsts = pages().filter_map(|ranges| ranges.iter().find(|range| !range.is_kept()));
+            let start = firsts.map(|range| range.start).fold(head.frontier, Offset::min);
+            let mut stored = QueuePartition::new(*id, start, head.frontier);
             stored.records = head.records;
+            if head.records.parked > 0 {
+                let kept = || pages().flatten().filter(|range| range.is_kept());
+                stored.first_kept = kept().map(|range| range.start).min();
+                stored.records.kept = count(kept()).parked;
+                stored.records.parked -= stored.records.kept;
+            }
             (head.fence, stored)
         })
     }
 
-    /// Whether dead letters have yet to be written.
-    pub fn is_archiving(&self) -> bool {
-        self.heads.values().any(|head| head.records.archiving > 0)
+    /// Whether some records are archiving, parked or kept.
+    pub fn has_failed_records(&self) -> bool {
+        self.heads.values().any(|head| head.records.archiving + head.records.parked > 0)
     }
 
     /// For partitions of dead-letter topics: the offset below which all letters were redriven.
