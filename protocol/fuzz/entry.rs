@@ -266,7 +266,7 @@ pub fn quantity(data: &[u8]) {
     if let Some(bytes) = parse_bytes(&text) {
         assert_eq!(parse_bytes(&format!("{bytes}B")), Some(bytes));
     }
-    if let Some(ms) = parse_duration_ms(&text) {
-        assert_eq!(parse_duration_ms(&format!("{ms}ms")), Some(ms));
+    if let Ok(ms) = parse_duration_ms(&text) {
+        assert_eq!(parse_duration_ms(&format!("{ms}ms")), Ok(ms));
     }
 }

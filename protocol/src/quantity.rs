@@ -2,7 +2,8 @@
 //! command-line flags all use this grammar, so a value means the same everywhere.
 //!
 //! A quantity is a decimal number and a unit, optionally separated by spaces. Units are
-//! case-insensitive. Fractions are computed in integers and rounded down.
+//! case-insensitive, except that `M` is no unit of time. Fractions are computed in integers and
+//! rounded down.
 
 use std::time::Duration;
 
@@ -28,32 +29,55 @@ const MILLISECOND_UNITS: &[(&[&str], u64)] = &[
     (&["w"], 604_800_000),
 ];
 
+/// Why a text is not a duration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    /// It is malformed, or overflows.
+    #[error("write a number with a unit, such as 500ms, 30s, 5m, 1h30m, 2d or 1w")]
+    Invalid,
+    #[error(
+        "the unit `M` can mean minutes or months; write minutes as `m`, and months in days, such as 180d"
+    )]
+    AmbiguousUnit,
+}
+
+/// A number and a unit at the start of a text.
+struct Quantity<'a> {
+    /// The product of both.
+    value: u64,
+    /// As it was written.
+    unit: &'a str,
+    rest: &'a str,
+}
+
 /// Parses a size in bytes: `4096`, `64k`, `1.5GiB`, `100MB`. `None` if it is malformed or overflows.
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    let (bytes, rest) = take_quantity(text.trim(), BYTE_UNITS)?;
-    rest.is_empty().then_some(bytes)
+    let bytes = take_quantity(text.trim(), BYTE_UNITS)?;
+    bytes.rest.is_empty().then_some(bytes.value)
 }
 
 /// Parses a duration in milliseconds: `250ms`, `1.5s`, `1h30m`, `7 days`. Every number needs a
-/// unit, except a lone `0`. `None` if it is malformed or overflows.
-pub fn parse_duration_ms(text: &str) -> Option<u64> {
+/// unit, except a lone `0`.
+pub fn parse_duration_ms(text: &str) -> Result<u64, DurationError> {
     let mut rest = text.trim();
     if rest == "0" {
-        return Some(0);
+        return Ok(0);
     }
     let mut total_ms = 0_u64;
     loop {
-        let (part_ms, after) = take_quantity(rest, MILLISECOND_UNITS)?;
-        total_ms = total_ms.checked_add(part_ms)?;
-        if after.is_empty() {
-            return Some(total_ms);
+        let part = take_quantity(rest, MILLISECOND_UNITS).ok_or(DurationError::Invalid)?;
+        if part.unit == "M" {
+            return Err(DurationError::AmbiguousUnit);
         }
-        rest = after.trim_start();
+        total_ms = total_ms.checked_add(part.value).ok_or(DurationError::Invalid)?;
+        if part.rest.is_empty() {
+            return Ok(total_ms);
+        }
+        rest = part.rest.trim_start();
     }
 }
 
-/// Parses the number and unit at the start of `text`. Returns their product and the remaining text.
-fn take_quantity<'a>(text: &'a str, units: &[(&[&str], u64)]) -> Option<(u64, &'a str)> {
+fn take_quantity<'a>(text: &'a str, units: &[(&[&str], u64)]) -> Option<Quantity<'a>> {
     let (whole, rest) = split_while(text, char::is_ascii_digit);
     let (fraction, rest) =
         rest.strip_prefix('.').map_or(("", rest), |rest| split_while(rest, char::is_ascii_digit));
@@ -68,7 +92,7 @@ fn take_quantity<'a>(text: &'a str, units: &[(&[&str], u64)]) -> Option<(u64, &'
     // Horner's method from the last digit: exact for any number of digits, and always below `scale`.
     let digits = fraction.bytes().rev().map(|digit| u64::from(digit - b'0'));
     let fraction = digits.fold(0, |sum, digit| (digit * scale + sum) / 10);
-    Some((whole.checked_mul(scale)?.checked_add(fraction)?, rest))
+    Some(Quantity { value: whole.checked_mul(scale)?.checked_add(fraction)?, unit, rest })
 }
 
 fn split_while(text: &str, matches: fn(&char) -> bool) -> (&str, &str) {
@@ -169,12 +193,20 @@ mod tests {
             ("7 days", 604_800_000),
             ("2w", 1_209_600_000),
         ] {
-            assert_eq!(parse_duration_ms(text), Some(ms), "{text:?}");
+            assert_eq!(parse_duration_ms(text), Ok(ms), "{text:?}");
         }
         for text in ["", "5", "s", "1h30", "h1", "1h-5m", "5MiB", "1y", "99999999999999999w"] {
-            assert_eq!(parse_duration_ms(text), None, "{text:?}");
+            assert_eq!(parse_duration_ms(text), Err(DurationError::Invalid), "{text:?}");
         }
-        assert_eq!(parse_duration_ms("18446744073709551615ms 1ms"), None);
+        assert_eq!(parse_duration_ms("18446744073709551615ms 1ms"), Err(DurationError::Invalid));
+    }
+
+    #[test]
+    fn a_unit_that_can_mean_months_is_refused() {
+        for text in ["6M", "6 M", "1.5M", "1H30M", "1M2d"] {
+            assert_eq!(parse_duration_ms(text), Err(DurationError::AmbiguousUnit), "{text:?}");
+        }
+        assert_eq!(parse_duration_ms("6Min 5MS"), Ok(360_005));
     }
 
     proptest! {
@@ -187,7 +219,7 @@ mod tests {
 
         #[test]
         fn only_text_with_a_digit_is_accepted(text in r"([0-9]{1,21}|[. kKmMsShdiB]|\PC){0,6}") {
-            let is_accepted = parse_bytes(&text).or(parse_duration_ms(&text)).is_some();
+            let is_accepted = parse_bytes(&text).or(parse_duration_ms(&text).ok()).is_some();
             prop_assert!(!is_accepted || text.contains(|c: char| c.is_ascii_digit()));
         }
     }

@@ -301,7 +301,7 @@ impl Setting {
     /// The same with `name` in an error: the one that the writer of the value knows.
     pub(crate) fn canonical_as(&self, name: &str, value: &str) -> Result<String, Failure> {
         self.kind.canonical(value.trim()).ok_or_else(|| {
-            refusal(format!("{name} cannot be {}; expected {}", quote(value), self.kind))
+            refusal(format!("{name} cannot be {}; {}", quote(value), self.kind.cure(value)))
         })
     }
 }

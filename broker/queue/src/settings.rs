@@ -248,7 +248,7 @@ fn parse_iso_duration_ms(text: &str) -> Option<u64> {
             && !text.ends_with(|it: char| it.is_ascii_digit())
     };
     let is_valid = has_only(days, "d") && has_only(time, "hms.") && !time.contains("ms");
-    is_valid.then(|| parse_duration_ms(&format!("{days}{time}"))).flatten()
+    is_valid.then(|| parse_duration_ms(&format!("{days}{time}")).ok()).flatten()
 }
 
 #[cfg(test)]

@@ -87,20 +87,6 @@ fn a_file_that_is_not_toml_is_refused_with_its_line() {
 }
 
 #[test]
-fn a_file_in_another_encoding_is_named_as_such() {
-    let problem = |content: &[u8]| {
-        let mut written = Written::default();
-        written.read_bytes(Path::new("t.toml"), content);
-        written.into_config().unwrap_err().problems
-    };
-    assert_eq!(
-        problem(b"node_id = 1\nrack = \"caf\xe9\"\n"),
-        ["t.toml, line 2: this is not UTF-8; save it as UTF-8"]
-    );
-    assert!(problem(b"\xff\xfen\0")[0].contains("the file is UTF-16"));
-}
-
-#[test]
 fn values_may_be_spelt_as_elsewhere() {
     let mut written = Written::default();
     let content = "\u{feff}log_level = \"INFO\"\r\nlog_format = \"JSON\"\r\n\

@@ -4,7 +4,10 @@
 //! Pure: the current time is an argument, and the caller looks up the offsets of times between
 //! parsing and resolving.
 
-use tidemark_protocol::{Offset, TimestampMs, quantity};
+use tidemark_protocol::{
+    Offset, TimestampMs,
+    quantity::{DurationError, parse_duration_ms},
+};
 
 /// Why a text is not a position or a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +19,13 @@ pub struct PositionError {
 impl PositionError {
     fn new(message: String) -> Self {
         Self { message, hint: None }
+    }
+
+    /// The error for a text that has a duration with an ambiguous unit.
+    fn of_ambiguous(text: &str) -> Option<Self> {
+        let cure = DurationError::AmbiguousUnit;
+        let is_ambiguous = text.split(['@', '-', ':']).any(|it| parse_duration_ms(it) == Err(cure));
+        is_ambiguous.then(|| Self::new(format!("`{text}` is not a position; {cure}")))
     }
 }
 
@@ -77,7 +87,8 @@ impl Point {
     /// Parses one position. Relative times count from `now_ms`.
     pub fn parse(text: &str, now_ms: TimestampMs) -> Result<Self, PositionError> {
         point(text, now_ms).ok_or_else(|| {
-            PositionError::new(format!("`{text}` is not a position. Positions are:\n{POSITIONS}"))
+            let message = format!("`{text}` is not a position. Positions are:\n{POSITIONS}");
+            PositionError::of_ambiguous(text).unwrap_or(PositionError::new(message))
         })
     }
 
@@ -126,9 +137,10 @@ impl Range {
                 return Self { from, to: Some(to) }.check(text);
             }
         }
-        Err(PositionError::new(format!(
+        let message = format!(
             "`{text}` is neither a position nor a range. Positions are:\n{POSITIONS}\n{RANGES}"
-        )))
+        );
+        Err(PositionError::of_ambiguous(text).unwrap_or(PositionError::new(message)))
     }
 
     /// Refuses ranges that are empty in every partition.
@@ -188,7 +200,7 @@ fn point(text: &str, now_ms: TimestampMs) -> Option<Point> {
 fn stop(text: &str, from: Option<Point>, now_ms: TimestampMs) -> Option<Point> {
     let Some(Point::Time(from_ms)) = from else { return point(text, now_ms) };
     let bare = text.strip_prefix('@').unwrap_or(text);
-    if let Some(length_ms) = duration_ms(bare).filter(|_| bare != "0") {
+    if let Some(length_ms) = parse_duration_ms(bare).ok().filter(|_| bare != "0") {
         return from_ms.checked_add(length_ms.try_into().ok()?).map(Point::Time);
     }
     match text {
@@ -204,7 +216,7 @@ pub fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
         return Some(now_ms);
     }
     if let Some(back) = text.strip_prefix('-') {
-        let back_ms = i64::try_from(duration_ms(back)?).ok()?;
+        let back_ms = i64::try_from(parse_duration_ms(back).ok()?).ok()?;
         return now_ms.checked_sub(back_ms).map(|ms| ms.max(0));
     }
     if let Some(number) = digits(text) {
@@ -222,12 +234,6 @@ pub fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
         return None;
     };
     (millisecond >= 0).then_some(millisecond)
-}
-
-/// Parses a duration such as `500ms` or `1h30m`.
-pub fn duration_ms(text: &str) -> Option<u64> {
-    // `1M` may be meant as a month, and `topic trim` must not take it for a minute.
-    quantity::parse_duration_ms(text).filter(|_| !text.contains('M'))
 }
 
 fn digits(text: &str) -> Option<u64> {

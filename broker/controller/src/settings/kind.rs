@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use tidemark_protocol::quantity::{DurationError, parse_duration_ms};
+
 use super::quantity;
 
 /// No limit, as Tidemark writes it. Kafka writes -1.
@@ -116,6 +118,20 @@ impl Kind {
                 (fits && text.len() <= REPLICAS_BYTES_MAX).then(|| text.to_owned())
             }
             Self::Text => (text.len() <= TEXT_BYTES_MAX).then(|| text.to_owned()),
+        }
+    }
+
+    /// What to write instead of a text that is not taken.
+    pub(super) fn cure(self, text: &str) -> String {
+        let is_duration = matches!(
+            self,
+            Self::Number { unit: Unit::Milliseconds, .. }
+                | Self::Limit { unit: Unit::Milliseconds, .. }
+                | Self::LocalLimit(Unit::Milliseconds)
+        );
+        match parse_duration_ms(text) {
+            Err(error @ DurationError::AmbiguousUnit) if is_duration => error.to_string(),
+            _ => format!("expected {self}"),
         }
     }
 

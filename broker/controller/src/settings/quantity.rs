@@ -14,7 +14,7 @@ pub(super) fn parse(text: &str, unit: Unit) -> Option<u64> {
         Unit::Bytes => parse_bytes(text),
         // As in Kafka, a plain number is in milliseconds.
         Unit::Milliseconds if text.bytes().all(|byte| byte.is_ascii_digit()) => text.parse().ok(),
-        Unit::Milliseconds => parse_duration_ms(text),
+        Unit::Milliseconds => parse_duration_ms(text).ok(),
         Unit::Count => text.parse().ok(),
     }
 }
@@ -59,7 +59,7 @@ mod tests {
         ] {
             assert_eq!(bytes(text), None, "{text:?}");
         }
-        for text in ["5MiB", "", "0.5", "0.5ms", "1h30", "1h-5m", "h1"] {
+        for text in ["5MiB", "", "0.5", "0.5ms", "1h30", "1h-5m", "h1", "6M"] {
             assert_eq!(milliseconds(text), None, "{text:?}");
         }
     }

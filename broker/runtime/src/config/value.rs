@@ -113,9 +113,9 @@ impl Kind for Time {
     const PLACEHOLDER: &'static str = "TIME";
 
     fn parse(text: &str) -> Result<Duration, String> {
-        let wanted =
-            || format!("must be a duration with a unit, such as 250ms, 5s or 12h, not `{text}`");
-        parse_duration_ms(text).map(Duration::from_millis).ok_or_else(wanted)
+        let ms = parse_duration_ms(text)
+            .map_err(|cure| format!("must be a duration, not `{text}`; {cure}"))?;
+        Ok(Duration::from_millis(ms))
     }
 
     fn render(value: &Duration) -> String {
@@ -540,7 +540,7 @@ mod tests {
             assert_eq!(Time::parse(text), Ok(Duration::from_millis(ms)), "{text}");
             assert_eq!(Time::render(&Duration::from_millis(ms)), shown);
         }
-        for text in ["", "5", "s", "5 parsecs", "1h30", "h1"] {
+        for text in ["", "5", "s", "5 parsecs", "1h30", "h1", "6M"] {
             assert!(Time::parse(text).is_err(), "{text}: a time without its unit is a trap");
         }
     }

@@ -358,7 +358,7 @@ struct Converted {
 fn convert(ours: &Setting, value: &str, conversion: Conversion) -> Result<Converted, String> {
     let (scale, unit, parse): (_, _, fn(&str) -> Option<u64>) = match conversion {
         Same => return Ok(Converted { text: value.to_owned(), is_clamped: false }),
-        Time(unit_ms) => (unit_ms, "ms", parse_duration_ms),
+        Time(unit_ms) => (unit_ms, "ms", |text| parse_duration_ms(text).ok()),
         Limit => (1, "", parse_bytes),
     };
     // Kafka then never closes an idle connection.

@@ -129,7 +129,7 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failed> {
     let duration = |key: ClientConfigKey| {
         let parse = |it: String| {
             let ms = parse_duration_ms(&it.replace(' ', ""));
-            ms.map(Duration::from_millis).ok_or(format!("{} must be like 30s", key.as_ref()))
+            ms.map(Duration::from_millis).map_err(|cure| format!("{}: {cure}", key.as_ref()))
         };
         text(key).map(parse).transpose()
     };

@@ -11,8 +11,8 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use serde::Serialize;
-use tidemark_formats::{json::OutputRecord, position::duration_ms};
-use tidemark_protocol::ErrorCode;
+use tidemark_formats::json::OutputRecord;
+use tidemark_protocol::{ErrorCode, quantity::parse_duration_ms};
 
 use super::{Outcome, ok, response};
 use crate::{
@@ -163,9 +163,8 @@ fn event_stream(events: BoxStream<'static, Result<(Event, String), ApiError>>) -
 }
 
 fn wait_ms(text: &str) -> Result<u32, ApiError> {
-    let ms = if text.is_empty() { Some(0) } else { duration_ms(text) };
-    let ms =
-        ms.ok_or_else(|| ApiError::invalid("`wait` must be a duration, such as 500ms or 30s"))?;
+    let ms = if text.is_empty() { Ok(0) } else { parse_duration_ms(text) };
+    let ms = ms.map_err(|cure| ApiError::invalid(format!("`wait` must be a duration; {cure}")))?;
     Ok(ms.try_into().unwrap_or(u32::MAX))
 }
 

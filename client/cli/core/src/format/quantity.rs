@@ -29,9 +29,9 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
 
 /// Parses a duration: `500ms`, `30s`, `5m`, `1h30m`, `2d`, `1w`, `0`. Other numbers need a unit.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    tidemark_formats::position::duration_ms(text).map(Duration::from_millis).ok_or_else(|| {
-        format!("`{text}` is not a duration; write it like 500ms, 30s, 5m, 1h30m, 2d or 1w")
-    })
+    let ms = quantity::parse_duration_ms(text)
+        .map_err(|cure| format!("`{text}` is not a duration; {cure}"))?;
+    Ok(Duration::from_millis(ms))
 }
 
 /// RFC 3339 in UTC with milliseconds; empty for a missing timestamp.
