@@ -175,6 +175,11 @@ impl Admin {
         }
     }
 
+    /// The id of the cluster, as [`crate::Client::cluster_id`] returns it.
+    pub fn cluster_id(&self) -> Arc<str> {
+        self.cluster.metadata().cluster_id.clone()
+    }
+
     /// Sets the time limit for each call, retries included. Default: the client's
     /// [`request_timeout`](crate::ClientConfig::request_timeout).
     #[must_use]

@@ -24,6 +24,7 @@ pub mod quantity;
 pub mod queue;
 pub mod random;
 pub mod release;
+pub mod risk;
 pub mod scram;
 pub mod shared_map;
 pub mod subject;

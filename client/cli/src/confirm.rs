@@ -1,8 +1,51 @@
-//! Confirmation prompts for destructive operations. Without a terminal, `--yes` is required.
+//! Obtains the operator's consent to a change that deletes data, widens access or disrupts clients.
+//!
+//! Invariants:
+//! 1. Only `--yes` or an answer on a terminal is consent.
+//! 2. Every question names the cluster.
+//!
+//! Whether a change of a topic needs consent depends on its records, and is decided by
+//! [`tidemark_formats::consent`].
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-use crate::exit::{CliError, Exit};
+use tidemark_client::Admin;
+
+use crate::{
+    exit::{CliError, Exit},
+    format::{escape, output},
+    session::Session,
+};
+
+/// What the operator is asked, and is shown first.
+#[derive(Debug)]
+pub(crate) struct Question {
+    cluster: String,
+    details: Vec<String>,
+    text: String,
+}
+
+impl Question {
+    /// A question about the cluster that `admin` is connected to.
+    pub(crate) fn new(session: &Session, admin: &Admin, text: impl Into<String>) -> Self {
+        Self::about(session.cluster_name(&admin.cluster_id()), text)
+    }
+
+    /// A question about a cluster without a connection, such as one in a bucket.
+    pub(crate) fn about(cluster: String, text: impl Into<String>) -> Self {
+        Self { cluster, details: Vec::new(), text: text.into() }
+    }
+
+    /// Adds a paragraph that explains the change.
+    pub(crate) fn after(self, detail: impl Into<String>) -> Self {
+        self.after_all([detail.into()])
+    }
+
+    pub(crate) fn after_all(mut self, details: impl IntoIterator<Item = String>) -> Self {
+        self.details.extend(details);
+        self
+    }
+}
 
 /// Flags of a verb that needs confirmation.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -17,11 +60,13 @@ pub(crate) struct Consent {
 }
 
 impl Consent {
-    /// Returns once the user agrees. `question` ends with a question mark.
-    pub(crate) fn obtain(self, question: &str) -> Result<(), CliError> {
+    /// Returns once the user agrees.
+    pub(crate) fn obtain(self, question: &Question) -> Result<(), CliError> {
         if self.yes {
             return Ok(());
         }
+        question.details.iter().for_each(output::note);
+        output::note(format_args!("This affects {}.", question.cluster));
         let stdin = io::stdin();
         if !stdin.is_terminal() {
             return Err(CliError::new(Exit::Conflict, "not confirmed, nothing was changed")
@@ -32,7 +77,7 @@ impl Consent {
         }
         let mut stderr = io::stderr();
         let mut answer = String::new();
-        write!(stderr, "{question} [y/N] ")
+        write!(stderr, "{} [y/N] ", escape::visible(&question.text))
             .and_then(|()| stderr.flush())
             .and_then(|()| stdin.lock().read_line(&mut answer))
             .map_err(|error| CliError::error(format!("cannot ask for confirmation: {error}")))?;

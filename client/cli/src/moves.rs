@@ -159,12 +159,11 @@ impl Plan {
         rows
     }
 
-    /// Shows the plan on standard error, before the user is asked.
-    pub(crate) fn show(&self, what: &str) {
-        output::note(what);
-        output::note(output::plain_table(&self.rows()).trim_end());
+    /// The plan as the user sees it before the question.
+    pub(crate) fn summary(&self, heading: &str) -> String {
+        let table = output::plain_table(&self.rows());
         let bytes = quantity::bytes(self.bytes_to_copy);
-        output::note(format_args!("{}, {bytes} to copy", self.counted()));
+        format!("{heading}\n{}\n{}, {bytes} to copy", table.trim_end(), self.counted())
     }
 
     /// Starts the planned moves, or with `dry_run` only checks them, and records the outcomes in

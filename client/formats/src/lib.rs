@@ -1,6 +1,7 @@
 //! The forms of records and positions that the command line, the console and the HTTP API share.
 
 pub mod confluent;
+pub mod consent;
 pub mod csv;
 pub mod durations;
 pub mod json;

@@ -4,8 +4,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use tidemark_client::{Admin, TopicChanges, protocol::quantity::counted};
-use tidemark_protocol::messages::{SettingValue, TopicMetadata, TopicSettings};
+use tidemark_client::{Admin, TopicChanges};
+use tidemark_protocol::{
+    messages::{SettingValue, TopicMetadata, TopicSettings},
+    quantity::{DurationError, counted, parse_duration_ms},
+};
 
 use crate::durations::period;
 
@@ -16,6 +19,8 @@ pub const KEYS_MOVE: &str = "keyed records may go to a different partition than 
                              order of a key's records is not preserved across the change";
 
 pub const LEADER_RACKS: &str = "leader_racks";
+/// It is not the same unset as with its default, `false`.
+const REMOTE_STORAGE: &str = "remote.storage.enable";
 /// Time limit for the leaders to describe a topic's backup.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -29,11 +34,18 @@ pub struct Change {
 
 /// Parses `name=value`. Names may have dots, as Kafka writes them.
 pub fn parse_setting(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.replace('.', "_"), value.to_owned())),
-        _ => {
-            Err(format!("`{text}` is not a setting; expected name=value, such as retention_ms=7d"))
+    let Some((name, value)) = text.split_once('=').filter(|(name, _)| !name.is_empty()) else {
+        return Err(format!(
+            "`{text}` is not a setting; expected name=value, such as retention_ms=7d"
+        ));
+    };
+    let name = name.replace('.', "_");
+    match parse_duration_ms(value) {
+        // A broker of 0.5.0 would take it for minutes.
+        Err(cure @ DurationError::AmbiguousUnit) if name.ends_with("_ms") => {
+            Err(format!("{name} cannot be {value:?}; {cure}"))
         }
+        _ => Ok((name, value.to_owned())),
     }
 }
 
@@ -95,8 +107,8 @@ pub async fn late_backup(admin: &Admin, topic: &TopicMetadata) -> Option<String>
     ))
 }
 
-/// The values of the settings that a request names, and of those that it has changed under
-/// Kafka's name for them.
+/// The values that a request changes, first those that it names. If the user may not see the
+/// topic's settings, these are all values that it sets.
 pub fn compare(
     asked: &TopicChanges,
     before: &[SettingValue],
@@ -106,7 +118,8 @@ pub fn compare(
     let change = |setting: &String| {
         let old = before.iter().find(|it| is_same(&it.name, setting));
         let new = after.iter().find(|(name, _)| is_same(name, setting)).map(|(_, value)| value);
-        let new = new.or(old.map(|it| &it.default)).or(asked.set.get(setting));
+        let default = old.filter(|it| it.name != REMOTE_STORAGE).map(|it| &it.default);
+        let new = new.or(default).or(asked.set.get(setting).filter(|_| before.is_empty()));
         Change {
             setting: setting.clone(),
             before: old.map_or(NO_VALUE, |it| &it.value).to_owned(),
@@ -115,8 +128,8 @@ pub fn compare(
     };
     let named = || asked.set.keys().chain(&asked.unset);
     let others = before.iter().filter(|it| !named().any(|name| is_same(name, &it.name)));
-    let others = others.map(|it| change(&it.name)).filter(|it| it.before != it.after);
-    named().map(change).chain(others).collect()
+    let all = named().chain(others.map(|it| &it.name)).map(change);
+    all.filter(|it| it.before != it.after || before.is_empty()).collect()
 }
 
 #[cfg(test)]
@@ -124,11 +137,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_found_however_their_names_are_written() {
+    fn only_changed_values_are_listed_however_their_names_are_written() {
         let map = |pairs: &[(&str, &str)]| -> TopicSettings {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
-        let before = [("local.retention.ms", "5", "-2"), ("max_batch_bytes", "1", "1")];
+        let before = [
+            ("local.retention.ms", "5", "-2"),
+            ("max_batch_bytes", "1", "1"),
+            ("segment_ms", "7", "7"),
+        ];
         let before = before.map(|(name, value, default)| SettingValue {
             name: name.to_owned(),
             value: value.to_owned(),
@@ -137,19 +154,19 @@ mod tests {
             doc: String::new(),
         });
         let asked = TopicChanges {
-            set: map(&[("max_message_bytes", "2"), ("remote_storage_enable", "true")]),
+            set: map(&[
+                ("max_message_bytes", "2"),
+                ("remote_storage_enable", "true"),
+                ("segment_ms", "7ms"),
+            ]),
             unset: vec!["local_retention_ms".to_owned()],
             validate_only: false,
         };
         let after = map(&[("max_batch_bytes", "2"), ("remote.storage.enable", "true")]);
         let changes = compare(&asked, &before, &after).into_iter();
         let rows: Vec<_> = changes.map(|it| [it.setting, it.before, it.after].join(" ")).collect();
-        let expected = [
-            "max_message_bytes - 2",
-            "remote_storage_enable - true",
-            "local_retention_ms 5 -2",
-            "max_batch_bytes 1 2",
-        ];
+        let expected =
+            ["remote_storage_enable - true", "local_retention_ms 5 -2", "max_batch_bytes 1 2"];
         assert_eq!(rows, expected);
     }
 }

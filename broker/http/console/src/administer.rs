@@ -8,15 +8,12 @@ pub(crate) mod deletion;
 
 use std::time::Duration;
 
-use axum::{body::Bytes, http::StatusCode};
+use axum::body::Bytes;
 use serde::{Deserialize, Serialize};
-use tidemark_client::{Admin, AdminError, NewTopic, TopicChanges, protocol::quantity};
-use tidemark_controller::{
-    DataRisk,
-    settings::{self, BUCKET, SCHEMAS, SETTINGS, TopicConfig},
-};
+use tidemark_client::{Admin, AdminError, NewTopic, TopicChanges};
+use tidemark_controller::settings::{BUCKET, SCHEMAS, SETTINGS};
 use tidemark_formats::{
-    durations::period,
+    consent::{self, Assessment, TopicChange},
     topic_changes::{self, Change, KEYS_MOVE, NO_VALUE},
 };
 use tidemark_protocol::{
@@ -33,17 +30,22 @@ use crate::{
 /// Time limit of a change. It is longer than that of a read, because logs are created or deleted.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-const HIDDEN_SETTINGS: &str = "whether this deletes records is unknown, because you lack the ACL \
-                               `describe-configs` on the topic";
-
 /// What a request would change.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct Plan {
     changes: Vec<Change>,
     warnings: Vec<String>,
+    /// Whether the change harms records that exist now.
+    needs_consent: bool,
 }
 
 impl Plan {
+    fn new(changes: Vec<Change>, assessment: Assessment, other_warnings: Vec<String>) -> Self {
+        let needs_consent = assessment.needs_consent();
+        let warnings = [assessment.reasons, assessment.warnings, other_warnings].concat();
+        Self { changes, warnings, needs_consent }
+    }
+
     /// Returns the plan. First makes the `change` if the user has confirmed this very plan, so that no
     /// warning goes unseen, and no value is overwritten unseen.
     async fn carry_out<T>(
@@ -136,7 +138,7 @@ pub(crate) async fn create(session: Session, body: Bytes) -> Outcome {
     let changes =
         values.map(|(setting, after)| Change { setting, before: NO_VALUE.to_owned(), after });
     let warnings = topic_changes::unknown_racks(&admin, &topic.settings).await;
-    let plan = Plan { changes: changes.collect(), warnings };
+    let plan = Plan::new(changes.collect(), Assessment::default(), warnings);
     plan.carry_out(confirmed, admin.with_timeout(CHANGE_TIMEOUT).create_topic(topic)).await
 }
 
@@ -159,27 +161,16 @@ pub(crate) async fn alter(session: Session, body: Bytes) -> Outcome {
     }
     let admin = session.admin().await?;
     let topic = topic.current(&admin).await?;
-    let before = admin.describe_topic(&topic.name).await?.settings;
+    let before = admin.describe_topic(&topic.name).await?;
     let dry_run = TopicChanges { validate_only: true, ..asked.clone() };
     let after = admin.alter_topic(&topic.name, dry_run).await?.settings;
-    let mut warnings = if before.is_empty() {
-        vec![HIDDEN_SETTINGS.to_owned()]
-    } else {
-        let risks = DataRisk::between(&config(&topic.settings)?, &config(&after)?);
-        risks.into_iter().map(|risk| risk.effect(period, quantity::bytes)).collect()
-    };
-    warnings.extend(topic_changes::unknown_racks(&admin, &asked.set).await);
-    let plan = Plan { changes: topic_changes::compare(&asked, &before, &after), warnings };
+    let plan = Plan::new(
+        topic_changes::compare(&asked, &before.settings, &after),
+        consent::assess(&admin, &before, TopicChange::Settings(&after)).await,
+        topic_changes::unknown_racks(&admin, &asked.set).await,
+    );
     let admin = admin.with_timeout(CHANGE_TIMEOUT);
     plan.carry_out(confirmed, admin.alter_topic(&topic.name, asked)).await
-}
-
-/// Parses the settings in a broker's response.
-fn config(shown: &TopicSettings) -> Result<TopicConfig, Failure> {
-    TopicConfig::new(&settings::understood(shown), shown).map_err(|failure| {
-        let message = format!("cannot read the topic's settings: {failure}");
-        Failure::new(StatusCode::BAD_GATEWAY, message)
-    })
 }
 
 #[derive(Deserialize)]
@@ -202,8 +193,10 @@ pub(crate) async fn add_partitions(session: Session, body: Bytes) -> Outcome {
         before: present.to_string(),
         after: total.to_string(),
     };
+    let described = admin.describe_topic(&topic.name).await?;
+    let assessment = consent::assess(&admin, &described, TopicChange::MorePartitions).await;
     // An empty topic gets the warning too, because records can arrive before the user confirms.
-    let plan = Plan { changes: vec![change], warnings: vec![KEYS_MOVE.to_owned()] };
+    let plan = Plan::new(vec![change], assessment, vec![KEYS_MOVE.to_owned()]);
     let admin = admin.with_timeout(CHANGE_TIMEOUT);
     plan.carry_out(confirmed, admin.add_partitions(&topic.name, total, false)).await
 }

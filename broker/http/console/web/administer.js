@@ -29,19 +29,23 @@ async function apply(path, request) {
 const Warnings = ({ of }) => html`<ul class="problems" aria-label="Warnings">
   ${of.map((text) => html`<li class="warning" key=${text}><strong>Warning:</strong> ${withCode(text)}.</li>`)}</ul>`;
 
+/** Names the cluster in a confirmation. */
+export const Affected = ({ cluster }) => html`<p>This affects cluster <code>${cluster?.id}</code> at <code>${location.host}</code>.</p>`;
+
 const Failed = ({ error, unknown }) => html`<${Problem} text=${error && withCode(error)} />
   ${unknown && html`<p class="problem warning" role="alert"><strong>The outcome is unknown:</strong> ${unknown}.
     ${' '}The change may have been made, or may still take effect. Check the topic before you try again.</p>`}`;
 
-function Plan({ changes, warnings }) {
+function Plan({ changes, warnings, needs_consent: needsConsent }) {
   const hasBefore = changes.some((it) => it.before !== '-');
   const cell = (it, value) => html`<td title=${value}>${setting(it.setting, value)}</td>`;
-  return html`<div class="scroll"><table aria-label="Preview">
+  return html`${changes.length === 0 ? html`<p>No value changes.</p>` : html`<div class="scroll"><table aria-label="Preview">
     <thead><tr><th>Setting</th>${hasBefore && html`<th>Before</th>`}<th>${hasBefore ? 'After' : 'Value'}</th></tr></thead>
     <tbody>${changes.map((it) => html`<tr key=${it.setting}>
       <th scope="row"><code>${it.setting}</code></th>${hasBefore && cell(it, it.before)}${cell(it, it.after)}
     </tr>`)}</tbody>
-  </table></div><${Warnings} of=${warnings} />`;
+  </table></div>`}<${Warnings} of=${warnings} />
+  ${needsConsent && html`<p class="problem"><strong>This affects records that the topic has now, and cannot be undone.</strong></p>`}`;
 }
 
 /** A form whose first submission previews `request`, and whose second applies it. An edit discards the preview. */
@@ -65,13 +69,14 @@ function ChangeDialog({ title, path, request, words, verb, done, cluster, onClos
     }
   };
   // The button that applies is a new element, and ignores a double click, so that the preview is not skipped by accident.
-  const button = html`<button class="main" ref=${end} key=${Boolean(isPlanned)} disabled=${isBusy}
+  const button = html`<button class=${isPlanned && plan.needs_consent ? 'main danger' : 'main'} ref=${end} key=${Boolean(isPlanned)} disabled=${isBusy}
     onClick=${(event) => event.detail > 1 && event.preventDefault()}>${isPlanned ? verb : 'Preview'}</button>`;
   return html`<${Dialog} title=${title} onClose=${onClose}>
     ${isDone ? html`<p class="good" role="status">${state.done}</p>` : html`<form class="fields" onSubmit=${submit} aria-busy=${Boolean(isBusy)}
       onKeyDown=${(event) => event.repeat && event.key === 'Enter' && event.preventDefault()}>
       ${children}
       ${isPlanned && html`<${Plan} ...${plan} />`}
+      ${isPlanned && html`<${Affected} cluster=${cluster} />`}
       <${Failed} ...${state} />
       ${button}
       <${Command} cluster=${cluster} words=${words} />
@@ -172,6 +177,7 @@ function DeleteDialog({ topic, cluster, onClose }) {
       : html`<form class="fields" onSubmit=${submit} aria-busy=${Boolean(state.isBusy)}>
       <p>This permanently deletes the topic${loss ? html`, with <strong>${records}</strong> in ${counted(loss.partitions, 'partition')}` : ' and all its records'}.</p>
       ${loss && html`<${Warnings} of=${loss.warnings} />`}
+      <${Affected} cluster=${cluster} />
       <label>Type the topic's name to confirm <input autofocus autocomplete="off" autocapitalize="none" ...${bind(typed, setTyped)} /></label>
       <${Failed} error=${state.unknown ? null : state.error ?? error} unknown=${state.unknown} />
       <button class="main danger" disabled=${!isReady}>Delete topic</button>

@@ -16,7 +16,7 @@ use tidemark_protocol::{
 
 use self::report::{Restored, Topic};
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{output, progress, quantity},
     position,
@@ -342,7 +342,7 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
         restore.report.describe_consistent_cut(left_out).into_iter().for_each(output::note);
         restore.report.note_findings();
     }
-    args.consent.obtain("Restore?")?;
+    args.consent.obtain(&Question::new(session, &restore.admin, "Restore?"))?;
     // First, or a producer could register a schema under an id that restored records use.
     restore.report.schema_versions = restore.step(RestoreStep::Schemas).await?.restored;
     catch_up::await_schema_ids(&restore.admin, &mut restore.report).await;

@@ -7,6 +7,7 @@ mod copy;
 mod create;
 mod delete;
 mod describe;
+mod effects;
 mod export;
 mod import;
 mod list;
@@ -104,13 +105,18 @@ struct Extent {
 }
 
 /// Describes a topic. If it does not exist, the error suggests similar names.
-async fn described(admin: &Admin, name: &str) -> Result<Described, CliError> {
-    let description = match admin.describe_topic(name).await {
+async fn description(admin: &Admin, name: &str) -> Result<DescribeTopicResponse, CliError> {
+    match admin.describe_topic(name).await {
         Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
-            return Err(session::unknown_topic(name, &admin.metadata(None).await?));
+            Err(session::unknown_topic(name, &admin.metadata(None).await?))
         }
-        answer => answer?,
-    };
+        answer => Ok(answer?),
+    }
+}
+
+/// Like [`description`], with the state of each partition.
+async fn described(admin: &Admin, name: &str) -> Result<Described, CliError> {
+    let description = description(admin, name).await?;
     let partitions = placement::partitions_of(&description.topic);
     let alone = partitions.iter().all(|it| it.metadata.replicas.len() == 1);
     // With a single replica, the answer of its broker is complete.

@@ -11,7 +11,7 @@ use tidemark_protocol::{TimestampMs, messages::TransactionStatus};
 
 use self::hanging::Scope;
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output::{self, Page, Report, Rows, Tone},
     names::Names,
@@ -227,12 +227,9 @@ async fn abort(session: &Session, id: String, consent: Consent) -> Result<Exit, 
     }
     let dry_run = consent.dry_run;
     if !dry_run {
-        if !consent.yes {
-            output::note(format_args!(
-                "This discards the records that the open transaction of {id} has written."
-            ));
-        }
-        consent.obtain("Abort?")?;
+        let loss =
+            format!("This discards the records that the open transaction of {id} has written.");
+        consent.obtain(&Question::new(session, &admin, "Abort?").after(loss))?;
         admin.abort_transaction(&id).await?;
     }
     session.output.print(&Aborted { transactional_id: id, dry_run })?;

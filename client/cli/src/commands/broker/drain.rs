@@ -12,7 +12,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Tone},
@@ -109,10 +109,8 @@ pub(super) async fn run(session: &Session, args: DrainArgs) -> Result<Exit, CliE
     if is_draining {
         output::note(format_args!("broker {} is already draining", args.id));
     } else {
-        if !args.consent.yes {
-            plan.show(&format!("This drains broker {}:", args.id));
-        }
-        args.consent.obtain("Drain?")?;
+        let summary = plan.summary(&format!("This drains broker {}:", args.id));
+        args.consent.obtain(&Question::new(session, &admin, "Drain?").after(summary))?;
     }
     if let Some(throttle) = args.pace.throttle {
         let throttle_bytes_per_second = Some(throttle);

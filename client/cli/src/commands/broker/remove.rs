@@ -5,7 +5,7 @@ use serde::Serialize;
 use tidemark_protocol::{BrokerId, messages::BrokerChange};
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output::{self, Page, Report, Tone},
     session::Session,
@@ -71,10 +71,8 @@ pub(super) async fn run(session: &Session, args: RemoveArgs) -> Result<Exit, Cli
         output::note(format_args!("warning: {warning}"));
     }
     if !consent.dry_run {
-        if !consent.yes {
-            output::note(format_args!("This removes broker {id} from the cluster."));
-        }
-        consent.obtain("Remove?")?;
+        let effect = format!("This removes broker {id} from the cluster.");
+        consent.obtain(&Question::new(session, &admin, "Remove?").after(effect))?;
         admin.change_broker(id, change, false).await.map_err(|error| refused(error.into()))?;
     }
     session.output.print(&Removed { id, dry_run: consent.dry_run })?;

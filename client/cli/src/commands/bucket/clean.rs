@@ -11,7 +11,7 @@ use tidemark_protocol::{PartitionIndex, TopicId};
 
 use super::{Cluster, Source};
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Tone},
@@ -124,13 +124,10 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
     let mut report =
         Cleaned { dry_run, cluster_id: id, size_bytes, kept_objects: 0, kept_bytes: 0 };
     if !dry_run {
-        if !args.consent.yes {
-            let size = quantity::bytes(size_bytes);
-            output::note(format_args!(
-                "This permanently deletes the backup of cluster {cluster_id}, {size}."
-            ));
-        }
-        args.consent.obtain("Delete?")?;
+        let size = quantity::bytes(size_bytes);
+        let question = Question::about(format!("cluster {cluster_id}"), "Delete?")
+            .after(format!("This permanently deletes the backup of cluster {cluster_id}, {size}."));
+        args.consent.obtain(&question)?;
         delete(bucket, cluster_id, catalog.clone()).await?;
         (report.kept_objects, report.kept_bytes) =
             measure(bucket, &layout::topics(cluster_id)).await?;

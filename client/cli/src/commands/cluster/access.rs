@@ -15,7 +15,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{Page, Report, Rows, Tone},
@@ -181,12 +181,13 @@ pub(super) async fn enforce(session: &Session, args: EnforceArgs) -> Result<Exit
         refuse_without_certificates(&admin).await?;
     }
     if access.enforced != enforced && !args.consent.dry_run {
-        args.consent.obtain(&if enforced {
+        let text = if enforced {
             let masters = masters(&admin.describe_access(None).await?.rules);
             format!("Enforce ACLs now? Only these will be able to alter the cluster: {masters}")
         } else {
             "Stop enforcing ACLs, and allow every request from every client?".to_owned()
-        })?;
+        };
+        args.consent.obtain(&Question::new(session, &admin, text))?;
         let changes = AccessChanges { enforced: Some(enforced), ..AccessChanges::default() };
         for outcome in admin.change_access(changes).await? {
             outcome.map_err(|failure| CliError::from_failure(&failure))?;

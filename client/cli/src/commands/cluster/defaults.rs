@@ -11,7 +11,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::parse_setting,
     format::{
@@ -172,19 +172,19 @@ pub(super) async fn run(session: &Session, args: &DefaultsArgs) -> Result<Exit, 
     };
     let mut report = alter(DefaultsMode::Preview).await?;
     if !changes.is_empty() && !args.consent.dry_run {
-        // A topic may be created after the preview, so the controller checks again.
-        let mut mode = DefaultsMode::KeepRecords;
-        if report.topics_at_risk > 0 && !args.consent.yes {
-            output::note(format_args!(
+        if report.topics_at_risk > 0 {
+            let loss = format!(
                 "This can permanently delete records of {}:\n{}",
                 quantity::counted(report.topics_at_risk.into(), "topic"),
                 output::plain_table(&report.risk_rows()).trim_end()
-            ));
-            args.consent.obtain("Change the defaults?")?;
+            );
+            args.consent
+                .obtain(&Question::new(session, &admin, "Change the defaults?").after(loss))?;
         }
-        if report.topics_at_risk > 0 || args.consent.yes {
-            mode = DefaultsMode::AllowDeletion;
-        }
+        // A topic may be created after the preview, so the controller checks again.
+        let has_consent = report.topics_at_risk > 0 || args.consent.yes;
+        let mode =
+            if has_consent { DefaultsMode::AllowDeletion } else { DefaultsMode::KeepRecords };
         // After a lost response, the retry finds nothing to change. So the effects are the preview's.
         report.warnings = alter(mode).await?.warnings;
     }

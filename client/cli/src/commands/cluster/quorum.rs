@@ -9,7 +9,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Rows, Tone},
@@ -241,14 +241,12 @@ pub(super) async fn remove(session: &Session, args: RemoveArgs) -> Result<Exit, 
         session.output.print(&Controllers::new(left, true))?;
         return Ok(Exit::Success);
     }
-    if !args.consent.yes {
-        output::note(format_args!(
-            "This removes controller {} from the quorum and leaves {}.",
-            args.node,
-            quantity::counted(left.len() as u64, "controller")
-        ));
-    }
-    args.consent.obtain("Remove?")?;
+    let effect = format!(
+        "This removes controller {} from the quorum and leaves {}.",
+        args.node,
+        quantity::counted(left.len() as u64, "controller")
+    );
+    args.consent.obtain(&Question::new(session, &admin, "Remove?").after(effect))?;
     let voters = admin.remove_controller(args.node).await?;
     session.output.print(&Controllers::new(voters, false))?;
     Ok(Exit::Success)

@@ -6,7 +6,7 @@ use tidemark_client::Admin;
 use tidemark_protocol::messages::FeatureLevels;
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output::{self, Page, Report, Tone},
     session::Session,
@@ -101,14 +101,19 @@ pub(super) async fn run(session: &Session, args: &UpgradeArgs) -> Result<Exit, C
             upgrade.feature_level = admin.pin_feature_level(args.pin).await?;
         }
     } else {
-        upgrade.feature_level = raise(&admin, &levels, args).await?;
+        upgrade.feature_level = raise(session, &admin, &levels, args).await?;
     }
     session.output.print(&upgrade)?;
     Ok(Exit::Success)
 }
 
 /// Returns the level that the cluster has afterwards, or would have.
-async fn raise(admin: &Admin, levels: &FeatureLevels, args: &UpgradeArgs) -> Result<u8, CliError> {
+async fn raise(
+    session: &Session,
+    admin: &Admin,
+    levels: &FeatureLevels,
+    args: &UpgradeArgs,
+) -> Result<u8, CliError> {
     let from = levels.cluster;
     let to = target(levels, args.level)?;
     if from < MINIMUM_LEVEL {
@@ -120,13 +125,11 @@ async fn raise(admin: &Admin, levels: &FeatureLevels, args: &UpgradeArgs) -> Res
     if to == from || args.consent.dry_run {
         return Ok(to);
     }
-    if !args.consent.yes {
-        output::note(format_args!(
-            "This raises the feature level from {from} to {to}. After that, the cluster cannot be \
-             downgraded to a release below level {to}."
-        ));
-    }
-    args.consent.obtain("Raise it?")?;
+    let effect = format!(
+        "This raises the feature level from {from} to {to}. After that, the cluster cannot be \
+         downgraded to a release below level {to}."
+    );
+    args.consent.obtain(&Question::new(session, admin, "Raise it?").after(effect))?;
     Ok(admin.raise_feature_level(to).await?)
 }
 

@@ -4,9 +4,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
-    format::output::{self, Page, Report, Rows},
+    format::output::{Page, Report, Rows},
     session::Session,
 };
 
@@ -101,13 +101,12 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         return crate::commands::topic::conclude(0, &errors);
     }
     if !args.consent.dry_run {
-        if !args.consent.yes {
-            output::note("This permanently deletes:");
-            for group in &report.groups {
-                output::note(format_args!("  {}: {} offsets", group.name, group.offsets));
-            }
-        }
-        args.consent.obtain("Delete?")?;
+        let losses =
+            report.groups.iter().map(|it| format!("  {}: {} offsets", it.name, it.offsets));
+        let question = Question::new(session, &admin, "Delete?")
+            .after("This permanently deletes:")
+            .after_all(losses);
+        args.consent.obtain(&question)?;
         for group in &mut report.groups {
             match admin.delete_group(&group.name).await {
                 Ok(()) => group.deleted = true,

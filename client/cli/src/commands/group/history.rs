@@ -7,7 +7,7 @@ use tidemark_protocol::TimestampMs;
 
 use super::{Change, changes, or_dash, seek::OffsetsSet, table_of_changes, user};
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Rows},
@@ -118,10 +118,10 @@ pub(super) async fn undo(session: &Session, args: UndoArgs) -> Result<Exit, CliE
         changes: changes(&admin, &planned).await?,
     };
     if !args.consent.dry_run {
-        if !args.consent.yes {
-            output::note(output::plain_table(&table_of_changes(&report.changes)).trim_end());
-        }
-        args.consent.obtain("Restore these offsets?")?;
+        let table = output::plain_table(&table_of_changes(&report.changes));
+        let question =
+            Question::new(session, &admin, "Restore these offsets?").after(table.trim_end());
+        args.consent.obtain(&question)?;
         // Undo the change that was shown, even if there is a newer one.
         let done = admin.undo_seek(&args.group, &user(), planned.undo_of, false).await?;
         report.changes = changes(&admin, &done).await?;

@@ -6,7 +6,7 @@ use tidemark_client::AdminError;
 use tidemark_protocol::ErrorCode;
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output::{Page, Report, Tone},
     session::Session,
@@ -68,7 +68,8 @@ pub(super) async fn run(session: &Session, args: KickArgs) -> Result<Exit, CliEr
         CliError::new(Exit::NotFound, message).with_hint(hint)
     })?;
     if !args.consent.dry_run {
-        args.consent.obtain(&format!("Remove {} from group {}?", args.member, args.group))?;
+        let text = format!("Remove {} from group {}?", args.member, args.group);
+        args.consent.obtain(&Question::new(session, &admin, text))?;
         match admin.remove_member(&args.group, &found.member, false).await {
             Ok(()) => {}
             // The member has left by itself meanwhile.

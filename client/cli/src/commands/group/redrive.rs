@@ -11,7 +11,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Tone},
@@ -197,7 +197,8 @@ pub(super) async fn run(session: &Session, args: RedriveArgs) -> Result<Exit, Cl
     what.forget_missing = args.forget_missing;
     let admin = session.admin().await?;
     if !what.dry_run {
-        args.consent.obtain(&format!("Deliver these records to group {} again?", args.group))?;
+        let text = format!("Deliver these records to group {} again?", args.group);
+        args.consent.obtain(&Question::new(session, &admin, text))?;
     }
     let mut report = Outcome::new(args.group, "requeue", args.consent);
     if args.records.is_empty() {
@@ -222,7 +223,8 @@ pub(super) async fn skip(session: &Session, args: SkipArgs) -> Result<Exit, CliE
     let admin = session.admin().await?;
     if !args.consent.dry_run {
         let records = counted(args.records.len() as u64, "record");
-        args.consent.obtain(&format!("Skip {records} in group {}?", args.group))?;
+        let text = format!("Skip {records} in group {}?", args.group);
+        args.consent.obtain(&Question::new(session, &admin, text))?;
     }
     let mut report = Outcome::new(args.group, "skip", args.consent);
     // Fails at once for a group that does not exist.

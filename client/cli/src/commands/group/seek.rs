@@ -10,7 +10,7 @@ use tidemark_protocol::{Offset, PartitionIndex, TopicPartition};
 use super::{Change, changes, table_of_changes, user};
 use crate::{
     commands::consume::extents,
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output::{self, Page, Report, Tone},
     pattern,
@@ -107,10 +107,10 @@ pub(super) async fn run(session: &Session, args: SeekArgs) -> Result<Exit, CliEr
         changes: changes(&admin, &planned).await?,
     };
     if !args.consent.dry_run {
-        if !args.consent.yes {
-            output::note(output::plain_table(&table_of_changes(&report.changes)).trim_end());
-        }
-        args.consent.obtain("Reset these offsets?")?;
+        let table = output::plain_table(&table_of_changes(&report.changes));
+        let question =
+            Question::new(session, &admin, "Reset these offsets?").after(table.trim_end());
+        args.consent.obtain(&question)?;
         let done = admin.seek_group(&args.group, &user(), offsets, false).await?;
         report.changes = changes(&admin, &done).await?;
     }

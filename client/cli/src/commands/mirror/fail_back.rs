@@ -22,7 +22,7 @@ use super::{
     start::Mirror,
 };
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Tone},
@@ -170,7 +170,8 @@ impl Run<'_> {
             output::note(format_args!("warning: {warning}"));
         }
         let topics = quantity::counted(report.topics.len() as u64, "topic");
-        args.consent.obtain(&format!("Make {topics} read-only copies of the source's?"))?;
+        let text = format!("Make {topics} read-only copies of the source's?");
+        args.consent.obtain(&Question::new(self.session, self.admin, text))?;
         self.start(false).await
     }
 
@@ -258,9 +259,9 @@ impl Run<'_> {
                 [&status.problems[..], &["a new copy has stopped again".to_owned()]].concat();
             return Ok(false);
         }
-        let question =
+        let text =
             format!("Export what only {} has, and copy that again?", report.diverged.join(", "));
-        self.args.consent.obtain(&question)?;
+        self.args.consent.obtain(&Question::new(self.session, self.admin, text))?;
         let client = self.session.client().await?;
         for topic in std::mem::take(&mut report.diverged) {
             let replaced =

@@ -18,7 +18,7 @@ use super::{
     status::{Topic, lags},
 };
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Tone},
@@ -258,7 +258,12 @@ async fn preview(
 }
 
 /// Lists the ACLs that a promotion would restore, and returns what it may restore.
-fn confirm_restored(args: &PromoteArgs, rules: &[Rule]) -> Result<RestoredWrites, CliError> {
+fn confirm_restored(
+    session: &Session,
+    admin: &Admin,
+    args: &PromoteArgs,
+    rules: &[Rule],
+) -> Result<RestoredWrites, CliError> {
     output::note("the promotion reverts the source's recent restrictions of writes:");
     for rule in rules {
         output::note(format_args!("  {}", describe_restored(rule)));
@@ -269,7 +274,7 @@ fn confirm_restored(args: &PromoteArgs, rules: &[Rule]) -> Result<RestoredWrites
     // Scripts have never had to confirm a planned promotion.
     if io::stdin().is_terminal() {
         output::note("if one of them is a revocation, name the other users with --restore-writes");
-        args.consent.obtain("Revert them all?")?;
+        args.consent.obtain(&Question::new(session, admin, "Revert them all?"))?;
     }
     let users: std::collections::BTreeSet<_> = rules.iter().map(|it| it.user.clone()).collect();
     Ok(RestoredWrites::Users(users.into_iter().collect()))
@@ -296,14 +301,15 @@ pub(super) async fn run(
         return Ok(if report.blockers.is_empty() { Exit::Success } else { Exit::Conflict });
     }
     if args.force {
-        report.losses().filter(|_| !args.consent.yes).into_iter().for_each(output::note);
-        args.consent.obtain("Promote without the source?")?;
+        let question =
+            Question::new(session, admin, "Promote without the source?").after_all(report.losses());
+        args.consent.obtain(&question)?;
     }
     let mut response = attempt(session, admin, name, &options).await?;
     if options.restored_writes == RestoredWrites::Ask
         && let Some(asking) = response.take_if(|it| !it.restored_acls.is_empty())
     {
-        options.restored_writes = confirm_restored(args, &asking.restored_acls)?;
+        options.restored_writes = confirm_restored(session, admin, args, &asking.restored_acls)?;
         response = attempt(session, admin, name, &options).await?;
     }
     let report = report.conclude(response);

@@ -7,10 +7,10 @@ use tidemark_protocol::messages::{MirrorAction, MirrorTopic};
 
 use super::{choose, explain, find, list};
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
-        output::{self, Page, Report, Tone},
+        output::{Page, Report, Tone},
         quantity,
     },
     session::Session,
@@ -75,6 +75,8 @@ struct Removal {
 impl Removal {
     /// Asks for consent, unless it is a dry run.
     fn plan(
+        session: &Session,
+        admin: &Admin,
         mirror: &str,
         mirror_deleted: bool,
         topics: Vec<MirrorTopic>,
@@ -97,8 +99,9 @@ impl Removal {
             warnings,
         };
         if !plan.dry_run {
-            plan.warnings.iter().filter(|_| !consent.yes).for_each(output::note);
-            consent.obtain(&format!("Delete {}?", plan.subject()))?;
+            let question = Question::new(session, admin, format!("Delete {}?", plan.subject()))
+                .after_all(plan.warnings.clone());
+            consent.obtain(&question)?;
         }
         Ok(plan)
     }
@@ -137,7 +140,7 @@ pub(super) async fn resync(
     args: &ResyncArgs,
 ) -> Result<Exit, CliError> {
     let topics = choose(find(admin, &args.name).await?, &args.topics)?;
-    let plan = Removal::plan(&args.name, false, topics, Vec::new(), args.consent)?;
+    let plan = Removal::plan(session, admin, &args.name, false, topics, Vec::new(), args.consent)?;
     if !plan.dry_run {
         // A topic that was promoted while the question was open must stay.
         for topic in choose(find(admin, &args.name).await?, &plan.topics)? {
@@ -166,6 +169,8 @@ pub(super) async fn delete(
     });
     let topics = choose(mirror, &[])?;
     let mut plan = Removal::plan(
+        session,
+        admin,
         &args.name,
         true,
         topics,

@@ -9,7 +9,7 @@ use tidemark_protocol::messages::{MirrorAction, MirrorConfig};
 
 use super::{explain, list, list_warnings};
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Rows, Tone},
@@ -199,11 +199,13 @@ pub(super) async fn start(
         let consent = Consent { yes, dry_run: false };
         if !dropped.is_empty() {
             output::note("`tidemark mirror alter` changes only the options that are given");
-            consent.obtain(&format!("Drop {} of the running mirror?", dropped.join(" ")))?;
+            let text = format!("Drop {} of the running mirror?", dropped.join(" "));
+            consent.obtain(&Question::new(session, admin, text))?;
         }
         if adopt {
             let source = &config.source;
-            consent.obtain(&format!("Make the topics that {source} also has read-only here?"))?;
+            let text = format!("Make the topics that {source} also has read-only here?");
+            consent.obtain(&Question::new(session, admin, text))?;
         }
     }
     submit(session, admin, mirror.name, config, adopt, true).await

@@ -13,7 +13,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output,
     moves::{self, Move, Pace, Plan, Status},
@@ -202,10 +202,9 @@ async fn carry_out(
         session.output.print(&plan)?;
         return Ok(plan.exit());
     }
-    if !consent.yes {
-        plan.show("This moves:");
-    }
-    consent.obtain("Start these moves?")?;
+    let question =
+        Question::new(session, admin, "Start these moves?").after(plan.summary("This moves:"));
+    consent.obtain(&question)?;
     plan.begin(admin, pace.throttle).await?;
     if !pace.no_wait {
         plan.watch(admin).await?;
@@ -266,9 +265,10 @@ async fn cancel(
     }
     let mut plan = Plan::new(under_way(chosen, &Sizes::new()), consent.dry_run);
     if !plan.is_empty() {
-        if !consent.yes && !consent.dry_run {
-            plan.show("This cancels:");
-            consent.obtain("Cancel these moves?")?;
+        if !consent.dry_run {
+            let question = Question::new(session, admin, "Cancel these moves?")
+                .after(plan.summary("This cancels:"));
+            consent.obtain(&question)?;
         }
         plan.cancel(admin).await?;
     }

@@ -6,7 +6,7 @@ use tidemark_client::Admin;
 use tidemark_protocol::messages::{RegistryCall, VersionFilter, Versions};
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output::{Page, Report, Tone},
     session::Session,
@@ -75,11 +75,12 @@ pub(super) async fn run(
     versions.retain(|it| it.is_deleted == permanent && version.is_none_or(|one| one == it.version));
     if !consent.dry_run {
         let what = version.map_or(subject.clone(), |it| format!("version {it} of {subject}"));
-        consent.obtain(&if permanent {
+        let text = if permanent {
             format!("Permanently delete {what}? Records that use it can no longer be decoded.")
         } else {
             format!("Soft-delete {what}?")
-        })?;
+        };
+        consent.obtain(&Question::new(session, admin, text))?;
         let chosen = version.map_or(Versions::All, Versions::One);
         let call = RegistryCall::Delete { subject: subject.clone(), versions: chosen, permanent };
         versions = admin.registry(call).await?.versions;

@@ -2,9 +2,14 @@
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_formats::topic_changes::{KEYS_MOVE, check_growth};
+use tidemark_formats::{
+    consent::{self, TopicChange},
+    topic_changes::{KEYS_MOVE, check_growth},
+};
 
+use super::effects::Effects;
 use crate::{
+    confirm::Consent,
     exit::{CliError, Exit},
     format::output::{self, Page, Report, Tone},
     session::Session,
@@ -14,6 +19,9 @@ use crate::{
 ///
 /// Existing records stay in their partitions. New records with the same key may go to a different
 /// partition, so per-key ordering is not preserved across the change.
+///
+/// In a compacted topic, the old record of such a key is then never replaced or deleted. So the
+/// command asks for confirmation if that topic has records, and requires --yes without a terminal.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -27,9 +35,8 @@ pub(crate) struct AddPartitionsArgs {
     #[command(flatten)]
     goal: Goal,
 
-    /// Validate the request without changing anything
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 #[derive(Debug, Args)]
@@ -50,6 +57,8 @@ struct Grown {
     dry_run: bool,
     partitions_before: u32,
     partitions: u32,
+    #[serde(flatten)]
+    effects: Effects,
 }
 
 impl Report for Grown {
@@ -62,6 +71,9 @@ impl Report for Grown {
             self.topic, self.partitions, self.partitions_before
         );
         page.line(&line, Tone::Plain);
+        if self.dry_run {
+            self.effects.preview(page);
+        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -78,15 +90,23 @@ pub(super) async fn run(session: &Session, args: AddPartitionsArgs) -> Result<Ex
         (None, more) => before.saturating_add(more.unwrap_or(0)),
     };
     check_growth(&args.name, before, total).map_err(|why| CliError::new(Exit::Conflict, why))?;
-    let partitions = admin.add_partitions(&args.name, total, args.dry_run).await?;
+    let mut partitions = admin.add_partitions(&args.name, total, true).await?;
+    let assessment = consent::assess(&admin, &topic.description, TopicChange::MorePartitions).await;
+    let effects = Effects::from(assessment);
+    if !args.consent.dry_run {
+        let text = format!("Add partitions to {}?", args.name);
+        effects.confirm(session, &admin, args.consent, &text)?;
+        partitions = admin.add_partitions(&args.name, total, false).await?;
+    }
     if topic.record_count() > 0 {
         output::note(format_args!("note: {KEYS_MOVE}"));
     }
     session.output.print(&Grown {
         topic: args.name,
-        dry_run: args.dry_run,
+        dry_run: args.consent.dry_run,
         partitions_before: before,
         partitions,
+        effects,
     })?;
     Ok(Exit::Success)
 }

@@ -3,11 +3,16 @@
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use tidemark_client::TopicChanges;
-use tidemark_formats::topic_changes::{self, Change};
+use tidemark_formats::{
+    consent::{self, TopicChange},
+    topic_changes::{self, Change},
+};
 
+use super::effects::Effects;
 use crate::{
+    confirm::Consent,
     exit::{CliError, Exit},
-    format::output::{Page, Report, Rows},
+    format::output::{Page, Report, Rows, Tone},
     session::Session,
 };
 
@@ -15,6 +20,9 @@ use crate::{
 ///
 /// For example, `retention_ms` sets how long records are kept, `min_insync_replicas` the minimum ISR
 /// size, and `durability` whether a write is acknowledged only after fsync.
+///
+/// If the change can delete records that the topic has now, the command asks for confirmation.
+/// Without a terminal, such a change requires --yes.
 #[derive(Debug, Args)]
 #[command(
     group(ArgGroup::new("changes").required(true).multiple(true).args(["set", "unset"])),
@@ -39,9 +47,8 @@ pub(crate) struct AlterArgs {
     #[arg(short, long, value_name = "NAME")]
     unset: Vec<String>,
 
-    /// Validate the request without changing anything
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 #[derive(Serialize)]
@@ -49,18 +56,26 @@ struct Altered {
     topic: String,
     dry_run: bool,
     changes: Vec<Change>,
+    #[serde(flatten)]
+    effects: Effects,
 }
 
 impl Report for Altered {
     const SCHEMA: &'static str = "tidemark/topic.alter/1";
 
     fn page(&self, page: &mut Page) {
+        if self.changes.is_empty() {
+            return page.line(&format!("{} has these values already", self.topic), Tone::Plain);
+        }
         let mut rows =
             Rows::new(&["SETTING", "BEFORE", if self.dry_run { "WOULD BE" } else { "NOW" }]);
         for change in &self.changes {
             rows.push(vec![change.setting.clone(), change.before.clone(), change.after.clone()]);
         }
         page.table(&rows);
+        if self.dry_run {
+            self.effects.preview(page);
+        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -69,13 +84,21 @@ impl Report for Altered {
 }
 
 pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliError> {
-    let changes = topic_changes::checked(super::settings(args.set)?, args.unset);
-    let changes = TopicChanges { validate_only: args.dry_run, ..changes.map_err(CliError::usage)? };
+    let asked = topic_changes::checked(super::settings(args.set)?, args.unset);
+    let asked = asked.map_err(CliError::usage)?;
     let admin = session.admin().await?;
-    let before = super::described(&admin, &args.name).await?.description.settings;
-    let after = admin.alter_topic(&args.name, changes.clone()).await?.settings;
-    super::warn_of_unknown_racks(&admin, &changes.set).await;
-    let changes = topic_changes::compare(&changes, &before, &after);
-    session.output.print(&Altered { topic: args.name, dry_run: args.dry_run, changes })?;
+    let topic = super::description(&admin, &args.name).await?;
+    let preview = TopicChanges { validate_only: true, ..asked.clone() };
+    let mut after = admin.alter_topic(&args.name, preview).await?.settings;
+    let effects =
+        Effects::from(consent::assess(&admin, &topic, TopicChange::Settings(&after)).await);
+    let dry_run = args.consent.dry_run;
+    if !dry_run {
+        effects.confirm(session, &admin, args.consent, &format!("Change {}?", args.name))?;
+        after = admin.alter_topic(&args.name, asked.clone()).await?.settings;
+    }
+    super::warn_of_unknown_racks(&admin, &asked.set).await;
+    let changes = topic_changes::compare(&asked, &topic.settings, &after);
+    session.output.print(&Altered { topic: args.name, dry_run, changes, effects })?;
     Ok(Exit::Success)
 }

@@ -7,7 +7,7 @@ use tidemark_protocol::TopicId;
 
 use super::Described;
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Rows},
@@ -145,11 +145,11 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         return super::conclude(0, &errors);
     }
     if !args.consent.dry_run {
-        if !args.consent.yes {
-            output::note("This permanently deletes:");
-            report.topics.iter().for_each(|topic| output::note(format_args!("  {}", topic.loss())));
-        }
-        args.consent.obtain("Delete?")?;
+        let losses = report.topics.iter().map(|topic| format!("  {}", topic.loss()));
+        let question = Question::new(session, &admin, "Delete?")
+            .after("This permanently deletes:")
+            .after_all(losses);
+        args.consent.obtain(&question)?;
         for topic in &mut report.topics {
             match admin.delete_topic(&topic.name, Some(topic.id)).await {
                 Ok(_) => topic.deleted = true,

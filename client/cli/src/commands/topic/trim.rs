@@ -7,10 +7,10 @@ use tidemark_protocol::{ErrorCode, Offset, PartitionIndex};
 
 use super::Described;
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
-        output::{self, Page, Report, Rows},
+        output::{Page, Report, Rows},
         quantity,
     },
     position::{Extent, POSITIONS, Point},
@@ -127,16 +127,14 @@ pub(super) async fn run(session: &Session, args: TrimArgs) -> Result<Exit, CliEr
     }
     let mut errors = Vec::new();
     if !args.consent.dry_run && records > 0 {
-        if !args.consent.yes {
-            let bytes = report.partitions.iter().map(|cut| cut.size_bytes_estimate).sum();
-            output::note(format_args!(
-                "This permanently deletes {} of {}, about {}",
-                quantity::counted(records, "record"),
-                args.name,
-                quantity::bytes(bytes)
-            ));
-        }
-        args.consent.obtain("Trim?")?;
+        let bytes = report.partitions.iter().map(|cut| cut.size_bytes_estimate).sum();
+        let loss = format!(
+            "This permanently deletes {} of {}, about {}",
+            quantity::counted(records, "record"),
+            args.name,
+            quantity::bytes(bytes)
+        );
+        args.consent.obtain(&Question::new(session, &admin, "Trim?").after(loss))?;
     }
     if !args.consent.dry_run {
         errors = carry_out(&admin, &args, &mut report.partitions).await?;

@@ -15,7 +15,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Rows, Tone},
@@ -107,10 +107,10 @@ pub(super) async fn run(
     };
     let mut report = Hanging { transactions: found.iter().map(row).collect(), aborted: false };
     if abort && !consent.dry_run && !found.is_empty() {
-        if !consent.yes {
-            output::note(output::plain_table(&table(&report.transactions)).trim_end());
-        }
-        consent.obtain("Abort them and discard their records?")?;
+        let table = output::plain_table(&table(&report.transactions));
+        let question = Question::new(session, &admin, "Abort them and discard their records?")
+            .after(table.trim_end());
+        consent.obtain(&question)?;
         report.aborted = true;
         let aborts = found
             .iter()

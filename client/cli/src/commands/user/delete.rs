@@ -6,7 +6,7 @@ use tidemark_client::AccessChanges;
 
 use super::no_user;
 use crate::{
-    confirm::Consent,
+    confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::output::{Page, Report, Tone},
     session::Session,
@@ -59,11 +59,12 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         return Err(no_user(&name));
     }
     if !consent.dry_run {
-        consent.obtain(&if access.users.is_empty() {
+        let text = if access.users.is_empty() {
             format!("Delete the ACLs of user {name}, which has no password?")
         } else {
             format!("Delete user {name}? Its clients will no longer be able to authenticate.")
-        })?;
+        };
+        consent.obtain(&Question::new(session, &admin, text))?;
         let remove_users = vec![name.clone()];
         let changes = AccessChanges { remove_users, ..AccessChanges::default() };
         for outcome in admin.change_access(changes).await? {

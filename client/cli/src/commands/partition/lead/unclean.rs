@@ -9,6 +9,7 @@ use tidemark_protocol::{
 
 use super::{ElectArgs, Elected, Outcome, elected, print};
 use crate::{
+    confirm::Question,
     exit::{CliError, Exit},
     format::output::{self, Rows},
     placement::{self, Partition},
@@ -58,7 +59,7 @@ pub(super) async fn elect(
          start the candidates that are down instead.",
         placement::named(&chosen.iter().collect::<Vec<_>>())
     ));
-    args.consent.obtain("Elect anyway?")?;
+    args.consent.obtain(&Question::new(session, admin, "Elect anyway?"))?;
     let results = elected(admin, Election::Unclean, &chosen, args.to).await?;
     for (outcome, result) in outcomes.iter_mut().filter(|it| is_possible(it)).zip(results) {
         (outcome.leader, outcome.error) = (result.leader, result.error);

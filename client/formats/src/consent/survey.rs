@@ -1,0 +1,55 @@
+//! Asks the leaders of a topic which records it has.
+
+use std::time::Duration;
+
+use tidemark_client::{Admin, OffsetSpec};
+use tidemark_protocol::messages::{ListedOffset, TopicMetadata};
+
+use super::Records;
+
+/// Time limit of each request. What a leader has not told by then is unknown.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Retention ignores a timestamp that is further ahead.
+const AHEAD_MS_MAX: i64 = 3_600_000;
+
+/// The partitions that are not known to be empty.
+pub(super) async fn records(admin: &Admin, topic: &TopicMetadata) -> Vec<Records> {
+    let admin = admin.clone().with_timeout(TIMEOUT);
+    let partitions: Vec<_> =
+        (0..).zip(&topic.partitions).map(|(at, _)| (&topic.name, at)).collect();
+    let firsts: Vec<_> =
+        partitions.iter().map(|(name, at)| (*name, *at, OffsetSpec::Timestamp(0))).collect();
+    let (logs, firsts, backup) = tokio::join!(
+        admin.describe_replicas(&partitions),
+        admin.list_offsets(&firsts),
+        admin.describe_topic_backup(topic),
+    );
+    let mut logs = logs.unwrap_or_default().into_iter();
+    let mut firsts = firsts.unwrap_or_default().into_iter();
+    // Leaders report offloaded records only in the size of the whole topic's backup.
+    let offloaded_bytes_max = (backup.unprotected == 0).then_some(backup.size_bytes);
+    let now_ms = jiff::Timestamp::now().as_millisecond();
+    let mut found = Vec::new();
+    for partition in &topic.partitions {
+        let first = firsts.next().and_then(Result::ok);
+        match logs.next().and_then(Result::ok) {
+            None => found.push(Records::default()),
+            Some(log) if log.log_start_offset >= log.log_end_offset => {}
+            Some(log) => found.push(Records {
+                // The search skips records without a timestamp.
+                age_ms: first
+                    .filter(|it| it.offset == log.log_start_offset)
+                    .and_then(|it| age_ms(&it, now_ms)),
+                size_bytes: offloaded_bytes_max.map(|bytes| bytes + log.size_bytes),
+                is_in_sync: partition.isr.len() == partition.replicas.len(),
+            }),
+        }
+    }
+    found
+}
+
+/// `None`: retention goes by the age of the record's file.
+fn age_ms(record: &ListedOffset, now_ms: i64) -> Option<u64> {
+    let is_dated = (0..=now_ms + AHEAD_MS_MAX).contains(&record.timestamp_ms);
+    is_dated.then(|| u64::try_from(now_ms - record.timestamp_ms).unwrap_or(0))
+}
