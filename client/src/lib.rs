@@ -88,8 +88,8 @@ pub use producer::{
     TransactionalProducer, TrySendError,
 };
 pub use queue::{
-    FailedRecord, InvalidReceipt, LockLost, Queue, QueueBatch, QueueConfig, QueueLock, QueueMember,
-    QueueReceipt, QueueRecord,
+    DeletedJobs, FailedRecord, InvalidReceipt, LockLost, Queue, QueueBatch, QueueConfig, QueueLock,
+    QueueMember, QueueReceipt, QueueRecord,
 };
 pub use record::{ConsumedBatch, ConsumedRecord, Delivered, ProducerRecord};
 pub use security::{Security, SecurityError};

@@ -2,6 +2,7 @@
 
 mod batch;
 mod fetch;
+mod gaps;
 mod leaders;
 mod lock;
 mod member;
@@ -25,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use self::batch::Terms;
 pub use self::{
     batch::QueueBatch,
+    gaps::DeletedJobs,
     lock::{LockLost, QueueLock},
     member::QueueMember,
     receipt::{InvalidReceipt, QueueReceipt},
@@ -99,6 +101,9 @@ pub struct QueueRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FailedRecord {
+    /// It stays in the group until it is redriven, skipped or deleted by retention.
+    Kept,
+    /// Only brokers before 0.6.0 do that.
     Discarded,
     DeadLettered,
     /// It blocks its key until it is redriven or skipped. It may get a dead letter too.
@@ -115,6 +120,8 @@ impl QueueRecord {
             FailedRecord::Parked
         } else if policy.has_dead_letters {
             FailedRecord::DeadLettered
+        } else if policy.keeps {
+            FailedRecord::Kept
         } else {
             FailedRecord::Discarded
         })
@@ -164,6 +171,7 @@ struct Shared {
     receiver: receive::Receiver,
     leaders: leaders::Lookups,
     renewal: member::Renewal,
+    gaps: gaps::Gaps,
 }
 
 impl Queue {
@@ -174,6 +182,7 @@ impl Queue {
             receiver: receive::Receiver::new(Pool::new(cluster.config().clone())),
             leaders: leaders::Lookups::default(),
             renewal: member::Renewal::default(),
+            gaps: gaps::Gaps::default(),
             id: format!("{:016x}{:016x}", tasks::random_u64(), tasks::random_u64()),
             cluster,
             config,
@@ -224,7 +233,7 @@ impl Queue {
         self.acknowledge_one(receipt, QueueOutcome::Release).await
     }
 
-    /// Gives up on a record. It goes to the group's dead-letter topic, if there is one.
+    /// Gives up on a record. It is kept for a redrive, or goes to the group's dead-letter topic.
     pub async fn reject(&self, receipt: QueueReceipt) -> Result<(), RequestError> {
         self.acknowledge_one(receipt, QueueOutcome::Reject).await
     }

@@ -54,7 +54,7 @@ impl Admin {
     }
 
     /// Lists up to `count` unfinished records of a partition, from an offset on. Records that no worker
-    /// has come near yet are not listed.
+    /// has come near yet are not listed, and kept ones only if that is the `state`.
     pub async fn list_queue_records(
         &self,
         (group, partition): (&str, TopicPartition),

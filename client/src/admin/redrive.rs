@@ -1,5 +1,7 @@
-//! Redrive: reads a share group's dead letters, and makes the records that they name available again.
+//! Redrive: makes a share group's failed records available again, those that it keeps and those that its dead
+//! letters name.
 
+mod kept;
 mod letters;
 mod originals;
 mod recover;
@@ -9,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Offset, PartitionIndex, TimestampMs, TopicPartition,
-    messages::{ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, RecordChange},
+    messages::{ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, RecordChange, RecordState},
     queue::DeadLetter,
 };
 
 use self::{
+    kept::Pass,
     letters::Letters,
     recover::{Place, Recovered, Sources, place},
 };
@@ -23,31 +26,33 @@ use crate::error::{AdminError, ConsumeError, ProduceError};
 /// A redrive remembers about this many records, to recognize letters that a failover has written twice.
 const REMEMBERED_MAX: usize = 1_000_000;
 
-/// Which dead letters [`Admin::redrive`] takes. By default: all that were not redriven before.
+/// Which kept records and dead letters [`Admin::redrive`] takes. By default: all that were not redriven before.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "each is an option")]
 pub struct Redrive {
-    /// Only those with this key. The letters must be copies.
+    /// Only those with this key. Letters must be copies.
     pub key: Option<Bytes>,
-    /// Only those that were written before this time.
+    /// Only those that were written before this time. A kept record counts from its own timestamp.
     pub before_ms: Option<TimestampMs>,
     /// Also those that were redriven before.
     pub again: bool,
     /// If a record was deleted, produce the letter's copy to its topic. All readers of the topic see that.
     pub republish: bool,
-    /// Give up on the letters that would count as [`Redriven::missing`], so that they are no longer pending.
+    /// Give up on those that would count as [`Redriven::missing`], so that they are no longer pending.
     pub forget_missing: bool,
     /// Count, but change nothing.
     pub dry_run: bool,
 }
 
-/// What became of the dead letters.
+/// What became of the kept records and the dead letters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Redriven {
     /// Their records are available again, at the same offsets.
     pub requeued: u64,
+    /// The requeued ones that may not have failed, because the group has merged ranges of kept records.
+    pub uncertain: u64,
     /// Their records were in the queue already.
     pub unchanged: u64,
     /// Their copies were produced.
@@ -67,8 +72,6 @@ pub struct Redriven {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RedriveError {
-    #[error("group {group:?} has no dead-letter topic; redrive its records by offset")]
-    NoDeadLetterTopic { group: String },
     #[error("no record could be read from {topic}/{partition} in time; try again")]
     TimedOut { topic: String, partition: PartitionIndex },
     #[error(
@@ -85,15 +88,38 @@ pub enum RedriveError {
 }
 
 impl Admin {
-    /// Makes the records of a group's dead letters available again, to that group only, with a delivery
-    /// count of 0. It ends at the letters that exist when it begins, so records that fail again do not
-    /// keep it running. The time limit applies to each step.
+    /// Makes a group's failed records available again, to that group only, with a delivery count of 0. It
+    /// ends at those that exist when it begins, so records that fail again do not keep it running. The time
+    /// limit applies to each step.
     ///
     /// The group remembers which letters were redriven. All others stay pending.
     pub async fn redrive(&self, group: &str, what: &Redrive) -> Result<Redriven, RedriveError> {
         let described = self.describe_queue(group).await?;
-        let mut letters = Letters::open(self, group, what.before_ms).await?;
-        let mut sources = Sources::new(self, group, &described).await?;
+        let mut counts = Redriven::default();
+        let states = match Letters::open(self, group, what.before_ms).await? {
+            Some(letters) => {
+                let sources = Sources::new(self, group, &described).await?;
+                counts = Box::pin(Self::redrive_letters(group, letters, sources, what)).await?;
+                // Parked records have letters.
+                &[RecordState::Kept][..]
+            }
+            None => &[RecordState::Kept, RecordState::Parked],
+        };
+        let mut pass = Pass { admin: self, group, what, counts: &mut counts };
+        for queue in &described.partitions {
+            for state in states {
+                Box::pin(pass.requeue(queue, *state)).await?;
+            }
+        }
+        Ok(counts)
+    }
+
+    async fn redrive_letters(
+        group: &str,
+        mut letters: Letters<'_>,
+        mut sources: Sources<'_>,
+        what: &Redrive,
+    ) -> Result<Redriven, RedriveError> {
         let marks = !what.dry_run;
         let (mut recovered, mut seen) = (Recovered::default(), BTreeSet::new());
         while let Some(chunk) = letters.next(what.again).await? {
@@ -123,7 +149,7 @@ impl Admin {
         Ok(recovered.counts)
     }
 
-    /// Makes finished, parked and delayed records available, and marks their dead letters as redriven.
+    /// Makes finished, failed and delayed records available, and marks their dead letters as redriven.
     ///
     /// If only the latter fails, as it does for a user who may not read the letters, the reason comes with
     /// the counts. A later [`Self::redrive`] then requeues these records again.
@@ -163,8 +189,8 @@ impl Admin {
         }
         let unmarked = match letters {
             _ if dry_run || done.is_empty() => None,
-            Ok(letters) => Box::pin(mark_letters(letters, &mut sources, &done)).await.err(),
-            Err(RedriveError::NoDeadLetterTopic { .. }) => None,
+            Ok(Some(letters)) => Box::pin(mark_letters(letters, &mut sources, &done)).await.err(),
+            Ok(None) => None,
             Err(RedriveError::Admin(error))
                 if error.code() == Some(ErrorCode::UnknownTopicOrPartition) =>
             {

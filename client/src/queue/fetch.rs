@@ -70,6 +70,11 @@ impl Shared {
             if response.metadata_index > routes.metadata_index {
                 queue.receiver.distrust_routes();
             }
+            for gap in &response.gaps {
+                if let Some(topic) = routes.topics.get(&gap.partition.topic_id) {
+                    queue.gaps.add(&topic.name, *gap);
+                }
+            }
             split(&routes, began, broker, &at, &response, payload)
         };
         Fetch { broker, address: Arc::clone(address), began, has_response, result: result.boxed() }
@@ -96,7 +101,7 @@ impl Shared {
         }
         let heartbeat = self.starting_heartbeat();
         let started = self.coordinator.ask_idempotent(&heartbeat, self.cluster.deadline()).await;
-        if !fetched.0.partitions.is_empty() {
+        if !fetched.0.partitions.is_empty() || !fetched.0.gaps.is_empty() {
             return Ok(fetched);
         }
         started?;

@@ -251,14 +251,21 @@ pub struct UnfinishedRecord {
     pub until_ms: Option<TimestampMs>,
     /// Of an acquired record, without its random half. See [`crate::queue::is_lease_of`].
     pub lease: Option<u64>,
-    /// The first 256 bytes.
+    /// The first [`Self::KEY_BYTES_MAX`] bytes.
     #[serde(with = "serde_bytes")]
     pub key: Option<Vec<u8>>,
 }
 
 impl UnfinishedRecord {
+    pub const KEY_BYTES_MAX: usize = 256;
+
     pub fn new(offset: Offset, state: RecordState, delivery_count: u16) -> Self {
         Self { offset, state, delivery_count, until_ms: None, lease: None, key: None }
+    }
+
+    /// As much of a key as a list has.
+    pub fn listed_part_of(key: &[u8]) -> &[u8] {
+        &key[..key.len().min(Self::KEY_BYTES_MAX)]
     }
 }
 

@@ -338,7 +338,9 @@ impl Queue {
                 self.request_write(open);
             }
             let counts = open.machine.counts();
-            let has_work = counts.acquired + counts.archiving > 0 || !open.is_committed();
+            let has_work = counts.acquired + counts.archiving > 0
+                || open.machine.has_unreported_gap()
+                || !open.is_committed();
             let is_current =
                 open.machine.settings() == settings || open.machine.configure(settings.clone());
             is_current && (has_work || idle_ms < IDLE_MS)

@@ -68,6 +68,10 @@ impl Queue {
         (records > 0).then(|| QueueGap::new(partition, records, self.log_start_offset))
     }
 
+    pub fn has_unreported_gap(&self) -> bool {
+        self.unreported_gap > 0
+    }
+
     /// The state of a partition whose high watermark is `end`.
     pub fn describe(&self, partition: TopicPartition, end: Offset) -> QueuePartition {
         let first = self.unfinished.outstanding(0..Offset::MAX).next();

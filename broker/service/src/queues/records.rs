@@ -22,8 +22,6 @@ use crate::{
 
 /// Most records in a list.
 const LISTED_MAX: usize = 1_000;
-/// A list has at most this much of each key.
-const KEY_BYTES_MAX: usize = 256;
 
 /// Serves [`ListQueueRecordsRequest`]. A key that cannot be read is left out.
 pub async fn list_records(
@@ -37,8 +35,8 @@ pub async fn list_records(
     let mut records: Vec<UnfinishedRecord> = listed.map_err(reopening)?;
     let offsets: Vec<_> = records.iter().map(|record| record.offset).collect();
     let key = |record: &Record| {
-        let key = record.key.as_ref().map(|key| key[..key.len().min(KEY_BYTES_MAX)].to_vec());
-        (key, KEY_BYTES_MAX)
+        let key = record.key.as_ref().map(|key| UnfinishedRecord::listed_part_of(key).to_vec());
+        (key, UnfinishedRecord::KEY_BYTES_MAX)
     };
     let keys = Box::pin(log::records(&queue, &offsets, key)).await.unwrap_or_default();
     for (record, key) in records.iter_mut().zip(keys) {

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use super::RedriveError;
 use crate::{
-    Admin, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Position, error::AdminError,
+    Admin, ConsumedRecord, Consumer, ConsumerConfig, Isolation, OffsetSpec, Position,
+    error::AdminError,
 };
 
 pub(super) const POLL_WAIT: Duration = Duration::from_millis(500);
@@ -50,15 +51,14 @@ impl Chunk {
 }
 
 impl<'a> Letters<'a> {
-    /// Fails if the caller may not redrive the group's letters.
+    /// `None` if the group has no dead-letter topic. Fails if the caller may not redrive its letters.
     pub(super) async fn open(
         admin: &'a Admin,
         group: &'a str,
         before_ms: Option<TimestampMs>,
-    ) -> Result<Self, RedriveError> {
+    ) -> Result<Option<Self>, RedriveError> {
         let topic = admin.queue_settings(group).await?.given.remove(setting::DEAD_LETTER_TOPIC);
-        let topic = topic.filter(|topic| !topic.is_empty());
-        let topic = topic.ok_or_else(|| RedriveError::NoDeadLetterTopic { group: group.into() })?;
+        let Some(topic) = topic.filter(|topic| !topic.is_empty()) else { return Ok(None) };
         let request = MarkRedrivenRequest::new(group.to_owned(), None);
         let marked = admin.coordinator_of(group).ask_idempotent(&request, admin.deadline()).await;
         let mut redriven: BTreeMap<_, _> =
@@ -77,7 +77,7 @@ impl<'a> Letters<'a> {
             unread.push((id, start..end));
         }
         unread.reverse();
-        Ok(Self { admin, group, topic, unread, consumer: None, redriven })
+        Ok(Some(Self { admin, group, topic, unread, consumer: None, redriven }))
     }
 
     /// The next pending letters, and with `again` also the redriven ones.
@@ -96,7 +96,7 @@ impl<'a> Letters<'a> {
             let consumer = if let Some(consumer) = &mut self.consumer {
                 consumer
             } else {
-                let mut new = Consumer::new(self.admin.cluster.clone(), ConsumerConfig::default());
+                let mut new = self::consumer(self.admin);
                 new.assign([(&*self.topic, id.partition, Position::Offset(from))]).await?;
                 self.consumer.insert(new)
             };
@@ -151,6 +151,12 @@ impl<'a> Letters<'a> {
         self.redriven.insert(id, all);
         Ok(())
     }
+}
+
+/// Brokers write letters outside of transactions, and somebody else's open one must not hold up a redrive.
+pub(super) fn consumer(admin: &Admin) -> Consumer {
+    let config = ConsumerConfig { isolation: Isolation::ReadUncommitted, ..Default::default() };
+    Consumer::new(admin.cluster.clone(), config)
 }
 
 fn later_ranges(letters: &OffsetSet) -> usize {

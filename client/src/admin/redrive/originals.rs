@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::{
     RedriveError,
-    letters::{POLL_WAIT, offsets},
+    letters::{POLL_WAIT, consumer, offsets},
 };
-use crate::{Admin, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Position};
+use crate::{Admin, ConsumedRecord, OffsetSpec, Position};
 
 /// A record may be dated this much later than its letter, because its producer has another clock.
 const SKEW_MS: TimestampMs = 60_000;
@@ -26,7 +26,7 @@ pub(super) async fn find(
     let end = offsets(admin, topic, partition..partition + 1, OffsetSpec::Latest).await?;
     letters
         .retain(|offset, _| start.iter().zip(&end).any(|(from, to)| (from..to).contains(&offset)));
-    let mut consumer = Consumer::new(admin.cluster.clone(), ConsumerConfig::default());
+    let mut consumer = consumer(admin);
     let (mut found, mut deadline) = (Vec::new(), admin.deadline());
     while let Some(&next) = letters.keys().next() {
         if consumer.position(topic, partition) != Some(next) {

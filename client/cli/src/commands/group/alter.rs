@@ -39,7 +39,7 @@ use crate::{
 Examples:
   tidemark group alter mailer --attempts 10 --backoff 1s..5m --dead-letters emails.dead
   tidemark group alter ledger --order key --on-dead block
-  tidemark group alter mailer --set share.isolation.level=read_committed
+  tidemark group alter mailer --set share.auto.offset.reset=earliest
   tidemark group alter wordcount --set streams.num.standby.replicas=1
 
 `tidemark group describe GROUP -o wide` lists every setting of a share group."

@@ -33,7 +33,7 @@ pub(super) struct Queue {
 struct Row {
     topic: String,
     partition: PartitionIndex,
-    /// Every record below it is finished.
+    /// Every record below it is finished or kept.
     start: Offset,
     end: Option<Offset>,
     records: RecordCounts,
@@ -77,6 +77,11 @@ impl Queue {
             page.title("Records");
             page.table(&self.rows());
         }
+        if self.records.kept > 0 {
+            let kept = quantity::counted(self.records.kept, "failed record");
+            let line = format!("The group keeps {kept} for `tidemark group redrive`.");
+            page.line(&line, Tone::Bad);
+        }
         let stalls = self.partitions.iter().filter_map(|it| Some((it, it.stall.as_ref()?)));
         for (index, (Row { topic, partition, .. }, stall)) in stalls.enumerate() {
             if index == 0 {
@@ -107,6 +112,7 @@ impl Queue {
             ">BLOCKED",
             "?>ARCHIVING",
             ">PARKED",
+            ">KEPT",
         ]);
         for one in &self.partitions {
             let mut row = vec![one.topic.clone(), one.partition.to_string(), one.start.to_string()];

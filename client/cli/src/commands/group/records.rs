@@ -7,7 +7,7 @@ use clap::{
 use serde::Serialize;
 use tidemark_protocol::{
     Offset, PartitionIndex, TimestampMs,
-    messages::{MemberDescription, RecordState, UnfinishedRecord},
+    messages::{MemberDescription, QueuePartition, RecordState, UnfinishedRecord},
     queue::is_lease_of,
 };
 
@@ -22,7 +22,7 @@ use crate::{
     session::Session,
 };
 
-/// List the records that a share group is working on or holding back
+/// List the records that a share group is working on, holding back or keeping for a redrive
 ///
 /// Records far ahead of the workers are not listed; `group describe` counts them. UNTIL: when a delayed
 /// record is due, or when the lock of an acquired one expires.
@@ -30,6 +30,7 @@ use crate::{
 #[command(after_help = "\
 Examples:
   tidemark group records mailer
+  tidemark group records mailer --state kept
   tidemark group records mailer --state delayed -n 1000 -o json
   tidemark group records ledger --state parked -o name | xargs tidemark group redrive ledger --yes")]
 pub(crate) struct RecordsArgs {
@@ -121,17 +122,22 @@ impl Report for Listed {
 pub(super) async fn run(session: &Session, args: &RecordsArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
     let mut partitions = admin.describe_queue(&args.group).await?.partitions;
-    partitions
-        .retain(|it| args.state.map_or(it.records.total(), |state| it.records.get(state)) > 0);
     let members = admin.describe_group(&args.group).await?.members;
     let names = Names::of(&admin, partitions.iter().map(|one| &one.partition)).await?;
     partitions.sort_by_cached_key(|one| (names.get(one.partition), one.partition.partition));
     let (limit, mut records) = (usize::try_from(args.num).unwrap_or(usize::MAX), Vec::new());
-    for id in partitions.iter().map(|one| one.partition) {
-        let left = limit - records.len();
-        let listed = admin.list_queue_records((&args.group, id), 0, args.state, left).await?;
-        let shown = |record| Record::new(names.get(id), id.partition, record, &members);
-        records.extend(listed.iter().map(shown));
+    // Kept records come last, so that they do not crowd out the others.
+    let states = args.state.map_or(vec![None, Some(RecordState::Kept)], |state| vec![Some(state)]);
+    for state in states {
+        let has_any = |one: &&QueuePartition| {
+            state.map_or(one.records.outstanding(), |state| one.records.get(state)) > 0
+        };
+        for id in partitions.iter().filter(has_any).map(|one| one.partition) {
+            let left = limit - records.len();
+            let listed = admin.list_queue_records((&args.group, id), 0, state, left).await?;
+            let shown = |record| Record::new(names.get(id), id.partition, record, &members);
+            records.extend(listed.iter().map(shown));
+        }
     }
     session.output.print(&Listed { records })?;
     Ok(Exit::Success)

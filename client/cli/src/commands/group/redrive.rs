@@ -23,9 +23,9 @@ use crate::{
 
 /// Deliver a share group's failed records again
 ///
-/// Without RECORD, it takes the dead letters that were not redriven before. Their records become
-/// available again at their offsets, to this group only, with all their attempts. A letter whose
-/// record was deleted stays pending.
+/// Without RECORD, it takes the records that the group keeps, and the dead letters that were not
+/// redriven before. The records become available again at their offsets, to this group only, with all
+/// their attempts. A letter whose record was deleted stays pending.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -37,16 +37,16 @@ pub(crate) struct RedriveArgs {
     #[arg(value_name = "GROUP")]
     group: String,
 
-    /// Finished, parked or delayed records, as TOPIC/PARTITION/OFFSET
+    /// Finished, failed or delayed records, as TOPIC/PARTITION/OFFSET
     #[arg(value_name = "RECORD", value_parser = parse_record)]
     #[arg(conflicts_with_all = ["key", "before", "again", "republish", "forget_missing"])]
     records: Vec<Place>,
 
-    /// Only dead letters with this key
+    /// Only kept records and dead letters with this key
     #[arg(short, long)]
     key: Option<String>,
 
-    /// Only dead letters written before this time, such as -1h or 2026-02-14T10:00Z
+    /// Only kept records and dead letters written before this time, such as -1h or 2026-02-14T10:00Z
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     before: Option<String>,
 
@@ -58,7 +58,7 @@ pub(crate) struct RedriveArgs {
     #[arg(long)]
     republish: bool,
 
-    /// Give up on dead letters that cannot be redriven, so that they are no longer pending
+    /// Give up on kept records and dead letters that cannot be redriven
     #[arg(long)]
     forget_missing: bool,
 
@@ -73,7 +73,7 @@ pub(crate) struct RedriveArgs {
 #[command(after_help = "\
 Examples:
   tidemark group skip ledger payments/0/77
-  tidemark group records ledger --state parked -o name | xargs tidemark group skip ledger --yes")]
+  tidemark group records ledger --state kept -o name | xargs tidemark group skip ledger --yes")]
 pub(crate) struct SkipArgs {
     /// Name of the group
     #[arg(value_name = "GROUP")]
@@ -104,6 +104,8 @@ struct Outcome {
     action: &'static str,
     dry_run: bool,
     changed: u64,
+    /// The requeued ones that may not have failed.
+    uncertain: u64,
     /// They were in that state already.
     unchanged: u64,
     republished: u64,
@@ -131,9 +133,16 @@ impl Report for Outcome {
         let without_copy = if self.is_by_offset {
             "deleted from the topic, or never written; for dead letters, see --republish"
         } else {
-            "deleted from the topic, without a copy in the dead letter; see --forget-missing"
+            "deleted from the topic, without a copy in a dead letter; see --forget-missing"
         };
         let others = [
+            (
+                self.uncertain,
+                "among them may have been processed already: the group has merged ranges of kept \
+                 records to bound its state"
+                    .to_owned(),
+                Tone::Bad,
+            ),
             (self.unchanged, unchanged.to_owned(), Tone::Plain),
             (self.republished, format!("{would}republished"), Tone::Plain),
             (self.forgotten, format!("{would}given up"), Tone::Plain),
@@ -176,6 +185,7 @@ impl Outcome {
         (self.republished, self.forgotten) = (done.republished, done.forgotten);
         (self.missing, self.republishable) = (done.missing, done.republishable);
         self.of_other_topics = done.of_other_topics;
+        self.uncertain = done.uncertain;
     }
 
     fn conclude(&self, session: &Session) -> Result<Exit, CliError> {
@@ -260,8 +270,6 @@ async fn resolve(
 fn explain(error: RedriveError) -> CliError {
     match error {
         RedriveError::Admin(error) => error.into(),
-        RedriveError::NoDeadLetterTopic { .. } => CliError::new(Exit::NotFound, error.to_string())
-            .with_hint("`tidemark group records GROUP --state parked` lists parked records"),
         _ => CliError::error(error.to_string()),
     }
 }

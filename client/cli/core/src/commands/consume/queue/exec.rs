@@ -190,9 +190,10 @@ fn describe_failure(job: &QueueRecord, outcome: QueueOutcome, status: &str) -> S
         (_, None) => "released",
     };
     let consequence = match failure {
+        Some(FailedRecord::Kept) => "; it is kept for `tidemark group redrive`",
         Some(FailedRecord::Discarded) => {
-            "; it is discarded, because the group has no dead-letter topic (see `group alter \
-             --dead-letters`)"
+            "; it is discarded, because the broker is older than 0.6.0 and the group has no \
+             dead-letter topic"
         }
         Some(FailedRecord::DeadLettered) => "; it goes to the group's dead-letter topic",
         Some(FailedRecord::Parked) => "; it is parked, and blocks its key",
