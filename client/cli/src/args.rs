@@ -25,8 +25,9 @@ use crate::{
         output::{self, Color, Format, Output, Page, Report},
         quantity,
     },
-    plugin, security,
+    plugin,
     session::Session,
+    target::{self, Environment, FlagNames, Flags},
 };
 
 const EXAMPLES: &str = "\
@@ -61,8 +62,17 @@ Where to find:
   rolling upgrade              tidemark cluster health --wait 10m, tidemark cluster info";
 
 const PLUGINS: &str = "\
-Plugins: `tidemark foo` runs the program `tidemark-foo` from your PATH, and passes the brokers in
-TIDEMARK_BROKERS.";
+Plugins: `tidemark foo` runs the program `tidemark-foo` from your PATH, and passes the chosen cluster in
+the variables above.";
+
+const CLUSTERS: &str = "\
+Choosing a cluster: flags override these variables, and the variables must name the same cluster as
+the current profile (see `tidemark profile`).
+  TIDEMARK_BROKERS       brokers, like --brokers
+  TIDEMARK_PROFILE       the current profile, in place of the one from `tidemark profile use`
+  TIDEMARK_LOGIN         a login file, like --login: brokers, CA certificates, user and password
+  TIDEMARK_SECURITY_DIR  a directory with cluster.pem, to connect as the administrator
+  TIDEMARK_CA            CA certificates, like --ca";
 
 /// Manage a Tidemark cluster, and produce and consume records
 #[derive(Debug, Parser)]
@@ -73,7 +83,7 @@ TIDEMARK_BROKERS.";
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = EXAMPLES,
-    after_long_help = format!("{EXAMPLES}\n\n{TASKS}\n\n{PLUGINS}\n\n{EXIT_CODES_HELP}"),
+    after_long_help = format!("{EXAMPLES}\n\n{TASKS}\n\n{CLUSTERS}\n\n{PLUGINS}\n\n{EXIT_CODES_HELP}"),
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -91,7 +101,7 @@ pub(crate) struct Globals {
     #[arg(short, long, global = true, value_delimiter = ',')]
     pub brokers: Vec<String>,
 
-    /// Use this cluster profile (see `tidemark profile`); also set by `TIDEMARK_PROFILE`
+    /// Use the brokers and the login of this profile (see `tidemark profile`); also set by `TIDEMARK_PROFILE`
     #[arg(long, global = true, value_name = "NAME", conflicts_with = "brokers")]
     pub profile: Option<String>,
 
@@ -100,8 +110,8 @@ pub(crate) struct Globals {
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
 
-    /// Authenticate with the SASL/SCRAM credentials in this file, written by `tidemark user create
-    /// --print tidemark`; also set by `TIDEMARK_LOGIN`
+    /// Connect to the cluster in this file, with its CA certificates and SASL/SCRAM credentials;
+    /// `tidemark user create --print tidemark` writes it; also set by `TIDEMARK_LOGIN`
     #[arg(long, global = true, value_name = "FILE")]
     pub login: Option<PathBuf>,
 
@@ -127,6 +137,29 @@ pub(crate) struct Globals {
     /// it again, with help, and read it.
     #[arg(short = 'y', long, global = true, hide = true)]
     pub yes: bool,
+}
+
+impl Globals {
+    /// The flags that choose the cluster.
+    pub(crate) fn cluster(&self) -> Flags {
+        Flags {
+            brokers: self.brokers.clone(),
+            profile: self.profile.clone(),
+            login: self.login.clone(),
+            ca: self.ca.clone(),
+            names: FlagNames::default(),
+        }
+    }
+
+    pub(crate) fn output(&self) -> Output {
+        Output::new(self.output, !self.no_headers, self.color).for_stdout()
+    }
+
+    /// Chooses the cluster, and shows its mark.
+    pub(crate) fn session(&self) -> Result<Session, CliError> {
+        let environment = Environment::read();
+        Ok(target::choose(&self.cluster(), &environment, self.timeout, self.output())?.announce())
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -160,7 +193,7 @@ pub(crate) enum Command {
     User(user::UserArgs),
     Access(cluster::access::AccessArgs),
     Audit(audit::AuditArgs),
-    /// Manage profiles (named clusters)
+    /// Manage profiles: named clusters with their logins
     Profile(profile::ProfileArgs),
     /// Print a shell completion script, which also completes topic and group names
     Completion(CompletionArgs),
@@ -201,23 +234,14 @@ pub(crate) fn parse(commit: &str) -> Result<Cli, CliError> {
 
 /// Runs the verb.
 pub(crate) fn run(cli: Cli, commit: &'static str) -> Result<Exit, CliError> {
-    let Globals { brokers, profile, ca, login, output, no_headers, color, timeout, .. } =
-        cli.globals;
-    let output = Output::new(output, !no_headers, color).for_stdout();
+    let globals = cli.globals;
     // The profile commands must work with an invalid profile, so that it can be fixed.
-    let needs_cluster =
-        !matches!(cli.command, Command::Profile(_) | Command::Completion(_) | Command::Version);
-    let login = if needs_cluster { security::find_login(login.as_deref())? } else { None };
-    let of_login = login.as_ref().filter(|_| brokers.is_empty() && profile.is_none());
-    let brokers = of_login.map_or(brokers, |login| login.brokers.clone());
-    let brokers = if needs_cluster {
-        let choice = profile::Choice::find(&brokers, profile.as_deref())?;
-        choice.announce(output);
-        choice.brokers
-    } else {
-        brokers
+    let session = match cli.command {
+        Command::Profile(_) | Command::Completion(_) | Command::Version | Command::Up(_) => {
+            Session::local(globals.timeout, globals.output())
+        }
+        _ => globals.session()?,
     };
-    let session = Session { brokers, timeout, ca, login, output };
     let moves_records = match &cli.command {
         Command::Produce(_) | Command::Consume(_) | Command::Bench(_) => true,
         Command::Topic(args) => args.moves_records(),
@@ -241,7 +265,7 @@ pub(crate) fn run(cli: Cli, commit: &'static str) -> Result<Exit, CliError> {
         Command::User(args) => Box::pin(user::run(&session, args)),
         Command::Audit(args) => Box::pin(audit::run(&session, args)),
         Command::Access(ref args) => Box::pin(cluster::access::show(&session, args)),
-        Command::Profile(args) => return profile::run(&session, args),
+        Command::Profile(args) => return profile::run(&session, args, globals.cluster()),
         Command::Completion(args) => {
             return output::print_bytes(&complete::script(args.shell)?).map(|()| Exit::Success);
         }

@@ -1,14 +1,19 @@
 //! Tab completion. The shell calls back into this program, which also completes topic and group
 //! names.
 
-use std::{env, ffi::OsStr, path::Path, time::Duration};
+use std::{env, ffi::OsStr, path::PathBuf, time::Duration};
 
 use clap::{Command, CommandFactory as _, builder::StyledStr};
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell, env::Shells};
-use tidemark_client::{Admin, AdminError, Client, ClientConfig};
+use tidemark_client::{Admin, AdminError};
 use tidemark_protocol::is_internal_topic;
 
-use crate::{args::Cli, commands::profile::Choice, exit::CliError, security};
+use crate::{
+    args::Cli,
+    exit::CliError,
+    format::output::{Color, Format, Output},
+    target::{self, Environment, FlagNames, Flags},
+};
 
 /// The shell's script sets it when it asks for completions.
 const VARIABLE: &str = "TIDEMARK_COMPLETE";
@@ -71,19 +76,10 @@ fn matching(
     list: impl AsyncFn(Admin) -> Result<Vec<String>, AdminError>,
 ) -> Vec<CompletionCandidate> {
     let fetch = async {
-        let words: Vec<String> = env::args().collect();
-        let (brokers, profile) =
-            (values_of(&words, &["-b", "--brokers"]), values_of(&words, &["--profile"]));
-        let choice = Choice::find(&brokers, profile.first().map(String::as_str)).ok()?;
-        let config = ClientConfig {
-            bootstrap: choice.brokers,
-            connect_timeout: LOOKUP_TIMEOUT,
-            request_timeout: LOOKUP_TIMEOUT,
-            ..ClientConfig::default()
-        };
-        let ca = values_of(&words, &["--ca"]).pop();
-        let security = security::find(ca.as_deref().map(Path::new)).ok()?;
-        list(Client::connect_with(config, security).await.ok()?.admin()).await.ok()
+        let flags = flags_in(&env::args().collect::<Vec<_>>());
+        let output = Output::new(Format::Table, true, Color::Never);
+        let chosen = target::choose(&flags, &Environment::read(), Some(LOOKUP_TIMEOUT), output);
+        list(chosen.ok()?.session.admin().await.ok()?).await.ok()
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };
@@ -94,12 +90,22 @@ fn matching(
     named.map(|name| CompletionCandidate::new(name).help(None::<StyledStr>)).collect()
 }
 
-/// The comma-separated values of a flag on the line that is being completed.
-fn values_of(words: &[String], flags: &[&str]) -> Vec<String> {
-    let pairs = words.iter().zip(words.iter().skip(1));
-    let mut given = pairs.filter(|(flag, _)| flags.contains(&flag.as_str()));
-    let value = given.next().map(|(_, value)| value.split(',').map(str::to_owned).collect());
-    value.unwrap_or_default()
+/// The flags that choose a cluster, on the line that is being completed.
+fn flags_in(words: &[String]) -> Flags {
+    let value = |flag: &str| {
+        words.iter().enumerate().find_map(|(at, word)| match word.strip_prefix(flag)? {
+            "" => words.get(at + 1).map(String::as_str),
+            rest => rest.strip_prefix('='),
+        })
+    };
+    let brokers = value("--brokers").or_else(|| value("-b"));
+    Flags {
+        brokers: brokers.into_iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
+        profile: value("--profile").map(str::to_owned),
+        login: value("--login").map(PathBuf::from),
+        ca: value("--ca").map(PathBuf::from),
+        names: FlagNames::default(),
+    }
 }
 
 #[cfg(test)]
@@ -124,12 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn the_brokers_of_the_line_are_asked() {
-        let words: Vec<String> = "tidemark -- tidemark -b a:1,b:1 topic describe o"
+    fn the_cluster_of_the_line_is_asked() {
+        let words: Vec<String> = "tidemark -- tidemark -b a:1,b:1 --login=l topic describe o"
             .split(' ')
             .map(str::to_owned)
             .collect();
-        assert_eq!(values_of(&words, &["-b", "--brokers"]), ["a:1", "b:1"]);
-        assert!(values_of(&words, &["--profile"]).is_empty());
+        let flags = flags_in(&words);
+        assert_eq!(flags.brokers, ["a:1", "b:1"]);
+        assert_eq!(flags.login, Some("l".into()));
+        assert_eq!(flags.profile, None);
     }
 }

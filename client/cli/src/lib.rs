@@ -1,6 +1,6 @@
 //! The `tidemark` command-line tool.
 //!
-//! Reading order: [`args`], [`session`], then [`commands`], which has one module per subcommand.
+//! Reading order: [`args`], [`target`], [`session`], then [`commands`], which has one module per subcommand.
 //! The subcommands share replica [`placement`] and [`moves`], the [`position`] grammar, and the
 //! output formats in [`mod@format`]. `produce`, `consume` and `bench` are in `tidemark-cli-core`.
 
@@ -13,12 +13,14 @@ mod moves;
 mod names;
 mod placement;
 mod plugin;
+mod profiles;
+mod target;
 mod watch;
 
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
-use tidemark_cli_core::{exit, format, pattern, security, session, stop};
+use tidemark_cli_core::{exit, format, pattern, session, stop};
 use tidemark_formats::position;
 
 /// Runs `tidemark` with the process's arguments and environment. `commit` is the one that the program

@@ -12,13 +12,14 @@ use clap::{
     Parser as _,
     error::{ContextKind, ContextValue, Error},
 };
+use tokio::runtime::Builder;
 
-use crate::{args::Cli, commands::profile::Choice, exit::CliError};
+use crate::{args::Cli, exit::CliError, target};
 
 /// Replaces this process by the plugin that the command line names. Returns if there is none.
 ///
-/// The plugin gets the words after its name, and `TIDEMARK_BROKERS` with the brokers that this
-/// program would use.
+/// The plugin gets the words after its name, and variables that name the cluster and the login that
+/// this program would use.
 pub(crate) fn run(error: &Error, words: &[OsString]) -> Result<(), CliError> {
     let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else {
         return Ok(());
@@ -30,11 +31,15 @@ pub(crate) fn run(error: &Error, words: &[OsString]) -> Result<(), CliError> {
     // With a verb that exists, the words before it are the global flags alone.
     let globals = words[..at].iter().cloned().chain(["version".into()]);
     let Ok(Cli { globals, .. }) = Cli::try_parse_from(globals) else { return Ok(()) };
-    let choice = Choice::find(&globals.brokers, globals.profile.as_deref())?;
-    let failure = Command::new(&program)
-        .args(&words[at + 1..])
-        .env("TIDEMARK_BROKERS", choice.brokers.join(","))
-        .exec();
+    let session = globals.session()?;
+    if session.target.is_in_doubt() {
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| CliError::error(format!("cannot start: {error}")))?;
+        runtime.block_on(session.client())?;
+    }
+    let mut command = Command::new(&program);
+    target::export(&session.target, &mut command);
+    let failure = command.args(&words[at + 1..]).exec();
     Err(CliError::error(format!("cannot run {}: {failure}", program.display())))
 }
 

@@ -7,8 +7,8 @@ pub mod commands;
 pub mod exit;
 pub mod format;
 pub mod pattern;
-pub mod security;
 pub mod session;
 pub mod stop;
+pub mod target;
 
 use tidemark_formats::position;

@@ -1,10 +1,10 @@
 //! Connects to the cluster, and turns the client library's errors into messages with hints.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use tidemark_client::{
-    Admin, AdminError, Client, ClientConfig, ConnectError, ConsumeError, GroupError, LoginFile,
-    ProduceError, RequestError, Security,
+    Admin, AdminError, Client, ClientConfig, ConnectError, ConsumeError, GroupError, ProduceError,
+    RequestError,
 };
 use tidemark_protocol::ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS};
 use tidemark_protocol::{
@@ -15,7 +15,7 @@ use tidemark_protocol::{
 use crate::{
     exit::{CliError, Exit},
     format::output::Output,
-    security,
+    target::Target,
 };
 
 /// Time limit for the cluster's answers when `--timeout` is not given.
@@ -24,40 +24,36 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The values of the global flags.
 #[derive(Debug)]
 pub struct Session {
-    pub brokers: Vec<String>,
+    pub target: Target,
+    /// The profile that was chosen, or that lists one of the target's addresses.
+    pub profile: Option<String>,
     /// `None`: the default of the verb.
     pub timeout: Option<Duration>,
-    /// Certificates to trust.
-    pub ca: Option<PathBuf>,
-    /// Who logs in; `None`: there is no login.
-    pub login: Option<LoginFile>,
     pub output: Output,
 }
 
 impl Session {
+    /// The session of a command that needs no cluster.
+    pub fn local(timeout: Option<Duration>, output: Output) -> Self {
+        Self { target: Target::default(), profile: None, timeout, output }
+    }
+
     /// Connects to the first broker that answers.
     pub async fn client(&self) -> Result<Client, CliError> {
         let config = ClientConfig {
-            bootstrap: self.brokers.clone(),
             client_id: "tidemark-cli".to_owned(),
             connect_timeout: self.timeout.unwrap_or(TIMEOUT),
             request_timeout: self.timeout.unwrap_or(TIMEOUT),
             ..ClientConfig::default()
         };
-        let security = self.security()?;
-        let Some(login) = self.login.clone() else {
-            return Ok(Client::connect_with(config, security).await?);
-        };
-        // What is said on the command line counts more than the file.
-        Ok(LoginFile { brokers: self.brokers.clone(), security, ..login }.connect(config).await?)
+        Box::pin(self.target.connect(config)).await
     }
 
-    /// How connections are protected. `--ca` overrides the login file.
-    pub fn security(&self) -> Result<Security, CliError> {
-        match (&self.login, self.ca.as_deref()) {
-            (Some(login), None) => Ok(login.security.clone()),
-            (_, ca) => security::find(ca),
-        }
+    /// Names the cluster for people: by its id, its profile and its addresses.
+    pub fn cluster_name(&self, cluster_id: &str) -> String {
+        let profile = self.profile.as_ref().map(|name| format!("profile {name}, "));
+        let brokers = self.target.brokers().join(",");
+        format!("cluster {cluster_id} ({}at {brokers})", profile.unwrap_or_default())
     }
 
     pub async fn admin(&self) -> Result<Admin, CliError> {

@@ -12,12 +12,13 @@ use super::transfer::{
     origin::Origin,
 };
 use crate::{
-    commands::{consume::extents, profile::Choice},
+    commands::consume::extents,
     exit::{CliError, Exit},
     format::{output, progress::Progress, quantity},
     position::Range,
     session::{self, Session},
     stop::Stop,
+    target::Destination,
 };
 
 /// Beginnings of the later settings for timestamps and compaction.
@@ -32,6 +33,7 @@ const ADDED_SETTINGS: [&str; 3] = ["message_timestamp_", "max_compaction_lag", "
 Examples:
   tidemark topic copy orders orders-test
   tidemark topic copy orders orders --to-brokers staging:9092
+  tidemark topic copy orders orders --login production.toml --to-login staging.toml
   tidemark topic copy orders archive --set retention_ms=unlimited")]
 pub(crate) struct CopyArgs {
     /// Name of the topic to copy
@@ -42,13 +44,8 @@ pub(crate) struct CopyArgs {
     #[arg(value_name = "TO")]
     to: String,
 
-    /// Brokers of the destination cluster [default: the same cluster]
-    #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
-    to_brokers: Vec<String>,
-
-    /// Profile of the destination cluster (see `tidemark profile`)
-    #[arg(long, value_name = "NAME", conflicts_with = "to_brokers")]
-    to_profile: Option<String>,
+    #[command(flatten)]
+    destination: Destination,
 
     #[command(flatten)]
     new: NewTopicArgs,
@@ -69,14 +66,7 @@ pub(super) struct NewTopicArgs {
 pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliError> {
     let chosen = super::settings(args.new.set)?;
     let client = session.client().await?;
-    let target = if args.to_brokers.is_empty() && args.to_profile.is_none() {
-        client.clone()
-    } else {
-        let choice = Choice::find(&args.to_brokers, args.to_profile.as_deref())?;
-        choice.announce(session.output);
-        let (brokers, timeout, ca) = (choice.brokers, session.timeout, session.ca.clone());
-        Session { brokers, timeout, ca, login: None, output: session.output }.client().await?
-    };
+    let target = args.destination.connect(session).await?.unwrap_or_else(|| client.clone());
     if args.from == args.to && client.cluster_id() == target.cluster_id() {
         return Err(CliError::usage("a topic cannot be copied to itself"));
     }

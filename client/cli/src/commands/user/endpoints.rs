@@ -5,7 +5,7 @@
 //! connects as a client would. It takes CA certificates only from local files, never from the
 //! network.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tidemark_tls::{
@@ -19,7 +19,7 @@ use tokio_rustls::{
     rustls::{self, pki_types::ServerName},
 };
 
-use crate::{exit::CliError, format::output, security::variable};
+use crate::{exit::CliError, format::output, target::Environment};
 
 /// Time limit for a handshake at an address that the operator gave.
 const GIVEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -94,11 +94,13 @@ pub(super) async fn verify(
 /// Sets of CA certificates in PEM format, in order of preference. A file stays whole, since it holds two CAs during a
 /// rotation.
 fn candidates(own_ca: &str) -> Vec<String> {
-    let dir = variable("TIDEMARK_SECURITY_DIR");
-    let in_dir = |name| fs::read(dir.as_ref()?.join(name)).ok();
-    let files = [variable("TIDEMARK_CA").and_then(|path| fs::read(path).ok()), in_dir(OWN_CA_FILE)];
-    let files = files.into_iter().flatten().filter_map(|text| pem_certificates(&text).ok());
-    let roots = in_dir(OWN_CERTIFICATE_FILE).and_then(|chain| root_certificates(&chain).ok());
+    let Environment { security_dir, ca, .. } = Environment::read();
+    let in_dir = |name| tidemark_text::read(security_dir.as_ref()?.join(name)).ok();
+    let files = [ca.and_then(|path| tidemark_text::read(path).ok()), in_dir(OWN_CA_FILE)];
+    let files = files.into_iter().flatten();
+    let files = files.filter_map(|text| pem_certificates(text.as_bytes()).ok());
+    let chain = in_dir(OWN_CERTIFICATE_FILE);
+    let roots = chain.and_then(|chain| root_certificates(chain.as_bytes()).ok());
     let local = files.chain(roots).map(|certificates| certificates.concat());
     let local = local.filter(|text| client_config(text.as_bytes()).is_ok());
     [own_ca.to_owned()].into_iter().chain(local).chain(system_certificates()).collect()

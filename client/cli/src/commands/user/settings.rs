@@ -105,13 +105,14 @@ impl NewLogin {
         secret: Secret,
         print: &Print,
     ) -> Result<Self, CliError> {
-        let mut ca = session.security()?.trusted_pem().map(certificates);
+        let mut ca = session.target.security()?.trusted_pem().map(str::to_owned);
         let known = admin.metadata(Some(Vec::new())).await?;
-        let mut brokers = brokers(session.brokers.clone(), &known);
+        let given = session.target.brokers();
+        let mut brokers = brokers(given.to_vec(), &known);
         let has_settings = print.program.is_some() || print.dir.is_some();
         if has_settings && let Some(own_ca) = &ca {
             let reached = known.brokers.iter().find(|one| one.id == known.broker_id).map(address);
-            let verified = endpoints::verify(own_ca, &session.brokers, brokers, reached).await?;
+            let verified = endpoints::verify(own_ca, given, brokers, reached).await?;
             (brokers, ca) = (verified.brokers, Some(verified.ca));
         }
         let Secret { password, is_chosen } = secret;
@@ -258,26 +259,11 @@ fn keep_private() {
     }
 }
 
-/// Only the certificates of a PEM text: the file of a cluster has its key, too.
-fn certificates(text: &str) -> String {
-    let blocks = text.split("-----BEGIN CERTIFICATE-----").skip(1);
-    // Up to the next mark of any kind, wherever an editor or `cat` has left it on its line.
-    let bodies = blocks.filter_map(|block| Some(block.split_once("-----")?.0));
-    let mut certificates = String::new();
-    for body in bodies {
-        let body = body.split_whitespace().collect::<Vec<_>>().join("\n");
-        writeln!(certificates, "-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----")
-            .expect("a String takes all");
-    }
-    certificates
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PEM: &str = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----\n\
-        -----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    const PEM: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
 
     fn login(password: &str, ca: Option<String>) -> NewLogin {
         let brokers = vec!["a:9092".to_owned(), "b:9092".to_owned()];
@@ -286,19 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn settings_have_certificates_and_never_the_key_of_the_cluster() {
-        let key = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----\n";
-        for between in [" \r\n", ""] {
-            let text = format!("{}{between}{key}", certificates(PEM).trim_end());
-            assert_eq!(certificates(&text), certificates(PEM));
-        }
-        let login = login("pass", Some(certificates(PEM)));
+    fn settings_have_the_certificates() {
+        let login = login("pass", Some(PEM.to_owned()));
         let java = login.for_java();
         let certificate = "ssl.truststore.certificates=-----BEGIN CERTIFICATE-----\\n\\\nAAAA\\n\\\n\
             -----END CERTIFICATE-----\n";
         assert!(java.ends_with(certificate), "{java}");
         for text in [java, login.for_python(), login.for_librdkafka(None)] {
-            assert!(text.contains("SASL_SSL") && text.contains("AAAA") && !text.contains("secret"));
+            assert!(text.contains("SASL_SSL") && text.contains("AAAA"));
         }
     }
 

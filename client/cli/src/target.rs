@@ -1,0 +1,208 @@
+//! Gathers the flags, variables and profiles that choose a cluster. Commands, plugins and completion
+//! all get their [`Session`] here.
+
+mod resolve;
+
+use std::{
+    env,
+    io::{self, IsTerminal as _},
+    path::PathBuf,
+    process::Command,
+    time::Duration,
+};
+
+use clap::Args;
+use tidemark_cli_core::target::{Given, Source, Target, Trust};
+use tidemark_client::Client;
+
+use crate::{
+    exit::CliError,
+    format::output::{self, Output},
+    profiles::{self, Mark, Profiles},
+    session::Session,
+};
+
+const BROKERS: &str = "TIDEMARK_BROKERS";
+const PROFILE: &str = "TIDEMARK_PROFILE";
+const LOGIN: &str = "TIDEMARK_LOGIN";
+const SECURITY_DIR: &str = "TIDEMARK_SECURITY_DIR";
+const CA: &str = "TIDEMARK_CA";
+
+/// The flags that choose a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Flags {
+    pub(crate) brokers: Vec<String>,
+    pub(crate) profile: Option<String>,
+    pub(crate) login: Option<PathBuf>,
+    pub(crate) ca: Option<PathBuf>,
+    pub(crate) names: FlagNames,
+}
+
+/// What messages call the [`Flags`].
+#[derive(Debug)]
+pub(crate) struct FlagNames {
+    brokers: &'static str,
+    login: &'static str,
+    ca: &'static str,
+}
+
+/// The variables that choose a cluster. An empty one counts as unset.
+#[derive(Debug, Default)]
+pub(crate) struct Environment {
+    brokers: Vec<String>,
+    pub(crate) profile: Option<String>,
+    login: Option<PathBuf>,
+    pub(crate) security_dir: Option<PathBuf>,
+    pub(crate) ca: Option<PathBuf>,
+}
+
+/// The flags that choose a second cluster.
+#[derive(Debug, Args)]
+pub(crate) struct Destination {
+    /// Brokers of the destination cluster [default: the same cluster]
+    #[arg(id = "to_brokers", long = "to-brokers", value_name = "BROKERS", value_delimiter = ',')]
+    brokers: Vec<String>,
+
+    /// Profile of the destination cluster, with its login (see `tidemark profile`)
+    #[arg(id = "to_profile", long = "to-profile", value_name = "NAME")]
+    #[arg(conflicts_with = "to_brokers")]
+    profile: Option<String>,
+
+    /// Login file of the destination cluster, with its brokers and CA certificates
+    #[arg(id = "to_login", long = "to-login", value_name = "FILE")]
+    login: Option<PathBuf>,
+
+    /// CA certificates of the destination cluster [default: those of its login or profile, of --ca,
+    /// or of the environment]
+    #[arg(id = "to_ca", long = "to-ca", value_name = "FILE")]
+    ca: Option<PathBuf>,
+}
+
+/// A chosen cluster, and the profile that people know it by.
+pub(crate) struct Chosen {
+    pub(crate) session: Session,
+    mark: Mark,
+}
+
+/// Chooses the cluster of a command. It does not connect.
+pub(crate) fn choose(
+    flags: &Flags,
+    environment: &Environment,
+    timeout: Option<Duration>,
+    output: Output,
+) -> Result<Chosen, CliError> {
+    let profiles = match Profiles::load() {
+        // The profiles could only give this cluster its name.
+        Err(_) if flags.profile.is_none() && flags.name_a_cluster() => Profiles::default(),
+        loaded => loaded?,
+    };
+    let target = Target::open(resolve::resolve(flags, environment, &profiles)?)?;
+    let profile = target.choice().profile.clone().or_else(|| profiles.name_of(target.brokers()));
+    let mark = profile.as_ref().map_or(Mark::None, |name| profiles.profiles[name].mark);
+    Ok(Chosen { session: Session { target, profile, timeout, output }, mark })
+}
+
+impl Chosen {
+    /// Names a cluster that has a colour, so that the operator does not take production for a test.
+    pub(crate) fn announce(self) -> Session {
+        if let Some((name, code)) = self.session.profile.as_ref().zip(self.mark.background())
+            && io::stderr().is_terminal()
+        {
+            if self.session.output.color {
+                output::paint_note(&format!(" {name} "), code);
+            } else {
+                output::note(format_args!("[{name}]"));
+            }
+        }
+        self.session
+    }
+}
+
+/// Sets the variables of `command` to the target, and removes those that the target does not use.
+pub(crate) fn export(target: &Target, command: &mut Command) {
+    let choice = target.choice();
+    command.env(BROKERS, target.brokers().join(","));
+    command.env(PROFILE, choice.profile.as_deref().unwrap_or(profiles::NONE));
+    command.env_remove(LOGIN).env_remove(SECURITY_DIR).env_remove(CA);
+    command.envs(choice.login.iter().map(|login| (LOGIN, &login.value)));
+    command.envs(match &choice.trust.value {
+        Trust::Ca(path) => Some((CA, path)),
+        Trust::Administrator(dir) => Some((SECURITY_DIR, dir)),
+        Trust::Plain | Trust::OfLogin => None,
+    });
+}
+
+impl Destination {
+    /// Connects to the destination. `None`: the flags name no second cluster.
+    ///
+    /// The login of `source` is never used here. Its `--ca`, and the certificates of the environment,
+    /// apply unless the destination has its own.
+    pub(crate) async fn connect(self, source: &Session) -> Result<Option<Client>, CliError> {
+        let names = FlagNames { brokers: "--to-brokers", login: "--to-login", ca: "--to-ca" };
+        let Self { brokers, profile, login, ca } = self;
+        let flags = Flags { brokers, profile, login, ca, names };
+        if !flags.name_a_cluster() {
+            return match flags.ca {
+                Some(_) => Err(CliError::usage("--to-ca needs a destination cluster")
+                    .with_hint("add --to-brokers, --to-profile or --to-login")),
+                None => Ok(None),
+            };
+        }
+        let environment = if let Given { source: Source::Flag(_), value: Trust::Ca(path) } =
+            &source.target.choice().trust
+        {
+            Environment { ca: Some(path.clone()), ..Environment::default() }
+        } else {
+            let Environment { security_dir, ca, .. } = Environment::read();
+            Environment { security_dir, ca, ..Environment::default() }
+        };
+        let session = choose(&flags, &environment, source.timeout, source.output)?.announce();
+        let client = session.client().await.map_err(|error| {
+            error.context("cannot connect to the destination").with_hint(
+                "check its address; a secured destination needs --to-login, or a --to-profile \
+                 that has a login",
+            )
+        })?;
+        Ok(Some(client))
+    }
+}
+
+impl Flags {
+    fn name_a_cluster(&self) -> bool {
+        !self.brokers.is_empty()
+            || self.login.is_some()
+            || self.profile.as_deref().is_some_and(|name| name != profiles::NONE)
+    }
+}
+
+impl Default for FlagNames {
+    fn default() -> Self {
+        Self { brokers: "--brokers", login: "--login", ca: "--ca" }
+    }
+}
+
+impl Environment {
+    pub(crate) fn read() -> Self {
+        let value = |name| env::var_os(name).filter(|value| !value.is_empty());
+        let text = |name| value(name).map(|value| value.to_string_lossy().into_owned());
+        let brokers = text(BROKERS).map(|list| list.split(',').map(str::to_owned).collect());
+        Self {
+            brokers: brokers.unwrap_or_default(),
+            profile: text(PROFILE),
+            login: value(LOGIN).map(PathBuf::from),
+            security_dir: value(SECURITY_DIR).map(PathBuf::from),
+            ca: value(CA).map(PathBuf::from),
+        }
+    }
+
+    /// The variables that are set, and must name the same cluster as the current profile.
+    pub(crate) fn cluster_variables(&self) -> Vec<&'static str> {
+        let variables = [
+            (BROKERS, !self.brokers.is_empty()),
+            (LOGIN, self.login.is_some()),
+            (SECURITY_DIR, self.security_dir.is_some()),
+            (CA, self.ca.is_some()),
+        ];
+        variables.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
+    }
+}
