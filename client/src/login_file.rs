@@ -1,6 +1,6 @@
 //! The login file, which holds everything an application needs to connect as a user.
 
-use std::{fmt, fs, path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc};
 
 use serde::Deserialize;
 
@@ -51,7 +51,7 @@ impl LoginFile {
             path: path.display().to_string().into(),
             reason: reason.into(),
         };
-        let text = fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+        let text = tidemark_text::read(path).map_err(|error| unusable(error.to_string()))?;
         // Not the parser's whole message: it shows the line, which may have the password.
         let Content { brokers, user, password, ca } =
             toml::from_str(&text).map_err(|error| unusable(error.message().to_owned()))?;
@@ -79,6 +79,8 @@ impl fmt::Debug for LoginFile {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -1,13 +1,14 @@
 //! Generates a password, prompts for it, or reads it from standard input. Passwords are never taken
 //! from arguments, which every local user can see.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufRead as _, BufReader, IsTerminal, Read, Write};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use tidemark_protocol::{
     messages::{Mechanism, Verifier},
     scram::{ITERATIONS_MAX, ITERATIONS_MIN},
 };
+use tidemark_text::{FILE_BYTES_MAX, Reader};
 use uuid::Uuid;
 
 use crate::{exit::CliError, format::output};
@@ -94,10 +95,8 @@ fn random_text(chars: usize) -> String {
 pub(crate) fn read(question: &str) -> Result<String, CliError> {
     let failed = |error: io::Error| CliError::error(format!("cannot read the password: {error}"));
     let stdin = io::stdin();
-    let mut line = String::new();
     if !stdin.is_terminal() {
-        stdin.read_line(&mut line).map_err(failed)?;
-        return Ok(line.trim_end_matches(['\r', '\n']).to_owned());
+        return first_line(stdin.lock()).map_err(failed);
     }
     let mut stderr = io::stderr();
     write!(stderr, "{question}").and_then(|()| stderr.flush()).map_err(failed)?;
@@ -105,10 +104,20 @@ pub(crate) fn read(question: &str) -> Result<String, CliError> {
     let mut hidden = shown.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(error.into()))?;
-    let read = stdin.read_line(&mut line);
+    let read = first_line(stdin.lock());
     tcsetattr(&stdin, OptionalActions::Now, &shown).map_err(|error| failed(error.into()))?;
     writeln!(stderr).map_err(failed)?;
-    read.map_err(failed)?;
+    read.map_err(failed)
+}
+
+/// Decodes the first line, without waiting for the end of the input.
+fn first_line(input: impl Read) -> io::Result<String> {
+    let mut line = String::new();
+    BufReader::new(Reader::new(input).take(FILE_BYTES_MAX as u64 + 1)).read_line(&mut line)?;
+    if line.len() > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it is longer than {FILE_BYTES_MAX} bytes")));
+    }
+    tidemark_text::refuse_nul(line.as_bytes())?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
@@ -128,6 +137,15 @@ mod tests {
             assert!(verifier.accepts_password(one.password.as_bytes()));
             assert!(!verifier.accepts_password(other.password.as_bytes()));
         }
+    }
+
+    #[test]
+    fn a_password_file_is_decoded_by_its_byte_order_mark() {
+        for file in [&b"ab\n"[..], b"\xef\xbb\xbfab\r\nc", b"\xff\xfea\0b\0\r\0\n\0"] {
+            assert_eq!(first_line(file).unwrap(), "ab");
+        }
+        assert!(first_line(&b"caf\xe9\n"[..]).is_err());
+        assert!(first_line(io::repeat(b'a')).unwrap_err().to_string().contains("longer than"));
     }
 
     #[test]
