@@ -7,13 +7,14 @@ mod delete;
 mod endpoints;
 mod grant;
 mod list;
+mod overlap;
 mod password;
 mod rights;
 mod save;
 mod secret;
 mod settings;
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::path::Path;
 
 use clap::{Args, Subcommand};
 use tidemark_client::Admin;
@@ -25,9 +26,6 @@ use crate::{
     format::output,
     session::Session,
 };
-
-/// How much of a certificate file is read.
-const CERTIFICATE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct UserArgs {
@@ -98,10 +96,7 @@ impl Holder {
 fn principal_in(path: &str) -> Result<String, CliError> {
     let unusable =
         |why: String| CliError::usage(format!("cannot read a user name from {path}: {why}"));
-    let mut text = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(CERTIFICATE_BYTES_MAX).read_to_end(&mut text))
-        .map_err(|error| unusable(error.to_string()))?;
+    let text = tidemark_text::read(path).map_err(|error| unusable(error.to_string()))?.into_bytes();
     let principal = x509::principal_in_pem(&text).map_err(|error| unusable(error.to_string()))?;
     for subject in x509::unsupported_keys(&text) {
         output::note(format_args!(

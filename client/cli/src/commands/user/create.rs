@@ -4,6 +4,7 @@ use clap::Args;
 use tidemark_client::AccessChanges;
 
 use super::{
+    overlap,
     rights::Rights,
     secret::{PasswordSource, Secret},
     settings::{NewLogin, Print},
@@ -46,6 +47,7 @@ pub(super) async fn run(session: &Session, args: CreateArgs) -> Result<Exit, Cli
         let hint = format!("`tidemark user password {name}` sets a new password");
         return Err(CliError::new(Exit::Conflict, message).with_hint(hint));
     }
+    overlap::refuse(&admin, &rights.named(&name), &rights.own(&name)).await?;
     let secret = Secret::obtain(source)?;
     let changes = AccessChanges {
         set_verifiers: secret.verifiers(&name),

@@ -8,7 +8,7 @@ use tidemark_client::{AccessChanges, Admin};
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 
 use super::{
-    Holder,
+    Holder, overlap,
     rights::{Rights, allow},
 };
 use crate::{
@@ -18,6 +18,9 @@ use crate::{
 };
 
 /// Add ACLs for a user
+///
+/// Fails if the user's own groups or transactional IDs would overlap with those of another user, as
+/// `shop-*` does with `shop-eu`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -169,7 +172,10 @@ pub(super) async fn grant(session: &Session, args: GrantArgs) -> Result<Exit, Cl
     let Change { holder, rights, allow } = args.change;
     let admin = session.admin().await?;
     let user = holder.principal(&admin).await?;
-    let add_rules = [named(&user, &rights, &allow), rights.own(&user)].concat();
+    let named = named(&user, &rights, &allow);
+    let implied = rights.own(&user);
+    overlap::refuse(&admin, &named, &implied).await?;
+    let add_rules = [named, implied].concat();
     change(session, &admin, user, AccessChanges { add_rules, ..AccessChanges::default() }).await
 }
 
