@@ -79,7 +79,7 @@ pub struct Topic {
     pub id: TopicId,
     pub name: Arc<str>,
     /// The `min_insync_replicas` that is in effect without a cluster-wide default, unless it is 1. If the
-    /// owner has set none, it follows from the replication factor at the creation of the topic.
+    /// owner has set none, it follows the replication factor.
     pub minimum: Option<String>,
     /// What the topic's owner has set, in canonical form. See [`crate::settings`].
     pub given: TopicSettings,

@@ -26,6 +26,7 @@ mod leader_racks;
 mod listeners;
 mod losses;
 pub mod machine;
+mod min_isr;
 mod mirror;
 pub mod moves;
 pub mod names;

@@ -290,8 +290,10 @@ impl<Q: Quorum> ControllerMachine<Q> {
 
     /// Decides a command on all earlier decisions, and proposes the records to the quorum.
     fn decide(&mut self, command: &Command) -> Result<Answer, Failure> {
-        let (records, answer) = self.require_active()?.image.decide(command)?;
-        self.propose_decision(records, answer)
+        let image = &self.require_active()?.image;
+        let (records, answer) = image.decide(command)?;
+        let lowerable = image.lowerable_by(command);
+        self.propose_decision(records, answer).inspect(|_| self.lower_minimums(lowerable))
     }
 
     fn propose_decision(

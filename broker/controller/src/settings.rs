@@ -31,8 +31,8 @@ pub use self::{
     kind::{NONE, UNLIMITED, ValueType},
     schemas::{SchemaRule, SchemaRules, SubjectStrategy},
     table::{
-        BUCKET, FORMER, LEADER_RACKS, MIN_INSYNC_REPLICAS, SCHEMAS, SETTINGS, Setting,
-        WITHOUT_EFFECT,
+        BUCKET, COPY_TO_BUCKET, FORMER, LEADER_RACKS, MIN_INSYNC_REPLICAS, SCHEMAS, SETTINGS,
+        Setting, WITHOUT_EFFECT,
     },
 };
 use crate::names::{did_you_mean, quote};

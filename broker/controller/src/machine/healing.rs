@@ -1,13 +1,13 @@
-//! Repairs that the active controller makes by itself: it gives internal topics three replicas, and
-//! moves replicas off brokers that stay dead.
+//! Repairs that the active controller makes by itself: it gives internal topics three replicas,
+//! moves replicas off brokers that stay dead, and adjusts minimum ISR sizes that nobody chose.
 //!
-//! Both only begin ordinary reassignments, which remove a replica after all remaining ones are in
-//! sync. Neither elects a leader that may lack records.
+//! Replicas move by ordinary reassignments, which remove a replica after all remaining ones are in
+//! sync. No repair elects a leader that may lack records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{
-    BrokerId, TopicPartition,
+    BrokerId, TopicId, TopicPartition,
     ids::{AUDIT_TOPIC, REGISTRY_TOPIC},
 };
 
@@ -17,6 +17,7 @@ use crate::{
     image::{Broker, Image, Partition, Topic},
     plan,
     quorum::Quorum,
+    record::Record,
 };
 
 const INTERNAL_TOPICS: [&str; 4] = ["__groups", "__transactions", REGISTRY_TOPIC, AUDIT_TOPIC];
@@ -25,6 +26,8 @@ const INTERNAL_REPLICAS: usize = 3;
 const INTERNAL_MIN_INSYNC: u16 = 2;
 /// Most partitions that move off dead brokers at a time.
 const MOVING_MAX: usize = 50;
+/// Most topics whose minimum ISR rises in one check.
+const RAISES_MAX: usize = 50;
 const CHECK_INTERVAL_MS: u64 = 500;
 
 #[derive(Debug, Default)]
@@ -57,6 +60,40 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let resize = || shrink_audit_topic(image).or_else(|| grow_internal_topics(image));
         if let Some(command) = evacuation.or_else(resize) {
             self.decide_internal(&command);
+        }
+        self.raise_minimums();
+    }
+
+    fn raise_minimums(&mut self) {
+        let Some(active) = &self.active else { return };
+        let image = &active.image;
+        let raises = image.topics().map(|topic| (topic.id, image.raise_minimum(topic)));
+        let due: Vec<_> = raises.filter(|(_, it)| !it.is_empty()).take(RAISES_MAX).collect();
+        for (id, records) in due {
+            self.propose_minimum(id, records);
+        }
+    }
+
+    /// Follows a reassignment, in entries of their own: an entry changes a partition at most once.
+    pub(super) fn lower_minimums(&mut self, topics: BTreeSet<TopicId>) {
+        for id in topics {
+            let Some(active) = &self.active else { return };
+            let records = active.image.lower_minimum(id);
+            if !records.is_empty() {
+                self.propose_minimum(id, records);
+            }
+        }
+    }
+
+    fn propose_minimum(&mut self, id: TopicId, records: Vec<Record>) {
+        if let Err(error) = self.propose(records) {
+            tracing::warn!(%error, topic_id = %id, "cannot adjust min_insync_replicas");
+        } else if let Some(topic) = self.active.as_ref().and_then(|it| it.image.topic_by_id(id)) {
+            tracing::info!(
+                topic = %topic.name,
+                min_insync_replicas = topic.config.min_insync_replicas,
+                "the replication factor has changed"
+            );
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) const TIMESTAMP_DIFFERENCE_MAX_MS: &str = "message.timestamp.differen
 pub(super) const MAX_COMPACTION_LAG_MS: &str = "max_compaction_lag_ms";
 pub(super) const MIN_CLEANABLE_DIRTY_RATIO: &str = "min_cleanable_dirty_ratio";
 pub(super) const MIN_COMPACTION_LAG_MS: &str = "min_compaction_lag_ms";
-pub(super) const COPY_TO_BUCKET: &str = "copy_to_bucket";
+pub const COPY_TO_BUCKET: &str = "copy_to_bucket";
 pub(super) const REMOTE_STORAGE: &str = "remote.storage.enable";
 pub(super) const LOCAL_RETENTION_MS: &str = "local.retention.ms";
 pub(super) const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
@@ -104,8 +104,8 @@ pub const SETTINGS: &[Setting] = &[
         server: "min.insync.replicas",
         default: "1",
         doc: "Minimum ISR size for accepting writes with acks=all and for committing records. If \
-             it is not given, a topic created with three or more replicas gets a majority of \
-             them.",
+             it is not given, it follows the replication factor: a majority of three or \
+             more replicas, and otherwise 1.",
         kind: Kind::Number {
             unit: Unit::Count,
             low: 1,

@@ -7,7 +7,7 @@ mod ops;
 
 use proptest::prelude::*;
 use tidemark_controller::{
-    Answer, FeatureLevel, Image, LogEntry, Record, Submission, election::ElectCompared,
+    Answer, Command, FeatureLevel, Image, LogEntry, Record, Submission, election::ElectCompared,
 };
 use tidemark_protocol::messagepack;
 
@@ -42,6 +42,19 @@ proptest! {
             invariants::check_step(&before, &image);
             check(&image);
             ghost.follow(&before, &command, &answer, &image);
+            for id in before.lowerable_by(&command) {
+                let records = image.lower_minimum(id);
+                change_minimum(&mut image, records, &mut ghost, &mut log);
+            }
+            // The controller looks only from time to time.
+            if image.metadata_index().is_multiple_of(2) {
+                for topic in image.clone().topics() {
+                    let records = image.raise_minimum(topic);
+                    change_minimum(&mut image, records, &mut ghost, &mut log);
+                }
+                invariants::check_raised(&image);
+            }
+            invariants::check_lowered(&image);
             let verified = verify_moves(&image);
             if !verified.is_empty() {
                 let before = image.clone();
@@ -80,6 +93,27 @@ proptest! {
         bytes[place] ^= 1 << bit;
         prop_assert!(Image::from_snapshot(&bytes).is_err());
     }
+}
+
+/// Applies the records with which the controller adjusts a minimum ISR, if there are any.
+fn change_minimum(
+    image: &mut Image,
+    records: Vec<Record>,
+    ghost: &mut Ghost,
+    log: &mut Vec<Vec<u8>>,
+) {
+    if records.is_empty() {
+        return;
+    }
+    let before = image.clone();
+    image.apply(image.metadata_index(), &records).unwrap();
+    log.push(encode(records));
+    invariants::check_step(&before, image);
+    invariants::check_adjustment(&before, image);
+    check(image);
+    // To the replicas it is like any command that is not about them.
+    let command = Command::SetReplicationThrottle { bytes_per_second: None };
+    ghost.follow(&before, &command, &Answer::Reassigned(Vec::new()), image);
 }
 
 /// Restores the image from the whole log, and from a snapshot in the middle of it.

@@ -1,7 +1,8 @@
-//! Moves that only remove replicas wait for the verification of those that stay.
+//! Moves that only remove replicas wait for the verification of those that stay, and the minimum ISR
+//! follows the number of replicas.
 
 use tidemark_controller::{
-    Command, Image, Reassign, ReassignPartition, Submission,
+    AlterTopic, Command, Image, Reassign, ReassignPartition, Submission,
     moves::{CompleteMoves, Reduction},
 };
 use tidemark_protocol::{BrokerId, TopicPartition};
@@ -63,4 +64,50 @@ fn a_new_replica_needs_no_further_verification() {
     reassign(&mut rig, id, &[4]);
     rig.catch_up(id);
     assert_eq!(rig.partition(id).replicas, [4]);
+}
+
+fn minimum(rig: &Rig, topic: &str) -> u16 {
+    rig.machine.image().topic(topic).unwrap().config.min_insync_replicas
+}
+
+#[test]
+fn a_minimum_isr_that_nobody_chose_follows_the_replication_factor() {
+    let mut rig = Rig::with_brokers(4);
+    let brokers = [1, 2, 3, 4];
+    rig.create("orders", 2, 1);
+    let ids = rig.ids("orders");
+    for id in &ids {
+        reassign(&mut rig, *id, &brokers[..3]);
+        rig.pass(1_000, &brokers);
+        assert_eq!(minimum(&rig, "orders"), 1, "a new replica is out of sync");
+        rig.catch_up(*id);
+    }
+    rig.pass(1_000, &brokers);
+    assert_eq!(minimum(&rig, "orders"), 2);
+
+    reassign(&mut rig, ids[0], &brokers[..2]);
+    assert_eq!(minimum(&rig, "orders"), 2, "the other partition has three replicas");
+    reassign(&mut rig, ids[1], &brokers[..2]);
+    rig.pass(1_000, &brokers);
+    assert_eq!(minimum(&rig, "orders"), 1);
+    assert!(rig.machine.image().topic("orders").unwrap().given.is_empty());
+}
+
+#[test]
+fn a_chosen_minimum_isr_stays() {
+    let (mut rig, id) = rig();
+    rig.run(Command::AlterTopic(AlterTopic {
+        name: "orders".to_owned(),
+        set: [("min_insync_replicas".to_owned(), "2".to_owned())].into(),
+        unset: Vec::new(),
+        validate_only: false,
+        given: None,
+    }))
+    .unwrap();
+    for replicas in [&[1, 2, 3, 4][..], &[1, 2]] {
+        reassign(&mut rig, id, replicas);
+        rig.catch_up(id);
+        rig.pass(1_000, &[1, 2, 3, 4]);
+        assert_eq!(minimum(&rig, "orders"), 2);
+    }
 }

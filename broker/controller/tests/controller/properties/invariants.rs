@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_controller::{Image, Partition, Topic};
+use tidemark_controller::{
+    Image, Partition, Topic,
+    settings::{MIN_INSYNC_REPLICAS, min_insync_replicas_for},
+};
 use tidemark_protocol::BrokerId;
 
 pub(crate) fn check(image: &Image) {
@@ -79,6 +82,48 @@ pub(crate) fn check_step(before: &Image, after: &Image) {
             let has_lost_replica = old.replicas.iter().any(|id| !new.replicas.contains(id));
             let is_anew = old.leader != new.leader || has_lost_replica;
             assert_eq!(leader_epochs == 1, is_anew, "{old:?} {new:?}");
+        }
+    }
+}
+
+/// The topics whose minimum ISR nobody chose.
+fn with_derived_minimum(image: &Image) -> impl Iterator<Item = &Topic> {
+    image.topics().map(|topic| &**topic).filter(|it| !it.given.contains_key(MIN_INSYNC_REPLICAS))
+}
+
+fn majorities(topic: &Topic) -> impl Iterator<Item = usize> {
+    topic.partitions.iter().map(|it| min_insync_replicas_for(it.target_replicas().count()))
+}
+
+fn is_in_sync(topic: &Topic) -> bool {
+    topic.partitions.iter().all(|it| it.isr.len() == it.replicas.len() && !it.is_reassigning())
+}
+
+/// Once all replicas are in sync, a write needs a majority of them.
+pub(crate) fn check_raised(image: &Image) {
+    for topic in with_derived_minimum(image).filter(|topic| is_in_sync(topic)) {
+        let minimum = usize::from(topic.config.min_insync_replicas);
+        assert!(majorities(topic).any(|majority| minimum >= majority), "{topic:?}");
+    }
+}
+
+/// A write needs no more than a majority of the replicas that stay.
+pub(crate) fn check_lowered(image: &Image) {
+    for topic in with_derived_minimum(image) {
+        let minimum = usize::from(topic.config.min_insync_replicas);
+        assert!(majorities(topic).any(|majority| minimum <= majority), "{topic:?}");
+    }
+}
+
+/// The controller changes no chosen minimum, and after a raise every partition can lose a replica.
+pub(crate) fn check_adjustment(before: &Image, after: &Image) {
+    for (old, new) in before.topics().zip(after.topics()) {
+        assert_eq!(old.given, new.given);
+        let minimum = new.config.min_insync_replicas;
+        if old.given.contains_key(MIN_INSYNC_REPLICAS) {
+            assert_eq!(old.config.min_insync_replicas, minimum);
+        } else if minimum > old.config.min_insync_replicas {
+            assert!(new.partitions.iter().all(|it| it.isr.len() > minimum.into()), "{new:?}");
         }
     }
 }

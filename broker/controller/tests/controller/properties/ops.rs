@@ -223,11 +223,11 @@ fn topics() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Starts all brokers and creates a topic.
+/// Starts all brokers and creates two topics, of which one has a minimum ISR of its own.
 pub(crate) fn beginning() -> Vec<Op> {
     let start = |broker| Op::Start { broker, is_clean: false, is_wiped: false, is_old: false };
     let mut ops: Vec<_> = (0..BROKERS).flat_map(|id| [start(id), Op::Unfence(id)]).collect();
-    ops.push(Op::Topics(Command::CreateTopic(CreateTopic {
+    let chosen = CreateTopic {
         name: "topic-0".to_owned(),
         id: TopicId([1; 16]),
         partitions: 2,
@@ -237,7 +237,16 @@ pub(crate) fn beginning() -> Vec<Op> {
         validate_only: false,
         given: None,
         replicas: Vec::new(),
-    })));
+    };
+    let derived = CreateTopic {
+        name: "derived".to_owned(),
+        id: TopicId([2; 16]),
+        partitions: 1,
+        replication_factor: 2,
+        settings: TopicSettings::new(),
+        ..chosen.clone()
+    };
+    ops.extend([chosen, derived].map(|topic| Op::Topics(Command::CreateTopic(topic))));
     ops
 }
 
