@@ -28,6 +28,7 @@ pub mod risk;
 pub mod scram;
 pub mod shared_map;
 pub mod subject;
+pub mod topic_settings;
 pub mod wildcard;
 
 pub use compression::Compression;

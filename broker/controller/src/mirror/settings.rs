@@ -1,8 +1,10 @@
 //! Which topic settings a copy takes from its source.
 
-use tidemark_protocol::{Failure, messages::TopicSettings, queue::ACCEPTS_DEAD_LETTERS};
+use tidemark_protocol::{
+    Failure, messages::TopicSettings, queue::ACCEPTS_DEAD_LETTERS, topic_settings::is_carried,
+};
 
-use crate::settings::{self, MIN_INSYNC_REPLICAS, NONE, SCHEMAS, SETTINGS, Setting};
+use crate::settings::{self, COPY_TO_BUCKET, NONE, SCHEMAS, SETTINGS, Setting};
 
 /// Kafka's bound on timestamps in both directions, and the two settings that replace it since 3.6.
 const TIMESTAMP_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
@@ -22,8 +24,8 @@ pub type SourceSetting<'a> = (&'a str, &'a str, bool);
 
 /// Whether a copy takes this setting from its source. Those of replication are each cluster's own.
 pub fn is_mirrored_setting(name: &str) -> bool {
-    let is_own = [MIN_INSYNC_REPLICAS, "unclean_leader_election"].contains(&name);
-    !is_own && SETTINGS.iter().any(|setting| setting.name == name && !setting.kafka.is_empty())
+    is_carried(name)
+        && SETTINGS.iter().any(|setting| setting.name == name && !setting.kafka.is_empty())
 }
 
 /// Whether a copy takes this setting only from a source that has it. Otherwise it can be set here.
@@ -59,7 +61,10 @@ pub fn settings_of_copy(
     };
     for (name, value, _) in source {
         let is_followed = |it: &&Setting| is_mirrored_setting(it.name) || is_optional(it.name);
-        if let Some(setting) = settings::find(name).ok().filter(is_followed) {
+        // A new copy is excluded from the bucket like its source. After that, the setting is the copy's own.
+        let is_initial = |it: &&Setting| local.is_none() && it.name == COPY_TO_BUCKET;
+        let is_taken = |it: &&Setting| is_followed(it) || is_initial(it);
+        if let Some(setting) = settings::find(name).ok().filter(is_taken) {
             set(setting, value)?;
         }
     }
@@ -133,6 +138,13 @@ mod tests {
         assert_eq!(defaults(&both), of(&[("retention_ms", "120000")]));
         let all = [both[0], ("log.retention.ms", "5", false), ("min.insync.replicas", "3", false)];
         assert_eq!(defaults(&all), of(&[("retention_ms", "5")]));
+    }
+
+    #[test]
+    fn a_new_copy_is_excluded_from_the_bucket_like_its_source() {
+        let copy = |value| settings_of_copy(&[(COPY_TO_BUCKET, value, false)], None).unwrap();
+        assert_eq!(copy("false"), of(&[(COPY_TO_BUCKET, "false")]));
+        assert_eq!(copy("true"), of(&[]));
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl<'a> Owned<'a> {
         if setting.name == MIN_INSYNC_REPLICAS {
             let minimum = settings::min_insync_replicas_for(self.replication_factor.into());
             default = minimum.to_string();
-            // A topic keeps the minimum that it was created with when its replication factor changes.
+            // The minimum differs from the default until added replicas are in sync.
             let in_force = self.min_insync_replicas.to_string();
             own = own.or((synonyms.is_empty() && in_force != default).then_some(in_force));
         }
@@ -169,11 +169,14 @@ impl Changes {
     }
 
     /// Those of the older request: whatever is described as the topic's own, and is not named, returns
-    /// to its default.
+    /// to its default. Read-only settings stay, because a tool cannot be expected to name them.
     pub(crate) fn replacing(set: TopicSettings, now: &Owned<'_>, image: &Image) -> Self {
         let named =
             |name: &str| set.keys().any(|set| settings::find(set).is_ok_and(|it| it.name == name));
-        let own = now.settings().filter(|setting| now.entry(image, setting).source == OF_TOPIC);
+        let own = now.settings().filter(|setting| {
+            let entry = now.entry(image, setting);
+            entry.source == OF_TOPIC && !entry.is_read_only
+        });
         let unset = own.filter(|it| !named(it.name)).map(|it| it.name.to_owned()).collect();
         Self { set, unset }
     }
