@@ -1,6 +1,8 @@
 //! Names of schema subjects. `:.staging:orders-value` is the subject `orders-value` in the context
 //! `:.staging:`, a separate space of ids. The default context is the empty string.
 
+pub mod transfer;
+
 use crate::{ErrorCode, Failure};
 
 /// Longest subject with its context, in bytes. It has to fit the key of a coordinator's record.

@@ -1,43 +1,28 @@
 //! Turns a registry into the calls that rebuild it, for a restore from a backup.
 
-use std::collections::BTreeSet;
-
 use tidemark_protocol::{
     messages::{
         AddBasis, RegistryCall, RegistrySettings, SchemaId, SchemaImport, SchemaVersion,
         SettingsChange, StoreCall,
     },
-    subject::context_of,
+    subject::{
+        context_of,
+        transfer::{self, Renaming, VersionKey},
+    },
 };
 
-use super::{
-    RegistryState,
-    record::Content,
-    state::{VersionKey, references},
-};
+use super::{RegistryState, record::Content, state::references};
 
 impl RegistryState {
     /// All subjects and versions in stages. A stage has references only to earlier ones.
     pub fn imports(&self) -> Vec<Vec<&(String, u32)>> {
-        self.stages(self.versions.keys().collect())
+        transfer::stages(self.versions.keys().collect(), |key| self.references_of(key))
     }
 
-    fn stages<'a>(&self, mut left: BTreeSet<&'a VersionKey>) -> Vec<Vec<&'a VersionKey>> {
-        let mut stages = Vec::new();
-        loop {
-            let is_ready = |key: &&VersionKey| {
-                let id = self.schema_of(key);
-                references(&id, &self.schemas[&id]).all(|it| !left.contains(&it))
-            };
-            let stage: Vec<_> = left.iter().copied().filter(is_ready).collect();
-            if stage.is_empty() {
-                return stages;
-            }
-            for key in &stage {
-                left.remove(key);
-            }
-            stages.push(stage);
-        }
+    /// The versions that this one refers to, as far as they exist.
+    fn references_of(&self, key: &VersionKey) -> Vec<VersionKey> {
+        let id = self.schema_of(key);
+        references(&id, &self.schemas[&id]).filter(|it| self.versions.contains_key(it)).collect()
     }
 
     /// The calls that reserve its ids, and those that copy its settings. Modes come last, since they can
@@ -79,22 +64,15 @@ impl RegistryState {
         let mut own = Vec::new();
         for context in self.max_ids.keys() {
             for suffix in ["key", "value"] {
-                let [old, new] = [topic, name].map(|it| format!("{context}{it}-{suffix}"));
-                let versions = self.versions_of(&old);
-                own.extend(versions.map(|(version, _)| ((old.clone(), version), new.clone())));
+                let subject = format!("{context}{topic}-{suffix}");
+                own.extend(
+                    self.versions_of(&subject).map(|(version, _)| (subject.clone(), version)),
+                );
             }
         }
-        let mut unvisited: Vec<_> = own.iter().map(|it| &it.0).collect();
-        let mut referenced = BTreeSet::new();
-        while let Some(key) = unvisited.pop() {
-            let id = self.schema_of(key);
-            let keys = references(&id, &self.schemas[&id]);
-            let keys = keys.filter_map(|it| Some(self.versions.get_key_value(&it)?.0));
-            unvisited.extend(keys.filter(|key| referenced.insert(*key)));
-        }
-        let referenced = self.stages(referenced).concat().into_iter().map(|key| (key, &key.0));
-        let all = referenced.chain(own.iter().map(|(key, subject)| (key, subject)));
-        all.map(|(key, subject)| self.import_as(key, subject)).collect()
+        let renaming = Renaming { from: topic, to: name };
+        let imports = transfer::imports(&own, renaming, |key| self.references_of(key));
+        imports.iter().map(|it| self.import_as(&it.source, &it.subject)).collect()
     }
 
     /// All ids with their GUIDs, including those of permanently deleted schemas.

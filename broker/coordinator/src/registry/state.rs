@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+pub(super) use tidemark_protocol::subject::transfer::VersionKey;
 use tidemark_protocol::{
     messages::{RegistrySettings, SchemaId},
     subject::{context_of, qualified},
@@ -12,9 +13,6 @@ use tidemark_protocol::{
 
 use super::record::{Change, Content, SchemaValue, VersionValue};
 use crate::LoadError;
-
-/// A subject and the number of one of its versions.
-pub(super) type VersionKey = (String, u32);
 
 /// The default is the empty registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
