@@ -140,6 +140,7 @@ class Cluster {
     // The developer's own variables may name another cluster or user.
     const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("TIDEMARK_")));
     env.TIDEMARK_BROKERS = this.bootstrapServers;
+    env.TIDEMARK_PROFILE = "none";
     if (this.securityDir) env.TIDEMARK_SECURITY_DIR = this.securityDir;
     // On SIGTERM, `tidemark consume` would exit with 0.
     const options = { env, timeout: this.#timeout, killSignal: /** @type {const} */ ("SIGKILL"), maxBuffer: Infinity };

@@ -163,6 +163,7 @@ class Cluster:
         # The developer's own variables may name another cluster or user.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TIDEMARK_")}
         environment["TIDEMARK_BROKERS"] = self.bootstrap_servers
+        environment["TIDEMARK_PROFILE"] = "none"
         if self.security_dir:
             environment["TIDEMARK_SECURITY_DIR"] = self.security_dir
         try:

@@ -184,6 +184,7 @@ public final class TidemarkCluster implements AutoCloseable {
         String responsive = nodes().stream().filter(node -> !node.paused()).map(Node::address).collect(Collectors.joining(","));
         Map<String, String> variables = new HashMap<>();
         variables.put("TIDEMARK_BROKERS", responsive.isEmpty() ? bootstrapServers() : responsive);
+        variables.put("TIDEMARK_PROFILE", "none");
         securityDir().ifPresent(directory -> variables.put("TIDEMARK_SECURITY_DIR", directory.toString()));
         return new Cli(programs.cli(), variables, timeout).run(List.of(arguments), input);
     }
