@@ -1,6 +1,7 @@
 //! TLS, authentication and ACLs on real brokers.
 
 mod access_changes;
+mod chosen_cluster;
 mod console_acls;
 mod console_topics;
 mod dead_letters;
@@ -8,6 +9,7 @@ mod diagnostics;
 mod documented_acls;
 mod hidden_topics;
 mod nodes;
+mod own_names;
 mod sasl;
 mod unauthenticated;
 mod user_can;
