@@ -6,9 +6,15 @@
 
 pub mod watch;
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
+use tidemark_controller::Image;
 use tidemark_partitions::{
     reads::{self, Wanted},
     view::PartitionView,
@@ -38,6 +44,22 @@ const RATE_SPAN_MS_MIN: u64 = 1_000;
 const FORESEEABLE_MS: u64 = 365 * 24 * 3600 * 1000;
 /// Bytes that `MARKERS_MAX` transaction markers need on disk, with room to spare.
 const MARKERS_BYTES_MAX: usize = 16 << 10;
+
+/// The partitions that count toward the lag of a group although it has neither an offset nor a member in
+/// them: the others of the topics of the `known` ones.
+pub fn untouched_partitions(
+    image: &Image,
+    known: impl Iterator<Item = TopicPartition>,
+) -> impl Iterator<Item = TopicPartition> {
+    let known: BTreeSet<_> = known.collect();
+    let topic_ids: BTreeSet<_> = known.iter().map(|id| id.topic_id).collect();
+    let topics = topic_ids.into_iter().filter_map(|id| image.topic_by_id(id));
+    let partitions = topics.flat_map(|topic| {
+        let topic_id = topic.id;
+        (0..topic.partition_count()).map(move |partition| TopicPartition { topic_id, partition })
+    });
+    partitions.filter(move |id| !known.contains(id))
+}
 
 /// Measures offsets in partitions led here. The results keep the order of `asked`.
 pub async fn measure_here(

@@ -96,8 +96,8 @@ impl Admin {
         self.ask_group(group, &request, Retry::Read).await
     }
 
-    /// Returns a group's lag, in records, for every partition that it reads or has committed an
-    /// offset for.
+    /// Returns a group's lag, in records, for every partition of the topics that it reads or has
+    /// committed an offset for.
     pub async fn group_lag(&self, group: &str) -> Result<Vec<GroupLag>, AdminError> {
         let request = DescribeLagRequest { group: group.to_owned(), timeout_ms: self.timeout_ms() };
         Ok(self.ask_group(group, &request, Retry::Read).await?.partitions)

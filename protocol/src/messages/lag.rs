@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Failure, Offset, TimestampMs, TopicPartition};
 
-/// Asks the coordinator how far a group is behind in every partition that it has committed an
-/// offset for or reads.
+/// Asks the coordinator how far a group is behind in every partition of the topics that it
+/// reads or has committed an offset for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeLagRequest {
     pub group: String,

@@ -20,7 +20,7 @@ use tidemark_runtime::{
 };
 use tokio::time::MissedTickBehavior;
 
-use super::{finished_above_start, measure_committed};
+use super::{finished_above_start, measure_committed, untouched_partitions};
 use crate::{
     Node,
     coordinators::{Coordinators, groups::assigned as assigned_to, topics::GROUPS, watch::led},
@@ -28,7 +28,7 @@ use crate::{
 
 /// How often all groups are measured.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Positions measured per round, one for each partition that a group reads. Those beyond have no
+/// Positions measured per round, one for each partition of a group's topics. Those beyond have no
 /// lag in the metrics.
 const POSITIONS_MAX: usize = 50_000;
 /// The memory that a round needs for one position. With little memory, it measures fewer.
@@ -242,7 +242,7 @@ async fn round(watch: &LagWatch, coordinators: &Coordinators) {
     *watch.lock() = groups;
 }
 
-/// A partition that a group reads, with its committed offset if there is one, and the number of later
+/// A partition of a group's topics, with its committed offset if there is one, and the number of later
 /// records that it has finished. Only share groups have such records.
 type Position = (String, TopicPartition, Option<Offset>, u64);
 
@@ -276,9 +276,10 @@ fn positions_in<'a>(
     let groups = state.groups().filter(move |(_, group)| group.has_members() == has_members);
     let shared = state.share_groups().filter(move |(_, group)| group.has_members() == has_members);
     let shared = shared.flat_map(|(name, group)| {
-        group.partitions().map(move |(_, it)| {
+        let known = group.partitions().map(|(_, it)| {
             (name.to_owned(), it.partition, Some(it.start_offset), finished_above_start(&it))
-        })
+        });
+        with_untouched(image, name, known.collect())
     });
     shared.chain(groups.flat_map(move |(name, group)| {
         let committed =
@@ -293,8 +294,17 @@ fn positions_in<'a>(
         let of_streams = group.streams().into_iter().flat_map(StreamsGroup::assigned_partitions);
         let assigned = assigned.chain(classic).chain(of_streams);
         let begun = assigned.filter(|id| !group.offsets.contains_key(id)).map(|id| (id, None));
-        committed.chain(begun).map(|(id, offset)| (name.to_owned(), id, offset, 0))
+        let known = committed.chain(begun).map(|(id, offset)| (name.to_owned(), id, offset, 0));
+        with_untouched(image, name, known.collect())
     }))
+}
+
+/// Adds the other partitions of the group's topics.
+fn with_untouched(image: &Image, group: &str, mut positions: Vec<Position>) -> Vec<Position> {
+    let known = positions.iter().map(|(_, id, ..)| *id);
+    let untouched: Vec<_> = untouched_partitions(image, known).collect();
+    positions.extend(untouched.into_iter().map(|id| (group.to_owned(), id, None, 0)));
+    positions
 }
 
 #[cfg(test)]

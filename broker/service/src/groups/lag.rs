@@ -7,7 +7,9 @@ use futures_util::future::join_all;
 use tidemark_coordinator::groups::{
     FetchOffsets, GroupDescription, GroupRequest, GroupResponse, signed_offset,
 };
-use tidemark_node::lag::{finished_above_start, measure_committed, measure_here};
+use tidemark_node::lag::{
+    finished_above_start, measure_committed, measure_here, untouched_partitions,
+};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
@@ -81,7 +83,7 @@ pub async fn summarize_groups(
     Ok(response)
 }
 
-/// Where a group is in the partitions that it reads or has committed an offset for.
+/// Where a group is in each partition of the topics that it reads or has committed an offset for.
 struct Positions {
     protocol: Option<String>,
     known: BTreeMap<TopicPartition, Known>,
@@ -180,7 +182,10 @@ async fn positions(
             known.entry(queue.partition).and_modify(|known| known.finished = finished);
         }
     }
-    let (image, all) = (broker.image(), known.len());
+    let image = broker.image();
+    let untouched: Vec<_> = untouched_partitions(&image, known.keys().copied()).collect();
+    known.extend(untouched.into_iter().map(|id| (id, Known::default())));
+    let all = known.len();
     known.retain(|id, _| broker.may_see(&image, *id));
     let hidden = all - known.len();
     known.retain(|id, _| topic.is_none_or(|topic| topic == id.topic_id));
