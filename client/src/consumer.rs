@@ -91,6 +91,9 @@ pub struct Consumer {
     lookups: Lookups,
     /// An error that occurred while there were records to return first.
     failure: Option<ConsumeError>,
+    /// Whether a position below the log start moves there with [`ConsumeError::Gap`], unless
+    /// `out_of_range` makes it an error.
+    reports_gaps: bool,
 }
 
 impl Consumer {
@@ -117,6 +120,7 @@ impl Consumer {
             leaders_stale: false,
             lookups: Lookups::default(),
             failure: None,
+            reports_gaps: false,
             cluster,
             config,
         }
@@ -132,6 +136,11 @@ impl Consumer {
         for (_, session) in std::mem::take(&mut self.sessions) {
             self.slots.detach_all(session.id);
         }
+        self
+    }
+
+    pub(crate) fn reporting_gaps(mut self) -> Self {
+        self.reports_gaps = true;
         self
     }
 

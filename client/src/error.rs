@@ -2,7 +2,7 @@
 //!
 //! Every error is `Clone`, because one failed request fails all records and callers that shared it.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, ops::Range, sync::Arc, time::Duration};
 
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, PartitionIndex};
 
@@ -268,6 +268,14 @@ pub enum ConsumeError {
          ConsumerConfig::out_of_range ({message})"
     )]
     OffsetOutOfRange { topic: Arc<str>, partition: PartitionIndex, offset: Offset, message: String },
+    /// Retention or a trim has deleted these offsets before the group read them. Only a
+    /// [`GroupConsumer`](crate::GroupConsumer) reports this, once: it has committed the end of the
+    /// gap, and the next poll continues there.
+    #[error(
+        "{topic}/{partition}: offsets {} to {} were deleted before the group read them",
+        offsets.start, offsets.end - 1
+    )]
+    Gap { topic: Arc<str>, partition: PartitionIndex, offsets: Range<Offset> },
     /// The received bytes are damaged. Another poll reads them again; a seek past them skips them.
     #[error(
         "{topic}/{partition}: corrupt batch at offset {offset}: {detail}; seek past it to continue"
@@ -286,7 +294,7 @@ impl ConsumeError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { failure, .. } => Some(failure.code),
-            Self::OffsetOutOfRange { .. } => Some(ErrorCode::OffsetOutOfRange),
+            Self::OffsetOutOfRange { .. } | Self::Gap { .. } => Some(ErrorCode::OffsetOutOfRange),
             Self::NoLeader { .. } => Some(ErrorCode::NotLeader),
             Self::Request(error) => error.code(),
             _ => None,
@@ -298,7 +306,7 @@ impl ConsumeError {
         match self {
             Self::Refused { failure, .. } => failure.code.is_retriable(),
             Self::Request(error) => error.is_retriable(),
-            Self::NoLeader { .. } => true,
+            Self::NoLeader { .. } | Self::Gap { .. } => true,
             _ => false,
         }
     }

@@ -49,7 +49,7 @@ use crate::{
     cluster::Cluster,
     consumer::{Consumer, ConsumerConfig, OutOfRange, Position},
     coordinator::Coordinator,
-    error::GroupError,
+    error::{ConsumeError, GroupError},
     record::{ConsumedBatch, ConsumedRecord},
     tasks,
 };
@@ -93,6 +93,8 @@ pub struct GroupConsumer {
     commits: mpsc::Sender<Commit>,
     generation: CommitGeneration,
     commit_failed: Arc<AtomicBool>,
+    /// A [`ConsumeError::Gap`] that the program has not got yet.
+    gap: Option<ConsumeError>,
     next_auto_commit: Option<Instant>,
     on_rebalance: Option<OnRebalance>,
     /// The partitions that the program has let go. `None`: it need not be asked.
@@ -107,6 +109,8 @@ pub struct GroupConsumer {
 #[derive(Debug)]
 struct OwnedPartition {
     topic: Arc<str>,
+    /// The program has processed the records below it: it has polled again, or committed them.
+    processed: Offset,
     /// The last offset sent to be committed; `None` also after a failure.
     asked: Option<Offset>,
     /// The same, once the commit is confirmed.
@@ -182,7 +186,7 @@ impl GroupConsumer {
         Self {
             finder: Arc::new(Finder { config: config.clone(), coordinator: coordinator() }),
             search: None,
-            consumer: Consumer::new(cluster.clone(), reads).with_rack(rack),
+            consumer: Consumer::new(cluster.clone(), reads).with_rack(rack).reporting_gaps(),
             owned: BTreeMap::new(),
             membership,
             read_set,
@@ -190,6 +194,7 @@ impl GroupConsumer {
             commits,
             generation,
             commit_failed,
+            gap: None,
             next_auto_commit: config.auto_commit.map(|every| Instant::now() + every),
             on_rebalance: None,
             released: None,
@@ -270,8 +275,10 @@ impl GroupConsumer {
         let processing = self.processing.clone();
         processing.set(None);
         let _polling = Polling(&processing);
+        self.mark_processed();
         self.auto_commit();
         loop {
+            self.report_gap().await?;
             self.apply_assignment().await?;
             if self.holds_revocation() {
                 return Ok(Vec::new());
@@ -288,7 +295,13 @@ impl GroupConsumer {
                     }
                 },
                 records = T::poll(&mut self.consumer, left), if !self.owned.is_empty() => {
-                    let records = records?;
+                    let records = match records {
+                        Err(gap @ ConsumeError::Gap { .. }) => {
+                            self.gap = Some(gap);
+                            continue;
+                        }
+                        records => records?,
+                    };
                     if self.is_lost() {
                         // Another member may have these records already. The positions are past them, so the partitions
                         // have to be dropped before the program can commit.
@@ -304,6 +317,26 @@ impl GroupConsumer {
                 return Ok(Vec::new());
             }
         }
+    }
+
+    fn mark_processed(&mut self) {
+        for (id, owned) in &mut self.owned {
+            if let Some(position) = self.consumer.position(&owned.topic, id.partition) {
+                owned.processed = position;
+            }
+        }
+    }
+
+    /// Commits the end of a gap, and returns the gap. Without the commit, a program that exits at the
+    /// error would get it again at every start.
+    async fn report_gap(&mut self) -> Result<(), GroupError> {
+        if let Some(ConsumeError::Gap { topic, partition, offsets }) = self.gap.clone() {
+            let end = (topic, partition, offsets.end, String::new());
+            if let Err(error) = self.commit_offsets([end]).await {
+                tracing::debug!(%error, "the end of a gap was not committed");
+            }
+        }
+        self.gap.take().map_or(Ok(()), |gap| Err(gap.into()))
     }
 
     /// The partitions that this member reads, sorted.
@@ -329,7 +362,7 @@ impl GroupConsumer {
         self.consumer.lag(topic, partition)
     }
 
-    /// Fetches the end (the high watermark) of every assigned partition from the brokers.
+    /// Fetches the end of every assigned partition from the brokers; see [`Consumer::end_offsets`].
     pub async fn end_offsets(&self) -> Result<Vec<(Arc<str>, PartitionIndex, Offset)>, GroupError> {
         Ok(self.consumer.end_offsets().await?)
     }
@@ -398,14 +431,13 @@ impl GroupConsumer {
         self.send_commit(wanted).await
     }
 
-    /// Leaves the group, so that other members get the partitions at once. Commits the positions
-    /// before that, unless `auto_commit` is off.
+    /// Leaves the group, so that other members get the partitions at once. Unless `auto_commit` is
+    /// off, it first commits the records of all polls but the last, which the program may not have
+    /// finished. If it has, call [`GroupConsumer::commit`] before, or they are read again.
     pub async fn close(mut self) -> Result<(), GroupError> {
-        let committed = if self.config.auto_commit.is_some() && self.is_in() {
-            self.commit().await
-        } else {
-            self.send_commit(BTreeMap::new()).await
-        };
+        let commits = self.config.auto_commit.is_some() && self.is_in();
+        let offsets = if commits { self.processed_offsets() } else { BTreeMap::new() };
+        let committed = self.send_commit(offsets).await;
         self.closing.cancel();
         if let Some(member) = self.member.take() {
             // The task ends by itself: leaving has a time limit.
@@ -452,6 +484,16 @@ impl GroupConsumer {
         offsets
     }
 
+    /// The offsets after the processed records, where those are not committed yet.
+    fn processed_offsets(&self) -> BTreeMap<TopicPartition, OffsetToCommit> {
+        let due = self.owned.iter().filter_map(|(id, owned)| {
+            // The program may have sought back, to process records again.
+            let offset = owned.processed.min(self.position(&owned.topic, id.partition)?);
+            (owned.committed != Some(offset)).then(|| (*id, to_commit(*id, offset, String::new())))
+        });
+        due.collect()
+    }
+
     /// Records which offsets were sent to be committed, and whether that is confirmed.
     fn record_sent(
         &mut self,
@@ -460,6 +502,7 @@ impl GroupConsumer {
     ) {
         for (id, one) in offsets {
             if let Some(owned) = self.owned.get_mut(id) {
+                owned.processed = one.offset;
                 owned.asked = Some(one.offset);
                 owned.committed = is_confirmed.then_some(one.offset);
             }

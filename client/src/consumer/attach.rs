@@ -124,17 +124,31 @@ impl Consumer {
         };
         for (at, answer) in wanted.into_iter().zip(answers) {
             match answer {
-                Ok(listed) => {
-                    let slot = self.slots.get_mut(at);
-                    slot.position = listed.offset;
-                    slot.position_of = None;
-                    slot.reset = None;
-                }
+                Ok(listed) => self.reset_position(at, listed.offset)?,
                 Err(error) => {
                     self.leaders_stale = true;
                     self.retry_or_fail(at, to_consume_error(error))?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Moves a position that was out of range to the offset that was looked up for it.
+    fn reset_position(&mut self, at: usize, found: Offset) -> Result<(), ConsumeError> {
+        let slot = self.slots.get_mut(at);
+        let is_log_start = slot.reset.take() == Some(OffsetSpec::Earliest);
+        let offsets = slot.position..found;
+        if is_log_start && offsets.is_empty() && self.config.out_of_range == OutOfRange::Latest {
+            // No gap: the position is beyond the end.
+            slot.reset = Some(OffsetSpec::Latest);
+            return Ok(());
+        }
+        slot.position = found;
+        slot.position_of = None;
+        if self.reports_gaps && !offsets.is_empty() {
+            let topic = slot.topic.clone();
+            return Err(ConsumeError::Gap { topic, partition: slot.partition, offsets });
         }
         Ok(())
     }
@@ -307,8 +321,8 @@ impl Consumer {
                         message,
                     });
                 }
-                OutOfRange::Earliest => OffsetSpec::Earliest,
-                OutOfRange::Latest => OffsetSpec::Latest,
+                OutOfRange::Latest if !self.reports_gaps => OffsetSpec::Latest,
+                OutOfRange::Earliest | OutOfRange::Latest => OffsetSpec::Earliest,
             };
             tracing::warn!(%topic, partition, offset, ?go_on_at, "the position is out of range");
             self.slots.get_mut(at).reset = Some(go_on_at);

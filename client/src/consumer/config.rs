@@ -67,7 +67,7 @@ pub struct ConsumerConfig {
     pub verify_crc: bool,
     /// Which records of transactions to return. With [`Isolation::ReadCommitted`], records of
     /// aborted transactions are left out, and records after an open transaction wait for its end.
-    /// Default: [`Isolation::ReadUncommitted`], as in Kafka.
+    /// Default: [`Isolation::ReadCommitted`].
     pub isolation: Isolation,
 }
 
@@ -82,7 +82,7 @@ impl Default for ConsumerConfig {
             poll_records_max: 4096,
             out_of_range: OutOfRange::Error,
             verify_crc: true,
-            isolation: Isolation::ReadUncommitted,
+            isolation: Isolation::ReadCommitted,
         }
     }
 }

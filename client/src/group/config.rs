@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use crate::consumer::ConsumerConfig;
 
-/// Where to start a partition for which the group has committed no offset, or one that no longer
-/// exists.
+/// Where to start a partition for which the group has committed no offset, or one beyond its end.
+///
+/// If the records at the group's offset were deleted, a poll returns
+/// [`ConsumeError::Gap`](crate::ConsumeError::Gap), and the next one continues at the first record
+/// that still exists. With [`StartAt::Error`], polls fail until the program seeks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartAt {
     /// At the first record that still exists.

@@ -178,7 +178,9 @@ impl GroupConsumer {
             if assigned.contains(&partition) && self.position(&place.0, place.1).is_none() {
                 self.consumer.hold(&topic, partition, offset);
                 let committed = is_committed.then_some(offset);
-                self.owned.insert(partition, OwnedPartition { topic, asked: committed, committed });
+                let owned =
+                    OwnedPartition { topic, processed: offset, asked: committed, committed };
+                self.owned.insert(partition, owned);
                 names.push(place);
             }
         }

@@ -104,6 +104,11 @@ impl CoordinatorState {
 }
 
 impl BrokerState {
+    fn end_transaction(&self, producer: ProducerIdentity, commit: bool) {
+        locked(&self.shared.topics).end_transaction(producer.producer_id, commit);
+        self.shared.changed();
+    }
+
     /// Answers a request to a coordinator. `refused`: the error for the first partition, in answers
     /// that have outcomes per partition.
     pub(super) fn coordinate(
@@ -123,8 +128,11 @@ impl BrokerState {
                 let producer_id = self.shared.next_producer_id();
                 let producer = ProducerIdentity { producer_id, epoch: 0 };
                 if let Some(transaction) = request.transaction {
-                    let ids = &mut locked(&self.coordinator).transactional_ids;
-                    ids.insert(transaction.transactional_id, producer);
+                    let id = transaction.transactional_id;
+                    let fenced = locked(&self.coordinator).transactional_ids.insert(id, producer);
+                    if let Some(fenced) = fenced {
+                        self.end_transaction(fenced, false);
+                    }
                 }
                 head(frame, &Ok(InitProducerIdResponse { producer }))
             }
@@ -153,6 +161,7 @@ impl BrokerState {
             }
             Api::EndTransaction => {
                 let request: EndTransactionRequest = decode(frame)?;
+                self.end_transaction(request.producer, request.commit);
                 let epoch = request.producer.epoch + 1;
                 let producer = ProducerIdentity { epoch, ..request.producer };
                 head(frame, &Ok(EndTransactionResponse { producer }))

@@ -9,8 +9,9 @@ use tidemark_protocol::{
     ids::NO_TIMESTAMP,
     limits::BATCH_BYTES_MAX,
     messages::{
-        Durability, FetchedPartition, ListOffsetsPartition, ListedOffset, OffsetQuery,
-        PartitionMetadata, ProducePartition, ProduceReceipt, TopicMetadata, TopicSettings,
+        AbortedRecords, Durability, FetchedPartition, Isolation, ListOffsetsPartition,
+        ListedOffset, OffsetQuery, PartitionMetadata, ProducePartition, ProduceReceipt, StablePart,
+        TopicMetadata, TopicSettings,
     },
 };
 
@@ -37,6 +38,9 @@ struct Log {
     start: Offset,
     end: Offset,
     producers: BTreeMap<i64, Producer>,
+    /// The first offset of each producer's open transaction.
+    open: BTreeMap<i64, Offset>,
+    aborted: Vec<AbortedRecords>,
 }
 
 /// A producer's state in one partition.
@@ -57,11 +61,21 @@ impl Default for Log {
             start: 0,
             end: 0,
             producers: BTreeMap::new(),
+            open: BTreeMap::new(),
+            aborted: Vec::new(),
         }
     }
 }
 
 impl Log {
+    /// Exclusive end of what a reader with this isolation may read.
+    fn readable_end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::ReadUncommitted => self.end,
+            Isolation::ReadCommitted => self.open.values().copied().min().unwrap_or(self.end),
+        }
+    }
+
     /// The offset of a batch that was written before. Otherwise registers it as the producer's next
     /// one.
     fn find_duplicate(&mut self, header: &BatchHeader) -> Result<Option<Offset>, Failure> {
@@ -203,6 +217,9 @@ impl Topics {
                 base_offset = offset;
                 break;
             }
+            if batch.header.is_transactional() {
+                log.open.entry(batch.header.producer_id).or_insert(log.end);
+            }
             let mut bytes = BytesMut::from(&batch.bytes()[..]);
             stamp(&mut bytes, log.end, log.epoch);
             let stored = Batch::parse(&mut bytes.freeze()).expect("it was parsed before");
@@ -220,6 +237,18 @@ impl Topics {
         })
     }
 
+    /// Ends the producer's open transaction in all partitions. It writes no markers.
+    pub(super) fn end_transaction(&mut self, producer_id: i64, commit: bool) {
+        for log in self.by_name.values_mut().flat_map(|topic| &mut topic.partitions) {
+            if let Some(first_offset) = log.open.remove(&producer_id)
+                && !commit
+            {
+                let last_offset = log.end - 1;
+                log.aborted.push(AbortedRecords { producer_id, first_offset, last_offset });
+            }
+        }
+    }
+
     /// Batches from `offset` on, about `max_bytes`, at least one if there is one.
     pub(super) fn read(
         &self,
@@ -228,6 +257,7 @@ impl Topics {
         partition: TopicPartition,
         offset: Offset,
         max_bytes: usize,
+        isolation: Isolation,
     ) -> Result<(FetchedPartition, Bytes, Offset), Failure> {
         let log = self.log(partition)?;
         log.check_leader(at, epoch)?;
@@ -237,7 +267,9 @@ impl Topics {
         }
         let mut payload = BytesMut::new();
         let mut next = offset;
-        for batch in log.batches.iter().filter(|batch| batch.header.next_offset() > offset) {
+        let end = log.readable_end(isolation);
+        let is_wanted = |batch: &&Batch| (offset + 1..=end).contains(&batch.header.next_offset());
+        for batch in log.batches.iter().filter(is_wanted) {
             if !payload.is_empty() && payload.len() + batch.bytes().len() > max_bytes {
                 break;
             }
@@ -249,7 +281,8 @@ impl Topics {
             log_start_offset: log.start,
             leader_epoch: log.epoch,
             batch_bytes: u32::try_from(payload.len()).expect("tests are small"),
-            stable: None,
+            stable: (isolation == Isolation::ReadCommitted)
+                .then(|| StablePart { last_stable_offset: end, aborted: log.aborted.clone() }),
         };
         Ok((fetched, payload.freeze(), next))
     }
@@ -258,6 +291,7 @@ impl Topics {
         &self,
         at: BrokerId,
         question: &ListOffsetsPartition,
+        isolation: Isolation,
     ) -> Result<ListedOffset, Failure> {
         let log = self.log(question.partition)?;
         log.check_leader(at, question.leader_epoch)?;
@@ -272,7 +306,9 @@ impl Topics {
                 .max_by_key(|record| record.timestamp_ms)
                 .map(|record| (record.offset, record.timestamp_ms)),
         };
-        let (offset, timestamp_ms) = found.unwrap_or((log.end, NO_TIMESTAMP));
+        let end = log.readable_end(isolation);
+        let found = found.filter(|(offset, _)| *offset <= end);
+        let (offset, timestamp_ms) = found.unwrap_or((end, NO_TIMESTAMP));
         Ok(ListedOffset { offset, timestamp_ms, leader_epoch: log.epoch })
     }
 

@@ -20,9 +20,9 @@ use tidemark_protocol::{
     messages::{
         Acks, AddPartitionsRequest, AddPartitionsResponse, CheckRightResponse, CreateTopicRequest,
         CreateTopicResponse, CreditHeader, DeleteRecordsRequest, DeleteRecordsResponse,
-        DeleteTopicRequest, DeleteTopicResponse, FetchRequest, FetchResponse, ListOffsetsRequest,
-        ListOffsetsResponse, MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse,
-        PushHeader, SubscribeRequest, SubscribeResponse, SubscribedPartition,
+        DeleteTopicRequest, DeleteTopicResponse, FetchRequest, FetchResponse, Isolation,
+        ListOffsetsRequest, ListOffsetsResponse, MetadataRequest, MetadataResponse, ProduceRequest,
+        ProduceResponse, PushHeader, SubscribeRequest, SubscribeResponse, SubscribedPartition,
     },
 };
 use tokio::{
@@ -212,6 +212,7 @@ impl Connection {
                         part.partition,
                         part.offset,
                         left,
+                        request.isolation,
                     )
                 };
                 outcomes.push(read.map(|(mut fetched, bytes, _)| {
@@ -242,7 +243,8 @@ impl Connection {
                 Err(Failure::new(code, "injected"))
             } else {
                 let (at, epoch) = (self.state.id, part.leader_epoch);
-                locked(&self.state.shared.topics).read(at, epoch, part.partition, part.offset, 0)
+                let topics = locked(&self.state.shared.topics);
+                topics.read(at, epoch, part.partition, part.offset, 0, request.isolation)
             };
             if read.is_ok() {
                 positions.push((part.partition, part.offset));
@@ -265,6 +267,7 @@ impl Connection {
             correlation: frame.correlation,
             credit: credit.clone(),
             max_push_bytes: request.max_push_bytes as usize,
+            isolation: request.isolation,
         };
         let stopped = stop.clone();
         tasks::spawn("fake-subscription", "", async move {
@@ -333,7 +336,7 @@ impl Connection {
             }
             Api::ListOffsets => {
                 let request: ListOffsetsRequest = decode(frame)?;
-                let list = |question| locked(topics).list(at, question);
+                let list = |question| locked(topics).list(at, question, request.isolation);
                 let partitions = request.partitions.iter().map(list).collect();
                 head(frame, &Ok(ListOffsetsResponse { partitions }))
             }
@@ -393,6 +396,7 @@ struct PushTask {
     correlation: u32,
     credit: Arc<Credit>,
     max_push_bytes: usize,
+    isolation: Isolation,
 }
 
 impl PushTask {
@@ -412,8 +416,14 @@ impl PushTask {
                 let max_bytes = self.max_push_bytes;
                 self.state.wait_unpaused().await;
                 let broker = self.state.id;
-                let read = locked(&self.state.shared.topics)
-                    .read(broker, None, *partition, *offset, max_bytes);
+                let read = locked(&self.state.shared.topics).read(
+                    broker,
+                    None,
+                    *partition,
+                    *offset,
+                    max_bytes,
+                    self.isolation,
+                );
                 let (outcome, payload) = match read {
                     Ok((_, payload, _)) if payload.is_empty() => continue,
                     Ok((fetched, payload, next)) => {
