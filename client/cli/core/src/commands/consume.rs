@@ -7,6 +7,8 @@ mod filter;
 mod group;
 mod idle;
 mod last;
+mod omissions;
+mod outbox;
 mod print;
 mod queue;
 mod reader;
@@ -41,6 +43,7 @@ use crate::{
 use decode::DecodeArgs;
 use filter::{Filter, FilterArgs};
 use last::LAST_MAX;
+use omissions::Stall;
 use print::{Printed, Printer};
 pub use reader::closed as reader_closed;
 use rows::Rows;
@@ -75,6 +78,14 @@ Examples:
 /// with -e, after a number of records with -n, and at the end of a range such as 100:200 (or of the
 /// topic, if that comes first). Prints each value unchanged, followed by a newline.
 ///
+/// Records of aborted transactions are skipped, and those behind an open transaction wait for its end;
+/// -e stops before an open transaction, and says so. A read with an end names the partitions that it
+/// could not read, and exits with 7.
+///
+/// With --group or --queue, a record counts as done once it has left standard output. A pipe gets one
+/// record at a time, and closing it is an error. Records that were deleted before the group read them
+/// are named, and the exit code is 7.
+///
 /// On a terminal, or with --decode, keys and values that name a schema in the registry are printed and
 /// searched as JSON.
 ///
@@ -83,9 +94,10 @@ Examples:
 /// '{"at":"%d","key":%k{json},"value":%v}\n'`.
 ///
 /// With -o csv, each value that is a JSON object becomes a row, in the form that `tidemark produce
-/// --csv` reads. The first record's fields define the columns. Other values are printed after their
-/// keys. Text that starts with =, +, - or @ is prefixed with an apostrophe, so that spreadsheets do
-/// not evaluate it.
+/// --csv` reads. Other values are printed after their keys. A read with an end prints all rows at that
+/// end, with a column for every field. Otherwise, and with --group, --queue or --rate, the header names
+/// the fields of the first records, and a warning names each later column. Text that starts with =, +, -
+/// or @ and is no number is prefixed with an apostrophe, so that spreadsheets do not evaluate it.
 #[derive(Debug, Args)]
 #[command(
     after_help = EXAMPLES,
@@ -146,9 +158,12 @@ pub struct ConsumeArgs {
     #[arg(short = 'Z', long)]
     null: bool,
 
-    /// Skip aborted transactions and wait for open ones to end (`isolation.level=read_committed`);
-    /// --exit-at-end stops before an open one
-    #[arg(long)]
+    /// Also print the records of open and aborted transactions (`isolation.level=read_uncommitted`)
+    #[arg(long, conflicts_with = "read_committed")]
+    read_uncommitted: bool,
+
+    /// Print only committed records, which is the default
+    #[arg(long, hide = true)]
     read_committed: bool,
 
     /// Read from replicas in this rack or availability zone, where there are any (`client.rack`)
@@ -209,7 +224,7 @@ impl Pace {
 
 impl ConsumeArgs {
     fn isolation(&self) -> Isolation {
-        if self.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
+        if self.read_uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
     }
 
     fn consumer(&self, client: &Client) -> Consumer {
@@ -228,48 +243,66 @@ async fn consume(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliEr
     if args.exit_at_end && range.to.is_none() && !has_group || args.last.is_some() {
         range.to = Some(Point::End);
     }
-    let ends = if args.follow { Ends::Eventually } else { Ends::Now };
     let mut printer = printer(session, &args)?;
     if let Some(url) = &args.from {
-        return Box::pin(bucket::run(url, &args, range, printer)).await;
+        let outcome = Box::pin(bucket::run(url, &args, range, &mut printer)).await;
+        return printer.finish().and(outcome);
     }
     let client = session.client().await?;
     if !args.meta_only {
         printer.decode_with(args.decode.decoding(&client, printer.is_terminal()));
     }
     if let Some(group) = &args.group {
-        return group::run(&client, &args, group, range, printer).await;
+        return Box::pin(group::run(&client, &args, group, range, printer)).await;
     }
     if let Some(group) = &args.queue.group {
         return Box::pin(queue::run(session, &client, &args, group, range, printer)).await;
     }
     let admin = client.admin().with_isolation(args.isolation());
     args.topics = pattern::expand(&admin, &args.topics).await?;
+    let ends = if args.follow { Ends::Eventually } else { Ends::Now };
     let may_lack_starts = args.last.is_some() || !starts::counts_from_start(range);
-    let (topics, only) = (&args.topics, &args.partition);
-    let mut slices = Slices::look_up(&admin, topics, only, range, ends, may_lack_starts).await?;
+    let mut slices =
+        Slices::look_up(&admin, &args.topics, &args.partition, range, ends, may_lack_starts)
+            .await?;
     if let Some(count) = args.last {
-        last::print(&client, &args, &slices, count, &mut printer).await?;
+        let printed =
+            last::print(&client, &args, &slices, count, session.timeout, &mut printer).await;
+        conclude(printed, &slices)?;
         if !args.follow {
             return Ok(Exit::Success);
         }
         slices.follow();
     }
-    if slices.is_done() || args.num == Some(0) {
-        return Ok(Exit::Success);
+    let outcome = read(&client, &mut slices, &args, session.timeout, &mut printer).await;
+    conclude(printer.finish().and(outcome), &slices)
+}
+
+/// Reports what a read has left out, in addition to its own error.
+fn conclude<T>(outcome: Result<T, CliError>, slices: &Slices) -> Result<T, CliError> {
+    let omitted = slices.omissions.conclude();
+    if let (Err(_), Err(omitted)) = (&outcome, &omitted) {
+        omitted.report();
     }
-    client.check_advertised().await?;
-    let consumer = assigned(args.consumer(&client), &slices).await?;
-    read(consumer, slices, &args, printer).await
+    outcome.and_then(|value| omitted.map(|()| value))
 }
 
 /// Prints the records of the slices as they come.
 async fn read(
-    mut consumer: Consumer,
-    mut slices: Slices,
+    client: &Client,
+    slices: &mut Slices,
     args: &ConsumeArgs,
-    mut printer: Printer,
+    timeout: Option<Duration>,
+    printer: &mut Printer,
 ) -> Result<Exit, CliError> {
+    if slices.is_done() || args.num == Some(0) {
+        return Ok(Exit::Success);
+    }
+    client.check_advertised().await?;
+    let mut consumer = assigned(args.consumer(client), slices).await?;
+    let has_end = slices.record_count().is_some();
+    let is_bounded = has_end || args.num.is_some();
+    let mut stall = (has_end && !args.follow).then(|| Stall::new(timeout));
     let pace = Pace::new(args.rate);
     let mut progress = Progress::new(args.num.or_else(|| slices.record_count()));
     let mut stop = Stop::new()?;
@@ -283,10 +316,8 @@ async fn read(
             } => polled,
             () = &mut reader_closed => return Ok(Exit::Success),
             exit = stop.next() => {
-                printer.flush()?;
                 // A signal is the normal end of following a topic, but interrupts a bounded read.
-                let bounded = args.num.is_some() || slices.record_count().is_some();
-                return Ok(if bounded { exit } else { Exit::Success });
+                return Ok(if is_bounded { exit } else { Exit::Success });
             }
         };
         let batches = match polled {
@@ -310,15 +341,20 @@ async fn read(
                 continue;
             }
             if printer.print(&batch, slice, args.num).await? == Printed::Enough {
-                printer.flush()?;
                 return Ok(Exit::Success);
             }
+        }
+        if !is_bounded || args.rate.is_some() {
+            printer.settle_columns()?;
         }
         printer.flush()?;
         // Also moves past markers and aborted records, for which no batch is returned.
         slices.advance(|topic, partition| consumer.position(topic, partition));
         if slices.is_done() || printer.reader_has_closed() {
             return Ok(Exit::Success);
+        }
+        if let Some(stall) = &mut stall {
+            stall.check(slices.passed(), slices.open())?;
         }
         if !printer.is_terminal() {
             let position = if args.num.is_some() { printer.records() } else { slices.passed() };
@@ -337,7 +373,7 @@ fn printer(session: &Session, args: &ConsumeArgs) -> Result<Printer, CliError> {
             return Err(CliError::usage("--meta-only cannot be printed as CSV")
                 .with_hint("use -f '%t,%p,%o,%d,%K,%V\\n'"));
         }
-        (Format::Csv, None) => print::Style::Csv(Rows::new(session.output.headers)),
+        (Format::Csv, None) => print::Style::Csv(Rows::new(session.output.headers).into()),
         (Format::Json, None) if args.meta_only => print::Style::JsonMetadata,
         (Format::Json, None) => print::Style::Json,
         (Format::Table | Format::Wide, Some(template)) => print::Style::Template(template.clone()),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use tidemark_client::{Client, ConsumerConfig, Position, Transport};
+use tidemark_client::{Client, ConsumerConfig, Isolation, Position, Transport};
 use tidemark_protocol::batch::BatchError;
 
 use super::{BenchTopic, Setup, Volume, produce, report::BenchReport};
@@ -54,7 +54,10 @@ pub(super) async fn measure(
     let total = slices.record_count().unwrap_or(0);
     let wanted = args.volume.records.filter(|_| !subject.created).map_or(total, |n| n.min(total));
     let transport = if args.fetch { Transport::Fetch } else { Transport::Push };
-    let mut consumer = client.consumer(ConsumerConfig { transport, ..ConsumerConfig::default() });
+    // The slices end at the high watermarks.
+    let isolation = Isolation::ReadUncommitted;
+    let mut consumer =
+        client.consumer(ConsumerConfig { transport, isolation, ..ConsumerConfig::default() });
     let started = Instant::now();
     let open = slices.open().map(|(topic, partition, at)| (topic, partition, Position::Offset(at)));
     consumer.assign(open.collect::<Vec<_>>()).await?;

@@ -38,7 +38,7 @@ pub(super) async fn run(
     url: &str,
     args: &ConsumeArgs,
     range: Range,
-    mut printer: Printer,
+    printer: &mut Printer,
 ) -> Result<Exit, CliError> {
     let source = Source::open(url).await?;
     let (bucket, cluster) = (&source.bucket, source.one_cluster()?);
@@ -74,7 +74,7 @@ pub(super) async fn run(
             problems.extend(problem);
             let (entries, topic) = (bucket.entries(&manifest).await?, topic.name.as_str().into());
             let backup = Backup { bucket, topic, partition, dir, manifest, entries };
-            let printed = backup.print(args, range, &mut printer, &mut progress, pace).await;
+            let printed = backup.print(args, range, printer, &mut progress, pace).await;
             printer.flush()?;
             if printed? == Printed::Enough {
                 return conclude(&problems);
@@ -135,7 +135,7 @@ impl Backup<'_> {
         let mut objects = pin!(self.objects(|entry| is_in_range(entry) && !entry.is_gap));
         while let Some((entry, object)) = objects.try_next().await? {
             let batches = object.batches(from.max(entry.base), to.min(entry.end));
-            for batch in batches.filter(|batch| !args.read_committed || is_visible(entry, batch)) {
+            for batch in batches.filter(|batch| args.read_uncommitted || is_visible(entry, batch)) {
                 let (topic, partition) = (Arc::clone(&self.topic), self.partition);
                 let batch =
                     ConsumedBatch { topic, partition, batch, position: from, high_watermark: end };
@@ -143,7 +143,7 @@ impl Backup<'_> {
                     return Ok(Printed::Enough);
                 }
                 if args.rate.is_some() {
-                    printer.flush()?;
+                    printer.finish()?;
                     pace.wait(printer.records()).await;
                 }
             }

@@ -1,14 +1,13 @@
 //! `tidemark consume --group`: read as a member of a consumer group.
 //!
-//! Printed records are committed before more are fetched. If this process dies, another member
-//! prints the records that were not committed; only those printed since the last commit appear
-//! twice. "Printed" means written to standard output: records still in a pipe when its reader exits
-//! count as read. To read a fixed number of records, use `-n` rather than `| head`.
+//! A record is committed once it has left standard output; see [`super::outbox`]. If this process dies,
+//! another member prints the records that were not committed, so those printed since the last commit
+//! appear twice.
 
-use std::{collections::BTreeMap, pin::pin, sync::Arc};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use tidemark_client::{
-    Client, ConsumeError, ConsumedRecord, GroupConfig, GroupConsumer, GroupError, Rebalance,
+    Admin, Client, ConsumeError, ConsumedRecord, GroupConfig, GroupConsumer, GroupError, Rebalance,
     StartAt,
 };
 use tidemark_protocol::{Offset, PartitionIndex};
@@ -16,12 +15,14 @@ use tidemark_protocol::{Offset, PartitionIndex};
 use super::{
     ConsumeArgs, POLL_WAIT, Pace,
     idle::Idle,
-    print::{Printed, Printer},
+    omissions::Omissions,
+    outbox::{Delivery, Outbox},
+    print::Printer,
     reader,
 };
 use crate::{
     exit::{CliError, Exit},
-    format::{output, progress::Progress},
+    format::{output, progress::Progress, quantity},
     pattern,
     position::{Point, Range},
     session,
@@ -31,7 +32,23 @@ use crate::{
 /// Most records between two commits.
 const RECORDS_PER_COMMIT_MAX: usize = 4096;
 
-type Places = BTreeMap<(Arc<str>, PartitionIndex), Offset>;
+type Partition = (Arc<str>, PartitionIndex);
+type Places = BTreeMap<Partition, Offset>;
+
+/// A member, and the records that it has polled but not committed.
+struct Reading<'a> {
+    args: &'a ConsumeArgs,
+    admin: Admin,
+    member: GroupConsumer,
+    /// Each record with the offset that commits it.
+    outbox: Outbox<(Partition, Offset)>,
+    idle: Idle,
+    /// Where the partitions ended when they were assigned.
+    ends: Option<Places>,
+    omissions: Omissions,
+    /// Offsets that were deleted before the group read them.
+    missed: u64,
+}
 
 /// Reads as a member of the group until the command ends.
 pub(super) async fn run(
@@ -39,7 +56,7 @@ pub(super) async fn run(
     args: &ConsumeArgs,
     group: &str,
     range: Range,
-    mut printer: Printer,
+    printer: Printer,
 ) -> Result<Exit, CliError> {
     let mut config = config(args, group, range)?;
     let is_named = |name: &&String| !pattern::is_pattern(name);
@@ -54,53 +71,152 @@ pub(super) async fn run(
         return Ok(Exit::Success);
     }
     client.check_advertised().await?;
-    let mut idle = Idle::new(admin, group, topics);
     let wait = |why: &str| output::note(format_args!("waiting: {why}"));
-    let mut member = client.group_consumer(config).on_rebalance(announce).on_waiting(wait);
-    let mut progress = Progress::new(args.num);
-    let pace = Pace::new(args.rate);
-    let mut stop = Stop::new()?;
-    let mut reader_closed = pin!(reader::closed());
-    let mut ends: Option<Places> = None;
-    let exit = loop {
-        let records = tokio::select! {
-            records = async {
-                pace.wait(printer.records()).await;
-                member.poll(POLL_WAIT).await
-            } => records?,
-            () = &mut reader_closed => break Exit::Success,
-            exit = stop.next() => {
-                let bounded = args.num.is_some() || args.exit_at_end;
-                break if bounded { exit } else { Exit::Success };
-            }
-        };
-        let (printed, done) = print(&mut printer, records, args.num).await?;
-        printer.flush()?;
-        if printer.reader_has_closed() {
-            // Some records could not be written. Do not commit them: another member will print
-            // them.
-            break Exit::Success;
-        }
-        // Also commits past markers and aborted records, for which no record is returned.
-        report_refusal(match done {
-            Printed::Enough => member.commit_offsets(offsets(printed)).await,
-            Printed::More => member.commit().await,
-        })?;
-        if done == Printed::Enough {
-            break Exit::Success;
-        }
-        let is_idle = idle.check(&member).await;
-        if args.exit_at_end
-            && (is_at_end(&member, &mut ends).await? || is_idle && idle.is_at_end().await?)
-        {
-            break Exit::Success;
-        }
-        if !printer.is_terminal() {
-            progress.update(printer.records(), printer.records(), printer.bytes());
-        }
+    let mut reading = Reading {
+        args,
+        idle: Idle::new(admin.clone(), group, topics),
+        admin,
+        member: client.group_consumer(config).on_rebalance(announce).on_waiting(wait),
+        outbox: Outbox::new(printer, args.num),
+        ends: None,
+        omissions: Omissions::default(),
+        missed: 0,
     };
-    member.close().await?;
+    let outcome = reading.run().await;
+    let closed = reading.member.close().await;
+    let exit = outcome?;
+    closed?;
+    reading.omissions.report_hidden();
+    if reading.missed > 0 {
+        let missed = quantity::counted(reading.missed, "offset");
+        let message =
+            format!("group `{group}` has missed {missed} that retention or a trim deleted");
+        return Err(CliError::new(Exit::Partial, message)
+            .with_hint("consume sooner, or raise the topic's retention"));
+    }
     Ok(exit)
+}
+
+impl Reading<'_> {
+    async fn run(&mut self) -> Result<Exit, CliError> {
+        let mut progress = Progress::new(self.args.num);
+        let pace = Pace::new(self.args.rate);
+        let mut stop = Stop::new()?;
+        let mut reader_closed = pin!(reader::closed());
+        let mut is_pending = false;
+        loop {
+            tokio::select! {
+                biased;
+                exit = stop.next() => {
+                    let is_bounded = self.args.num.is_some() || self.args.exit_at_end;
+                    return Ok(if is_bounded { exit } else { Exit::Success });
+                }
+                // With -e, the reader may have taken the last record. A write tells if it has not.
+                () = &mut reader_closed, if !is_pending && !self.args.exit_at_end => {
+                    return Err(reader::closed_error());
+                }
+                polled = self.poll(pace, is_pending) => polled?,
+            }
+            let delivery = self.deliver().await?;
+            is_pending = delivery == Delivery::Pending;
+            match delivery {
+                Delivery::Closed => return Err(reader::closed_error()),
+                Delivery::Enough => return Ok(Exit::Success),
+                Delivery::Complete if self.is_done().await? => return Ok(Exit::Success),
+                Delivery::Complete | Delivery::Pending => {}
+            }
+            let printer = self.outbox.printer();
+            if !printer.is_terminal() {
+                progress.update(printer.records(), printer.records(), printer.bytes());
+            }
+        }
+    }
+
+    /// Fetches more records. While earlier ones are pending, it only takes part in rebalances.
+    async fn poll(&mut self, pace: Pace, is_pending: bool) -> Result<(), CliError> {
+        for (topic, partition) in self.member.assignment() {
+            if is_pending {
+                self.member.pause(&topic, partition)?;
+            } else {
+                self.member.resume(&topic, partition)?;
+            }
+        }
+        pace.wait(self.outbox.printer().records()).await;
+        let wait = if is_pending { Duration::ZERO } else { POLL_WAIT };
+        let records = match self.member.poll(wait).await {
+            Err(GroupError::Consume(ref gap @ ConsumeError::Gap { ref offsets, .. })) => {
+                output::note(format_args!("warning: {gap}"));
+                self.missed += offsets.end - offsets.start;
+                Vec::new()
+            }
+            records => records?,
+        };
+        self.outbox.retain(|((topic, index), _)| self.member.position(topic, *index).is_some());
+        self.outbox.extend(records.into_iter().map(|record: ConsumedRecord| {
+            let next = ((Arc::clone(&record.topic), record.partition), record.offset + 1);
+            (record, next)
+        }));
+        Ok(())
+    }
+
+    /// Prints records, and commits those that have left standard output.
+    async fn deliver(&mut self) -> Result<Delivery, CliError> {
+        let mut taken = Vec::new();
+        let delivery = self.outbox.deliver(&mut taken).await;
+        let committed = if delivery == Ok(Delivery::Complete) {
+            // Also commits past markers and aborted records, for which no record is returned.
+            self.member.commit().await
+        } else {
+            let mut places = Places::new();
+            places.extend(taken);
+            places.retain(|(topic, index), _| self.member.position(topic, *index).is_some());
+            self.member.commit_offsets(offsets(places)).await
+        };
+        report_refusal(committed)?;
+        delivery
+    }
+
+    /// Whether the command is to exit at the end, and has reached it.
+    async fn is_done(&mut self) -> Result<bool, CliError> {
+        let is_idle = self.idle.check(&self.member).await;
+        Ok(self.args.exit_at_end
+            && (self.is_at_end().await? || is_idle && self.idle.is_at_end().await?))
+    }
+
+    /// Whether all records that existed when the partitions were assigned are printed.
+    async fn is_at_end(&mut self) -> Result<bool, CliError> {
+        let assigned = self.member.assignment();
+        if assigned.is_empty() || !self.member.has_begun() {
+            self.ends = None;
+            return Ok(false);
+        }
+        if !self.ends.as_ref().is_some_and(|ends| ends.keys().eq(&assigned)) {
+            self.ends = self.look_up_ends(&assigned).await?;
+        }
+        let is_read = |((topic, index), end): (&Partition, &Offset)| {
+            self.member.position(topic, *index).is_some_and(|position| position >= *end)
+        };
+        Ok(self.ends.as_ref().is_some_and(|ends| ends.iter().all(is_read)))
+    }
+
+    /// `None`: a topic was deleted, and the group will revoke its partitions.
+    async fn look_up_ends(&mut self, assigned: &[Partition]) -> Result<Option<Places>, CliError> {
+        self.omissions = Omissions::default();
+        for of_topic in assigned.chunk_by(|left, right| left.0 == right.0) {
+            let partitions: Vec<_> = of_topic.iter().map(|(_, index)| *index).collect();
+            self.omissions.probe(&self.admin, &of_topic[0].0, &partitions).await?;
+        }
+        let found = match self.member.end_offsets().await {
+            Err(GroupError::Consume(ConsumeError::UnknownTopic { .. })) => return Ok(None),
+            found => found?,
+        };
+        let mut ends = Places::new();
+        for (topic, partition, end) in found {
+            self.omissions.ends_at(&topic, partition, end);
+            ends.insert((topic, partition), end);
+        }
+        Ok(Some(ends))
+    }
 }
 
 fn config(args: &ConsumeArgs, group: &str, range: Range) -> Result<GroupConfig, CliError> {
@@ -126,7 +242,7 @@ fn config(args: &ConsumeArgs, group: &str, range: Range) -> Result<GroupConfig, 
     config.start_at = start_at;
     config.instance.clone_from(&args.instance);
     config.rack.clone_from(&args.rack);
-    // Only printed records are committed.
+    // Only records that have left standard output are committed.
     config.auto_commit = None;
     config.consumer.isolation = args.isolation();
     // With a rate, commit a few times per second, so that the group's lag changes smoothly.
@@ -136,28 +252,8 @@ fn config(args: &ConsumeArgs, group: &str, range: Range) -> Result<GroupConfig, 
     Ok(config)
 }
 
-/// Prints records; returns the next offset of each partition.
-async fn print(
-    printer: &mut Printer,
-    records: Vec<ConsumedRecord>,
-    limit: Option<u64>,
-) -> Result<(Places, Printed), CliError> {
-    let mut printed = Places::new();
-    for record in records {
-        let (place, next) = ((record.topic.clone(), record.partition), record.offset + 1);
-        let done = printer.print_record(record, limit).await?;
-        printed.insert(place, next);
-        if done == Printed::Enough {
-            return Ok((printed, done));
-        }
-    }
-    Ok((printed, Printed::More))
-}
-
-fn offsets(printed: Places) -> impl Iterator<Item = (Arc<str>, PartitionIndex, Offset, String)> {
-    printed
-        .into_iter()
-        .map(|((topic, partition), offset)| (topic, partition, offset, String::new()))
+fn offsets(taken: Places) -> impl Iterator<Item = (Arc<str>, PartitionIndex, Offset, String)> {
+    taken.into_iter().map(|((topic, partition), offset)| (topic, partition, offset, String::new()))
 }
 
 /// Reports a refused commit and continues.
@@ -173,31 +269,6 @@ fn report_refusal(committed: Result<(), GroupError>) -> Result<(), CliError> {
         }
         Err(error) => Err(error.into()),
     }
-}
-
-/// Whether all records that existed when the partitions were assigned are printed.
-async fn is_at_end(member: &GroupConsumer, ends: &mut Option<Places>) -> Result<bool, CliError> {
-    let assigned = member.assignment();
-    if assigned.is_empty() || !member.has_begun() {
-        *ends = None;
-        return Ok(false);
-    }
-    let is_known = |ends: &Places| {
-        ends.len() == assigned.len() && assigned.iter().all(|it| ends.contains_key(it))
-    };
-    if !ends.as_ref().is_some_and(is_known) {
-        let asked = match member.end_offsets().await {
-            // The topic was deleted; the group will revoke its partitions.
-            Err(GroupError::Consume(ConsumeError::UnknownTopic { .. })) => return Ok(false),
-            asked => asked?,
-        };
-        let found = asked.into_iter().map(|(topic, partition, end)| ((topic, partition), end));
-        *ends = Some(found.collect());
-    }
-    let known = ends.iter().flatten();
-    Ok(known.into_iter().all(|((topic, partition), end)| {
-        member.position(topic, *partition).is_some_and(|position| position >= *end)
-    }))
 }
 
 /// Reports changes of the assignment on standard error.

@@ -1,12 +1,12 @@
 //! `tidemark consume --last`: the newest records across all partitions, in timestamp order.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tidemark_client::{Client, ConsumedRecord, Position};
 use tidemark_formats::newest::{Newest, Windows};
 use tidemark_protocol::PartitionIndex;
 
-use super::{ConsumeArgs, POLL_WAIT, print::Printer, slices::Slices};
+use super::{ConsumeArgs, POLL_WAIT, omissions::Stall, print::Printer, slices::Slices};
 use crate::exit::CliError;
 
 /// Most records that can be asked for: they are sorted in memory.
@@ -20,18 +20,19 @@ pub(super) async fn print(
     args: &ConsumeArgs,
     slices: &Slices,
     count: u64,
+    timeout: Option<Duration>,
     printer: &mut Printer,
 ) -> Result<(), CliError> {
     let ranges = slices.extents().into_iter().map(|(at, (start, end))| (at, start..end));
     let mut newest = Newest::all(ranges.collect(), count.try_into().unwrap_or(usize::MAX));
     while let Some(windows) = newest.wanted() {
-        read(client, args, slices, windows.clone(), &mut newest, printer).await?;
+        read(client, args, slices, windows.clone(), timeout, &mut newest, printer).await?;
         newest.loaded(&windows);
     }
     for record in newest.into_items().into_iter().rev() {
         printer.print_record(record, None).await?;
     }
-    printer.flush()
+    printer.finish()
 }
 
 /// Reads these windows into `newest`.
@@ -40,6 +41,7 @@ async fn read(
     args: &ConsumeArgs,
     slices: &Slices,
     mut unread: Windows<Partition>,
+    timeout: Option<Duration>,
     newest: &mut Newest<Partition, ConsumedRecord>,
     printer: &mut Printer,
 ) -> Result<(), CliError> {
@@ -47,6 +49,7 @@ async fn read(
     let starts =
         unread.iter().map(|((topic, at), it)| (topic.clone(), *at, Position::Offset(it.start)));
     consumer.assign(starts.collect::<Vec<_>>()).await?;
+    let mut stall = Stall::new(timeout);
     loop {
         let finished = unread.extract_if(.., |(topic, at), window| {
             consumer.position(topic, *at).is_none_or(|position| position >= window.end)
@@ -56,6 +59,9 @@ async fn read(
         if unread.is_empty() {
             return Ok(());
         }
+        let next = |(topic, at): &Partition| consumer.position(topic, *at).unwrap_or(0);
+        let left = unread.iter().map(|(partition, window)| window.end - next(partition)).sum();
+        stall.check(left, unread.keys().map(|it| (&*it.0, it.1, next(it))))?;
         let records = match consumer.poll(POLL_WAIT).await {
             Ok(records) => records,
             Err(error) => {

@@ -31,14 +31,14 @@ use crate::{
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// The format of a record.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) enum Style {
     Template(Template),
     /// One JSON object per line: schema `tidemark/record/1`.
     Json,
     /// The same with the sizes of key, value and headers instead of their contents.
     JsonMetadata,
-    Csv(Rows),
+    Csv(Box<Rows>),
 }
 
 /// Whether more records are wanted.
@@ -59,6 +59,8 @@ pub(super) struct Printer {
     buffer: Vec<u8>,
     terminal: bool,
     reader_has_closed: bool,
+    /// A failed write. It has lost records, so no later flush may succeed.
+    failure: Option<CliError>,
     records: u64,
     bytes: u64,
 }
@@ -79,6 +81,7 @@ impl Printer {
             decoding: None,
             buffer: Vec::with_capacity(BUFFER_BYTES),
             reader_has_closed: false,
+            failure: None,
             records: 0,
             bytes: 0,
         }
@@ -147,11 +150,59 @@ impl Printer {
         if self.filter.passes_all() {
             return Ok(true);
         }
-        let ConsumedRecord { topic, partition, offset, timestamp_ms, key, value, headers, .. } =
-            record.clone();
-        let record = Record { offset, timestamp_ms, key, value, headers };
-        let shown = self.shown(&topic, partition, record).await?;
+        let shown = self.shown(&record.topic, record.partition, contents(record.clone())).await?;
         Ok(self.filter.passes(&shown.record))
+    }
+
+    /// Settles the columns of CSV with those of these records, unless they are settled already.
+    pub(super) async fn plan_columns(
+        &mut self,
+        records: impl Iterator<Item = &ConsumedRecord>,
+    ) -> Result<(), CliError> {
+        if !matches!(&self.style, Style::Csv(rows) if !rows.is_settled()) {
+            return Ok(());
+        }
+        for record in records {
+            let shown =
+                self.shown(&record.topic, record.partition, contents(record.clone())).await?;
+            if let Style::Csv(rows) = &mut self.style
+                && self.filter.passes(&shown.record)
+            {
+                rows.plan(&shown.record);
+            }
+        }
+        self.settle_columns()
+    }
+
+    /// Prints the header of CSV, and the rows that were held back for it.
+    pub(super) fn settle_columns(&mut self) -> Result<(), CliError> {
+        let Style::Csv(rows) = &mut self.style else { return Ok(()) };
+        let mut begin = self.buffer.len();
+        let Some(mut released) = rows.settle(&mut self.buffer)? else { return Ok(()) };
+        loop {
+            self.escape_rows(begin);
+            if self.buffer.len() >= BUFFER_BYTES {
+                self.flush()?;
+            }
+            begin = self.buffer.len();
+            if self.reader_has_closed || !released.push_next(&mut self.buffer)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Writes everything that is held back or buffered.
+    pub(super) fn finish(&mut self) -> Result<(), CliError> {
+        self.settle_columns()?;
+        self.flush()
+    }
+
+    /// On a terminal, makes the control characters visible that the buffer has from `begin` on.
+    fn escape_rows(&mut self, begin: usize) {
+        if self.terminal {
+            let rows = self.buffer.split_off(begin);
+            escape::visible_bytes(&rows, &mut self.buffer);
+        }
     }
 
     async fn shown(
@@ -172,10 +223,9 @@ impl Printer {
         record: ConsumedRecord,
         limit: Option<u64>,
     ) -> Result<Printed, CliError> {
-        let ConsumedRecord { topic, partition, offset, timestamp_ms, key, value, headers, .. } =
-            record;
-        let record = Record { offset, timestamp_ms, key, value, headers };
-        let shown = self.shown(&topic, partition, record).await?;
+        let topic = Arc::clone(&record.topic);
+        let partition = record.partition;
+        let shown = self.shown(&topic, partition, contents(record)).await?;
         if self.filter.passes(&shown.record) {
             self.records += 1;
             self.render(&topic, partition, &shown)?;
@@ -195,16 +245,8 @@ impl Printer {
     ) -> Result<(), CliError> {
         let begin = self.buffer.len();
         if let Style::Csv(rows) = &mut self.style {
-            let refused = rows.push(topic, partition, &shown.record, &mut self.buffer).err();
-            if let Some(error) = refused {
-                // What came before it is right.
-                self.flush()?;
-                return Err(error);
-            }
-            if self.terminal {
-                let row = self.buffer.split_off(begin);
-                escape::visible_bytes(&row, &mut self.buffer);
-            }
+            rows.push(topic, partition, &shown.record, &mut self.buffer)?;
+            self.escape_rows(begin);
             return Ok(());
         }
         render(&self.style, topic, partition, shown, self.records, &mut self.buffer);
@@ -217,9 +259,13 @@ impl Printer {
 
     /// Writes the buffer. If the reader has closed standard output, remembers that; it is no error.
     pub(super) fn flush(&mut self) -> Result<(), CliError> {
-        if self.buffer.is_empty() {
-            return Ok(());
+        if self.failure.is_none() && !self.buffer.is_empty() {
+            self.write_buffer();
         }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    fn write_buffer(&mut self) {
         let written = self.stdout.write_all(&self.buffer).and_then(|()| self.stdout.flush());
         self.bytes += self.buffer.len() as u64;
         self.buffer.clear();
@@ -228,12 +274,17 @@ impl Printer {
                 self.reader_has_closed = true;
             }
             Err(error) => {
-                return Err(CliError::error(format!("cannot write to standard output: {error}")));
+                let message = format!("cannot write to standard output: {error}");
+                self.failure = Some(CliError::error(message));
             }
             Ok(()) => {}
         }
-        Ok(())
     }
+}
+
+fn contents(record: ConsumedRecord) -> Record {
+    let ConsumedRecord { offset, timestamp_ms, key, value, headers, .. } = record;
+    Record { offset, timestamp_ms, key, value, headers }
 }
 
 fn damaged(batch: &ConsumedBatch, error: &BatchError) -> CliError {

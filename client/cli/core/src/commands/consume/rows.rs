@@ -1,39 +1,55 @@
-//! `consume -o csv`: prints the fields of JSON object values, or plain keys and values, as rows.
+//! `consume -o csv`: prints records as rows, under a header that names the fields of all of them.
+//!
+//! Rows are held back until the columns are settled: at the end of a read that has one, and otherwise
+//! after its first records. A field that appears later gets a column at the end, and a warning names it.
 
+use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};
+
+use tempfile::SpooledTempFile;
+use tidemark_formats::csv::{Row, Table};
 use tidemark_protocol::{PartitionIndex, batch::Record};
 
-use crate::{
-    exit::CliError,
-    format::{
-        csv::{self, Fields},
-        output,
-    },
-};
+use crate::{exit::CliError, format::output};
 
-/// Rows under the columns that the first record has.
-#[derive(Clone, Debug)]
+/// Bytes of rows that are held in memory. More go to a temporary file.
+const MEMORY_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug)]
 pub(super) struct Rows {
     /// Whether the first row names the columns.
     headers: bool,
-    columns: Option<Columns>,
+    table: Table,
+    /// Each row's width, length and text. `None`: the columns are settled.
+    held: Option<BufWriter<SpooledTempFile>>,
+    held_count: u64,
     /// Whether the user knows that tombstones are left out.
     has_told: bool,
 }
 
-#[derive(Clone, Debug)]
-enum Columns {
-    /// Fields of objects, in the order of the first one.
-    Fields(Vec<String>),
-    /// The record's key and its value.
-    KeyAndValue,
+/// The rows that were held back.
+pub(super) struct Released {
+    file: BufReader<SpooledTempFile>,
+    left: u64,
+    table: Table,
 }
 
 impl Rows {
     pub(super) fn new(headers: bool) -> Self {
-        Self { headers, columns: None, has_told: false }
+        let held = Some(BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX)));
+        Self { headers, table: Table::default(), held, held_count: 0, has_told: false }
     }
 
-    /// Appends the record's row, after the names of the columns if it is the first.
+    pub(super) fn is_settled(&self) -> bool {
+        self.held.is_none()
+    }
+
+    /// Adds the columns of a record that will be pushed later.
+    pub(super) fn plan(&mut self, record: &Record) {
+        // Pushing the record reports the error.
+        drop(self.table.row(record));
+    }
+
+    /// Appends the record's row, or holds it back.
     pub(super) fn push(
         &mut self,
         topic: &str,
@@ -41,59 +57,81 @@ impl Rows {
         record: &Record,
         out: &mut Vec<u8>,
     ) -> Result<(), CliError> {
-        let refused = |why: &str| {
-            let place = format!("{topic}/{partition} at offset {}", record.offset);
-            CliError::error(format!("{place} {why}"))
+        let place = || format!("{topic}/{partition} at offset {}", record.offset);
+        let known = self.table.columns().len();
+        let row = self.table.row(record).map_err(|why| {
+            CliError::error(format!("{} {why}", place()))
                 .with_hint("print all records with -o json, or some with --offset or --grep")
-        };
-        let text = |bytes: &'_ [u8]| {
-            std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| refused("is not text"))
-        };
-        let Some(value) = record.value.as_deref() else {
+        })?;
+        let Some(row) = row else {
             if !std::mem::replace(&mut self.has_told, true) {
                 output::note("tombstones (null values) are omitted from CSV");
             }
             return Ok(());
         };
-        let value = text(value)?;
-        let object: Option<Fields<'_>> = serde_json::from_str(&value).ok();
-        let columns = match (&self.columns, &object) {
-            (Some(columns), _) => columns,
-            (None, object) => {
-                let columns = match object {
-                    Some(fields) => {
-                        Columns::Fields(fields.0.iter().map(|(name, _)| name.clone()).collect())
-                    }
-                    None => Columns::KeyAndValue,
-                };
-                if self.headers {
-                    match &columns {
-                        Columns::Fields(names) => {
-                            csv::push_texts(names.iter().map(String::as_str), out);
-                        }
-                        Columns::KeyAndValue => csv::push_texts(["key", "value"], out),
-                    }
-                }
-                self.columns.insert(columns)
-            }
-        };
-        match (columns, object) {
-            (Columns::KeyAndValue, _) => {
-                let key = text(record.key.as_deref().unwrap_or_default())?;
-                csv::push_texts([&*key, &*value], out);
-            }
-            (Columns::Fields(_), None) => return Err(refused("is not a JSON object")),
-            (Columns::Fields(names), Some(fields)) => {
-                if let Some((other, _)) = fields.0.iter().find(|(name, _)| !names.contains(name)) {
-                    return Err(refused(&format!(
-                        "has the field `{other}`, which the first record does not have"
-                    )));
-                }
-                csv::push_values(names.iter().map(|name| fields.get(name)), out);
-            }
+        if let Some(held) = &mut self.held {
+            hold(&row, held).map_err(|error| spool_error(&error))?;
+            self.held_count += 1;
+            return Ok(());
         }
+        for (number, name) in (1_usize..).zip(self.table.columns()).skip(known) {
+            output::note(format_args!(
+                "warning: {} has the new field `{name}`, which is column {number} from here on",
+                place()
+            ));
+        }
+        self.table.push_row(&row, out);
         Ok(())
     }
+
+    /// Settles the columns, appends the header, and returns the rows that follow it. `None`: the columns
+    /// are settled already, or no record has come yet.
+    pub(super) fn settle(&mut self, out: &mut Vec<u8>) -> Result<Option<Released>, CliError> {
+        let has_records = self.held_count > 0 || !self.table.columns().is_empty();
+        let Some(held) = self.held.take_if(|_| has_records) else { return Ok(None) };
+        let mut file = held.into_inner().map_err(|error| spool_error(error.error()))?;
+        file.rewind().map_err(|error| spool_error(&error))?;
+        if self.headers {
+            self.table.push_header(out);
+        }
+        let file = BufReader::new(file);
+        Ok(Some(Released { file, left: self.held_count, table: self.table.clone() }))
+    }
+}
+
+impl Released {
+    /// Appends the next row. Returns whether there was one.
+    pub(super) fn push_next(&mut self, out: &mut Vec<u8>) -> Result<bool, CliError> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(false) };
+        self.left = left;
+        let row = self.read().map_err(|error| spool_error(&error))?;
+        self.table.push_row(&row, out);
+        Ok(true)
+    }
+
+    fn read(&mut self) -> io::Result<Row> {
+        let width = self.read_number()?;
+        let mut text = vec![0; self.read_number()?];
+        self.file.read_exact(&mut text)?;
+        Ok(Row { text, width })
+    }
+
+    fn read_number(&mut self) -> io::Result<usize> {
+        let mut bytes = [0; size_of::<usize>()];
+        self.file.read_exact(&mut bytes)?;
+        Ok(usize::from_ne_bytes(bytes))
+    }
+}
+
+fn hold(row: &Row, held: &mut BufWriter<SpooledTempFile>) -> io::Result<()> {
+    held.write_all(&row.width.to_ne_bytes())?;
+    held.write_all(&row.text.len().to_ne_bytes())?;
+    held.write_all(&row.text)
+}
+
+fn spool_error(error: &io::Error) -> CliError {
+    CliError::error(format!("cannot keep rows in a temporary file: {error}"))
+        .with_hint("set TMPDIR to a directory with room for the output, or use -o json")
 }
 
 #[cfg(test)]
@@ -111,6 +149,8 @@ mod tests {
         for record in records {
             rows.push("orders", 2, record, &mut out).map_err(|error| error.to_string())?;
         }
+        let mut released = rows.settle(&mut out).unwrap().unwrap();
+        while released.push_next(&mut out).unwrap() {}
         Ok(String::from_utf8(out).unwrap())
     }
 
@@ -123,7 +163,7 @@ mod tests {
         ];
         let records: Vec<_> = values.iter().map(|value| record(1, "k", Some(value))).collect();
         let csv = printed(&records).unwrap();
-        assert!(csv.starts_with("id,note\n1,'=1+1\n'-2,"), "{csv}");
+        assert!(csv.starts_with("id,note\n1,'=1+1\n-2,"), "{csv}");
         let options = InputOptions {
             shape: Shape::Csv(CsvOptions {
                 key_field: Some("id".to_owned()),
@@ -145,17 +185,21 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_place_in_the_table_is_named() {
-        let text = printed(&[record(0, "k", Some("+1,2")), record(1, "", Some("{}"))]);
-        assert_eq!(text.unwrap(), "key,value\nk,\"'+1,2\"\n,{}\n");
-        let first = record(7, "k", Some(r#"{"a":1,"b":null}"#));
-        assert_eq!(
-            printed(&[first.clone(), record(8, "k", None), record(9, "k", Some(r#"{"b":-1}"#))]),
-            Ok("a,b\n1,\n,-1\n".to_owned())
-        );
-        let error = printed(&[first.clone(), record(8, "k", Some(r#"{"c":1}"#))]).unwrap_err();
-        assert!(error.contains("orders/2 at offset 8 has the field `c`"), "{error}");
-        let error = printed(&[first, record(8, "k", Some("text"))]).unwrap_err();
-        assert!(error.contains("is not a JSON object"), "{error}");
+    fn a_record_without_a_place_in_the_table_is_named() {
+        let records = [record(7, "k", Some("{}")), record(8, "k", Some("text"))];
+        let error = printed(&records).unwrap_err();
+        assert!(error.contains("orders/2 at offset 8 is not a JSON object"), "{error}");
+    }
+
+    #[test]
+    fn a_field_that_appears_after_the_header_gets_the_next_column() {
+        let mut rows = Rows::new(true);
+        let mut out = Vec::new();
+        rows.plan(&record(0, "k", Some(r#"{"a":1}"#)));
+        rows.settle(&mut out).unwrap();
+        for value in [r#"{"a":1}"#, r#"{"b":2,"a":3}"#, r#"{"a":4}"#] {
+            rows.push("orders", 2, &record(0, "k", Some(value)), &mut out).unwrap();
+        }
+        assert_eq!(out, b"a\n1\n3,2\n4,\n");
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use tidemark_client::{Admin, OffsetSpec};
 use tidemark_protocol::{Offset, PartitionIndex, TimestampMs};
 
-use super::starts::UnknownStarts;
+use super::{omissions::Omissions, starts::UnknownStarts};
 use crate::{
     exit::{CliError, Exit},
     position::{Extent, Point, Range},
@@ -55,6 +55,7 @@ pub(crate) struct Slices {
     /// Sum of the first offsets, for the progress bar.
     first_sum: u64,
     pub(super) unknown_starts: UnknownStarts,
+    pub(super) omissions: Omissions,
 }
 
 impl Slices {
@@ -66,10 +67,13 @@ impl Slices {
         range: Range,
         ends: Ends,
     ) -> Result<Self, CliError> {
-        Self::look_up(admin, topics, only, range, ends, false).await
+        let slices = Self::look_up(admin, topics, only, range, ends, false).await?;
+        slices.omissions.conclude()?;
+        Ok(slices)
     }
 
-    /// Like [`Self::resolve`]. With `may_lack_starts`, a log start that is unknown counts as 0.
+    /// Like [`Self::resolve`], but a range with an end omits the partitions that cannot be read. With
+    /// `may_lack_starts`, a log start that is unknown counts as 0.
     pub(super) async fn look_up(
         admin: &Admin,
         topics: &[String],
@@ -79,6 +83,7 @@ impl Slices {
         may_lack_starts: bool,
     ) -> Result<Self, CliError> {
         let (mut by_topic, mut unknown_starts) = (BTreeMap::new(), UnknownStarts::default());
+        let mut omissions = Omissions::default();
         for name in topics {
             let count = session::topic(admin, name).await?.partitions.len();
             if let Some(missing) = only.iter().find(|partition| **partition as usize >= count) {
@@ -87,24 +92,39 @@ impl Slices {
                     format!("{name} has no partition {missing}: it has {count}"),
                 ));
             }
-            let partitions: Vec<PartitionIndex> = (0..)
+            let mut partitions: Vec<PartitionIndex> = (0..)
                 .take(count)
                 .filter(|partition| only.is_empty() || only.contains(partition))
                 .collect();
+            if range.to.is_some() {
+                partitions = omissions.probe(admin, name, &partitions).await?;
+            }
             let starts = if may_lack_starts {
                 unknown_starts.look_up(admin, name, &partitions).await?
             } else {
                 offsets(admin, name, &partitions, OffsetSpec::Earliest).await?
             };
             let extents = extents_from(admin, name, &partitions, &starts, range).await?;
-            let slices = extents.iter().map(|extent| Slice::new(range, extent, ends));
-            by_topic.insert(name.as_str().into(), partitions.iter().copied().zip(slices).collect());
+            let mut slices = BTreeMap::new();
+            for (partition, extent) in partitions.into_iter().zip(&extents) {
+                let slice = Slice::new(range, extent, ends);
+                if ends == Ends::Now && slice.to == Some(extent.end) {
+                    omissions.ends_at(name, partition, extent.end);
+                }
+                slices.insert(partition, slice);
+            }
+            by_topic.insert(name.as_str().into(), slices);
         }
-        Ok(Self { unknown_starts, ..Self::new(by_topic) })
+        Ok(Self { unknown_starts, omissions, ..Self::new(by_topic) })
     }
 
     fn new(by_topic: BTreeMap<Arc<str>, BTreeMap<PartitionIndex, Slice>>) -> Self {
-        let mut slices = Self { by_topic, first_sum: 0, unknown_starts: UnknownStarts::default() };
+        let mut slices = Self {
+            by_topic,
+            first_sum: 0,
+            unknown_starts: UnknownStarts::default(),
+            omissions: Omissions::default(),
+        };
         slices.first_sum = slices.all().map(|slice| slice.next).sum();
         slices
     }

@@ -1,0 +1,128 @@
+//! Prints the records of a group or a queue, and tells which of them may be committed or accepted.
+//!
+//! Invariant: a record is reported as taken only when all its bytes have left standard output, and all
+//! records before it have too. A pipe holds one record at a time: most readers take all that it holds into
+//! a buffer, where the records would be lost if the reader failed.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use tidemark_client::ConsumedRecord;
+
+use super::{
+    print::Printer,
+    reader::{self, Written},
+};
+use crate::exit::CliError;
+
+/// How long a delivery works before its caller can commit, and show the group that it is alive.
+const TURN: Duration = Duration::from_secs(1);
+
+/// Why a delivery has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Delivery {
+    /// All records are taken.
+    Complete,
+    /// The reader is slow, and records are left.
+    Pending,
+    /// The requested number of records is taken.
+    Enough,
+    /// The reader has closed standard output.
+    Closed,
+}
+
+/// Records on their way to standard output, each with the `T` that its caller needs to acknowledge it.
+#[derive(Debug)]
+pub(super) struct Outbox<T> {
+    printer: Printer,
+    limit: Option<u64>,
+    is_pipe: bool,
+    waiting: VecDeque<(ConsumedRecord, T)>,
+    /// Printed, but not known to be taken.
+    printed: Vec<T>,
+}
+
+impl<T> Outbox<T> {
+    /// It prints at most `limit` records.
+    pub(super) fn new(printer: Printer, limit: Option<u64>) -> Self {
+        let is_pipe = reader::is_pipe();
+        Self { printer, limit, is_pipe, waiting: VecDeque::new(), printed: Vec::new() }
+    }
+
+    pub(super) fn printer(&self) -> &Printer {
+        &self.printer
+    }
+
+    pub(super) fn extend(&mut self, records: impl IntoIterator<Item = (ConsumedRecord, T)>) {
+        self.waiting.extend(records);
+    }
+
+    /// Drops the other records, unless they are printed already.
+    pub(super) fn retain(&mut self, mut is_kept: impl FnMut(&T) -> bool) {
+        self.waiting.retain(|(_, receipt)| is_kept(receipt));
+    }
+
+    /// Removes the records that are not taken.
+    pub(super) fn take_undelivered(&mut self) -> Vec<T> {
+        let waiting = self.waiting.drain(..).map(|(_, receipt)| receipt);
+        self.printed.drain(..).chain(waiting).collect()
+    }
+
+    /// Prints records, and appends those that are taken to `taken`, also before an error. A record that
+    /// the filter leaves out counts as taken. Blocks the thread while it waits for the reader.
+    pub(super) async fn deliver(&mut self, taken: &mut Vec<T>) -> Result<Delivery, CliError> {
+        let deadline = Instant::now() + TURN;
+        self.printer.plan_columns(self.waiting.iter().map(|(record, _)| record)).await?;
+        let mut printing = Ok(());
+        loop {
+            match self.write()? {
+                Written::Taken => taken.append(&mut self.printed),
+                Written::Waiting => return Ok(Delivery::Pending),
+                Written::Abandoned => return Ok(Delivery::Closed),
+            }
+            printing?;
+            if self.has_enough() {
+                return Ok(Delivery::Enough);
+            }
+            if self.waiting.is_empty() {
+                return Ok(Delivery::Complete);
+            }
+            if Instant::now() >= deadline {
+                return Ok(Delivery::Pending);
+            }
+            printing = self.print_some().await;
+        }
+    }
+
+    /// Prints one record for a pipe, and otherwise all. A record that cannot be printed keeps waiting.
+    async fn print_some(&mut self) -> Result<(), CliError> {
+        let before = self.printer.records();
+        while let Some((record, _)) = self.waiting.front() {
+            self.printer.print_record(record.clone(), None).await?;
+            self.printed.extend(self.waiting.pop_front().map(|(_, receipt)| receipt));
+            if self.has_enough() || self.is_pipe && self.printer.records() > before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self) -> Result<Written, CliError> {
+        self.printer.flush()?;
+        if self.printer.reader_has_closed() {
+            return Ok(Written::Abandoned);
+        }
+        if !self.is_pipe || self.printed.is_empty() {
+            return Ok(Written::Taken);
+        }
+        reader::wait_until_taken(TURN).map_err(|error| {
+            CliError::error(format!("cannot watch the pipe on standard output: {error}"))
+        })
+    }
+
+    fn has_enough(&self) -> bool {
+        self.limit.is_some_and(|limit| self.printer.records() >= limit)
+    }
+}
