@@ -401,6 +401,14 @@ groups:
           summary: "Share group {{ $labels.group }} is stalled in {{ $labels.topic }} on {{ $labels.instance }}: {{ $labels.reason }}"
           description: Some records are not being delivered. `tidemark group describe` names the cause and the remedy.
 
+      - alert: TidemarkQueueKeepsFailedRecords
+        expr: tidemark_queue_kept_records > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Share group {{ $labels.group }} keeps {{ $value }} failed records of {{ $labels.topic }}, says {{ $labels.instance }}"
+          description: Retention deletes them unless they are redriven. `tidemark group records --state kept` lists them.
+
       - alert: TidemarkQueueDiscardsRecords
         # `increase` misses what a new series has at its first scrape.
         expr: >-
@@ -409,7 +417,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Share group {{ $labels.group }} discards records of {{ $labels.topic }} on {{ $labels.instance }}: {{ $labels.reason }}"
-          description: They have failed in a group without a dead-letter topic, or retention has deleted them before they were processed.
+          description: Retention or compaction has deleted them before they were processed or redriven.
 
       - alert: TidemarkProduceRefused
         expr: sum by (job, namespace, instance, reason) (rate(tidemark_records_rejected_total[5m])) > 1

@@ -1,6 +1,8 @@
 //! Share groups through the command line, the console and the Rust client. `.ci/long queues` runs Kafka's
 //! clients through failures, and the large cases.
 
+mod defaults;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
@@ -94,7 +96,8 @@ fn letters_wait_for_their_topic_and_operators_see_why() -> Result<()> {
             0,
             &["Why delivery has stopped", "does not exist"],
         );
-        assert_exposed(cluster, "tidemark_queue_")?;
+        work(&cli, "keeper", "exit 65", &[]);
+        eventually("the metrics", || Ok(assert_exposed(cluster, "tidemark_queue_").is_ok()))?;
         let page: Value = serde_json::from_str(
             &http::get(console, "/console/api/group/queue?name=mailer")?.body,
         )?;

@@ -75,7 +75,7 @@ const FAST_PRODUCES: &str =
     "tidemark_request_seconds_bucket{api='produce',stage='total',le='0.01'}";
 const HEALTHY: &str = "tidemark_cluster_health{verdict='healthy'}";
 const SHRINKS: &str = "tidemark_isr_shrinks_total";
-const DISCARDED: &str = "tidemark_queue_discarded_total{reason='failed'}";
+const DISCARDED: &str = "tidemark_queue_discarded_total{reason='retention'}";
 const IS_LEADER: &str = "tidemark_controller_is_leader";
 const SILENT: &str = "tidemark_quorum_voter_silent{voter='2'}";
 const MISSING: &str = "tidemark_quorum_voter_missing{voter='2'}";
@@ -149,6 +149,7 @@ const NODE_FAULTS: &[Fault] = &[
     ("MirrorBehind", "tidemark_mirror_lag_seconds", "301", 15),
     ("MirrorSchemasUnread", "tidemark_mirror_schemas_unread_seconds", "601", 5),
     ("QueueStalled", "tidemark_queue_stalled", "1", 10),
+    ("QueueKeepsFailedRecords", "tidemark_queue_kept_records", "1", 5),
     ("QueueDiscardsRecords", DISCARDED, "0+0x15 1", 16),
     ("QueueDiscardsRecords", DISCARDED, "_ _ 3 3", 3),
     ("ProduceRefused", "tidemark_records_rejected_total{reason='DiskFull'}", "0+900x40", 11),

@@ -192,7 +192,7 @@ def last_attempt(nodes: Nodes) -> None:
     jobs = Jobs(nodes, "last", "--attempts 2")
     jobs.add("job")
     lines = jobs.run("consume @ --queue @ -e --exec false").splitlines()
-    assert "released" in lines[0] and "discarded" in lines[1], lines
+    assert "released" in lines[0] and "kept" in lines[1], lines
     jobs.run("group alter @ --dead-letters @.dead")
     jobs.add("job")
     assert "goes to the group's dead-letter topic" in jobs.run("consume @ --queue @ -e --exec", "exit 65")

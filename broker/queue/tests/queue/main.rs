@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "in tests")]
 
 mod cases;
+mod kept;
 mod model;
 mod rig;
 mod scale;

@@ -11,7 +11,7 @@ use tidemark_protocol::{
 };
 use tidemark_queue::Holder;
 
-use crate::rig::{Job, LOCK_MS, Rig};
+use crate::rig::{Job, LOCK_MS, PARTITION, Rig};
 
 const LIMIT: u16 = 3;
 const LOCKS_MAX: u64 = 200;
@@ -68,11 +68,29 @@ struct Model {
     /// Accepted by this leader, or durably.
     accepted: BTreeSet<Offset>,
     requeued: BTreeSet<Offset>,
+    rejected: BTreeSet<Offset>,
     /// The stored frontier, and the delivery counts of the unfinished records below it.
     stored: (Offset, BTreeMap<Offset, u16>),
+    /// Those of them that are kept.
+    kept: BTreeSet<Offset>,
 }
 
 impl Model {
+    fn new(rig: Rig) -> Self {
+        Self {
+            rig,
+            jobs: Vec::new(),
+            log_start: 0,
+            locks: BTreeMap::new(),
+            may_finish: BTreeSet::new(),
+            accepted: BTreeSet::new(),
+            requeued: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+            stored: (0, BTreeMap::new()),
+            kept: BTreeSet::new(),
+        }
+    }
+
     fn is_stored_as_finished(&self, offset: Offset) -> bool {
         offset < self.stored.0 && !self.stored.1.contains_key(&offset)
     }
@@ -160,13 +178,15 @@ impl Model {
             if self.requeued.contains(&offset) {
                 continue;
             }
+            assert!(!self.kept.contains(&offset), "Q14: {offset}");
             assert!(due_ms.is_none_or(|due_ms| due_ms <= now.wall_ms), "Q10: {offset}");
             let is_ordered = key.is_some() && self.rig.queue.settings().orders_keys;
             let earlier = (0..).zip(&self.jobs[..at]).filter(|(_, job)| is_ordered && job.0 == key);
             for (earlier, _) in
                 earlier.filter(|(it, _)| *it >= self.log_start && !self.requeued.contains(it))
             {
-                assert!(self.is_stored_as_finished(earlier), "Q9: {offset} before {earlier}");
+                let has_ended = self.is_stored_as_finished(earlier) || self.kept.contains(&earlier);
+                assert!(has_ended, "Q9: {offset} before {earlier}");
             }
         }
         assert!(self.locks.len() as u64 <= LOCKS_MAX, "Q12");
@@ -180,6 +200,7 @@ impl Model {
                 self.locks.insert(offset, (holder, self.rig.now.mono_ms + LOCK_MS));
             } else if is_holder {
                 self.locks.remove(&offset);
+                self.rejected.extend((outcome == QueueOutcome::Reject).then_some(offset));
                 self.accepted.extend((outcome == QueueOutcome::Accept).then_some(offset));
                 self.may_finish.extend((outcome == QueueOutcome::Accept).then_some(offset));
             }
@@ -189,6 +210,13 @@ impl Model {
     fn write(&mut self, pages_max: usize) {
         self.rig.write(pages_max);
         let (frontier, records) = self.rig.stored();
+        let kept = records.iter().filter(|record| record.state == RecordState::Kept);
+        self.kept = kept.clone().map(|record| record.offset).collect();
+        for record in kept {
+            let has_failed =
+                record.delivery_count == LIMIT || self.rejected.contains(&record.offset);
+            assert!(has_failed, "Q14: {record:?}");
+        }
         let counts = records.iter().map(|record| (record.offset, record.delivery_count)).collect();
         let before = std::mem::replace(&mut self.stored, (frontier, counts));
         for offset in self.log_start..frontier {
@@ -204,12 +232,13 @@ impl Model {
         let queue = &self.rig.queue;
         if queue.is_committed(queue.ticket()) {
             let ended = |state, count: u16| count - u16::from(state == RecordState::Acquired);
-            let live = queue
-                .records(self.rig.now, 0, None)
-                .map(|it| (it.offset, ended(it.state, it.delivery_count)));
+            let live =
+                self.rig.listed(queue).map(|it| (it.offset, ended(it.state, it.delivery_count)));
             let live: BTreeMap<_, _> =
                 live.filter(|(offset, count)| *offset < frontier || *count > 0).collect();
             assert_eq!(live, self.stored.1, "Q8");
+            let described = queue.describe(PARTITION, self.rig.end);
+            assert!(!self.kept.contains(&described.start_offset), "Q14: {described:?}");
             assert!(self.accepted.iter().all(|offset| self.is_stored_as_finished(*offset)), "Q2");
         }
     }
@@ -221,15 +250,19 @@ impl Model {
             if self.stored.0 == self.rig.end && self.stored.1.is_empty() {
                 return;
             }
-            let parked = self.rig.queue.records(self.rig.now, 0, Some(RecordState::Parked));
-            let skips: Vec<_> =
-                parked.map(|it| Step::Change(RecordChange::Skip, it.offset)).collect();
+            let changes = self.rig.listed(&self.rig.queue).filter_map(|it| match it.state {
+                RecordState::Parked => Some(Step::Change(RecordChange::Skip, it.offset)),
+                RecordState::Kept => Some(Step::Change(RecordChange::Requeue, it.offset)),
+                _ => None,
+            });
+            let changes: Vec<_> = changes.collect();
             let work = [
                 Step::Scan(1),
                 Step::Acquire(0, 100),
                 Step::Acknowledge(QueueOutcome::Accept, 1, true),
             ];
-            for step in [Step::WriteLetters, Step::Wait(500)].into_iter().chain(skips).chain(work) {
+            for step in [Step::WriteLetters, Step::Wait(500)].into_iter().chain(changes).chain(work)
+            {
                 self.take(step);
             }
         }
@@ -251,6 +284,7 @@ proptest! {
     fn the_properties_hold_and_every_record_finishes(
         order in prop::sample::select(&["none", "key"][..]),
         on_dead in prop::sample::select(&["continue", "block"][..]),
+        dead_letter_topic in prop::sample::select(&["dead", ""][..]),
         backoff_ms in prop::sample::select(&["0", "100"][..]),
         delay_ms in prop::sample::select(&["0", "0", "700"][..]),
         steps in prop::collection::vec(step(), 1..120),
@@ -262,11 +296,10 @@ proptest! {
             (setting::DELAY, delay_ms),
             (setting::DELIVERY_LIMIT, &LIMIT.to_string()),
             (setting::LOCKS_MAX, &LOCKS_MAX.to_string()),
-            (setting::DEAD_LETTER_TOPIC, "dead"),
+            (setting::DEAD_LETTER_TOPIC, dead_letter_topic),
             (setting::DELAY_HEADER, "true"),
         ]);
-        let (jobs, locks, may_finish, accepted, requeued, stored) = Default::default();
-        let mut model = Model { rig, jobs, log_start: 0, locks, may_finish, accepted, requeued, stored };
+        let mut model = Model::new(rig);
         for step in steps {
             model.take(step);
         }

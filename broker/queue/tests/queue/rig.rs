@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tidemark_protocol::{
-    Compression, Failure, Offset, TimestampMs,
+    Compression, Failure, Offset, TimestampMs, TopicId, TopicPartition,
     batch::{Batch, BatchBuilder, RecordHeader, stamp},
-    messages::{QueueOutcome, QueuePage, UnfinishedRecord},
+    messages::{QueueOutcome, QueuePage, RecordState, UnfinishedRecord},
     queue::{Acknowledgement, DELIVER_AT_HEADER},
 };
 use tidemark_queue::{Demand, Holder, Now, Queue, Settings, scan::Batches};
 
+pub(crate) const PARTITION: TopicPartition =
+    TopicPartition { topic_id: TopicId::ZERO, partition: 0 };
 pub(crate) const LOCK_MS: u64 = 1_000;
 pub(crate) const START_MS: TimestampMs = 1_800_000_000_000;
 
@@ -23,7 +25,7 @@ pub(crate) struct Rig {
     pub(crate) end: Offset,
     log: Vec<Batch>,
     frontier: Offset,
-    pages: BTreeMap<u32, QueuePage>,
+    pub(crate) pages: BTreeMap<u32, QueuePage>,
 }
 
 impl Rig {
@@ -102,7 +104,15 @@ impl Rig {
 
     /// The stored frontier, and the unfinished records below it.
     pub(crate) fn stored(&self) -> (Offset, Vec<UnfinishedRecord>) {
-        (self.frontier, self.reopened().records(self.now, 0, None).collect())
+        (self.frontier, self.listed(&self.reopened()).collect())
+    }
+
+    /// The unfinished records of a queue, with the kept ones last.
+    pub(crate) fn listed<'a>(
+        &self,
+        queue: &'a Queue,
+    ) -> impl Iterator<Item = UnfinishedRecord> + use<'a> {
+        queue.records(self.now, 0, None).chain(queue.records(self.now, 0, Some(RecordState::Kept)))
     }
 
     pub(crate) fn wait(&mut self, ms: u64) {

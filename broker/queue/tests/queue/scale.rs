@@ -5,7 +5,7 @@ use tidemark_protocol::{
     queue::{Acknowledgement, setting},
 };
 
-use crate::rig::{LOCK_MS, Rig, START_MS};
+use crate::rig::{LOCK_MS, PARTITION, Rig, START_MS};
 
 #[test]
 fn a_held_record_blocks_no_other_and_is_all_that_is_stored() {
@@ -57,11 +57,7 @@ fn intake_stops_at_the_limit_of_waiting_records_and_when_memory_is_short() {
         rig.queue.set_short_of_memory(is_short);
         rig.settle();
         assert!(rig.queue.counts().delayed <= 1_100);
-        let partition = tidemark_protocol::TopicPartition {
-            topic_id: tidemark_protocol::TopicId::ZERO,
-            partition: 0,
-        };
-        assert_eq!(rig.queue.describe(partition, rig.end).stall.unwrap().reason, reason);
+        assert_eq!(rig.queue.describe(PARTITION, rig.end).stall.unwrap().reason, reason);
     }
 }
 

@@ -118,6 +118,7 @@ const MIRROR: &[&str] = &[
 const QUEUES: &[&str] = &[
     "dead letters",
     "dead-letter topic deleted",
+    "kept records",
     "queue leader deposed",
     "queue reset",
     "queue trimmed",

@@ -1,4 +1,4 @@
-//! Runs in which share groups work through faults. They check Q1 to Q13 of `docs/simulator.md`.
+//! Runs in which share groups work through faults. They check Q1 to Q14 of `docs/simulator.md`.
 //!
 //! A script produces and operates one cluster, while workers have their own requests in flight. The oracle
 //! knows what the clients have sent and received, and the dead letters that leaders have committed.
@@ -28,13 +28,15 @@ struct Run<'a> {
     operator: Operator,
 }
 
-/// Runs one seed. In odd ones, a failed record blocks its key.
+/// Runs one seed. In odd ones, a failed record blocks its key. In every third, one group has no dead-letter
+/// topic, and keeps its failed records.
 pub(super) fn run(seed: u64, options: &Options, timers: Timers) -> Outcome {
     let mut pair = Pair::new(1, seed, Trace::new(options.verbosity), timers);
     (pair.ledger, pair.tap) = (None, Some(setup::DEAD_LETTERS));
     let failed = caught(|| {
         let parks = !seed.is_multiple_of(2);
-        setup::create(&mut pair, parks)?;
+        let keeps = seed.is_multiple_of(3);
+        setup::create(&mut pair, parks, keeps)?;
         let (history, workers) = (History::new(parks), Workers::default());
         let (producer, operator) = (Producer::default(), Operator::default());
         let mut run = Run { pair: &mut pair, history, workers, producer, operator };

@@ -8,7 +8,7 @@ use tidemark_protocol::{
     api::Request as _,
     messages::{
         DescribeQueueRequest, ListQueueRecordsRequest, QueueFetchRequest, QueuePartition,
-        UnfinishedRecord,
+        RecordState, UnfinishedRecord,
     },
 };
 
@@ -51,14 +51,17 @@ pub(super) fn describe(
     })
 }
 
+/// The records in one state, or in all but the kept one.
 pub(super) fn list(
     pair: &mut Pair,
     group: &str,
     target: NamedPartition<'_>,
+    state: Option<RecordState>,
 ) -> Called<Vec<UnfinishedRecord>> {
     pair.at_leader(Side::East, target, |pair, node, id| {
         let (mut request, mut records) =
             (ListQueueRecordsRequest::new(group.to_owned(), id, 100), Vec::new());
+        request.state = state;
         loop {
             match pair.call_slow_at(node, &request)? {
                 Ok(page) if page.records.is_empty() => return Ok(Ok(records)),
@@ -85,8 +88,16 @@ fn snapshot(
             }
         }))
     })?;
-    let listed = pair.retry(("L13", "a list of records"), |pair| list(pair, group, target))?;
-    let counts: Vec<_> = listed.iter().map(|it| (it.offset, it.delivery_count)).collect();
+    let mut listed =
+        |state| pair.retry(("L13", "a list of records"), |pair| list(pair, group, target, state));
+    let outstanding = listed(None)?;
+    let kept = listed(Some(RecordState::Kept))?;
+    let start = outstanding.first().map_or(Offset::MAX, |it| it.offset).min(described.frontier);
+    require(described.start_offset == start, "Q14", || format!("{described:?} keeps {kept:?}"))
+        .map_err(RunError::Safety)?;
+    let all = outstanding.iter().chain(&kept);
+    let mut counts: Vec<_> = all.map(|it| (it.offset, it.delivery_count)).collect();
+    counts.sort_unstable();
     let below = counts.partition_point(|(offset, _)| *offset < described.frontier) as u64;
     let recount = below + described.end_offset.unwrap_or(0).saturating_sub(described.frontier);
     require(recount == described.records.total(), "Q8", || format!("{described:?} has {counts:?}"))
@@ -173,6 +184,7 @@ impl Run<'_> {
                     )));
                 }
                 self.unpark()?;
+                self.clear_kept()?;
                 (0..20).try_for_each(|_| self.tick())?;
             }
         }

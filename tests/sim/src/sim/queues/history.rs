@@ -14,7 +14,7 @@ use tidemark_controller::Image;
 use tidemark_protocol::{
     LeaderEpoch, NodeId, Offset, TopicPartition,
     batch::{Record, batches},
-    messages::QueueOutcome,
+    messages::{QueueOutcome, UnfinishedRecord},
     queue::{DELIVER_AT_HEADER, DeadLetter},
 };
 
@@ -59,7 +59,8 @@ struct Events {
     deliveries: Vec<Delivery>,
     /// For each attempt to accept: when the record was received, and when the attempt was made.
     accepts: Vec<(Micros, Micros)>,
-    accepted: Option<Confirmed>,
+    /// An accept or a reject. No delivery follows either.
+    settled: Option<Confirmed>,
     released: Option<Confirmed>,
     is_rejected: bool,
     letters_us: Vec<Micros>,
@@ -148,14 +149,14 @@ impl History {
         let is_same = events.value.is_none() || events.value == record.value;
         require(is_same, "Q4", || format!("another record at the same offset: {new:?}"))?;
         events.value.clone_from(&record.value);
-        let (accepted, released) = (events.accepted, events.released);
+        let Events { settled, released, .. } = *events;
         let binds = |it: &Confirmed| {
             new.epoch.is_some()
                 && it.at_us <= new.asked_us
                 && !self.is_requeued_since(new.id(), it.of.asked_us)
         };
-        if let Some(accepted) = accepted.filter(binds) {
-            return Err(violation("Q2", format!("{new:?} after {accepted:?}")));
+        if let Some(settled) = settled.filter(binds) {
+            return Err(violation("Q2", format!("{new:?} after {settled:?}")));
         }
         let Some(released) = released.filter(binds) else { return Ok(()) };
         require(new.count > released.of.count, "Q6", || format!("{new:?} after {released:?}"))?;
@@ -196,7 +197,7 @@ impl History {
         let successor = later.find(|it| it.node != of.node && it.epoch == epoch && !is_requeued);
         require(successor.is_none(), "Q7", || format!("{confirmed:?} after {successor:?}"))?;
         match outcome {
-            QueueOutcome::Accept => events.accepted = Some(confirmed),
+            QueueOutcome::Accept | QueueOutcome::Reject => events.settled = Some(confirmed),
             QueueOutcome::Release => events.released = Some(confirmed),
             _ => {}
         }
@@ -223,6 +224,13 @@ impl History {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn check_kept(&self, partition: TopicPartition, kept: &UnfinishedRecord) -> Verdict {
+        let events = self.records.get(&(partition, kept.offset));
+        let has_failed =
+            events.is_some_and(|it| it.is_rejected) || kept.delivery_count == DELIVERY_LIMIT;
+        require(has_failed, "Q14", || format!("{kept:?} has not failed: {events:?}"))
     }
 
     /// Checks that the workers got the values in `log`, and, if it `is_whole`, no other records.

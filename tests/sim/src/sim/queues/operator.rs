@@ -53,7 +53,8 @@ impl Run<'_> {
             3..=5 => self.lose_responses(group, leader),
             6 => self.reset(),
             7 | 8 => self.trim(),
-            9 | 10 => self.redrive(),
+            9 => self.redrive(),
+            10 => self.redrive().and_then(|()| self.clear_kept()),
             11 | 12 => self.unpark(),
             13 if !self.operator.has_deleted_letters => {
                 self.pair.core.figures.fault("dead-letter topic deleted");
@@ -190,7 +191,7 @@ impl Run<'_> {
     /// Makes a delayed record due.
     fn end_delay(&mut self) -> Result<(), RunError> {
         let Some((id, _)) = self.locate((JOBS, 0)) else { return Ok(()) };
-        let listed = audit::list(self.pair, PLAIN, (JOBS, 0))?.unwrap_or_default();
+        let listed = audit::list(self.pair, PLAIN, (JOBS, 0), None)?.unwrap_or_default();
         let Some(record) = listed.iter().find(|it| it.state == RecordState::Delayed) else {
             return Ok(());
         };
@@ -220,10 +221,26 @@ impl Run<'_> {
 
     /// Redrives or skips the parked records.
     pub(super) fn unpark(&mut self) -> Result<(), RunError> {
-        let listed = audit::list(self.pair, ORDERED, (KEYED, 0))?.unwrap_or_default();
+        let listed = audit::list(self.pair, ORDERED, (KEYED, 0), None)?.unwrap_or_default();
         for record in listed.iter().filter(|record| record.state == RecordState::Parked) {
             let change = *self.pair.core.random.pick(&[RecordChange::Requeue, RecordChange::Skip]);
             self.change_record((ORDERED, (KEYED, 0)), change, record.offset)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the kept records have failed, and redrives or skips them.
+    pub(super) fn clear_kept(&mut self) -> Result<(), RunError> {
+        for (group, target) in QUEUES.into_iter().filter(|(group, _)| *group == PLAIN) {
+            let Some((id, _)) = self.locate(target) else { continue };
+            let listed = audit::list(self.pair, group, target, Some(RecordState::Kept))?;
+            for record in listed.unwrap_or_default() {
+                self.history.check_kept(id, &record).map_err(RunError::Safety)?;
+                self.pair.core.figures.check("kept records");
+                let change =
+                    *self.pair.core.random.pick(&[RecordChange::Requeue, RecordChange::Skip]);
+                self.change_record((group, target), change, record.offset)?;
+            }
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub(super) const TRIMMED: &str = "trimmed";
 pub(super) const COMPACTED: &str = "compacted";
 pub(super) const DEAD_LETTERS: &str = "dead";
 
-/// This group reads committed records, honours delays, and is sometimes reset.
+/// This group reads transactions, honours delays, and is sometimes reset.
 pub(super) const PLAIN: &str = "plain";
 pub(super) const ORDERED: &str = "ordered";
 /// This group's records are trimmed or compacted while it works on them.
@@ -51,7 +51,7 @@ pub(super) const LOCK_MS: u64 = 1_500;
 pub(super) const LOCKS_MAX: u64 = 24;
 pub(super) const BACKOFF_MS: u64 = 150;
 
-pub(super) fn create(pair: &mut Pair, parks: bool) -> Result<(), RunError> {
+pub(super) fn create(pair: &mut Pair, parks: bool, keeps: bool) -> Result<(), RunError> {
     for name in [JOBS, KEYED, TRIMMED, COMPACTED, DEAD_LETTERS] {
         create_topic(pair, name)?;
     }
@@ -62,11 +62,8 @@ pub(super) fn create(pair: &mut Pair, parks: bool) -> Result<(), RunError> {
         pair.retry(("L3", "a coordinator"), |pair| pair.call(1, &request, &[]))?;
     }
     let on_dead = if parks { "block" } else { "continue" };
-    configure(
-        pair,
-        PLAIN,
-        &[(setting::ISOLATION, "read_committed"), (setting::DELAY_HEADER, "true")],
-    )?;
+    let letters = (setting::DEAD_LETTER_TOPIC, if keeps { "" } else { DEAD_LETTERS });
+    configure(pair, PLAIN, &[(setting::DELAY_HEADER, "true"), letters])?;
     configure(pair, ORDERED, &[(setting::ORDER, "key"), (setting::ON_DEAD, on_dead)])?;
     configure(pair, LOSSY, &[])?;
     for (group, target) in QUEUES {
@@ -110,7 +107,8 @@ fn configure(pair: &mut Pair, group: &str, own: &[(&str, &str)]) -> Result<(), R
         (setting::DEAD_LETTER_TOPIC, DEAD_LETTERS.to_owned()),
         (setting::DEAD_LETTER_COPIES, "true".to_owned()),
     ];
-    let all = own.iter().map(|(name, value)| (*name, (*value).to_owned())).chain(common);
+    let all =
+        common.into_iter().chain(own.iter().map(|(name, value)| (*name, (*value).to_owned())));
     let changes = all.map(|(name, value)| (name.to_owned(), Some(value))).collect();
     let request = QueueSettingsRequest::new(group.to_owned(), changes, TIMEOUT_MS);
     for node in Side::East.nodes() {

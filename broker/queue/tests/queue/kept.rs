@@ -1,0 +1,124 @@
+//! Failed records in a group without a dead-letter topic, and records that the log deletes.
+
+use tidemark_protocol::{
+    Offset,
+    messages::{
+        QueueGap,
+        QueueOutcome::{self, Accept, Reject, Release},
+        RecordChange, RecordState,
+    },
+    queue::setting,
+};
+use tidemark_queue::{KEPT_SPANS_MAX, Queue};
+
+use crate::rig::{PARTITION, Rig};
+
+/// Works until nothing is available.
+fn work(rig: &mut Rig, outcome_of: impl Fn(Offset) -> QueueOutcome) {
+    loop {
+        rig.settle();
+        let acquired = rig.acquire(1, 500);
+        if acquired.is_empty() {
+            return;
+        }
+        for (offset, _) in acquired {
+            rig.acknowledge(1, offset, outcome_of(offset)).unwrap();
+        }
+    }
+}
+
+fn kept(rig: &Rig) -> Vec<Offset> {
+    rig.queue.records(rig.now, 0, Some(RecordState::Kept)).map(|it| it.offset).collect()
+}
+
+#[test]
+fn by_default_attempts_back_off_and_the_record_is_then_kept() {
+    let mut rig = Rig::new(&[]);
+    rig.append([(None, None)]);
+    work(&mut rig, |_| Release);
+    for wait_ms in [1_000, 2_000, 4_000, 8_000] {
+        rig.wait(wait_ms - 1);
+        assert_eq!(rig.acquire(1, 1), []);
+        rig.wait(wait_ms / 5 + 1);
+        work(&mut rig, |_| Release);
+    }
+    rig.queue = rig.reopened();
+    assert_eq!(kept(&rig), [0]);
+    // A worker may repeat its request after a lost response.
+    rig.acknowledge(1, 0, Release).unwrap();
+    let described = rig.queue.describe(PARTITION, rig.end);
+    assert_eq!((described.start_offset, described.records.outstanding()), (1, 0));
+    assert_eq!(described.stall, None);
+    rig.queue.change(RecordChange::Requeue, &[0]).unwrap();
+    assert_eq!(rig.acquire(1, 1), [(0, 1)]);
+}
+
+#[test]
+fn a_worker_that_keeps_disconnecting_backs_off_too() {
+    let mut rig = Rig::new(&[]);
+    rig.append([(None, None)]);
+    rig.settle();
+    for count in [1, 2] {
+        assert_eq!(rig.acquire(1, 1), [(0, count)]);
+        rig.queue.release_all(rig.now, 1);
+    }
+    assert_eq!(rig.queue.counts().delayed, 1);
+}
+
+#[test]
+fn scattered_failures_stop_nothing_and_none_is_forgotten_in_bounded_state() {
+    for (is_short, spans_max) in [(false, KEPT_SPANS_MAX), (true, 512)] {
+        let mut rig = Rig::new(&[(setting::WAITING_MAX, "10")]);
+        rig.queue.set_short_of_memory(is_short);
+        (0..3 * spans_max / 256).for_each(|_| rig.append([(None, None); 256]));
+        work(&mut rig, |offset| if offset % 2 == 0 { Reject } else { Accept });
+        assert_eq!(rig.queue.describe(PARTITION, rig.end).start_offset, rig.end);
+        // The records of one fetch are in other states while their neighbours fail.
+        let spans_max = spans_max + 500;
+        assert!(rig.queue.memory_bytes() <= Queue::memory_bytes_for(spans_max));
+        assert!(rig.pages.values().map(|page| page.ranges.len()).sum::<usize>() <= spans_max);
+        let (_, stored) = rig.stored();
+        let failed = stored.iter().map(|it| it.offset).filter(|offset| offset % 2 == 0);
+        assert!(failed.eq((0..rig.end).step_by(2)));
+        assert!(stored.iter().all(|it| it.offset % 2 == 0 || it.delivery_count == 0));
+    }
+}
+
+#[test]
+fn consecutive_failures_are_one_stored_range() {
+    let mut rig = Rig::new(&[]);
+    (0..20).for_each(|_| rig.append([(None, None); 1_000]));
+    work(&mut rig, |_| Reject);
+    let ranges = rig.pages.values().flat_map(|page| &page.ranges);
+    assert_eq!(ranges.map(|range| range.count).collect::<Vec<_>>(), [20_000]);
+}
+
+#[test]
+fn a_kept_record_holds_no_key_even_after_an_earlier_release_has_stored_it_as_parked() {
+    let mut rig = Rig::new(&[(setting::ORDER, "key")]);
+    rig.append([(Some(7), None)]);
+    work(&mut rig, |_| Reject);
+    rig.pages.values_mut().flat_map(|page| &mut page.ranges).for_each(|range| range.due_ms = 0);
+    rig.queue = rig.reopened();
+    rig.append([(Some(7), None)]);
+    rig.settle();
+    assert_eq!(rig.acquire(1, 2), [(1, 1)]);
+    assert!(rig.pages[&0].ranges[0].is_kept());
+}
+
+#[test]
+fn only_records_that_waited_for_a_delivery_are_a_gap() {
+    let mut rig = Rig::new(&[]);
+    rig.append([(None, None); 3]);
+    work(&mut rig, |offset| match offset {
+        0 => Accept,
+        1 => Reject,
+        _ => Release,
+    });
+    rig.append([(None, None); 4]);
+    rig.queue.set_log_start(6);
+    assert_eq!(kept(&rig), [0; 0]);
+    assert_eq!(rig.queue.take_counters().expired, 5);
+    assert_eq!(rig.queue.take_gap(PARTITION), Some(QueueGap::new(PARTITION, 4, 6)));
+    assert_eq!(rig.queue.take_gap(PARTITION), None);
+}

@@ -1,0 +1,131 @@
+//! A queue with default settings loses no job, and runs none that was not committed.
+
+use std::{
+    io::Read as _,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+use tidemark_client::{Client, ProducerRecord, TransactionalConfig};
+use tidemark_tests::{
+    cli::Cli,
+    cluster::{self, ClusterConfig},
+    http,
+    wait::eventually,
+};
+
+use super::{assert_prints, described, words, work};
+
+fn lag(cli: &Cli) -> Value {
+    cli.done(&words("group list -o json")).json()["groups"][0]["lag_records"].take()
+}
+
+#[test]
+fn failed_jobs_back_off_and_are_kept_across_a_restart_until_they_are_redriven() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&words("topic create jobs -p 1"));
+        cli.done(&words("group alter mailer --attempts 2"));
+        cli.pipe(&words("produce jobs -K ="), b"a=bad\nb=good\nc=bad\nd=bad\n").exits(0);
+        let began = Instant::now();
+        cli.done(&["consume", "jobs", "-e", "--queue", "mailer", "--exec", "grep -v bad"])
+            .says(&["jobs/0/0 failed after attempt 2", "it is kept"]);
+        assert!(began.elapsed() >= Duration::from_secs(1));
+
+        cluster.kill(1)?;
+        cluster.heal()?;
+        let metrics = cluster.addresses(1)?.http_listen;
+        let await_kept = |count: u64| {
+            let series =
+                format!("tidemark_queue_kept_records{{group=\"mailer\",topic=\"jobs\"}} {count}\n");
+            eventually(&series, || Ok(http::get(metrics, "/metrics")?.body.contains(&series)))
+        };
+        await_kept(3)?;
+        assert_eq!(lag(&cli), 0);
+        let queue = described(&cli, "mailer");
+        assert_eq!(
+            json!([queue["records"]["kept"], queue["partitions"][0]["start"]]),
+            json!([3, 4])
+        );
+
+        // Neither a worker nor an operator has opened the queue since the restart.
+        cli.done(&words("topic trim jobs --before 1 --yes"));
+        await_kept(2)?;
+        assert_eq!(cli.done(&words("group records mailer -o name")).text(), "jobs/0/2\njobs/0/3\n");
+        assert_prints(&cli, "group redrive mailer --dry-run", 0, &["2 records would be requeued"]);
+        assert_prints(&cli, "group redrive mailer --before -1h --yes", 0, &["0 records requeued"]);
+        assert_prints(&cli, "group redrive mailer --key d --yes", 0, &["1 record requeued"]);
+        assert_eq!(work(&cli, "mailer", "cat", &["-f", "%k"]), "d");
+        assert_prints(&cli, "group redrive mailer --yes", 0, &["1 record requeued"]);
+        assert_eq!(work(&cli, "mailer", "cat", &["-f", "%k"]), "c");
+        assert_eq!(described(&cli, "mailer")["records"]["kept"], 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn only_committed_records_are_delivered_unless_the_group_says_otherwise() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&words("topic create jobs -p 1"));
+        let runtime = tokio::runtime::Runtime::new()?;
+        let _open = runtime.block_on(async {
+            let client = Client::connect(cluster.client_config()).await?;
+            let mut config = TransactionalConfig::new("shop");
+            config.transaction_timeout = Duration::from_mins(10);
+            let mut producer = client.transactional_producer(config).await?;
+            for value in ["aborted", "paid", "open"] {
+                producer.begin()?;
+                producer.send(ProducerRecord::to("jobs").value(value)).await?.await?;
+                match value {
+                    "aborted" => producer.abort().await?,
+                    "paid" => producer.commit().await?,
+                    _ => {}
+                }
+            }
+            anyhow::Ok(producer)
+        })?;
+        let ran = cli.done(&words("consume jobs --queue bank -e"));
+        assert_eq!(ran.says(&["jobs/0", "open transaction"]).text(), "paid\n");
+
+        let body = r#"{"topic": "jobs", "max_records": 10, "wait_ms": 60000}"#;
+        let reply = http::post_json(cluster.addresses(1)?.listen, "/v1/queues/web/receive", body)?;
+        let jobs = serde_json::from_str::<Value>(&reply.body)?["jobs"].take();
+        assert_eq!(json!([jobs[0]["record"]["value"], jobs[1]]), json!(["paid", null]));
+
+        cli.done(&words("group alter audit --set share.isolation.level=read_uncommitted"));
+        assert_eq!(
+            cli.done(&words("consume jobs --queue audit -e")).text(),
+            "aborted\npaid\nopen\n"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_closed_pipe_and_a_gap_are_named() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&words("topic create jobs -p 1"));
+        cli.done(&words("group alter mailer --attempts 1"));
+        cli.pipe(&["produce", "jobs"], b"0\n1\n2\n3\n4\n").exits(0);
+        let mut worker = cli.command(&words("consume jobs --queue mailer -e")).spawn()?;
+        let mut pipe = worker.stdout.take().context("it is piped")?;
+        pipe.read_exact(&mut [0; 2])?;
+        // While the reader is busy, other workers can have all but the record in the pipe.
+        eventually("the return of the unprinted records", || {
+            Ok(described(&cli, "mailer")["records"]["acquired"] == 1)
+        })?;
+        drop(pipe);
+        let output = worker.wait_with_output()?;
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert_eq!(lag(&cli), 4);
+
+        cli.done(&words("topic trim jobs --before 3 --yes"));
+        let ran = cli.run(&words("consume jobs --queue mailer -e"));
+        assert_eq!(ran.exits(7).says(&["2 records", "jobs/0", "deleted"]).text(), "3\n4\n");
+        cli.done(&words("consume jobs --queue mailer -e")).says_nothing();
+        Ok(())
+    })
+}
