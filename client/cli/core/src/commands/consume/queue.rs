@@ -2,17 +2,22 @@
 //! command for each.
 
 mod exec;
+mod print;
 mod process;
 mod running;
 
-use std::{cell::Cell, collections::BTreeSet, pin::pin, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use clap::Args;
 use futures_util::future::join_all;
-use tidemark_client::{Admin, Client, Queue, QueueConfig, QueueOutcome, QueueRecord, RequestError};
+use tidemark_client::{Admin, Client, DeletedJobs, Queue, QueueConfig, QueueOutcome, QueueRecord};
 use tidemark_protocol::{TopicId, messages::RecordCounts};
 
-use super::{ConsumeArgs, POLL_WAIT, Pace, print::Printer, reader};
+use super::{ConsumeArgs, POLL_WAIT, Pace, print::Printer};
 use crate::{
     exit::{CliError, Exit},
     format::{output, quantity},
@@ -22,14 +27,11 @@ use crate::{
     stop::Stop,
 };
 
-/// Most records that are printed before they are accepted.
-const PRINTED_MAX: u32 = 1_000;
-
 #[derive(Debug, Args)]
 pub(super) struct QueueArgs {
     /// Work on the topics as a queue, in this share group: each record goes to one worker
     #[arg(id = "queue", long = "queue", value_name = "GROUP")]
-    #[arg(conflicts_with_all = ["group", "last", "from", "partition", "rack", "read_committed", "FilterArgs"])]
+    #[arg(conflicts_with_all = ["group", "last", "from", "partition", "rack", "read_uncommitted", "FilterArgs"])]
     pub(super) group: Option<String>,
 
     /// Run this shell command for each record, with the value (or the output of -f or -o json) on its
@@ -52,12 +54,16 @@ struct Worker<'a> {
     args: &'a ConsumeArgs,
     admin: Admin,
     group: &'a str,
-    topics: BTreeSet<TopicId>,
+    topics: BTreeMap<TopicId, String>,
     queue: Queue,
     pace: Pace,
     /// Records that were received, or are being asked for.
     taken: Cell<u64>,
     is_stopping: Cell<bool>,
+    /// Records that were deleted before their delivery.
+    missed: Cell<u64>,
+    /// The partitions in which an open transaction hid records at the last look, in words.
+    hidden: RefCell<Vec<String>>,
 }
 
 pub(super) async fn run(
@@ -94,7 +100,7 @@ pub(super) async fn run(
     // This kills the commands that still run.
     drop(work);
     member.leave().await;
-    outcome
+    worker.conclude(outcome?)
 }
 
 impl<'a> Worker<'a> {
@@ -115,10 +121,11 @@ impl<'a> Worker<'a> {
                 return Err(CliError::usage(message).with_hint(hint));
             }
         };
-        let (admin, mut topics) = (client.admin(), BTreeSet::new());
+        let admin = client.admin();
+        let mut topics = BTreeMap::new();
         let names = pattern::expand(&admin, &args.topics).await?;
         for name in &names {
-            topics.insert(session::topic(&admin, name).await?.id);
+            topics.insert(session::topic(&admin, name).await?.id, name.clone());
         }
         client.check_advertised().await?;
         let mut config = QueueConfig::new(group, names);
@@ -133,6 +140,8 @@ impl<'a> Worker<'a> {
             pace,
             taken: 0.into(),
             is_stopping: false.into(),
+            missed: 0.into(),
+            hidden: RefCell::default(),
         })
     }
 
@@ -143,6 +152,7 @@ impl<'a> Worker<'a> {
     /// Waits for up to `count` records. `None`: the job is to end.
     async fn next(&self, count: u32) -> Result<Option<Vec<QueueRecord>>, CliError> {
         let mut has_warned = false;
+        let mut is_drained = false;
         loop {
             let before = self.taken.get();
             let left = self.args.num.map_or(u64::MAX, |limit| limit - before);
@@ -153,7 +163,9 @@ impl<'a> Worker<'a> {
             }
             self.taken.set(before + u64::from(wanted));
             self.pace.wait(before).await;
-            let records = match self.queue.receive(wanted, POLL_WAIT).await {
+            // A last request finds a gap that has drained the queue since the one before.
+            let wait = if is_drained { Duration::ZERO } else { POLL_WAIT };
+            let records = match self.queue.receive(wanted, wait).await {
                 Err(error) if error.is_retriable() => {
                     if !std::mem::replace(&mut has_warned, true) {
                         output::note(format_args!("waiting: {error}"));
@@ -162,6 +174,7 @@ impl<'a> Worker<'a> {
                 }
                 received => received?,
             };
+            self.report_gaps();
             self.taken.set(self.taken.get() - u64::from(wanted) + records.len() as u64);
             if self.is_stopping.get() {
                 // If this fails, their locks expire.
@@ -172,59 +185,63 @@ impl<'a> Worker<'a> {
             if !records.is_empty() {
                 return Ok(Some(records));
             }
-            if self.args.exit_at_end && self.is_drained().await {
+            if is_drained {
                 return Ok(None);
             }
+            is_drained = self.args.exit_at_end && self.is_drained().await;
         }
     }
 
-    /// Whether the group has nothing left that it could deliver without an operator.
+    fn report_gaps(&self) {
+        for DeletedJobs { topic, partition, records, log_start_offset, .. } in
+            self.queue.take_deleted_jobs()
+        {
+            self.missed.set(self.missed.get().saturating_add(records));
+            let records = quantity::counted(records, "record");
+            output::note(format_args!(
+                "warning: retention or a trim has deleted up to {records} of {topic}/{partition} \
+                 before their delivery; the partition now starts at offset {log_start_offset}"
+            ));
+        }
+    }
+
+    /// Whether the group has nothing left that it could deliver without an operator, or the end of a
+    /// transaction.
     async fn is_drained(&self) -> bool {
         let Ok(described) = self.admin.describe_queue(self.group).await else { return false };
-        let (mut seen, mut counts) = (BTreeSet::new(), RecordCounts::default());
-        for one in
-            described.partitions.iter().filter(|it| self.topics.contains(&it.partition.topic_id))
-        {
-            if one.end_offset.is_none() {
-                return false;
+        let mut seen = BTreeSet::new();
+        let mut counts = RecordCounts::default();
+        let mut hidden = Vec::new();
+        for mut one in described.partitions {
+            let Some(topic) = self.topics.get(&one.partition.topic_id) else { continue };
+            let Some(end) = one.end_offset else { return false };
+            if let Some(stall) = one.stall.filter(|stall| stall.reason == "transaction") {
+                let unscanned = end.saturating_sub(one.frontier);
+                one.records.available = one.records.available.saturating_sub(unscanned);
+                hidden.push(format!("{topic}/{}: {}", one.partition.partition, stall.message));
             }
             seen.insert(one.partition.topic_id);
             counts += one.records;
         }
+        self.hidden.replace(hidden);
         let is_idle = counts.available == 0 && counts.acquired == 0 && counts.delayed == 0;
-        seen == self.topics && is_idle && (counts.blocked == 0 || counts.parked > 0)
+        seen.len() == self.topics.len() && is_idle && (counts.blocked == 0 || counts.parked > 0)
     }
 
-    /// Accepts records once they are written to standard output.
-    async fn print(&self, mut printer: Printer) -> Result<(), CliError> {
-        let mut reader_closed = pin!(reader::closed());
-        loop {
-            let records = tokio::select! {
-                biased;
-                () = &mut reader_closed => None,
-                records = self.next(PRINTED_MAX) => records?,
-            };
-            let Some(records) = records else { return Ok(()) };
-            let receipts: Vec<_> = records.iter().map(|it| it.receipt).collect();
-            let printed = async {
-                for QueueRecord { record, .. } in records {
-                    printer.print_record(record, None).await?;
-                }
-                printer.flush()
-            };
-            let printed = printed.await;
-            let is_written = printed.is_ok() && !printer.reader_has_closed();
-            let outcome = if is_written { QueueOutcome::Accept } else { QueueOutcome::Release };
-            let outcomes: Vec<_> = receipts.into_iter().map(|receipt| (receipt, outcome)).collect();
-            let results = self.queue.acknowledge(&outcomes).await;
-            let errors: Vec<RequestError> = results.into_iter().filter_map(Result::err).collect();
-            if let Some(error) = errors.first() {
-                let records = quantity::counted(errors.len() as u64, "record");
-                output::note(format_args!("warning: {records} may be delivered again: {error}"));
-            }
-            if !is_written {
-                return printed;
-            }
+    /// Says what the worker has not got.
+    fn conclude(&self, exit: Exit) -> Result<Exit, CliError> {
+        for hidden in self.hidden.take() {
+            output::note(format_args!("warning: {hidden}"));
         }
+        if self.missed.get() == 0 {
+            return Ok(exit);
+        }
+        let missed = quantity::counted(self.missed.get(), "record");
+        let message = format!(
+            "group `{}` has missed up to {missed} that retention or a trim deleted",
+            self.group
+        );
+        Err(CliError::new(Exit::Partial, message)
+            .with_hint("run workers sooner, or raise the topic's retention"))
     }
 }
