@@ -98,6 +98,8 @@ topics: {}
   #   partitions: 6
   #   replicationFactor: 3           # applies only when the topic is created
   #   settings: {retention_ms: 30d}
+# A change of `topics` that can delete existing records, or move the keys of a compacted topic, is refused and prints the code to put here.
+confirmTopicChanges: ""
 
 mirrors:
   # A Secret with the files that describe the sources of mirrors, such as `kafka.properties` and its key stores. It becomes

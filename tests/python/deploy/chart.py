@@ -63,6 +63,15 @@ class Chart(unittest.TestCase):
         values = {"tls": ISSUER, "external": LOAD_BALANCERS}
         self.assertEqual(pod(render(**values)), pod(render(**values, replicas=7, users={"app": {"admin": True}})))
 
+    def test_the_guard_sees_the_topics_as_the_plan_has_them(self) -> None:
+        topics = {"orders": {"partitions": 3, "settings": {"retention_ms": "1d"}}, "a.b": {}}
+        resources = render(topics=topics, confirmTopicChanges="delete-0123abcd+delete-4567cdef")
+        [guard] = [job for name, job in jobs(resources).items() if "guard" in name]
+        variables = guard["spec"]["template"]["spec"]["containers"][0]["env"]
+        calls = [one["value"] for one in variables if one["name"].startswith("topic_call_")]
+        self.assertEqual(calls, ["topic a.b '' ''", "topic orders '3' '' '--set=retention_ms=1d'"])
+        self.assertEqual(calls, resources["ConfigMap/shop-tidemark-provisioning"]["data"]["plan"].splitlines())
+
     def test_controllers(self) -> None:
         for replicas, controllers, expected in ((1, "auto", 1), (2, "auto", 1), (6, "auto", 3), (6, 5, 5)):
             listed = started_with(render(replicas=replicas, controllers=controllers), 0)["TIDEMARK_CONTROLLERS"]

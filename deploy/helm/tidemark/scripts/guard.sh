@@ -15,6 +15,9 @@ check_settings() {
   fi
 }
 
+# The new `topicDefaults` that delete records with consent, as flags.
+confirmed_defaults=()
+
 check_topic_defaults() {
   local old='' pairs pair changes=() code topics
   [[ -f $previous/plan ]] || return 0
@@ -26,17 +29,50 @@ check_topic_defaults() {
   # The code confirms one change only, because `--reuse-values` and rollbacks repeat it.
   code=$(sha256sum <<< "$old > $TOPIC_DEFAULTS")
   code=delete-${code:0:8}
-  [[ ${#changes[@]} != 0 && $CONFIRMATION != "$code" ]] || return 0
+  [[ ${#changes[@]} != 0 ]] || return 0
   if ! topics=$(tidemark cluster defaults "${changes[@]}" --dry-run -o name); then
+    [[ $CONFIRMATION != "$code" ]] || return 0
     echo "cannot check whether the new \`topicDefaults\` delete records"
-  elif [[ -n $topics ]]; then
+  elif [[ -z $topics ]]; then
+    return 0
+  elif [[ $CONFIRMATION == "$code" ]]; then
+    confirmed_defaults=("${changes[@]}")
+    return 0
+  else
     tidemark cluster defaults "${changes[@]}" --dry-run
     echo "the new \`topicDefaults\` can delete records of these topics; give them their own settings to keep the records"
-  else
-    return 0
   fi
   echo "to apply them anyway, install or upgrade with \`--set confirmTopicDefaults=$code\`"
   return 1
+}
+
+# A change that cannot be previewed passes, for example that of a new topic. provision.sh checks again before it makes one.
+check_topic_change() {
+  local code
+  code=$(consent_code "$@" 2> /dev/null) || return 0
+  [[ -z $code ]] || is_confirmed "$code" "$@" || true
+}
+
+# As in provision.sh.
+topic() {
+  local topic=$1 partitions=$2
+  shift 3
+  [[ -z $partitions ]] || check_topic_change add-partitions "$topic" --total "$partitions"
+  (($# == 0)) || check_topic_change alter "$topic" "$@"
+}
+
+check_topics() {
+  local variable calls=() call
+  [[ -f $previous/plan ]] || return 0
+  # Each of these variables is a call of `topic`, rendered from the values.
+  for variable in "${!topic_call_@}"; do
+    grep -qxF "${!variable}" "$previous/plan" || calls+=("${!variable}")
+  done
+  [[ ${#calls[@]} != 0 ]] && tidemark broker list &> /dev/null || return 0
+  for call in "${calls[@]}"; do
+    eval "$call"
+  done
+  require_consent
 }
 
 refuse_controller() {
@@ -82,5 +118,8 @@ check_brokers() {
 
 check_settings "$@"
 check_topic_defaults
+check_topics
 check_controllers
 check_brokers
+# The controller withholds such defaults until a command confirms them. This comes last, because a refusal must change nothing.
+[[ ${#confirmed_defaults[@]} == 0 ]] || tidemark cluster defaults "${confirmed_defaults[@]}" --yes

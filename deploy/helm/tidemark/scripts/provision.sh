@@ -57,16 +57,31 @@ update_brokers() {
   fi
 }
 
+# Runs `tidemark topic ARGUMENT...`, unless that needs a consent which the values lack.
+change_topic() {
+  local code
+  code=$(consent_code "$@") || return
+  if [[ -z $code ]]; then
+    tidemark topic "$@"
+  elif is_confirmed "$code" "$@"; then
+    tidemark topic "$@" --yes
+  fi
+}
+
 # topic NAME PARTITIONS REPLICATION_FACTOR [--set=NAME=VALUE...]; the numbers may be empty.
 topic() {
   local name=$1 partitions=$2 factor=$3 output
   shift 3
   tidemark topic create "$name" --if-not-exists ${partitions:+"--partitions=$partitions"} ${factor:+"--replication-factor=$factor"} "$@"
   if [[ -n $partitions ]]; then
-    # Exit code 4: the topic has enough partitions.
-    output=$(tidemark topic add-partitions "$name" --total "$partitions" 2>&1) || (($? == 4)) || { echo "$output"; return 1; }
+    if output=$(tidemark topic add-partitions "$name" --total "$partitions" --dry-run 2>&1); then
+      change_topic add-partitions "$name" --total "$partitions"
+    else
+      # Exit code 4: the topic has enough partitions.
+      (($? == 4)) || { echo "$output"; return 1; }
+    fi
   fi
-  (($# == 0)) || tidemark topic alter "$name" "$@"
+  (($# == 0)) || change_topic alter "$name" "$@"
 }
 
 # Succeeds if user $1 can authenticate with the password in the file $2.
@@ -128,3 +143,4 @@ declare -A listed
 # shellcheck source=/dev/null
 source "$provisioning/plan"
 delete_former_users
+require_consent || exit 2

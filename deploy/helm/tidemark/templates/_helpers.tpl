@@ -85,9 +85,18 @@ labels:
 '{{ replace "'" "'\\''" . }}'
 {{- end -}}
 
-{{/* A container's command that runs a script of the chart. Kubernetes expands `$(NAME)` in it unless the `$` is doubled. */}}
+{{/* The call of the scripts' function `topic` for a name and its entry in `topics`. */}}
+{{- define "tidemark.topicCall" -}}
+{{- $topic := last . -}}
+topic {{ first . }} '{{ with $topic.partitions }}{{ int . }}{{ end }}' '{{ with $topic.replicationFactor }}{{ int . }}{{ end }}'
+{{- range $key, $value := $topic.settings }} {{ printf "--set=%s=%s" $key (include "tidemark.value" $value) | include "tidemark.shellQuote" }}{{ end }}
+{{- end -}}
+
+{{/* A container's command that runs scripts of the chart, as one. Kubernetes expands `$(NAME)` in it unless the `$` is doubled. */}}
 {{- define "tidemark.script" -}}
-{{- $script := (first .).Files.Get (printf "scripts/%s" (last .)) -}}
+{{- $root := first . -}}
+{{- $script := "" -}}
+{{- range rest . }}{{ $script = print $script ($root.Files.Get (printf "scripts/%s" .)) }}{{ end -}}
 command:
   - bash
   - -c

@@ -21,7 +21,12 @@
             - {name: CONTROLLER_COUNT, value: {{ include "tidemark.controllerCount" . | quote }}}
             - {name: TOPIC_DEFAULTS, value: {{ include "tidemark.topicDefaults" . | quote }}}
             - {name: CONFIRMATION, value: {{ .Values.confirmTopicDefaults | default "" | quote }}}
-          {{- include "tidemark.script" (list . "guard.sh") | nindent 10 }}
+            - {name: CONFIRMED_TOPIC_CHANGES, value: {{ .Values.confirmTopicChanges | default "" | quote }}}
+            {{- range $index, $topic := keys (.Values.topics | default dict) | sortAlpha }}
+            {{- $call := include "tidemark.topicCall" (list $topic (get $.Values.topics $topic)) }}
+            - {name: topic_call_{{ $index }}, value: {{ $call | replace "$" "$$" | quote }}}
+            {{- end }}
+          {{- include "tidemark.script" (list . "consent.sh" "guard.sh") | nindent 10 }}
           args: {{ toJson $flags }}
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 512Mi}}
           volumeMounts:

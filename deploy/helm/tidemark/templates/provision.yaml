@@ -19,8 +19,7 @@ data:
   # Calls of the functions in scripts/provision.sh.
   plan: |
     {{- range $topicName, $topic := .Values.topics }}
-    topic {{ $topicName }} '{{ with $topic.partitions }}{{ int . }}{{ end }}' '{{ with $topic.replicationFactor }}{{ int . }}{{ end }}'
-    {{- range $key, $value := $topic.settings }} {{ printf "--set=%s=%s" $key (include "tidemark.value" $value) | include "tidemark.shellQuote" }}{{ end }}
+    {{ include "tidemark.topicCall" (list $topicName $topic) }}
     {{- end }}
     {{- range $userName, $user := $users }}
     {{- /* The ACLs that the flags of `tidemark user grant` stand for. */}}
@@ -43,7 +42,8 @@ data:
             - {name: CONTROLLERS, value: {{ include "tidemark.controllers" . | quote }}}
             - {name: CHECKSUM, value: {{ quote $checksum }}}
             - {name: BALANCE, value: {{ quote .Values.balanceNewBrokers }}}
-          {{- include "tidemark.script" (list . "provision.sh") | nindent 10 }}
+            - {name: CONFIRMED_TOPIC_CHANGES, value: {{ .Values.confirmTopicChanges | default "" | quote }}}
+          {{- include "tidemark.script" (list . "consent.sh" "provision.sh") | nindent 10 }}
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 512Mi}}
           volumeMounts:
             {{- include "tidemark.mounts" . | nindent 12 }}
