@@ -1,12 +1,14 @@
 //! The command line on a terminal, which `script` provides.
 
-use std::process::Stdio;
+use std::{
+    io::Write as _,
+    process::{Command, Stdio},
+};
 
 use anyhow::{Context as _, Result};
 use tidemark_tests::{cli::Cli, isolation::isolated, process::BrokerConfig};
 
-/// What a command prints when standard output is a terminal.
-fn on_a_terminal(cli: &Cli, arguments: &[&str]) -> Result<Vec<u8>> {
+fn with_a_terminal(cli: &Cli, arguments: &[&str]) -> Result<Command> {
     let quoted = |word: &&str| format!("'{}'", word.replace('\'', r"'\''"));
     let words: Vec<_> = arguments.iter().map(quoted).collect();
     let command = cli.command(&[]);
@@ -16,9 +18,38 @@ fn on_a_terminal(cli: &Cli, arguments: &[&str]) -> Result<Vec<u8>> {
     script
         .arg("/dev/null")
         .envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let output = script.stdin(Stdio::null()).output()?;
+    Ok(script)
+}
+
+/// What a command prints when standard output is a terminal.
+fn on_a_terminal(cli: &Cli, arguments: &[&str]) -> Result<Vec<u8>> {
+    let output = with_a_terminal(cli, arguments)?.stdin(Stdio::null()).output()?;
     anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     Ok(output.stdout)
+}
+
+#[test]
+fn a_question_names_the_cluster_and_only_yes_confirms() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(dir.path())?.start()?;
+    let cli = &Cli::new(&broker);
+    cli.done(&["topic", "create", "t"]);
+    cli.done(&["produce", "t", "--value", "v"]);
+    for (line, answer, exit) in [
+        ("mirror start east --adopt", "n", 4),
+        ("topic alter t --set retention_ms=1s", "", 4),
+        ("topic alter t --set retention_ms=1s", "y", 0),
+    ] {
+        let mut script = with_a_terminal(cli, &line.split(' ').collect::<Vec<_>>())?;
+        let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut keyboard = child.stdin.take().context("it is piped")?;
+        writeln!(keyboard, "{answer}")?;
+        let output = child.wait_with_output()?;
+        let screen = String::from_utf8_lossy(&output.stdout);
+        assert!(screen.contains(&broker.address()) && screen.contains("[y/N]"), "{screen}");
+        assert_eq!(output.status.code(), Some(exit), "{screen}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! The `tidemark` command against a real broker: input equals output, and every error has its exit
 //! code and a hint.
 
+mod consent;
 mod daily_use;
+mod topic_changes;
 
 use std::{
     collections::BTreeMap,

@@ -155,7 +155,7 @@ fn a_mirror_follows_new_topics_and_settings_and_keeps_a_topic_that_is_replaced()
         old.done(&["topic", "create", "shop", "shop-log", "shop-scratch", "other"]);
         produce(&old, "shop", 0..10);
         await_last(&new, "shop", 9)?;
-        old.done(&["topic", "alter", "shop-log", "--set", "cleanup_policy=compact"]);
+        old.done(&["topic", "alter", "shop-log", "--set", "cleanup_policy=compact", "--yes"]);
         let described = || new.run(&["topic", "describe", "shop-log"]).text().to_owned();
         eventually("the setting", || Ok(described().contains("compact")))?;
         assert_eq!(new.done(&["topic", "list", "-o", "name"]).text(), "shop\nshop-log\n");

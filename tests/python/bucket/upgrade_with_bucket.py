@@ -231,7 +231,7 @@ def fill(cluster: Cluster) -> Contents:
 
     compact(cluster, producer, [contents.compacted, switched])
     compacted_end = len(switched.records)
-    cluster.cli("topic", "alter", switched.topic, *(f"--set={it}" for it in ("cleanup.policy=delete", *TIERED)))
+    cluster.cli("topic", "alter", switched.topic, "--yes", *(f"--set={it}" for it in ("cleanup.policy=delete", *TIERED)))
     with writing(cluster, switched.add_keys):
         await_offloaded(cluster, switched.topic, compacted_end)
 

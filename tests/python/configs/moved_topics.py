@@ -41,7 +41,7 @@ def restored(site: Site) -> None:
         source.cli("topic", "restore", "inheriting")
         check(source, "inheriting", "topic")
         defaults(source, "--set", "retention_ms=30d")
-        source.cli("topic", "alter", "inheriting", "--unset", "retention_ms")
+        source.cli("topic", "alter", "inheriting", "--unset", "retention_ms", "--yes")
         source.cli("bucket", "status", "--sync")
         before_mistake = str(int(time.time() * 1000))
         defaults(source, "--set", "segment_ms=1s")

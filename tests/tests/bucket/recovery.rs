@@ -97,7 +97,7 @@ fn purge_before_the_bucket_learns_of_it(is_recorded: bool) -> Result<()> {
         done(&cli, "topic create orders -r 3 -s segment_ms=1s");
         produce(&cli, "orders", 0..10);
         sync(&cli);
-        done(&cli, "topic alter orders -s retention_ms=1s");
+        done(&cli, "topic alter orders -s retention_ms=1s --yes");
         eventually("the first segment gone", || Ok(!has_first_segment(cluster, 3)?))?;
         done(&cli, "topic alter orders --unset retention_ms");
         produce(&cli, "orders", 10..20);

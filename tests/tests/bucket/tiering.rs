@@ -203,9 +203,9 @@ fn a_deleted_key_stays_deleted_on_every_leader_when_a_compacted_topic_is_tiered(
         write("gone=\n");
         fill(7_100..10_000);
         sync(&cli);
-        done(&cli, "topic alter orders -s cleanup_policy=compact -s delete_retention_ms=1");
+        done(&cli, "topic alter orders -s cleanup_policy=compact -s delete_retention_ms=1 --yes");
         eventually("the tombstone dropped", || Ok(values().is_empty()))?;
-        done(&cli, "topic alter orders -s cleanup_policy=delete");
+        done(&cli, "topic alter orders -s cleanup_policy=delete --yes");
         restart_first(cluster, "200ms")?;
         lead(1);
 

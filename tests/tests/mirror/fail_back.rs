@@ -211,7 +211,7 @@ fn the_settings_of_the_source_compact_no_record_that_it_lacks() -> Result<()> {
         })?;
         let before = all(&old, "orders");
         write(&new, "orders", "theirs\n");
-        new.done(&["topic", "alter", "orders", "--set", "cleanup_policy=compact"]);
+        new.done(&["topic", "alter", "orders", "--set", "cleanup_policy=compact", "--yes"]);
         old.done(&["mirror", "start", "west", "--adopt", "--yes"]);
         await_problem(&old, "has stopped")?;
 
