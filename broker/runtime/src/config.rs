@@ -117,20 +117,6 @@ impl Written {
         file::read(self, path, content);
     }
 
-    /// Reads the bytes of a file. If they are not UTF-8, that is one problem, with its line.
-    pub fn read_bytes(&mut self, path: &Path, content: &[u8]) {
-        match std::str::from_utf8(content) {
-            Ok(content) => self.read_file(path, content),
-            Err(error) => {
-                let line = content[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-                let is_wide = content.starts_with(b"\xff\xfe") || content.starts_with(b"\xfe\xff");
-                let what = if is_wide { "the file is UTF-16" } else { "this is not UTF-8" };
-                let shown = path.display();
-                self.problems.push(format!("{shown}, line {line}: {what}; save it as UTF-8"));
-            }
-        }
-    }
-
     /// Reads environment variables. An unknown one causes only a warning, because other programs
     /// share the environment. An empty one counts as not set, since that is how compose files pass
     /// on what is not set, unless the setting itself may be empty. An empty `data_dir` is refused.

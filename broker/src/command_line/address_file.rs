@@ -1,13 +1,6 @@
 //! `--advertised-address-file`: a container learns its mapped port only after it has started.
 
-use std::{
-    fs::File,
-    io::{self, ErrorKind, Read as _},
-    net::SocketAddr,
-    num::NonZeroU16,
-    path::Path,
-    time::Duration,
-};
+use std::{io::ErrorKind, net::SocketAddr, num::NonZeroU16, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tidemark_runtime::config::{
@@ -43,15 +36,15 @@ pub(super) async fn apply(config: NodeConfig, file: Option<&Path>) -> Result<Nod
 
 /// `None` while the file is missing, or its writer has not finished the line.
 fn first_line(file: &Path) -> Result<Option<String>> {
-    let text = match File::open(file) {
+    let text = match tidemark_text::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        opened => io::read_to_string(opened?.take(LINE_BYTES_MAX as u64))?,
+        read => read?,
     };
     let Some((line, _)) = text.split_once('\n') else {
         ensure!(text.len() < LINE_BYTES_MAX, "its first line is too long to be HOST:PORT");
         return Ok(None);
     };
-    let address = line.trim_start_matches('\u{feff}').trim();
+    let address = line.trim();
     ensure!(!address.is_empty(), "its first line is empty; write HOST:PORT there");
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
     ensure!(

@@ -1,6 +1,6 @@
 //! The command line of `tidemarkd`, built from the list of settings so that flags and help cannot drift from it.
 
-use std::{ffi::OsString, fs, io, path::PathBuf};
+use std::{ffi::OsString, io, path::PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource};
 use tidemark_runtime::config::{
@@ -83,8 +83,8 @@ impl CommandLine {
 
         let mut written = Written::default();
         if let Some(path) = path("config", ENVIRONMENT_CONFIG) {
-            match fs::read(&path) {
-                Ok(content) => written.read_bytes(&path, &content),
+            match tidemark_text::read(&path) {
+                Ok(content) => written.read_file(&path, &content),
                 Err(source) => return Err(UsageError::File { path, source }),
             }
         }

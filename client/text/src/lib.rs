@@ -11,10 +11,29 @@ use std::{
     path::Path,
 };
 
+use encoding_rs::{Encoding, UTF_8};
 pub use reader::Reader;
 
 /// The size limit of configuration and key files.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// The encoding that a byte-order mark names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mark {
+    Utf8,
+    Utf16,
+}
+
+impl Mark {
+    /// The length of the longest mark.
+    pub const BYTES_MAX: usize = 3;
+
+    /// The mark that `bytes` begin with.
+    pub fn of(bytes: &[u8]) -> Option<Self> {
+        let (encoding, _length) = Encoding::for_bom(bytes)?;
+        Some(if encoding == UTF_8 { Self::Utf8 } else { Self::Utf16 })
+    }
+}
 
 /// Reads a configuration or key file of at most [`FILE_BYTES_MAX`]. Errors do not name the path.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {

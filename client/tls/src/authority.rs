@@ -75,6 +75,7 @@ impl Authority {
     /// Reads the text of `cluster.pem`. It may contain several keys and certificates: the first ones sign, and all
     /// certificates are trusted, so that an authority can be replaced while the cluster runs.
     pub fn parse(text: &[u8]) -> Result<Self, AuthorityError> {
+        let text = &crate::pem_text(text);
         let broken = |error: rustls::pki_types::pem::Error| AuthorityError::Pem(error.to_string());
         let key = PrivateKeyDer::pem_slice_iter(text).next().ok_or(AuthorityError::NoKey)?;
         let key = KeyPair::try_from(&key.map_err(broken)?).map_err(|error| unusable(&error))?;

@@ -12,7 +12,8 @@ use rustls::{
 };
 
 use crate::{
-    Authority, AuthorityError, KEY_TYPES, MEMBER_PROTOCOL, Member, provider, trust::Verifier,
+    Authority, AuthorityError, KEY_TYPES, MEMBER_PROTOCOL, Member, pem_text, provider,
+    trust::Verifier,
 };
 
 /// Certificates in a text that a program gives as trusted.
@@ -110,7 +111,7 @@ pub fn own_server(
 
 /// Loads the first private key of a PEM text.
 pub(crate) fn signing_key(text: &[u8]) -> Result<Arc<dyn SigningKey>, TrustError> {
-    let key = PrivateKeyDer::pem_slice_iter(text).next().ok_or(TrustError::NoKey)?;
+    let key = PrivateKeyDer::pem_slice_iter(&pem_text(text)).next().ok_or(TrustError::NoKey)?;
     let key = key.map_err(|error| TrustError::Unusable(error.to_string()))?;
     provider().key_provider.load_private_key(key).map_err(|_| {
         TrustError::Unusable(format!(
@@ -165,7 +166,8 @@ pub fn system_client_config() -> Result<ClientConfig, TrustError> {
 
 /// Returns at least one.
 pub(crate) fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).take(TRUSTED_MAX).collect();
+    let found: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(&pem_text(text)).take(TRUSTED_MAX).collect();
     let found = found.map_err(|error| TrustError::Unusable(error.to_string()))?;
     if found.is_empty() { Err(TrustError::NoCertificate) } else { Ok(found) }
 }

@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, Read, Write},
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     time::Duration,
@@ -27,8 +27,6 @@ pub const CLIENT_AUTHORITY_FILE: &str = "client-ca.crt";
 /// Whose tokens clients may log in with, and the issuer's public keys.
 pub const TOKEN_ISSUER_FILE: &str = "token-issuer.toml";
 pub const TOKEN_KEYS_FILE: &str = "token-keys.json";
-/// Largest file that is read.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Permissions of each who is neither the owner nor in the group. A Kubernetes secret is readable for its group.
 const OTHERS: u32 = 0o007;
 
@@ -51,8 +49,6 @@ pub enum DirectoryError {
     Open { path: PathBuf },
     #[error("cannot read or write {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{} is larger than {FILE_BYTES_MAX} bytes", path.display())]
-    TooLarge { path: PathBuf },
     #[error("cannot use {}: {source}", path.display())]
     Authority { path: PathBuf, source: AuthorityError },
     #[error("cannot use {}: {source}", path.display())]
@@ -182,12 +178,8 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(io_error(path, source)),
     };
-    let mut content = Vec::new();
-    let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content);
-    if read.map_err(|source| io_error(path, source))? as u64 > FILE_BYTES_MAX {
-        return Err(DirectoryError::TooLarge { path: path.to_owned() });
-    }
-    Ok(Some(content))
+    let content = tidemark_text::read_bytes(file, tidemark_text::FILE_BYTES_MAX);
+    content.map(Some).map_err(|source| io_error(path, source))
 }
 
 fn io_error(path: &Path, source: io::Error) -> DirectoryError {

@@ -10,6 +10,7 @@ mod configs;
 pub mod directory;
 mod explain;
 mod member;
+mod pem_text;
 mod trust;
 #[cfg(feature = "x509")]
 pub mod x509;
@@ -26,6 +27,7 @@ pub use self::{
     configs::{ClientAuthority, TrustError, client_config, own_server, with_certificate},
     explain::explain,
     member::{Member, any_node_name, node_name},
+    pem_text::pem_text,
     trust::{pem_certificates, root_certificates, trusts},
 };
 #[cfg(feature = "system-roots")]

@@ -183,3 +183,17 @@ fn what_is_no_authority_is_refused_with_the_reason() {
     assert!(client_config(key.as_bytes()).is_err());
     assert!(own_server(one.trusted_pem().as_bytes(), b"", &ClientAuthority::default()).is_err());
 }
+
+#[test]
+fn pem_is_read_as_editors_and_cat_leave_it() {
+    let (text, authority) = authority();
+    let certificate = authority.trusted_pem();
+    let marked = format!("\u{feff}{certificate}");
+    let count = |content: &[u8]| crate::pem_certificates(content).unwrap().len();
+    assert_eq!(count(marked.as_bytes()), 1);
+    assert_eq!(count(marked.repeat(2).as_bytes()), 2);
+    assert_eq!(count(&[b"friendlyName: M\xfcller\n", certificate.as_bytes()].concat()), 1);
+    let utf16: Vec<u8> =
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(Authority::parse(&utf16).unwrap().trusted_pem(), certificate);
+}

@@ -10,7 +10,7 @@ mod ssl;
 use self::properties::Properties;
 use crate::{
     Source, Tls,
-    files::{Files, decode, latin1},
+    files::Files,
     hosts::{Hosts, split_address},
     source::{Form, client_id},
 };
@@ -59,7 +59,7 @@ const IDLE_KEYS: &[&str] = &[
 ];
 
 pub(crate) fn parse(bytes: &[u8], files: &mut Files<'_>) -> Result<Source, String> {
-    let file = Properties::parse(&decode(bytes))?;
+    let file = Properties::parse(&decode(bytes)?)?;
     refuse_placeholders(&file)?;
     let (has_tls, has_sasl) = protocol(&file)?;
     let bootstrap = bootstrap(&file)?;
@@ -87,6 +87,19 @@ pub(crate) fn parse(bytes: &[u8], files: &mut Files<'_>) -> Result<Source, Strin
     source.registry = registry::read(&file, source.password(), files)?;
     refuse_unused(&file, has_tls, has_sasl)?;
     Ok(source)
+}
+
+/// Java defines properties files as ISO-8859-1, so that is what they are if they have no byte-order
+/// mark and are not UTF-8.
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    match tidemark_text::decode(bytes) {
+        Err(_) if tidemark_text::Mark::of(bytes).is_none() => Ok(latin1(bytes)),
+        decoded => decoded.map_err(|error| error.to_string()),
+    }
+}
+
+fn latin1(bytes: &[u8]) -> String {
+    bytes.iter().copied().map(char::from).collect()
 }
 
 /// Whether it has TLS, and whether it has SASL.

@@ -43,7 +43,8 @@ impl OAuth {
 
     /// `key` is the setting that gave the token.
     pub(crate) fn fixed(key: &str, token: &[u8]) -> Result<Self, String> {
-        let text = crate::files::decode(token).trim().to_owned();
+        let text = tidemark_text::decode(token).map_err(|error| format!("`{key}`: {error}"))?;
+        let text = text.trim().to_owned();
         if !is_token(&text) {
             return Err(format!("`{key}` must give one token, and nothing else"));
         }

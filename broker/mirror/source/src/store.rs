@@ -61,7 +61,7 @@ impl Store {
         } else if bytes.first() == Some(&SEQUENCE) && str::from_utf8(bytes).is_err() {
             pkcs12::read(bytes, password, budget)?
         } else {
-            pem::read(&crate::files::decode(bytes))?
+            pem::read(&String::from_utf8_lossy(&tidemark_tls::pem_text(bytes)))?
         };
         if store.certificates.len() > CERTIFICATES_MAX || store.keys.len() > KEYS_MAX {
             let what = format!("more than {CERTIFICATES_MAX} certificates or {KEYS_MAX} keys");

@@ -40,9 +40,10 @@ const TLS_KEYS: &[&str] = &[
 ];
 
 pub(crate) fn parse(text: &[u8], files: &mut Files<'_>) -> Result<Source, String> {
-    let table: Table = ::toml::from_slice(text).map_err(|error| {
-        let before = text.iter().take(error.span().map_or(0, |span| span.start));
-        format!("line {} is not valid TOML", 1 + before.filter(|byte| **byte == b'\n').count())
+    let text = tidemark_text::decode(text).map_err(|error| error.to_string())?;
+    let table: Table = ::toml::from_str(&text).map_err(|error| {
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        format!("line {} is not valid TOML", 1 + before.filter(|byte| *byte == b'\n').count())
     })?;
     let fields = Fields::new(&table, "", KEYS)?;
     let bootstrap: Option<Vec<_>> =

@@ -1,4 +1,7 @@
 //! The syntax of `java.util.Properties`.
+//!
+//! The `java-properties` crate refuses files that Java reads: those with a Windows path such as
+//! `C:\users` in a comment, or with an escaped surrogate pair.
 
 use std::{cell::Cell, collections::BTreeMap};
 
@@ -138,6 +141,7 @@ mod tests {
             ("k=a\\\n#b", "a#b"),
             ("k=a\\", "a"),
             ("#c\\\nk=v # w", "v # w"),
+            ("# C:\\users\nk=v", "v"),
             ("!c\nk=1\nk=2", "2"),
             ("\\u006b=\\ \\t\\q\\uD83D\\ude00", " \tq😀"),
             ("k\\=x=1\nk=\\u00\\\n e4", "ä"),

@@ -82,7 +82,8 @@ impl IssuerConfig {
         text: &[u8],
         read: impl Fn(&Path) -> Result<(Vec<u8>, SystemTime), String>,
     ) -> Result<Vec<Self>, String> {
-        let entries = entries(text).map_err(|error| error.to_string())?;
+        let text = tidemark_text::decode(text).map_err(|error| error.to_string())?;
+        let entries = entries(&text).map_err(|error| error.to_string())?;
         if entries.len() > ISSUERS_MAX {
             return Err(format!("it lists {} issuers, more than {ISSUERS_MAX}", entries.len()));
         }
@@ -99,11 +100,11 @@ impl IssuerConfig {
     }
 }
 
-fn entries(text: &[u8]) -> Result<Vec<Entry>, toml::de::Error> {
-    if toml::from_slice::<toml::Table>(text)?.contains_key("issuers") {
-        Ok(toml::from_slice::<Entries>(text)?.issuers)
+fn entries(text: &str) -> Result<Vec<Entry>, toml::de::Error> {
+    if toml::from_str::<toml::Table>(text)?.contains_key("issuers") {
+        Ok(toml::from_str::<Entries>(text)?.issuers)
     } else {
-        Ok(vec![toml::from_slice(text)?])
+        Ok(vec![toml::from_str(text)?])
     }
 }
 

@@ -38,7 +38,8 @@ impl KeySet {
         struct Document {
             keys: Vec<Value>,
         }
-        let Document { keys } = serde_json::from_slice(json).map_err(|error| {
+        let json = tidemark_text::decode(json).map_err(|error| error.to_string())?;
+        let Document { keys } = serde_json::from_str(&json).map_err(|error| {
             let (line, column) = (error.line(), error.column());
             format!("it is not a JSON Web Key Set (line {line}, column {column})")
         })?;

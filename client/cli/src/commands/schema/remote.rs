@@ -19,10 +19,10 @@ pub(super) async fn read(url: &str, ca: Option<&Path>) -> Result<Snapshot, CliEr
         return Err(CliError::usage("other users of this machine can see credentials in a URL")
             .with_hint(format!("set {USER_INFO_VARIABLE} to USER:PASSWORD instead")));
     }
-    let trusted = ca.map(std::fs::read).transpose().map_err(|error| error.to_string());
+    let trusted = ca.map(tidemark_text::read).transpose().map_err(|error| error.to_string());
     let tls = trusted.and_then(|trusted| {
         trusted
-            .map_or_else(system_client_config, |it| client_config(&it))
+            .map_or_else(system_client_config, |it| client_config(it.as_bytes()))
             .map_err(|error| error.to_string())
     });
     let tls = tls.map_err(|why| CliError::error(format!("cannot use --source-ca: {why}")))?;
