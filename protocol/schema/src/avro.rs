@@ -73,6 +73,15 @@ impl Avro {
         self.memory_bytes
     }
 
+    /// The fields of the record at the root.
+    pub(crate) fn field_names(&self) -> Vec<&str> {
+        let indexes = self.branches(self.root).filter_map(|root| match &root.kind {
+            Kind::Record { index, .. } => Some(index),
+            _ => None,
+        });
+        indexes.flat_map(BTreeMap::keys).map(String::as_str).collect()
+    }
+
     /// What the field with this name takes, in the record or map at the root.
     pub(crate) fn cell_types(&self, column: &str) -> Vec<CellType> {
         let fields = self.branches(self.root).filter_map(|root| match &root.kind {

@@ -1,5 +1,7 @@
 //! Converts the cells of a table, which are all text, to the JSON values that a schema asks for.
 
+use std::collections::BTreeSet;
+
 use crate::{SchemaError, error::invalid_data, json::Json};
 
 /// Kinds of JSON value that a field takes.
@@ -20,11 +22,22 @@ pub(crate) enum CellType {
 /// `types_of` returns nothing for a column that the schema does not describe.
 pub(crate) fn convert(
     row: &str,
+    field_names: &[&str],
     types_of: impl Fn(&str) -> Vec<CellType>,
 ) -> Result<String, SchemaError> {
     let Json::Object(cells) = Json::parse_data(row)? else { return Ok(row.to_owned()) };
+    let field_names: BTreeSet<&str> = field_names.iter().copied().collect();
+    let mut unclaimed = field_names.clone();
+    for (column, _) in &cells {
+        unclaimed.remove(column.as_str());
+    }
     let mut fields = Vec::new();
-    for (column, cell) in cells {
+    for (mut column, cell) in cells {
+        if !field_names.contains(column.as_str())
+            && let Some(field) = claim_ignoring_case(&column, &mut unclaimed)
+        {
+            field.clone_into(&mut column);
+        }
         let value = match cell {
             Json::String(text) => {
                 let types = types_of(&column);
@@ -36,6 +49,15 @@ pub(crate) fn convert(
         fields.extend(value.map(|value| (column, value)));
     }
     Ok(Json::Object(fields).to_string())
+}
+
+/// Takes the only field that differs from `column` in nothing but case, as `id` does from `ID`.
+fn claim_ignoring_case<'a>(column: &str, unclaimed: &mut BTreeSet<&'a str>) -> Option<&'a str> {
+    let similar: Vec<&str> =
+        unclaimed.iter().copied().filter(|field| field.eq_ignore_ascii_case(column)).collect();
+    let [field] = similar[..] else { return None };
+    unclaimed.remove(field);
+    Some(field)
 }
 
 /// A whole number may be written as `25.0`, but `25.000` is 25,000 in much of the world.
@@ -71,7 +93,7 @@ fn typed(text: String, types: &[CellType]) -> Option<Json> {
         CellType::Structure if trimmed.starts_with(['[', '{']) => Json::parse_data(trimmed).ok(),
         _ => None,
     });
-    Some(converted.unwrap_or(Json::String(text)))
+    Some(converted.unwrap_or_else(|| Json::String(trimmed.to_owned())))
 }
 
 /// Also takes `+1`, `007`, `.5` and `5.`, which JSON does not. No digit is rounded.

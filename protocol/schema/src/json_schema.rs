@@ -64,6 +64,12 @@ impl JsonSchema {
         self.memory_bytes
     }
 
+    /// The properties that any of the root's subschemas names.
+    pub(crate) fn field_names(&self) -> Vec<&str> {
+        let names = self.alternatives([self.root]).flat_map(|node| node.named("properties").keys());
+        names.map(String::as_str).collect()
+    }
+
     /// The types that any of the root's subschemas names for this property.
     pub(crate) fn cell_types(&self, column: &str) -> Vec<CellType> {
         let properties = self.alternatives([self.root]).filter_map(|node| {

@@ -305,11 +305,16 @@ impl Schema {
     /// does not fit stays a string, for [`encode`](Self::encode) to refuse.
     pub fn type_cells(&self, row: &str, message: Option<&str>) -> Result<String, SchemaError> {
         match &self.model {
-            Model::Avro(avro) => cells::convert(row, |column| avro.cell_types(column)),
-            Model::Protobuf(protobuf) => {
-                cells::convert(row, |column| protobuf.cell_types(message, column))
+            Model::Avro(avro) => {
+                cells::convert(row, &avro.field_names(), |field| avro.cell_types(field))
             }
-            Model::Json(schema) => cells::convert(row, |column| schema.cell_types(column)),
+            Model::Protobuf(protobuf) => {
+                let names = protobuf.field_names(message);
+                cells::convert(row, &names, |field| protobuf.cell_types(message, field))
+            }
+            Model::Json(schema) => {
+                cells::convert(row, &schema.field_names(), |field| schema.cell_types(field))
+            }
         }
     }
 

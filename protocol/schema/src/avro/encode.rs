@@ -199,7 +199,11 @@ impl<'a> Encoder<'a> {
             match index.get(key) {
                 Some(position) => values[*position] = Some(value),
                 None if source == Source::Default => {}
-                None => return Err(invalid_data!("the schema has no field `{key}`; remove it")),
+                None => {
+                    return Err(invalid_data!(
+                        "the schema has no field `{key}`; rename or remove it"
+                    ));
+                }
             }
         }
         for (field, value) in fields.iter().zip(values) {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
+use percent_encoding::percent_decode_str;
 use url::Url;
 
 use crate::{SchemaError, budget::Budget, error::invalid_schema, json::Json, limits};
@@ -117,7 +118,7 @@ impl<'a> Resolver<'a> {
             ));
         };
         let target = if fragment.is_empty() || fragment.starts_with('/') {
-            self.follow_pointer(document, &percent_decode(fragment))?
+            self.follow_pointer(document, &percent_decode_str(fragment).decode_utf8_lossy())?
         } else {
             let mut url = Url::clone(&document.base);
             url.set_fragment(Some(fragment));
@@ -182,16 +183,4 @@ fn join(base: &Url, reference: &str) -> Result<Url, SchemaError> {
     let url = base.join(reference);
     let url = url.map_err(|error| invalid_schema!("`{reference}` is no valid URL: {error}"))?;
     limits::check_name(url.as_str().len()).map(|()| url)
-}
-
-fn percent_decode(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or(""));
-    for part in parts {
-        match part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => bytes.extend([byte].into_iter().chain(part[2..].bytes())),
-            None => bytes.extend([b'%'].into_iter().chain(part.bytes())),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -29,6 +29,12 @@ impl Protobuf {
         Ok(payload)
     }
 
+    /// The fields of a message, under their own and their JSON names.
+    pub(crate) fn field_names(&self, message: Option<&str>) -> Vec<&str> {
+        let Ok(message) = self.find_message(message) else { return Vec::new() };
+        message.by_name.keys().map(String::as_str).collect()
+    }
+
     /// What the field with this name takes. Null leaves it unset.
     pub(crate) fn cell_types(&self, message: Option<&str>, column: &str) -> Vec<CellType> {
         let Ok(message) = self.find_message(message) else { return Vec::new() };
@@ -106,7 +112,7 @@ impl Table {
         for (key, value) in members {
             let field = message.by_name.get(key).map(|position| &message.fields[*position]);
             let field = field.ok_or_else(|| {
-                invalid_data!("`{}` has no field `{key}`; remove it", message.name)
+                invalid_data!("`{}` has no field `{key}`; rename or remove it", message.name)
             })?;
             let holds_null = self.message_of(field).is_some_and(|it| it.form == Form::Value);
             if *value == Json::Null && (field.is_repeated() || !holds_null) {

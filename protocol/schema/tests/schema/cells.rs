@@ -83,3 +83,18 @@ fn booleans_and_structures_are_parsed() {
     check(&lists, "[1, 2]", "{'x':[1,2]}");
     check(&lists, "[1, 2", "");
 }
+
+#[test]
+fn a_column_names_its_field_in_any_case() {
+    for schema in schemas("'type':'long'", "int64", "{'type':'integer'}") {
+        let typed = |row| schema.type_cells(&quoted(row), None).unwrap().replace('"', "'");
+        assert_eq!(typed("{'X':'7'}"), "{'x':7}");
+        assert_eq!(typed("{'X':'7','x':'8'}"), "{'X':'7','x':8}");
+    }
+}
+
+#[test]
+fn blanks_around_a_date_do_not_count() {
+    let dates = schemas("'type':{'type':'int','logicalType':'date'}", "string", "{}");
+    check(&dates[..1], " 2026-02-14", "{'x':'2026-02-14'}");
+}
