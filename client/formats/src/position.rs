@@ -37,7 +37,7 @@ pub const POSITIONS: &str = "  start               the first record (also earlie
   -10                 10 records before the end
   @2026-02-14         the first record of that day, UTC
   @2026-02-14T10:30:00Z   the first record at that time or later (RFC 3339; UTC without a zone)
-  @1771065000000      the same in Unix milliseconds (up to 10 digits: seconds)
+  @1771065000000      the same in Unix milliseconds (10 digits: seconds)
   @-1h                one hour ago (ms, s, m, h, d, w; also 1h30m)";
 
 /// Ranges, for `consume`.
@@ -219,10 +219,15 @@ pub fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
         let back_ms = i64::try_from(parse_duration_ms(back).ok()?).ok()?;
         return now_ms.checked_sub(back_ms).map(|ms| ms.max(0));
     }
-    if let Some(number) = digits(text) {
+    // Eight digits are a date, such as 20260214. Other lengths than those of Unix times are more
+    // likely a date with a time than a moment before 2001 or after 2286.
+    if let Some(number) = digits(text).filter(|_| text.len() != "20260214".len()) {
         let number = i64::try_from(number).ok()?;
-        // Ten digits of seconds reach the year 2286; ten digits of milliseconds end in April 1970.
-        return if text.len() <= 10 { number.checked_mul(1_000) } else { Some(number) };
+        return match text.len() {
+            10 => Some(number * 1_000),
+            13 => Some(number),
+            _ => (number == 0).then_some(0),
+        };
     }
     let millisecond = if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
         timestamp.as_millisecond()
@@ -281,6 +286,8 @@ mod tests {
         assert_eq!(time("@1771065000000"), NOW);
         assert_eq!(time("@1771065000"), NOW);
         assert_eq!(time("@2026-02-14"), NOW - 10 * HOUR - HOUR / 2);
+        assert_eq!(time("@20260214"), time("@2026-02-14"));
+        assert_eq!(time("@0"), 0);
         assert_eq!(time("@-1h30m"), NOW - HOUR - HOUR / 2);
         assert_eq!(time("@now"), NOW);
     }
@@ -323,6 +330,10 @@ mod tests {
             "tail",
             "5:x",
             "@2026-13-01",
+            "@2026",
+            "@14022026",
+            "@202602141030",
+            "@20260214103000",
         ] {
             let error = Range::parse(wrong, NOW).expect_err(wrong);
             assert!(error.message.contains("@-1h:@-5m"), "{}", error.message);

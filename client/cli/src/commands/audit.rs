@@ -128,7 +128,7 @@ pub(crate) async fn run(session: &Session, args: AuditArgs) -> Result<Exit, CliE
     Ok(if found.complete { Exit::Success } else { Exit::Partial })
 }
 
-/// A number without a unit is refused: `--since 7` is unlikely to mean a second of 1970.
+/// A short number is refused: `--since 7` is unlikely to mean milliseconds.
 fn time(flag: &str, text: &str, now_ms: TimestampMs) -> Result<TimestampMs, CliError> {
     let is_short_number = text.len() < 10 && text.bytes().all(|byte| byte.is_ascii_digit());
     let before_now = position::timestamp(&format!("-{text}"), now_ms);
