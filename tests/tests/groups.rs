@@ -4,6 +4,7 @@
 mod commands;
 mod coordinators;
 mod members;
+mod progress;
 mod refusals;
 mod rig;
 mod settings;

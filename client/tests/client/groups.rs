@@ -6,8 +6,8 @@ use std::{
 };
 
 use tidemark_client::{
-    Client, ClientConfig, ConsumedRecord, ErrorCode, GroupConfig, GroupConsumer, GroupError,
-    NewTopic, ProducerConfig, ProducerRecord, StartAt,
+    Client, ClientConfig, ConsumeError, ConsumedRecord, ErrorCode, GroupConfig, GroupConsumer,
+    GroupError, NewTopic, ProducerConfig, ProducerRecord, StartAt,
     protocol::{TopicPartition, message::Api, messages::OffsetToCommit},
     testing::{FakeBroker, Fault},
 };
@@ -259,4 +259,49 @@ async fn a_commit_includes_offsets_whose_background_commit_failed() {
     committed.unwrap();
     let committed: Vec<_> = broker.group_offsets().iter().map(|(_, offset)| *offset).collect();
     assert_eq!(committed, [2]);
+}
+
+#[tokio::test]
+async fn close_commits_all_polls_but_the_last() {
+    let (broker, client) = start(&[("orders", 1)]).await;
+    produce(&client, "orders", 0, 3).await;
+    let mut config = GroupConfig::new("g").topic("orders");
+    config.auto_commit = Some(Duration::from_hours(1));
+    config.consumer.poll_records_max = 1;
+    let committed = || broker.group_offsets().last().map(|(_, offset)| *offset);
+    let mut member = client.group_consumer(config.clone());
+    read(&mut member, 2).await;
+    member.close().await.unwrap();
+    assert_eq!(committed(), Some(1));
+
+    let mut member = client.group_consumer(config);
+    read(&mut member, 2).await;
+    member.commit().await.unwrap();
+    member.close().await.unwrap();
+    assert_eq!(committed(), Some(3), "closing does not set the group back");
+}
+
+#[tokio::test]
+async fn a_gap_is_reported_once_and_reading_continues_at_the_log_start() {
+    for start_at in [StartAt::Earliest, StartAt::Latest] {
+        let (broker, client) = start(&[("orders", 1)]).await;
+        produce(&client, "orders", 0, 5).await;
+        let mut config = GroupConfig::new("g").topic("orders");
+        config.consumer.poll_records_max = 1;
+        let mut first = client.group_consumer(config.clone());
+        read(&mut first, 1).await;
+        first.commit().await.unwrap();
+        first.close().await.unwrap();
+        broker.trim("orders", 0, 4);
+
+        config.start_at = start_at;
+        let mut member = client.group_consumer(config);
+        let polled = member.poll(WAIT_MAX).await;
+        let Err(GroupError::Consume(ConsumeError::Gap { offsets, .. })) = polled else {
+            panic!("{polled:?}");
+        };
+        assert_eq!(offsets, 1..4);
+        assert_eq!(broker.group_offsets().last().map(|(_, offset)| *offset), Some(4));
+        assert_eq!(places(&read(&mut member, 1).await), [("orders", 0, 4)]);
+    }
 }

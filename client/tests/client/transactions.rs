@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use tidemark_client::{
-    Client, ClientConfig, ErrorCode, NewTopic, ProducerRecord, TransactionError,
-    TransactionalConfig, TransactionalProducer,
+    Client, ClientConfig, ConsumerConfig, ErrorCode, NewTopic, Position, ProducerRecord,
+    TransactionError, TransactionalConfig, TransactionalProducer, Transport,
     protocol::message::Api,
     testing::{FakeBroker, Fault},
 };
@@ -156,4 +156,27 @@ async fn a_producer_renews_its_identity_after_a_long_idle_time() {
     assert!(
         broker.stored("t", 0).iter().all(|batch| batch.header.producer_id > before.producer_id)
     );
+}
+
+#[tokio::test]
+async fn a_consumer_returns_only_committed_records_by_default() {
+    for transport in [Transport::Push, Transport::Fetch] {
+        let (_broker, client, mut producer) = cluster().await;
+        let record = |value: &'static str| ProducerRecord::to("t").partition(0).value(value);
+        producer.begin().unwrap();
+        producer.send(record("aborted")).await.unwrap().await.unwrap();
+        producer.abort().await.unwrap();
+        producer.begin().unwrap();
+        producer.send(record("committed")).await.unwrap().await.unwrap();
+
+        let config = ConsumerConfig { transport, ..ConsumerConfig::default() };
+        let mut consumer = client.consumer(config);
+        consumer.assign([("t", 0, Position::Earliest)]).await.unwrap();
+        assert_eq!(consumer.end_offsets().await.unwrap(), [("t".into(), 0, 1)]);
+        while consumer.position("t", 0) != Some(1) {
+            assert!(consumer.poll(Duration::from_millis(10)).await.unwrap().is_empty());
+        }
+        producer.commit().await.unwrap();
+        assert_eq!(consumer.next().await.unwrap().value.unwrap(), "committed");
+    }
 }

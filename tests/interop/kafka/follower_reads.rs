@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use tidemark_client::{
-    AccessChanges, Client, ConsumerConfig, NewTopic, Position, ProducerRecord, Security,
+    AccessChanges, Client, ConsumerConfig, Isolation, NewTopic, Position, ProducerRecord, Security,
     TransactionalConfig, TransactionalProducer, Transport,
 };
 use tidemark_protocol::{
@@ -252,7 +252,9 @@ fn run(name: &'static str, mut command: Command, lines: mpsc::Sender<Line>) -> R
 
 /// `tidemark consume` subscribes, so this consumer uses the other transport.
 async fn fetch_natively(client: Client, lines: mpsc::Sender<Line>) -> Result<()> {
-    let config = ConsumerConfig { transport: Transport::Fetch, ..ConsumerConfig::default() };
+    let isolation = Isolation::ReadUncommitted;
+    let config =
+        ConsumerConfig { transport: Transport::Fetch, isolation, ..ConsumerConfig::default() };
     let mut consumer = client.consumer(config).with_rack(RACK);
     consumer.assign_topic("orders", Position::Earliest).await?;
     loop {

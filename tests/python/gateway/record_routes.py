@@ -138,7 +138,10 @@ def resumed_streams(nodes: Nodes, user: str) -> None:
         nodes.cli("topic", "trim", "resumed", "--before", str(before), "--yes")
         with nodes.open("GET", records, None, 1, **stream, last_event_id=cursor) as response:
             assert response.status == status, (before, response.status)
-    # The trim has passed the group's offset.
+    # The trim has passed the group's offset. One stream names the gap, and the next one continues after it.
+    with nodes.open("GET", member, None, 1, **stream) as response:
+        failure = next(it for it in events(response) if it.get("event") == "failure")
+        assert "to 1 were deleted before the group read them" in failure["data"], failure
     with nodes.open("GET", member, None, 1, **stream) as response:
         offset = next(json.loads(it["data"]).get("offset") for it in events(response) if "event" not in it)
         assert offset == 2, offset

@@ -22,7 +22,7 @@ def lost_records(east: Cluster, west: Cluster) -> None:
     producer.begin_transaction()
     producer.produce("open", b"undecided")
     producer.flush()
-    wait_until("the open transaction", lambda: west.run("consume open -e") == "undecided\n")
+    wait_until("the open transaction", lambda: west.run("consume open -e --read-uncommitted") == "undecided\n")
     west.run("mirror promote east --force --yes")
     for topic in ("diverged", "emptied"):
         east.run(f"produce {topic}", "lost\n")
@@ -50,7 +50,7 @@ def spanning_transaction(east: Cluster, west: Cluster) -> None:
     producer.begin_transaction()
     producer.produce("orders", b"paid")
     producer.flush()
-    wait_until("the open transaction", lambda: west.run("consume orders -e") == "both\npaid\n")
+    wait_until("the open transaction", lambda: west.run("consume orders -e --read-uncommitted") == "both\npaid\n")
     west.run("mirror promote east --force --yes")
     producer.commit_transaction(PATIENCE_S)
     (replaced,) = east.json(f"mirror failback west --yes --export-dir {east.directory / 'lost'}")["replaced"]

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use tidemark_client::{
-    Client, ClientConfig, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec,
-    Position, Transport,
+    Client, ClientConfig, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, Isolation,
+    OffsetSpec, Position, Transport,
 };
 use tidemark_protocol::{Offset, PartitionIndex};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -21,10 +21,15 @@ const END_OFFSETS_INTERVAL: Duration = Duration::from_millis(250);
 /// The process id under which the final read is recorded.
 const FINAL_READER: ProcessId = 1_000;
 
+/// The checker must see every record below the high watermark.
+fn reading_everything(transport: Transport) -> ConsumerConfig {
+    ConsumerConfig { transport, isolation: Isolation::ReadUncommitted, ..ConsumerConfig::default() }
+}
+
 /// Reads all partitions from the start until the workload ends.
 pub(super) async fn consume(worker: Worker, transport: Transport) -> Result<()> {
     let client = worker.connect().await?;
-    let config = ConsumerConfig { transport, ..ConsumerConfig::default() };
+    let config = reading_everything(transport);
     let reader = Reader::new(worker.process, &worker.config, &worker.recorder);
     let mut consumer = client.consumer(config);
     while !worker.is_at_least(Phase::Over) {
@@ -76,7 +81,7 @@ pub(super) async fn read_all(
     let deadline = Instant::now() + timeout;
     let client = Client::connect_with(client, config.security.clone()).await?;
     let reader = Reader::new(FINAL_READER, config, recorder);
-    let mut consumer = client.consumer(ConsumerConfig::default());
+    let mut consumer = client.consumer(reading_everything(Transport::Push));
     let ends = loop {
         let assigned = match reader.assign(&mut consumer).await {
             Ok(()) => consumer.end_offsets().await,

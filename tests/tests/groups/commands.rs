@@ -137,6 +137,8 @@ fn group_offsets_are_set_listed_and_restored() -> Result<()> {
             produce(&client, "orders", 2, 20).await.map(drop)
         })?;
         let cli = cluster.cli();
+        let none = cli.done(&["consume", "orders", "--group", "billing", "-n", "0"]);
+        ensure!(none.text().is_empty(), "{}", none.text());
         let read = cli.done(&["consume", "orders", "--group", "billing", "-e"]);
         ensure!(read.text().lines().count() == 20, "{}", read.text());
         let again = cli.done(&["consume", "orders", "--group", "billing", "-e"]);
@@ -207,38 +209,6 @@ fn group_offsets_are_set_listed_and_restored() -> Result<()> {
 }
 
 #[test]
-fn records_that_could_not_be_printed_are_not_committed() -> Result<()> {
-    // These records exceed a pipe's capacity, but fit into one poll of the command.
-    const RECORDS: u32 = 4_000;
-    cluster::with(config(1), |cluster| {
-        block_on(async {
-            let client = client(cluster).await?;
-            create(&client, "orders", 1).await?;
-            produce(&client, "orders", 1, RECORDS).await.map(drop)
-        })?;
-        let wide = format!("%o {}\\n", ".".repeat(100));
-        let consume = ["consume", "orders", "--group", "billing", "-f", &wide];
-        let mut command = isolated(program("tidemark"));
-        command.args(consume).env("TIDEMARK_BROKERS", cluster.bootstrap().join(","));
-        let mut child = command.stdout(Stdio::piped()).spawn()?;
-        let mut out = BufReader::new(child.stdout.take().context("it was asked for")?);
-        let mut first = String::new();
-        out.read_line(&mut first)?;
-        ensure!(first.starts_with("0 "), "{first}");
-        drop(out);
-        ensure!(child.wait()?.success(), "as with `head`");
-
-        let cli = cluster.cli();
-        let none = cli.done(&[&consume[..], &["-n", "0"]].concat());
-        ensure!(none.text().is_empty(), "{}", none.text());
-        let all = cli.done(&[&consume[..], &["--exit-at-end"]].concat());
-        let printed = all.text().lines().count();
-        ensure!(printed == RECORDS as usize, "{printed} of {RECORDS} records are left to print");
-        Ok(())
-    })
-}
-
-#[test]
 fn seek_refuses_an_active_group_and_a_member_can_be_removed() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
@@ -281,7 +251,7 @@ fn a_read_committed_member_skips_aborted_records_and_has_no_lag() -> Result<()> 
             Ok(())
         })?;
         let cli = cluster.cli();
-        let all = ["consume", "orders", "--group", "everything", "-e"];
+        let all = ["consume", "orders", "--group", "everything", "--read-uncommitted", "-e"];
         ensure!(cli.done(&all).text() == "kept\ngone\n");
         let committed = ["consume", "orders", "--group", "billing", "--read-committed", "-e"];
         ensure!(cli.done(&committed).text() == "kept\n");

@@ -169,6 +169,8 @@ async fn work(
             }
         });
     }
+    // Closing leaves out the last poll, unless another one has begun. Its records are not seen.
+    drop(member.poll(Duration::ZERO).await);
     Ok(member.close().await?)
 }
 

@@ -183,7 +183,7 @@ fn the_command_line_shows_transactions_and_aborts_one() -> Result<()> {
             producer.abort().await?;
             let consumed = cli.done(&["consume", "t", "-e", "--read-committed"]);
             ensure!(consumed.bytes().is_empty(), "{}", consumed.text());
-            let consumed = cli.done(&["consume", "t", "-e"]);
+            let consumed = cli.done(&["consume", "t", "-e", "--read-uncommitted"]);
             ensure!(consumed.text() == "never\n", "{}", consumed.text());
             Ok(())
         })

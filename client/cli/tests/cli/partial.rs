@@ -1,10 +1,11 @@
-//! Tests of list commands when some brokers or coordinators do not respond: partial results go to
+//! Tests of lists and searches when some brokers or coordinators do not respond: partial results go to
 //! standard output, errors go to standard error, and the exit code marks the list as incomplete.
 
 use std::process::Output;
 
+use futures_util::future::join_all;
 use tidemark_client::{
-    Client, ClientConfig, ErrorCode, NewTopic, TransactionalConfig,
+    Client, ClientConfig, ErrorCode, NewTopic, ProducerConfig, ProducerRecord, TransactionalConfig,
     protocol::message::Api,
     testing::{FakeBroker, Fault},
 };
@@ -70,4 +71,33 @@ async fn a_broker_before_0_5_gives_no_list_but_its_cure() {
     let said = text(&refused.stderr);
     assert_eq!((refused.status.code(), text(&refused.stdout)), (Some(1), ""), "{said}");
     assert!(said.contains("0.4.0 or earlier") && said.contains("upgrading.md"), "{said}");
+}
+
+#[tokio::test]
+async fn a_search_prints_what_it_can_read_and_names_the_other_partitions() {
+    let broker = FakeBroker::start().await.unwrap();
+    let client = Client::connect(ClientConfig::new(broker.address())).await.unwrap();
+    client.admin().create_topic(NewTopic::new("t").partitions(3)).await.unwrap();
+    let producer = client.producer(ProducerConfig::default());
+    for partition in 0..3 {
+        let record = ProducerRecord::to("t").partition(partition).value(format!("m{partition}"));
+        producer.send(record).await.unwrap().await.unwrap();
+    }
+    broker.depose("t", 0);
+    broker.depose("t", 2);
+    let search = async |mode: &str| {
+        run(&broker, &["consume", "t", "--grep", "m", mode, "--timeout", "3s"]).await
+    };
+    for searched in join_all(["-e", "--last=5"].map(&search)).await {
+        let said = text(&searched.stderr);
+        assert_eq!((searched.status.code(), text(&searched.stdout)), (Some(PARTIAL), "m1\n"));
+        assert!(said.contains("t/0:") && said.contains("t/2:") && !said.contains("t/1"), "{said}");
+    }
+    // The leader tells its offsets, but sends no records.
+    (0..10_000).for_each(|_| broker.inject(Api::Subscribe, Fault::Refuse(ErrorCode::NotReady)));
+    for searched in join_all(["-e", "--last=5"].map(&search)).await {
+        let said = text(&searched.stderr);
+        assert_eq!(searched.status.code(), Some(PARTIAL), "{said}");
+        assert!(said.contains("t/1: offset 0 has not arrived") && said.contains("t/2:"), "{said}");
+    }
 }

@@ -1,0 +1,151 @@
+//! A group's progress passes only records that were delivered, and its lag shows all the others.
+
+use std::{fs, path::Path};
+
+use anyhow::{Result, ensure};
+use tidemark_client::{ProducerRecord, TransactionalConfig};
+use tidemark_tests::{
+    cli::Cli,
+    cluster::{self, Cluster},
+    isolation::isolated,
+    process::program,
+    wait::eventually,
+};
+
+use super::rig::{block_on, client, config};
+
+fn numbers(first: u32, end: u32) -> String {
+    (first..end).map(|number| number.to_string() + "\n").collect()
+}
+
+fn fill(cli: &Cli, topic: &str, values: &str) {
+    cli.done(&["topic", "create", topic, "-p", "1"]);
+    cli.pipe(&["produce", topic], values.as_bytes()).exits(0);
+}
+
+/// Runs `tidemark consume REST` in a shell. Returns its exit code and its standard error.
+fn consume_in_shell(cluster: &Cluster, dir: &Path, rest: &str) -> Result<(Option<i32>, String)> {
+    let line = format!("\"$0\" consume {rest}; exit ${{PIPESTATUS[0]}}");
+    let mut shell = isolated("bash");
+    shell.args(["-c", &line]).arg(program("tidemark")).current_dir(dir);
+    let output = shell.env("TIDEMARK_BROKERS", cluster.bootstrap().join(",")).output()?;
+    Ok((output.status.code(), String::from_utf8(output.stderr)?))
+}
+
+#[test]
+fn only_records_that_have_left_standard_output_are_committed() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "jobs", &numbers(0, 500));
+        let closed = "pipe on standard output was closed";
+        // The slow reader outlasts a delivery, so the member polls while records are pending.
+        let slow = "| { read -r a; sleep 3; read -r b; }";
+        let failures = [
+            ("head", "-e | head -3", 3, closed),
+            ("following", "| head -500", 500, closed),
+            ("slow", slow, 2, closed),
+            ("full", "-e > /dev/full", 0, "cannot write"),
+        ];
+        for (group, rest, taken, why) in failures {
+            let rest = format!("jobs -g {group} {rest}");
+            let (code, said) = consume_in_shell(cluster, dir.path(), &rest)?;
+            ensure!(code == Some(1) && said.contains(why), "{group}: {code:?}: {said}");
+            let left = cli.done(&["consume", "jobs", "-g", group, "-e"]);
+            assert_eq!(left.text(), numbers(taken, 500), "{group}");
+        }
+        let whole = "jobs -g whole -e | { read -r a; sleep 3; cat > rest; }";
+        let (code, said) = consume_in_shell(cluster, dir.path(), whole)?;
+        ensure!(code == Some(0), "{code:?}: {said}");
+        assert_eq!(fs::read_to_string(dir.path().join("rest"))?, numbers(1, 500));
+        assert_eq!(cli.done(&["consume", "jobs", "-g", "whole", "-e"]).text(), "");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_gap_is_named_once_and_the_remaining_records_are_read() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "orders", &numbers(0, 100));
+        for group in ["start", "end"] {
+            cli.done(&["consume", "orders", "-g", group, "-n", "10"]);
+        }
+        cli.done(&["topic", "trim", "orders", "--before", "60", "--yes"]);
+        for group in ["start", "end"] {
+            let consume = ["consume", "orders", "-g", group, "--offset", group, "-e"];
+            let read = cli.run(&consume);
+            read.exits(7).says(&["orders/0: offsets 10 to 59 were deleted", "missed 50 offsets"]);
+            assert_eq!(read.text(), numbers(60, 100));
+            assert_eq!(cli.done(&consume).text(), "");
+        }
+        assert_eq!(cli.done(&["consume", "orders", "-g", "new", "-e"]).text(), numbers(60, 100));
+        Ok(())
+    })
+}
+
+#[test]
+fn lag_counts_partitions_without_a_committed_offset() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "orders", &numbers(0, 10));
+        cli.done(&["consume", "orders", "-g", "billing", "-n", "7"]);
+        cli.done(&["topic", "add-partitions", "orders", "--total", "3", "--yes"]);
+        cli.pipe(&["produce", "orders", "--partition", "2"], numbers(0, 500).as_bytes()).exits(0);
+        let lag = cli.done(&["group", "lag", "billing", "-o", "json"]).json();
+        ensure!(lag["records"] == 503 && lag["partitions"][2]["records"] == 500, "{lag}");
+        let described = cli.done(&["group", "describe", "billing", "-o", "json"]).json();
+        ensure!(described["lag"]["records"] == 503, "{described}");
+        let listed = cli.done(&["group", "list", "-o", "json"]).json();
+        ensure!(listed["groups"][0]["lag_records"] == 503, "{listed}");
+        let series = r#"tidemark_group_lag_records{group="billing",topic="orders"}"#;
+        eventually("the metric", || Ok(cluster.broker(1)?.metric(series)? == Some(503.0)))
+    })
+}
+
+#[test]
+fn every_mode_of_consume_prints_committed_records_and_names_an_open_transaction() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "pay", "plain\n");
+        block_on(async {
+            let client = client(cluster).await?;
+            let mut till = client.transactional_producer(TransactionalConfig::new("till")).await?;
+            for value in ["aborted", "paid", "open"] {
+                till.begin()?;
+                till.send(ProducerRecord::to("pay").value(value)).await?.await?;
+                match value {
+                    "aborted" => till.abort().await?,
+                    "paid" => till.commit().await?,
+                    _ => {}
+                }
+            }
+            cli.done(&["produce", "pay", "--value", "hidden"]);
+            let warning = "an open transaction hides the records of pay/0 from offset 5 on";
+            for mode in [&["-e"][..], &["--last", "9"], &["-e", "-g", "g"], &["-e", "--grep", "a"]]
+            {
+                let read = cli.done(&[&["consume", "pay"], mode].concat());
+                assert_eq!(read.says(&[warning]).text(), "plain\npaid\n", "{mode:?}");
+            }
+            cli.done(&["consume", "pay", "--offset", "0:1"]).says_nothing();
+            let all = cli.done(&["consume", "pay", "-e", "--read-uncommitted"]);
+            assert_eq!(all.says_nothing().text(), "plain\naborted\npaid\nopen\nhidden\n");
+            till.abort().await?;
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn csv_has_a_column_for_an_optional_field_and_keeps_negative_amounts() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "orders", "{\"total\":\"12.50\"}\n");
+        cli.done(&["produce", "orders", "--value", r#"{"coupon":"=a","total":"-2.50"}"#]);
+        for mode in [&["-e"][..], &["-n", "2"], &["--last", "2"], &["-e", "-g", "g"]] {
+            let read = cli.done(&[&["consume", "orders", "-o", "csv"], mode].concat());
+            assert_eq!(read.text(), "total,coupon\n12.50,\n-2.50,'=a\n", "{mode:?}");
+        }
+        Ok(())
+    })
+}
