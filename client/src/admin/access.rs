@@ -67,7 +67,7 @@ impl Admin {
 
     /// Whether to send a request that needs this right, and that the caller can do without. It would otherwise be
     /// audited as a denial. If no broker can tell, the request is worth trying.
-    pub(crate) async fn has_right(
+    pub async fn has_right(
         &self,
         operation: Operation,
         resource: ResourceKind,

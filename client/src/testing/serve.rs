@@ -20,9 +20,10 @@ use tidemark_protocol::{
     messages::{
         Acks, AddPartitionsRequest, AddPartitionsResponse, CheckRightResponse, CreateTopicRequest,
         CreateTopicResponse, CreditHeader, DeleteRecordsRequest, DeleteRecordsResponse,
-        DeleteTopicRequest, DeleteTopicResponse, FetchRequest, FetchResponse, Isolation,
-        ListOffsetsRequest, ListOffsetsResponse, MetadataRequest, MetadataResponse, ProduceRequest,
-        ProduceResponse, PushHeader, SubscribeRequest, SubscribeResponse, SubscribedPartition,
+        DeleteTopicRequest, DeleteTopicResponse, DescribeTopicRequest, DescribeTopicResponse,
+        FetchRequest, FetchResponse, Isolation, ListOffsetsRequest, ListOffsetsResponse,
+        MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse, PushHeader,
+        SubscribeRequest, SubscribeResponse, SubscribedPartition,
     },
 };
 use tokio::{
@@ -304,6 +305,7 @@ impl Connection {
                 let request: MetadataRequest = decode(frame)?;
                 head(frame, &Ok(self.metadata(&request)))
             }
+            Api::DescribeTopic => head(frame, &self.describe_topic(decode(frame)?)),
             Api::CheckRight => {
                 let mut response = CheckRightResponse::default();
                 response.is_allowed = true;
@@ -353,6 +355,17 @@ impl Connection {
             return Err(io::Error::other("injected"));
         }
         self.writer.lock().await.write_all(&head).await
+    }
+
+    /// Fake topics have no settings.
+    fn describe_topic(
+        &self,
+        request: DescribeTopicRequest,
+    ) -> Result<DescribeTopicResponse, Failure> {
+        let found = locked(&self.state.shared.topics).metadata(Some(&[request.name]), &[]).pop();
+        let topic = found
+            .ok_or_else(|| Failure::new(ErrorCode::UnknownTopicOrPartition, "no such topic"))?;
+        Ok(DescribeTopicResponse { topic, settings: Vec::new(), logs: Vec::new(), page: None })
     }
 
     fn metadata(&self, request: &MetadataRequest) -> MetadataResponse {

@@ -1,11 +1,13 @@
 //! `tidemark produce`: write records from standard input or files into a topic.
 //!
-//! Input is sent unchanged: nothing is trimmed, decoded or added. Reading stops at the first
-//! failure; the records accepted before are still delivered and reported.
+//! Files are checked whole before their first record is sent. A stream stops at the first failure;
+//! the records accepted before are still delivered and reported.
 
 pub mod delay;
 mod encode;
 mod obstacle;
+mod placement;
+mod rules;
 mod send;
 mod source;
 
@@ -14,10 +16,13 @@ use std::{path::PathBuf, time::Duration};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use tidemark_client::{Acks, Client, Compression, Durability, ProducerConfig, ProducerRecord};
+use tidemark_client::{Acks, Admin, Compression, Durability, ProducerConfig, ProducerRecord};
 use tidemark_protocol::{
-    Offset, PartitionIndex, TimestampMs, batch::RecordHeader, limits::BATCH_BYTES_MAX,
-    messages::SettingValue, queue::DELIVER_AT_HEADER,
+    Offset, PartitionIndex, TimestampMs,
+    batch::RecordHeader,
+    limits::BATCH_BYTES_MAX,
+    messages::{Operation, ResourceKind},
+    queue::DELIVER_AT_HEADER,
 };
 
 use crate::{
@@ -32,8 +37,11 @@ use crate::{
     session::{self, Session},
 };
 use encode::SchemaArgs;
+use placement::Placement;
+use rules::Rules;
+pub use rules::retention;
 use send::Tally;
-use source::Source;
+use source::{Checks, Pass, Source};
 
 /// Time limit to deliver a record when `--timeout` is not given.
 const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
@@ -41,18 +49,23 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 /// Produce records to a topic from standard input or files
 ///
 /// By default each line is one record, without its newline; an empty line is a record with an empty
-/// value. With -K, each line is split into key and value, and blank lines are skipped.
+/// value. With -K, each line is split into key and value, and blank lines are skipped. With -K or
+/// -Z, lines may also end with `\r\n`.
 ///
 /// With --json, each object is one record, as printed by `tidemark consume -o json`, `kcat -J` or
 /// `rpk`: `{"key":…,"value":…,"headers":[{"key":…,"value":…}],"timestamp_ms":…}`. Use `key_base64`
-/// and `value_base64` for binary data.
+/// and `value_base64` for binary data. Records keep their timestamps and partitions. The command
+/// refuses records that the topic's retention would delete at once, and a dump of a topic with
+/// another number of partitions.
 ///
 /// With --csv, each row becomes a JSON object. The apostrophe that escapes a spreadsheet formula,
 /// as in '=1+1, is removed. Lines that start with `#` above the header are skipped; unnamed and
 /// duplicate columns become `column_1` and `name_2`. Cells are strings, unless --schema gives their
 /// fields another type; an empty cell is then null, or else the field's default.
 ///
-/// The command stops at the first invalid record. Correct it, then resume with --skip.
+/// Text is UTF-8, or UTF-16 with a byte-order mark. Files are checked first: if a record is invalid,
+/// nothing is sent. From a pipe, the command stops at the first invalid record; correct it, then
+/// resume with --skip.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -90,7 +103,7 @@ pub struct ProduceArgs {
     #[arg(hide_default_value = true)]
     skip: u64,
 
-    /// Validate the input without sending anything
+    /// Check the input against the topic's settings without sending anything
     #[arg(long)]
     check: bool,
 
@@ -179,9 +192,14 @@ struct RecordArgs {
     #[arg(short, long)]
     partition: Option<PartitionIndex>,
 
-    /// Send each record to the `partition` that its JSON object names
+    /// Send each record to the `partition` that its JSON object names, even if the input seems to
+    /// come from a topic with fewer partitions
     #[arg(long, requires = "json", conflicts_with = "partition")]
     keep_partitions: bool,
+
+    /// Ignore the partitions in the JSON input, and choose them by key hash
+    #[arg(long, requires = "json", conflicts_with_all = ["partition", "keep_partitions"])]
+    repartition: bool,
 
     /// Use the current time instead of the timestamps in the JSON input
     #[arg(long, requires = "json")]
@@ -282,12 +300,10 @@ impl InputArgs {
         } else if self.null {
             Shape::Delimited(vec![0])
         } else {
-            Shape::Delimited(only(&self.delimiter).unwrap_or_else(|| b"\n".to_vec()))
+            only(&self.delimiter).map_or(Shape::Lines, Shape::Delimited)
         };
-        let is_chosen = self.null || !self.delimiter.is_empty();
         InputOptions {
             shape,
-            verbatim: is_chosen && key_delimiter.is_none(),
             key_delimiter,
             empty_is_tombstone: self.tombstones,
             record_bytes_max: BATCH_BYTES_MAX,
@@ -320,7 +336,7 @@ fn parse_header(text: &str) -> Result<RecordHeader, String> {
 }
 
 /// What all records have in common.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct RecordTemplate {
     blank: ProducerRecord,
     keep_partitions: bool,
@@ -329,12 +345,14 @@ struct RecordTemplate {
 }
 
 impl RecordTemplate {
-    fn new(args: &ProduceArgs) -> Self {
+    fn new(args: &ProduceArgs, partitions: u32) -> Self {
         let mut blank = ProducerRecord::to(args.topic.as_str());
         blank.partition = args.record.partition;
         blank.key = args.record.key.clone().map(Bytes::from);
         blank.headers.clone_from(&args.record.headers);
-        let RecordArgs { keep_partitions, now, delay, .. } = args.record;
+        let RecordArgs { partition, keep_partitions, repartition, now, delay, .. } = args.record;
+        let has_choice = partitions > 1 && partition.is_none();
+        let keep_partitions = keep_partitions || (args.input.json && has_choice && !repartition);
         Self { blank, keep_partitions, now, delay }
     }
 
@@ -369,33 +387,30 @@ async fn produce(session: &Session, args: ProduceArgs) -> Result<Exit, CliError>
         _ => encode::Input::Plain,
     };
     source.encoders = args.schemas.encoders(session, &args.topic, input).await?;
-    if args.check {
-        return check(session, &args, source).await;
-    }
     let client = session.client().await?;
-    let target = Target::find(&client, &args).await?;
+    let checks = checks(&client.admin(), &args, &source).await?;
+    client.check_advertised().await?;
+    if args.check {
+        return check(session, &args, source, checks).await;
+    }
     if let Some(delay) = args.record.delay {
         Box::pin(delay::warn(&client.admin(), &args.topic, delay)).await;
     }
     if source.reads_terminal() && !args.quiet {
         output::note("type the records, one per line; Ctrl-D ends the input");
     }
-    let producer = client.producer(args.tuning.producer_config(session));
-    let mut tally = Tally::new(target.oldest_ms);
-    let mut template = RecordTemplate::new(&args);
-    source.encoders.encode_key(&mut template.blank.key).map_err(CliError::usage)?;
+    let mut config = args.tuning.producer_config(session);
+    // Half of the limit leaves room for what compression can add.
+    config.batch_bytes = config.batch_bytes.min(checks.rules.batch_bytes_max() / 2);
+    let producer = client.producer(config);
+    let mut tally = Tally::new();
     let options = args.input.options();
-    let stopped = send::send_all(producer, &template, source, options, args.quiet, &mut tally);
-    let stopped = stopped.await?;
-    let warnings = target.warnings(&args, &tally);
+    let stopped = send::send_all(producer, source, options, checks, args.quiet, &mut tally).await?;
     let summary = tally.summary(&args.topic);
     if !matches!(session.output.format, Format::Table | Format::Name) {
         session.output.print(&summary)?;
     } else if !args.quiet {
         summary.describe(args.verbose);
-    }
-    for warning in warnings {
-        output::note(format_args!("warning: {warning}"));
     }
     match (tally.error, stopped) {
         (Some(error), _) if summary.records > 0 => Err(CliError { exit: Exit::Partial, ..error }),
@@ -405,9 +420,42 @@ async fn produce(session: &Session, args: ProduceArgs) -> Result<Exit, CliError>
     }
 }
 
+/// What the topic requires of the records. Fails if the topic or partition does not exist.
+async fn checks(admin: &Admin, args: &ProduceArgs, source: &Source) -> Result<Checks, CliError> {
+    let partitions = session::topic(admin, &args.topic).await?.partitions.len();
+    let partitions = u32::try_from(partitions).expect("a partition's index has 32 bits");
+    if let Some(partition) = args.record.partition.filter(|it| *it >= partitions) {
+        return Err(CliError::new(
+            Exit::NotFound,
+            format!("{} has no partition {partition}: it has {partitions}", args.topic),
+        ));
+    }
+    let mut template = RecordTemplate::new(args, partitions);
+    source.encoders.encode_key(&mut template.blank.key).map_err(CliError::usage)?;
+    let placement = template
+        .keep_partitions
+        .then(|| Placement::new(&args.topic, partitions, args.record.keep_partitions));
+    let settings = admin.describe_topic(&args.topic).await?.settings;
+    if args.check && settings.is_empty() {
+        let message = format!("cannot check the input: the settings of {} are hidden", args.topic);
+        return Err(CliError::error(message)
+            .with_hint("--check needs the right `describe-configs` on the topic"));
+    }
+    let rules = Rules::new(&settings, template, args.tuning.compression, session::now_ms());
+    Ok(Checks { rules, placement })
+}
+
 /// Reads the input to its end or to the first record that is wrong.
-async fn check(session: &Session, args: &ProduceArgs, source: Source) -> Result<Exit, CliError> {
-    let mut chunks = source.start(args.input.options());
+async fn check(
+    session: &Session,
+    args: &ProduceArgs,
+    source: Source,
+    checks: Checks,
+) -> Result<Exit, CliError> {
+    if !session.admin().await?.has_right(Operation::Write, ResourceKind::Topic, &args.topic).await {
+        return Err(CliError::error(format!("this user may not write to {}", args.topic)));
+    }
+    let mut chunks = source.start(args.input.options(), checks, Pass::Check);
     let mut records = 0;
     while let Some(chunk) = chunks.recv().await {
         let chunk = chunk?;
@@ -423,75 +471,6 @@ async fn check(session: &Session, args: &ProduceArgs, source: Source) -> Result<
         ));
     }
     Ok(Exit::Success)
-}
-
-/// The topic, as far as it decides what becomes of the records.
-#[derive(Debug)]
-struct Target {
-    partitions: usize,
-    retention: Option<Duration>,
-    /// Records with an earlier timestamp are older than the topic's retention.
-    oldest_ms: Option<TimestampMs>,
-}
-
-impl Target {
-    /// Fails early if the topic or partition does not exist, before anything is read.
-    async fn find(client: &Client, args: &ProduceArgs) -> Result<Self, CliError> {
-        let admin = client.admin();
-        let topic = session::topic(&admin, &args.topic).await?;
-        let partitions = topic.partitions.len();
-        if let Some(partition) = args.record.partition.filter(|it| *it as usize >= partitions) {
-            return Err(CliError::new(
-                Exit::NotFound,
-                format!("{} has no partition {partition}: it has {partitions}", args.topic),
-            ));
-        }
-        client.check_advertised().await?;
-        // Only records of JSON bring their own time.
-        let retention = if args.input.json && !args.record.now {
-            retention(&admin.describe_topic(&args.topic).await?.settings)
-        } else {
-            None
-        };
-        let age_ms = retention.and_then(|age| TimestampMs::try_from(age.as_millis()).ok());
-        let oldest_ms = age_ms.map(|age_ms| session::now_ms() - age_ms);
-        Ok(Self { partitions, retention, oldest_ms })
-    }
-
-    /// What the user may not expect of the records that were sent.
-    fn warnings(&self, args: &ProduceArgs, tally: &Tally) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if let (Some(retention), 1..) = (self.retention, tally.expired) {
-            let (they, are) = if tally.expired == 1 { ("it", "is") } else { ("they", "are") };
-            warnings.push(format!(
-                "{} {are} older than the {} that {} keeps, so {they} may be deleted within seconds\n  \
-                 hint: --now gives records the current time; `tidemark topic alter {} --set \
-                 retention_ms=unlimited` keeps them",
-                quantity::counted(tally.expired, "record"),
-                quantity::period(retention),
-                args.topic,
-                args.topic,
-            ));
-        }
-        let places = args.record.keep_partitions || args.record.partition.is_some();
-        if tally.displaced > 0 && !places && self.partitions > 1 {
-            warnings.push(
-                "the partitions in the input were ignored\n  hint: --keep-partitions sends each \
-                 record to its original partition"
-                    .to_owned(),
-            );
-        }
-        warnings
-    }
-}
-
-/// The age at which a topic's records are deleted; `None`: never.
-pub fn retention(settings: &[SettingValue]) -> Option<Duration> {
-    let value = |name| Some(&*settings.iter().find(|it| it.name == name)?.value);
-    if value("cleanup_policy").is_some_and(|policy| !policy.contains("delete")) {
-        return None;
-    }
-    value("retention_ms")?.parse().ok().map(Duration::from_millis)
 }
 
 /// The result, for standard error or as a report.

@@ -1,12 +1,10 @@
 //! Splits input into records for `produce`: by delimiter, as JSON, as CSV, or a whole file as one
 //! record.
 //!
-//! Values are slices of the input. Nothing is trimmed, decoded or added, so `consume` with the same
-//! delimiter prints the same bytes; only the text forms (keys, JSON, CSV, values for a
-//! schema) lose a byte-order mark. Memory is bounded by [`CHUNK_BYTES`] and the largest record.
+//! Values are slices of the input. Raw input is not trimmed or decoded, so `consume` with the same
+//! delimiter prints the same bytes; [`text::decode`] says which input is text. Memory is bounded by
+//! [`CHUNK_BYTES`] and the largest record.
 
-mod binary;
-mod charset;
 mod columns;
 mod csv;
 mod document;
@@ -22,9 +20,9 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use memchr::memmem;
 pub(crate) use tidemark_formats::json::{InputRecord, Literal};
 
-use charset::{Mark, TextReader};
 use document::{Part, Scanner};
 pub(crate) use remark::Remark;
+use text::Decoded;
 pub use text::read_text;
 
 /// Most bytes read from the input at once.
@@ -33,12 +31,16 @@ const CHUNK_BYTES: usize = 256 << 10;
 const BUFFER_BYTES: usize = 1 << 20;
 /// Minimum free space for a read.
 const ROOM_BYTES_MIN: usize = 16 << 10;
+/// The bytes at the start of a text in which UTF-16 and UTF-32 have a NUL.
+const HEAD_BYTES: usize = 4;
 /// The header of a table is looked for within so many bytes.
 const PREAMBLE_BYTES_MAX: usize = 4 << 20;
 
 /// How to split the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
+    /// Each line is a record. With keys or tombstones, `\r\n` ends a line, too.
+    Lines,
     /// Records end with these bytes; the last one may lack them.
     Delimited(Vec<u8>),
     /// JSON objects that describe records.
@@ -73,8 +75,6 @@ impl Default for CsvOptions {
 #[derive(Clone, Debug)]
 pub(crate) struct InputOptions {
     pub shape: Shape,
-    /// The input is bytes, not text: do not look for byte-order marks.
-    pub verbatim: bool,
     /// Splits a record into key and value at its first occurrence. Blank lines are skipped.
     pub key_delimiter: Option<Vec<u8>>,
     /// An empty value becomes a tombstone.
@@ -98,18 +98,27 @@ pub(crate) struct Chunk {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InputError {
     #[error("cannot read: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     #[error("record {record} is larger than {limit} bytes")]
     TooLarge { record: u64, limit: usize },
     #[error("record {record} has no key delimiter")]
     NoKey { record: u64 },
     #[error("line {line}: {detail}")]
     Text { line: u64, detail: String },
-    #[error("the input is {0}")]
-    NotText(&'static str),
+    #[error(transparent)]
+    NotText(io::Error),
     /// The receiver of the records wants no more.
     #[error("stopped")]
     Stopped,
+}
+
+impl From<io::Error> for InputError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::NotText(error),
+            _ => Self::Io(error),
+        }
+    }
 }
 
 /// Reads all of `reader` and passes the records of each read to `emit`, which may block, and
@@ -119,58 +128,39 @@ pub(crate) fn read_records(
     options: &InputOptions,
     mut emit: impl FnMut(Chunk) -> bool,
 ) -> Result<(), InputError> {
-    let is_plain = matches!(options.shape, Shape::Delimited(_))
-        && options.key_delimiter.is_none()
-        && !options.literal.value;
-    let mut reader = if options.verbatim || options.shape == Shape::Whole {
-        TextReader::verbatim(reader)
-    } else {
-        TextReader::new(reader, is_plain)
-    };
+    let Decoded { mut reader, mut remark } = text::decode(reader, options)?;
     let mut splitter = Splitter::new(options);
-    let is_lines = matches!(options.shape, Shape::Delimited(_));
-    loop {
-        let bytes = splitter.fill(&mut reader)?;
-        if !is_lines
-            && options.shape != Shape::Whole
-            && let Some(format) = binary::not_text(&splitter.head)
-        {
-            return Err(InputError::NotText(format));
+    let mut at_end = false;
+    while !at_end || splitter.has_rows_left {
+        let mut chunk = Chunk { remarks: Vec::from_iter(remark.take()), ..Chunk::default() };
+        if !splitter.has_rows_left {
+            chunk.bytes = splitter.fill(&mut reader)? as u64;
+            at_end = chunk.bytes == 0;
         }
-        let mut chunk = Chunk { bytes: bytes as u64, ..Chunk::default() };
+        if matches!(options.shape, Shape::Csv(_) | Shape::JsonRecords | Shape::JsonValues(_)) {
+            tidemark_text::refuse_nul(&splitter.head)?;
+        }
         let is_first = splitter.records == 0;
-        let outcome = splitter.drain(bytes == 0, &mut chunk);
-        if is_first && splitter.records > 0 && is_lines && !options.verbatim {
-            // Keys lose a byte-order mark.
-            let mark = if is_plain { reader.mark() } else { Mark::None };
-            // A value that a schema encodes is JSON, in which a carriage return means nothing.
-            if !options.literal.value {
-                chunk.remarks = remarks(mark, &chunk.records);
-            }
-            chunk.remarks.extend(binary::format(&splitter.head).map(Remark::Binary));
+        let outcome = splitter.drain(at_end, &mut chunk);
+        if is_first && keeps_carriage_return(options, &chunk.records) {
+            chunk.remarks.push(Remark::CarriageReturns);
         }
         // Records before a bad one are valid.
         if !emit(chunk) {
             return Err(InputError::Stopped);
         }
         outcome?;
-        if bytes == 0 {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
-fn remarks(mark: Mark, records: &[InputRecord]) -> Vec<Remark> {
-    let Some(first) = records.first().and_then(|record| record.value.as_ref()) else {
-        return Vec::new();
-    };
-    let of_mark = match mark {
-        Mark::Utf16Le | Mark::Utf16Be => Some(Remark::Utf16),
-        Mark::Utf8 => Some(Remark::ByteOrderMark),
-        Mark::None => None,
-    };
-    let of_ends = first.ends_with(b"\r").then_some(Remark::CarriageReturns);
-    of_mark.into_iter().chain(of_ends).collect()
+/// Whether the first of these lines has a `\r` at the end of its value. In JSON, which a schema
+/// encodes, that means nothing.
+fn keeps_carriage_return(options: &InputOptions, records: &[InputRecord]) -> bool {
+    let first = records.first().and_then(|record| record.value.as_ref());
+    options.shape == Shape::Lines
+        && !options.literal.value
+        && first.is_some_and(|value| value.ends_with(b"\r"))
 }
 
 struct Splitter<'a> {
@@ -180,7 +170,9 @@ struct Splitter<'a> {
     key_finder: Option<memmem::Finder<'a>>,
     /// For a table, once its header is found.
     rows: Option<csv::Rows>,
-    /// The first bytes of the input.
+    /// Whether the buffer may have complete rows that did not fit into the last chunk.
+    has_rows_left: bool,
+    /// The first [`HEAD_BYTES`] of the input.
     head: Vec<u8>,
     /// For JSON that is not one object a line.
     document: Option<Scanner>,
@@ -197,7 +189,9 @@ impl<'a> Splitter<'a> {
     fn new(options: &'a InputOptions) -> Self {
         let finder = match &options.shape {
             Shape::Delimited(delimiter) => Some(memmem::Finder::new(delimiter)),
-            Shape::JsonRecords | Shape::JsonValues(_) => Some(memmem::Finder::new("\n")),
+            Shape::Lines | Shape::JsonRecords | Shape::JsonValues(_) => {
+                Some(memmem::Finder::new("\n"))
+            }
             Shape::Csv(_) | Shape::Whole => None,
         };
         let key_finder = options.key_delimiter.as_deref().map(memmem::Finder::new);
@@ -206,6 +200,7 @@ impl<'a> Splitter<'a> {
             finder,
             key_finder,
             rows: None,
+            has_rows_left: false,
             head: Vec::new(),
             document: None,
             buffer: BytesMut::new(),
@@ -229,7 +224,7 @@ impl<'a> Splitter<'a> {
             }
         };
         self.buffer.truncate(old + result.as_ref().copied().unwrap_or(0));
-        self.head.extend(self.buffer[old..].iter().take(binary::HEAD_BYTES - self.head.len()));
+        self.head.extend(self.buffer[old..].iter().take(HEAD_BYTES - self.head.len()));
         result
     }
 
@@ -339,8 +334,11 @@ impl<'a> Splitter<'a> {
             chunk.remarks.extend(start.remark);
         }
         let rows = self.rows.as_mut().expect("the header was just found");
+        // Each record repeats the names of the columns, so it can be far larger than its row.
+        let mut value_bytes = 0;
         loop {
-            if self.buffer.is_empty() && !at_end {
+            self.has_rows_left = value_bytes >= BUFFER_BYTES;
+            if self.has_rows_left || (self.buffer.is_empty() && !at_end) {
                 return Ok(());
             }
             let known_remarks = rows.remarks().len();
@@ -355,6 +353,7 @@ impl<'a> Splitter<'a> {
             }
             let is_end = taken == 0 && record.is_none();
             self.records += u64::from(record.is_some());
+            value_bytes += record.as_ref().and_then(|it| it.value.as_ref()).map_or(0, Bytes::len);
             chunk.records.extend(record);
             if is_end {
                 return Ok(());
@@ -374,7 +373,7 @@ impl<'a> Splitter<'a> {
         parsed.map_err(|detail| InputError::Text { line, detail })
     }
 
-    fn record(&mut self, raw: Bytes, records: &mut Vec<InputRecord>) -> Result<(), InputError> {
+    fn record(&mut self, mut raw: Bytes, records: &mut Vec<InputRecord>) -> Result<(), InputError> {
         if raw.len() > self.options.record_bytes_max {
             return Err(self.too_large());
         }
@@ -386,6 +385,10 @@ impl<'a> Splitter<'a> {
                 records.push(self.json(&raw, self.records)?);
             }
             return Ok(());
+        }
+        let is_raw = self.key_finder.is_none() && !self.options.empty_is_tombstone;
+        if self.options.shape == Shape::Lines && !is_raw && raw.ends_with(b"\r") {
+            raw.truncate(raw.len() - 1);
         }
         let (key, value) = match &self.key_finder {
             // A value that a schema encodes is JSON, and so never blank.

@@ -410,7 +410,6 @@ mod tests {
         ), "{printed}");
         let options = InputOptions {
             shape: Shape::JsonRecords,
-            verbatim: false,
             key_delimiter: None,
             empty_is_tombstone: false,
             record_bytes_max: 1 << 20,

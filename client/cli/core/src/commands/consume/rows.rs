@@ -169,7 +169,6 @@ mod tests {
                 key_field: Some("id".to_owned()),
                 ..Default::default()
             }),
-            verbatim: false,
             key_delimiter: None,
             empty_is_tombstone: false,
             record_bytes_max: 1 << 20,

@@ -9,9 +9,12 @@ use std::{
 };
 
 use tidemark_client::{Delivered, Delivery, Durability, ProduceError, Producer};
-use tidemark_protocol::{PartitionIndex, TimestampMs};
+use tidemark_protocol::PartitionIndex;
 
-use super::{PartitionSummary, RecordTemplate, Summary, obstacle, source::Source};
+use super::{
+    PartitionSummary, RecordTemplate, Summary, obstacle,
+    source::{Checks, Pass, Source},
+};
 use crate::{
     exit::{CliError, Exit},
     format::{input::InputOptions, output, progress::Progress},
@@ -29,19 +32,13 @@ pub(super) struct Tally {
     bytes: u64,
     failed: u64,
     partitions: BTreeMap<PartitionIndex, PartitionSummary>,
-    /// Records before this time are older than the topic keeps them.
-    oldest_ms: Option<TimestampMs>,
-    /// How many of those were sent.
-    pub(super) expired: u64,
-    /// Records without a key whose JSON objects name a partition.
-    pub(super) displaced: u64,
     /// The first failure.
     pub(super) error: Option<CliError>,
 }
 
 struct Sender<'a> {
     producer: Arc<Producer>,
-    template: &'a RecordTemplate,
+    template: RecordTemplate,
     /// In the order of sending, with the bytes of key and value.
     outstanding: VecDeque<(Delivery, u64)>,
     tally: &'a mut Tally,
@@ -51,24 +48,24 @@ struct Sender<'a> {
 /// it. With `quiet`, remarks about the input are not printed.
 pub(super) async fn send_all(
     producer: Producer,
-    template: &RecordTemplate,
     source: Source,
     options: InputOptions,
+    checks: Checks,
     quiet: bool,
     tally: &mut Tally,
 ) -> Result<Option<Exit>, CliError> {
     let producer = Arc::new(producer);
     tokio::select! {
-        stopped = send(producer.clone(), template, source, options, quiet, tally) => stopped,
+        stopped = send(producer.clone(), source, options, checks, quiet, tally) => stopped,
         never = obstacle::report(&producer) => match never {},
     }
 }
 
 async fn send(
     producer: Arc<Producer>,
-    template: &RecordTemplate,
     source: Source,
     options: InputOptions,
+    checks: Checks,
     quiet: bool,
     tally: &mut Tally,
 ) -> Result<Option<Exit>, CliError> {
@@ -78,7 +75,8 @@ async fn send(
     } else {
         Progress::new(source.total_bytes)
     };
-    let mut chunks = source.start(options);
+    let template = checks.rules.template().clone();
+    let mut chunks = source.start(options, checks, Pass::Send);
     let mut sender = Sender { producer, template, outstanding: VecDeque::new(), tally };
     let mut stop = Stop::new()?;
     let (mut stopped, mut bad_input) = (None, None);
@@ -134,11 +132,7 @@ impl Sender<'_> {
         records: Vec<crate::format::input::InputRecord>,
     ) -> Result<(), ProduceError> {
         for input in records {
-            let names_partition = input.partition.is_some();
             let record = self.template.record(input);
-            self.tally.displaced += u64::from(names_partition && record.key.is_none());
-            let is_expired = record.timestamp_ms < self.tally.oldest_ms;
-            self.tally.expired += u64::from(record.timestamp_ms.is_some() && is_expired);
             let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
             let bytes = (length(&record.key) + length(&record.value)) as u64;
             let delivery = match self.producer.try_send(record) {
@@ -184,16 +178,13 @@ impl Sender<'_> {
 }
 
 impl Tally {
-    pub(super) fn new(oldest_ms: Option<TimestampMs>) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             started: Instant::now(),
             records: 0,
             bytes: 0,
             failed: 0,
             partitions: BTreeMap::new(),
-            oldest_ms,
-            expired: 0,
-            displaced: 0,
             error: None,
         }
     }
@@ -279,7 +270,7 @@ mod tests {
 
     #[test]
     fn outcomes_add_up_by_partition_and_the_weakest_durability_counts() {
-        let mut tally = Tally::new(None);
+        let mut tally = Tally::new();
         tally.record(Ok(delivered(1, 10, Durability::Disk)), 3);
         tally.record(Ok(delivered(1, 11, Durability::Memory)), 4);
         tally.record(Ok(delivered(0, 7, Durability::Disk)), 5);
@@ -293,7 +284,7 @@ mod tests {
 
     #[test]
     fn the_first_failure_is_the_one_reported() {
-        let mut tally = Tally::new(None);
+        let mut tally = Tally::new();
         let unknown = ProduceError::UnknownTopic { topic: "t".into() };
         tally.record(Err(unknown), 1);
         tally.record(Err(ProduceError::Closed), 1);

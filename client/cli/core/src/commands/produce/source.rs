@@ -1,15 +1,20 @@
 //! Reads files and standard input into a bounded queue, on a dedicated thread.
+//!
+//! Only records that pass the [`Checks`] reach the queue. Input that can be read twice is checked
+//! whole first, so that an invalid file sends nothing.
 
 use std::{
     fs::File,
-    io::{self, IsTerminal as _, Read},
+    io::{self, IsTerminal as _, Seek as _},
+    ops::ControlFlow,
+    os::fd::AsFd as _,
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::encode::Encoders;
+use super::{encode::Encoders, placement::Placement, rules::Rules};
 use crate::{
     exit::{CliError, Exit},
     format::{
@@ -20,6 +25,21 @@ use crate::{
 
 /// Most chunks read ahead of the sender.
 const CHUNKS_QUEUED_MAX: usize = 16;
+
+/// What the topic requires of the records.
+#[derive(Debug)]
+pub(super) struct Checks {
+    pub(super) rules: Rules,
+    /// `None`: the partitions in the input are ignored.
+    pub(super) placement: Option<Placement>,
+}
+
+/// Why the input is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pass {
+    Check,
+    Send,
+}
 
 /// Where the records come from.
 #[derive(Debug)]
@@ -63,86 +83,150 @@ impl Source {
     }
 
     /// Starts to read. The queue ends at the end of the input, or after an error.
-    pub(super) fn start(self, options: InputOptions) -> mpsc::Receiver<Result<Chunk, CliError>> {
+    pub(super) fn start(
+        self,
+        options: InputOptions,
+        mut checks: Checks,
+        pass: Pass,
+    ) -> mpsc::Receiver<Result<Chunk, CliError>> {
         let options = InputOptions { literal: self.encoders.literal(), ..options };
         let (sender, receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
         std::thread::spawn(move || {
-            let record = |value: &Bytes| {
-                let value = Some(value.clone())
-                    .filter(|value| !(value.is_empty() && options.empty_is_tombstone));
-                InputRecord { value, ..InputRecord::default() }
+            let mut read = |pass: Pass, emit: &dyn Fn(Chunk) -> bool| {
+                let checks = &mut checks;
+                Reader { source: &self, options: &options, checks, pass, emit, passed: 0 }
+                    .read_all()
             };
-            let given: Vec<_> = self.values.iter().map(record).collect();
-            let (options, encoders, skip) = (&options, &self.encoders, self.skip);
-            let mut reader =
-                Reader { options, encoders, sender, skip, passed: 0, has_failed: false };
-            if !given.is_empty() {
-                reader.pass(Chunk { records: given, ..Chunk::default() });
+            let mut outcome = Ok(());
+            if pass == Pass::Send && self.total_bytes.is_some() {
+                outcome = read(Pass::Check, &|_| !sender.is_closed());
             }
-            for path in &self.files {
-                if reader.has_failed {
-                    return;
-                }
-                if let Err(error) = reader.read(path) {
-                    // The sender may have stopped already.
-                    let _gone = reader.sender.blocking_send(Err(error));
-                    return;
-                }
+            let outcome =
+                outcome.and_then(|()| read(pass, &|chunk| sender.blocking_send(Ok(chunk)).is_ok()));
+            if let Err(error) = outcome {
+                // The receiver may have stopped already.
+                let _gone = sender.blocking_send(Err(error));
             }
         });
         receiver
     }
 }
 
-/// Reads one file after the other.
+/// One pass over all files.
 struct Reader<'a> {
+    source: &'a Source,
     options: &'a InputOptions,
-    encoders: &'a Encoders,
-    sender: mpsc::Sender<Result<Chunk, CliError>>,
-    /// Records still to leave out.
-    skip: u64,
-    /// Records read, with those left out.
+    checks: &'a mut Checks,
+    pass: Pass,
+    /// Takes valid records, and returns whether more are wanted.
+    emit: &'a dyn Fn(Chunk) -> bool,
+    /// Records that were skipped or emitted.
     passed: u64,
-    /// Whether a record did not match its schema.
-    has_failed: bool,
 }
 
+/// A break ends the pass, with an error unless no more records are wanted.
+type Flow = ControlFlow<Result<(), CliError>>;
+
 impl Reader<'_> {
-    fn read(&mut self, path: &Path) -> Result<(), CliError> {
-        let reader: Box<dyn Read> = if is_stdin(path) {
-            Box::new(io::stdin().lock())
-        } else {
-            Box::new(File::open(path).map_err(|error| unreadable(path, &error))?)
+    fn read_all(mut self) -> Result<(), CliError> {
+        let source = self.source;
+        let record = |value: &Bytes| {
+            let value = Some(value.clone())
+                .filter(|value| !(value.is_empty() && self.options.empty_is_tombstone));
+            InputRecord { value, ..InputRecord::default() }
         };
-        match input::read_records(reader, self.options, |chunk| self.pass(chunk)) {
-            Ok(()) | Err(InputError::Stopped) => Ok(()),
-            Err(error) => Err(bad_input(path, &error, self.passed)),
+        let given =
+            Chunk { records: source.values.iter().map(record).collect(), ..Chunk::default() };
+        if let ControlFlow::Break(outcome) = self.take(given) {
+            return outcome;
+        }
+        for path in &source.files {
+            let flow = self.read(path).map_err(|error| unreadable(path, &error))?;
+            if let ControlFlow::Break(outcome) = flow {
+                return outcome;
+            }
+        }
+        self.check_placement()
+    }
+
+    fn read(&mut self, path: &Path) -> io::Result<Flow> {
+        let mut file = if is_stdin(path) {
+            File::from(io::stdin().as_fd().try_clone_to_owned()?)
+        } else {
+            File::open(path)?
+        };
+        // Standard input shares its position with the next pass.
+        let is_read_again = self.pass == Pass::Check && self.source.total_bytes.is_some();
+        let start = is_read_again.then(|| file.stream_position()).transpose()?;
+        let mut flow = ControlFlow::Continue(());
+        let outcome = input::read_records(&file, self.options, |chunk| {
+            flow = self.take(chunk);
+            flow.is_continue()
+        });
+        if let Some(start) = start {
+            file.seek(io::SeekFrom::Start(start))?;
+        }
+        Ok(match outcome {
+            Ok(()) | Err(InputError::Stopped) => flow,
+            Err(error) => ControlFlow::Break(Err(self.resumable(bad_input(path, &error)))),
+        })
+    }
+
+    /// Emits the records of `chunk` up to the first invalid one.
+    fn take(&mut self, mut chunk: Chunk) -> Flow {
+        let to_skip = usize::try_from(self.source.skip.saturating_sub(self.passed));
+        let skipped = to_skip.unwrap_or(usize::MAX).min(chunk.records.len());
+        chunk.records.drain(..skipped);
+        self.passed += skipped as u64;
+        let mut outcomes = chunk.records.iter_mut().map(|record| self.admit(record)).enumerate();
+        let refused = outcomes.find_map(|(at, outcome)| Some((at, outcome.err()?)));
+        if let Some((at, _)) = &refused {
+            chunk.records.truncate(*at);
+        }
+        // A check decides at its end, when it knows the highest partition.
+        if self.pass == Pass::Send
+            && let Err(error) = self.check_placement()
+        {
+            return ControlFlow::Break(Err(error));
+        }
+        self.passed += chunk.records.len() as u64;
+        let is_wanted = (self.emit)(chunk);
+        match refused {
+            Some((_, error)) => {
+                let message = format!("record {}: {}", self.passed + 1, error.message);
+                ControlFlow::Break(Err(self.resumable(CliError { message, ..error })))
+            }
+            None if is_wanted => ControlFlow::Continue(()),
+            None => ControlFlow::Break(Ok(())),
         }
     }
 
-    /// Returns whether more is wanted.
-    fn pass(&mut self, mut chunk: Chunk) -> bool {
-        let count = chunk.records.len();
-        let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(count);
-        chunk.records.drain(..skipped);
-        self.skip -= skipped as u64;
-        let mut encoded =
-            chunk.records.iter_mut().map(|record| self.encoders.encode(record)).enumerate();
-        let Some((at, problem)) = encoded.find_map(|(at, outcome)| Some((at, outcome.err()?)))
-        else {
-            self.passed += count as u64;
-            return self.sender.blocking_send(Ok(chunk)).is_ok();
-        };
-        let cure = self.encoders.cure(&chunk.records[at]);
-        chunk.records.truncate(at);
-        let passed = self.passed + (skipped + at) as u64;
-        let error = CliError::error(format!("record {}: {problem}", passed + 1));
-        for item in [Ok(chunk), Err(resumable(error, cure, passed))] {
-            // The sender may have stopped already.
-            let _gone = self.sender.blocking_send(item);
+    /// Encodes a record with its schemas, and checks the result.
+    fn admit(&mut self, record: &mut InputRecord) -> Result<(), CliError> {
+        let encoders = &self.source.encoders;
+        if let Err(problem) = encoders.encode(record) {
+            return Err(CliError::error(problem).with_hint(encoders.cure(record)));
         }
-        self.has_failed = true;
-        false
+        self.checks.rules.check(record)?;
+        if let Some(placement) = &mut self.checks.placement {
+            placement.observe(record);
+        }
+        Ok(())
+    }
+
+    fn check_placement(&self) -> Result<(), CliError> {
+        let verdict = self.checks.placement.as_ref().map_or(Ok(()), Placement::verdict);
+        verdict.map_err(|error| self.resumable(error))
+    }
+
+    /// Adds how to resume, if records were sent.
+    fn resumable(&self, error: CliError) -> CliError {
+        if self.pass == Pass::Check || self.passed == 0 {
+            return error;
+        }
+        let cure = error.hint.as_ref().map(|cure| format!("{cure}; ")).unwrap_or_default();
+        let passed = quantity::counted(self.passed, "record");
+        error.with_hint(format!("{cure}{passed} passed, so resume with --skip {}", self.passed))
     }
 }
 
@@ -168,29 +252,17 @@ fn unreadable(path: &Path, error: &io::Error) -> CliError {
     }
 }
 
-/// The error for a record that is wrong, after `passed` good ones.
-fn bad_input(path: &Path, error: &InputError, passed: u64) -> CliError {
+fn bad_input(path: &Path, error: &InputError) -> CliError {
     let place =
         if is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
     let report = CliError::error(format!("{place}: {error}"));
-    let cure = match error {
+    report.with_hint(match error {
         InputError::NoKey { .. } => "with -K, every record needs the key delimiter",
         InputError::TooLarge { .. } => "check the delimiter: see -D, -0 and --whole",
-        InputError::Text { .. } if passed == 0 => {
-            "`tidemark produce --help` describes the input of --json, --csv and --key-field"
+        InputError::Text { .. } => "`tidemark produce --help` describes the input",
+        InputError::NotText(_) => {
+            "`iconv -f ENCODING -t UTF-8` converts text, and --whole sends a file as it is"
         }
-        InputError::Text { .. } => "correct the record",
-        InputError::Io(_) | InputError::NotText(_) | InputError::Stopped => return report,
-    };
-    resumable(report, cure, passed)
-}
-
-fn resumable(report: CliError, cure: &str, passed: u64) -> CliError {
-    match passed {
-        0 => report.with_hint(cure),
-        _ => report.with_hint(format!(
-            "{cure}; {} before it passed, so resume with --skip {passed}",
-            quantity::counted(passed, "record")
-        )),
-    }
+        InputError::Io(_) | InputError::Stopped => "check the file",
+    })
 }

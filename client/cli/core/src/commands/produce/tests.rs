@@ -17,7 +17,7 @@ fn parsed(line: &[&str]) -> ProduceArgs {
 
 #[test]
 fn the_flags_choose_the_shape_of_the_input() {
-    assert_eq!(parsed(&[]).input.options().shape, Shape::Delimited(b"\n".to_vec()));
+    assert_eq!(parsed(&[]).input.options().shape, Shape::Lines);
     assert_eq!(parsed(&["-0"]).input.options().shape, Shape::Delimited(b"\0".to_vec()));
     assert_eq!(
         parsed(&["-D", r"\x1e;"]).input.options().shape,
@@ -47,6 +47,7 @@ fn flags_that_contradict_each_other_are_refused() {
         &["--csv", "--json"],
         &["--separator", ";"],
         &["--keep-partitions"],
+        &["--json", "--keep-partitions", "--repartition"],
         &["--value", "v", "file"],
     ] {
         let words = [&["produce", "t"], line].concat();
@@ -58,7 +59,7 @@ fn flags_that_contradict_each_other_are_refused() {
 fn a_record_keeps_its_key_and_gets_both_kinds_of_headers() {
     let args = parsed(&["--key", "k", "-H", "a=1", "-H", "b=2=3", "-p", "4"]);
     let header = RecordHeader { key: "c".to_owned(), value: None };
-    let record = RecordTemplate::new(&args).record(InputRecord {
+    let record = RecordTemplate::new(&args, 5).record(InputRecord {
         value: Some(Bytes::from_static(b"v")),
         headers: vec![header],
         ..InputRecord::default()

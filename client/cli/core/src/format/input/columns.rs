@@ -4,7 +4,10 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 
-use super::{InputRecord, Remark, preamble::is_number};
+use super::{InputRecord, Remark};
+
+/// Most column names that a remark shows.
+const NAMES_SHOWN_MAX: usize = 8;
 
 pub(super) struct Columns {
     /// As the header has them.
@@ -36,17 +39,18 @@ impl Columns {
         Ok(Self { written, names, required, key })
     }
 
-    /// What the user may not expect of this header.
-    pub(super) fn remarks(&self, header: &[&str]) -> impl Iterator<Item = Remark> + use<> {
+    /// Shows what was taken as the header, because a row of words may also be data.
+    pub(super) fn summary(&self) -> Remark {
+        let shown = self.required.min(NAMES_SHOWN_MAX);
+        Remark::Header { names: self.names[..shown].to_vec(), omitted: self.required - shown }
+    }
+
+    /// The names that the header does not have.
+    pub(super) fn generated(&self) -> Option<Remark> {
         let pairs = self.names.iter().zip(&self.written).take(self.required);
         let generated: Vec<_> =
             pairs.filter(|(name, written)| name != written).map(|(name, _)| name.clone()).collect();
-        let is_data = self.written.first().is_some_and(|name| is_number(name.as_bytes()));
-        let generated = (!generated.is_empty()).then_some(Remark::GeneratedNames(generated));
-        let is_padded = header.len() > 1 && header[1..].iter().all(|name| name.starts_with(' '));
-        let others =
-            [is_data.then_some(Remark::NumericHeader), is_padded.then_some(Remark::Padding)];
-        generated.into_iter().chain(others.into_iter().flatten())
+        (!generated.is_empty()).then_some(Remark::GeneratedNames(generated))
     }
 
     /// Whether a row is the header again, as in concatenated files. With one column it may be data.
@@ -68,8 +72,9 @@ impl Columns {
             }
         }
         value.push('}');
-        let field = |at: usize| fields.get(at).copied().unwrap_or_default();
-        let key = self.key.map(|at| Bytes::copy_from_slice(field(at).as_bytes()));
+        // An empty cell is a missing key. As the key "", compaction would keep only one such row.
+        let key = self.key.and_then(|at| fields.get(at)).filter(|cell| !cell.trim().is_empty());
+        let key = key.map(|cell| Bytes::copy_from_slice(cell.as_bytes()));
         Ok(InputRecord { key, value: Some(value.into()), ..InputRecord::default() })
     }
 }

@@ -2,8 +2,11 @@
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-use super::{CsvOptions, InputRecord, Remark, binary::not_utf8, columns::Columns};
+use super::{CsvOptions, InputRecord, Remark, columns::Columns};
 use crate::format::csv::from_cell;
+
+/// As many as a spreadsheet has.
+const COLUMNS_MAX: usize = 16_384;
 
 pub(super) const UNCLOSED: &str = "the row does not end; is a quotation mark missing? Pass \
                                    --no-quoting if the file does not use quoting";
@@ -15,6 +18,8 @@ pub(super) struct Rows {
     options: CsvOptions,
     /// Known once the first row is read.
     columns: Option<Columns>,
+    /// Whether the header has a space after each separator, which then is no part of a cell.
+    is_padded: bool,
     /// The current row as it is written.
     raw: Vec<u8>,
     /// Fields of the current row, one after the other, and where each ends.
@@ -39,6 +44,7 @@ impl Rows {
             separator,
             options: options.clone(),
             columns: None,
+            is_padded: false,
             raw: Vec::new(),
             fields: vec![0; 4096],
             ends: vec![0; 64],
@@ -95,6 +101,9 @@ impl Rows {
             self.has_begun |= read > 0;
             self.field_bytes += bytes;
             self.field_count += ends;
+            if self.field_count > COLUMNS_MAX {
+                return Err(format!("the row has more than {COLUMNS_MAX} columns"));
+            }
             match result {
                 ReadRecordResult::InputEmpty | ReadRecordResult::End => return Ok((taken, None)),
                 ReadRecordResult::OutputFull => self.fields.resize(2 * self.fields.len(), 0),
@@ -111,7 +120,6 @@ impl Rows {
 
     /// Turns the current row into a record, or remembers it as the header.
     fn row(&mut self) -> Result<Option<InputRecord>, String> {
-        std::str::from_utf8(&self.raw).map_err(|_| not_utf8(&self.raw))?;
         let ends = &self.ends[..self.field_count];
         let starts = std::iter::once(0).chain(ends.iter().copied());
         let mut fields: Vec<_> =
@@ -122,15 +130,25 @@ impl Rows {
                 remark_once(&mut self.remarks, Remark::QuotesInTsv);
             }
         }
-        let text = |field| std::str::from_utf8(field).map(from_cell).map_err(|_| not_utf8(field));
-        let fields = fields.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
+        let fields: Result<Vec<_>, _> = fields.into_iter().map(std::str::from_utf8).collect();
+        let mut fields = fields.map_err(|_| "the separator splits a character".to_owned())?;
         // Spreadsheets leave rows without content, and editors lines with blanks. DOS ends files with Ctrl-Z.
         if fields.iter().all(|field| field.trim().is_empty()) || fields == ["\x1a"] {
             return Ok(None);
         }
+        if self.columns.is_none() {
+            self.is_padded = fields[1..].iter().all(|name| name.starts_with(' '));
+        }
+        if self.is_padded {
+            remove_padding(&mut fields, self.options.has_quoting)?;
+        }
+        let fields: Vec<_> = fields.into_iter().map(from_cell).collect();
         let Some(columns) = &self.columns else {
             let columns = Columns::new(&fields, self.options.key_field.as_deref())?;
-            self.remarks.extend(columns.remarks(&fields));
+            if self.options.header_line.is_none() {
+                self.remarks.push(columns.summary());
+            }
+            self.remarks.extend(columns.generated());
             self.columns = Some(columns);
             return Ok(None);
         };
@@ -140,6 +158,20 @@ impl Rows {
         }
         columns.record(&fields).map(Some)
     }
+}
+
+/// Removes the space after each separator. The parser does not recognize a quotation after it.
+fn remove_padding(fields: &mut [&str], has_quoting: bool) -> Result<(), String> {
+    for (field, column) in fields.iter_mut().zip(1..).skip(1) {
+        if has_quoting && field.starts_with(" \"") {
+            return Err(format!(
+                "field {column} has a space before its opening quotation mark; remove the space, or \
+                 pass --no-quoting if the file does not use quoting"
+            ));
+        }
+        *field = field.strip_prefix(' ').unwrap_or(field);
+    }
+    Ok(())
 }
 
 /// The parser drops the quotation marks of `"Weird" Al`, which is not a quoted field. Tab-separated

@@ -1,16 +1,17 @@
 //! Reads JSON objects as records: in the form that `consume -o json` writes, or as values with a key field.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, str::Utf8Error};
 
 use serde_json::value::RawValue;
 use tidemark_formats::json::{self, Literal, explain, one_line, string_or_json};
 
-use super::{InputRecord, binary::not_utf8, kcat};
+use super::{InputRecord, kcat};
 
 /// Parses one record.
 pub(super) fn parse(object: &[u8], literal: Literal) -> Result<InputRecord, String> {
-    let Ok(text) = std::str::from_utf8(object) else {
-        return kcat::parse(object).ok_or_else(|| not_utf8(object));
+    let text = match std::str::from_utf8(object) {
+        Ok(text) => text,
+        Err(error) => return kcat::parse(object).ok_or_else(|| not_utf8(error)),
     };
     json::parse(text, literal).map_err(|mut problem| {
         if problem.starts_with("not a JSON record: unknown field") {
@@ -23,7 +24,7 @@ pub(super) fn parse(object: &[u8], literal: Literal) -> Result<InputRecord, Stri
 /// Makes an object the value of a record, and one of its fields the key. `field` may lead to an
 /// inner one, as `user.id` does.
 pub(super) fn keyed_value(object: &[u8], field: &str) -> Result<InputRecord, String> {
-    let text = std::str::from_utf8(object).map_err(|_| not_utf8(object))?;
+    let text = std::str::from_utf8(object).map_err(not_utf8)?;
     let mut raw = text;
     let mut path = field;
     let key = loop {
@@ -42,6 +43,13 @@ pub(super) fn keyed_value(object: &[u8], field: &str) -> Result<InputRecord, Str
     };
     let key = string_or_json(key, field)?;
     Ok(InputRecord { key, value: Some(one_line(object)), ..InputRecord::default() })
+}
+
+fn not_utf8(error: Utf8Error) -> String {
+    format!(
+        "column {} is not valid UTF-8; save text as UTF-8, and send binary data as `value_base64`",
+        error.valid_up_to() + 1
+    )
 }
 
 #[cfg(test)]
@@ -150,6 +158,6 @@ mod tests {
         assert!(parse(br#"{"id":1}"#).unwrap_err().contains("--key-field"));
         assert!(parse(b"1").unwrap_err().contains("expected an object with the fields"));
         let latin = parse(b"{\"value\":\"caf\xe9\"}").unwrap_err();
-        assert!(latin.contains("byte 0xe9 at column 14") && latin.contains("iconv"), "{latin}");
+        assert!(latin.contains("column 14 is not valid UTF-8"), "{latin}");
     }
 }

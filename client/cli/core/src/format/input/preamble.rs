@@ -1,4 +1,6 @@
 //! Finds the header row and the separator of a CSV file, which may begin with comments or a title.
+//!
+//! A file with two plausible readings is refused, with the option that chooses between them.
 
 use std::collections::HashSet;
 
@@ -52,6 +54,9 @@ pub(super) fn find(
             Some((below, [_, ..])) => return Err(ambiguous(header, "a title", below)),
             _ => {}
         }
+    }
+    sample.require_one_separator(header, row)?;
+    if options.header_line.is_none() {
         if let Some(row) = row.filter(|row| header.may_group(row, separator)) {
             match lines.get(at + 2) {
                 None if !is_complete => return Ok(None),
@@ -61,8 +66,30 @@ pub(super) fn find(
                 _ => {}
             }
         }
+        require_names(header, row, separator)?;
     }
     Ok(Some(Start { separator, offset: header.offset, remark }))
+}
+
+/// Refuses a header that may be a title or the first row of data.
+fn require_names(header: &Line, row: Option<&Line>, separator: u8) -> Result<(), InputError> {
+    // A space follows the comma of a sentence.
+    if let Some(row) = row.filter(|row| header.is_padded(separator) && !row.is_padded(separator)) {
+        return Err(ambiguous(header, "a title", row));
+    }
+    let row = row.filter(|row| row.masked != header.masked);
+    let mut pairs =
+        row.into_iter().flat_map(|row| header.cells(separator).zip(row.cells(separator)));
+    let data = header.cells(separator).find(|cell| is_value(cell));
+    let data = data.or_else(|| pairs.find(|(name, cell)| are_alike(name, cell)).map(|it| it.0));
+    let Some(cell) = data else { return Ok(()) };
+    let line = header.number;
+    let detail = format!(
+        "{:?} looks like data, not like the name of a column; add a row of column names above it, \
+         or pass --header-line {line} if this line has them",
+        String::from_utf8_lossy(cell)
+    );
+    Err(InputError::Text { line, detail })
 }
 
 fn ambiguous(line: &Line, kind: &str, below: &Line) -> InputError {
@@ -117,6 +144,20 @@ impl Sample {
         fitting.or_else(|| present.next()).unwrap_or(self.candidates()[0])
     }
 
+    /// Refuses a header with several candidates, unless exactly one of them fits `row`.
+    fn require_one_separator(&self, header: &Line, row: Option<&Line>) -> Result<(), InputError> {
+        let present: Vec<u8> =
+            self.candidates().iter().copied().filter(|it| header.width(*it) > 1).collect();
+        let fitting = present.iter().filter(|it| row.is_some_and(|row| header.fits(row, **it)));
+        if present.len() < 2 || fitting.count() == 1 {
+            return Ok(());
+        }
+        let named: Vec<_> = present.iter().map(|it| format!("'{}'", it.escape_ascii())).collect();
+        let detail =
+            format!("the separator may be {}; choose one with --separator", named.join(" or "));
+        Err(InputError::Text { line: header.number, detail })
+    }
+
     /// Whether `header` could name the columns of `row`.
     fn could_name(&self, header: &Line, row: &Line) -> bool {
         let separator = self.separator(header, Some(row));
@@ -125,7 +166,7 @@ impl Sample {
     }
 
     /// The index of the header, if the first `count` lines begin with `#`. One of them may be the
-    /// header itself, as in `#id,name` or `numpy`'s `# x,y`.
+    /// header itself, as in `#id,name`.
     fn skip_comments(&self, count: usize) -> Result<usize, InputError> {
         let (comments, rest) = self.lines.split_at(count);
         let Some(last) = comments.last() else { return Ok(0) };
@@ -143,8 +184,6 @@ impl Sample {
         let in_table = comments.iter().rev().take_while(is_cells).count();
         if in_table > 0 {
             Ok(count - in_table)
-        } else if row.cells(separator).next().is_some_and(is_number) {
-            Ok(count - 1)
         } else if rest.is_empty() || last.width(separator) == 1 {
             Ok(count)
         } else {
@@ -205,11 +244,15 @@ impl Line {
             && below.all(|(at, cell)| !is_number(cell) && (at == 0 || !cell.is_empty()))
     }
 
-    /// Whether `separator` splits this line as it splits `row`. If a space follows it only here, it is
-    /// punctuation.
+    /// Whether `separator` splits this line into as many cells as `row`.
     fn fits(&self, row: &Self, separator: u8) -> bool {
-        let is_spaced = |line: &Self| line.masked.windows(2).any(|pair| pair == [separator, b' ']);
-        self.width(separator) == row.width(separator) && (!is_spaced(self) || is_spaced(row))
+        self.width(separator) == row.width(separator)
+    }
+
+    /// Whether the line has separators, and a space after each.
+    fn is_padded(&self, separator: u8) -> bool {
+        let mut later = self.masked.split(|byte| *byte == separator).skip(1).peekable();
+        later.peek().is_some() && later.all(|cell| cell.is_empty() || cell.starts_with(b" "))
     }
 }
 
@@ -232,7 +275,22 @@ fn mask(text: &[u8], separators: &[u8], has_quoting: bool) -> (Vec<u8>, Option<u
     (masked, None)
 }
 
-pub(super) fn is_number(cell: &[u8]) -> bool {
+/// Whether a cell is a number, a date, a time or an email address.
+fn is_value(cell: &[u8]) -> bool {
+    let is_figure = |byte: &u8| byte.is_ascii_digit() || b" +-.,:/$%TZ".contains(byte);
+    let is_address = cell.iter().skip(1).skip_while(|byte| **byte != b'@').any(|it| *it == b'.');
+    let is_figures =
+        cell.iter().all(is_figure) && cell.first().is_some_and(|it| !it.is_ascii_alphabetic());
+    is_address || (is_figures && cell.iter().any(u8::is_ascii_digit))
+}
+
+/// Whether two cells differ only in digits, as `A-17` and `A-18` do.
+fn are_alike(first: &[u8], second: &[u8]) -> bool {
+    let is_kept = |byte: &&u8| !byte.is_ascii_digit();
+    !first.is_empty() && first.iter().filter(is_kept).eq(second.iter().filter(is_kept))
+}
+
+fn is_number(cell: &[u8]) -> bool {
     let is_finite = |text: &str| text.parse().is_ok_and(f64::is_finite);
     std::str::from_utf8(cell).is_ok_and(is_finite)
 }

@@ -10,14 +10,15 @@ pub(crate) enum Remark {
     Utf16,
     ByteOrderMark,
     CarriageReturns,
-    /// The input that is split into lines has this binary format.
-    Binary(&'static str),
     Comments {
         lines: usize,
     },
+    /// The first column names of a header that the user has not chosen.
+    Header {
+        names: Vec<String>,
+        omitted: usize,
+    },
     GeneratedNames(Vec<String>),
-    NumericHeader,
-    Padding,
     RepeatedHeader,
     QuotesInTsv,
 }
@@ -36,9 +37,6 @@ impl fmt::Display for Remark {
                 "the lines end with \\r\\n, and the \\r is part of each value; -D '\\r\\n' \
                  removes it",
             ),
-            Self::Binary(format) => {
-                write!(out, "the input is split into lines, but it is {format}, or send it with --whole")
-            }
             Self::Comments { lines } => write!(
                 out,
                 "skipped {} above the header; --header-line chooses another header",
@@ -47,13 +45,12 @@ impl fmt::Display for Remark {
             Self::GeneratedNames(names) => {
                 write!(out, "unnamed and repeated columns were renamed to {names:?}")
             }
-            Self::NumericHeader => out.write_str(
-                "the first row begins with a number, and was taken as the header; add a row of \
-                 column names if it is data",
-            ),
-            Self::Padding => out.write_str(
-                "the header has a space after each separator; in rows, such spaces are part of the values",
-            ),
+            Self::Header { names, omitted: 0 } => {
+                write!(out, "the first row names the columns {names:?}")
+            }
+            Self::Header { names, omitted } => {
+                write!(out, "the first row names the columns {names:?} and {omitted} more")
+            }
             Self::RepeatedHeader => out.write_str("skipped rows that repeat the header"),
             Self::QuotesInTsv => out.write_str(
                 "quotation marks around whole fields were removed; --no-quoting keeps them",

@@ -19,7 +19,6 @@ impl Read for Dribble<'_> {
 fn options(shape: Shape) -> InputOptions {
     InputOptions {
         shape,
-        verbatim: false,
         key_delimiter: None,
         empty_is_tombstone: false,
         record_bytes_max: 1 << 20,
@@ -28,7 +27,7 @@ fn options(shape: Shape) -> InputOptions {
 }
 
 fn lines() -> InputOptions {
-    options(Shape::Delimited(b"\n".to_vec()))
+    options(Shape::Lines)
 }
 
 fn read(input: &[u8], options: &InputOptions) -> Result<Vec<InputRecord>, InputError> {
@@ -96,6 +95,17 @@ fn empty_values_are_tombstones_only_when_asked() {
 }
 
 #[test]
+fn keyed_lines_and_tombstones_may_end_with_a_carriage_return() {
+    let keyed =
+        InputOptions { key_delimiter: Some(b":".to_vec()), empty_is_tombstone: true, ..lines() };
+    assert_eq!(read(b"a:\r\nb:v\r\n", &keyed).unwrap(), read(b"a:\nb:v\n", &keyed).unwrap());
+    let unkeyed = InputOptions { empty_is_tombstone: true, ..lines() };
+    assert_eq!(read(b"\r\n", &unkeyed).unwrap()[0].value, None);
+    let chosen = InputOptions { shape: Shape::Delimited(b"\n".to_vec()), ..keyed };
+    assert_eq!(values(b"a:\r\n", &chosen), [b"\r"]);
+}
+
+#[test]
 fn a_whole_input_is_one_record_even_if_empty() {
     assert_eq!(values(b"a\nb\n", &options(Shape::Whole)), [b"a\nb\n"]);
     assert_eq!(values(b"", &options(Shape::Whole)), [b""]);
@@ -157,12 +167,12 @@ fn marks_of_editors_are_no_part_of_keys_and_are_named_otherwise() {
     };
     assert_eq!(remark(b"\xef\xbb\xbfa\n", &lines()), [Remark::ByteOrderMark]);
     assert_eq!(remark(b"a\r\nb\r\n", &lines()), [Remark::CarriageReturns]);
-    assert_eq!(remark(b"\xef\xbb\xbfk:v\r\n", &keyed), [Remark::CarriageReturns]);
+    assert_eq!(remark(b"\xef\xbb\xbfk:v\r\n", &keyed), []);
     let both = [Remark::ByteOrderMark, Remark::CarriageReturns];
     assert_eq!(remark(b"\xef\xbb\xbfa\r\n", &lines()), both);
     assert_eq!(remark(b"\xff\xfea\0\n\0", &lines()), [Remark::Utf16]);
     assert_eq!(values(b"\xff\xfea\0\n\0", &lines()), [b"a"]);
-    let verbatim = InputOptions { verbatim: true, ..lines() };
+    let verbatim = options(Shape::Delimited(b"\n".to_vec()));
     assert_eq!(remark(b"\xff\xfea\0\n\0", &verbatim), []);
     assert_eq!(values(b"\xff\xfea\0\n\0", &verbatim), [&b"\xff\xfea\0"[..], b"\0"]);
 }

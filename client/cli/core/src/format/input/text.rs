@@ -1,51 +1,67 @@
-//! Reads a whole file of text, such as a schema.
+//! Decides which input is decoded as text, and reads whole files of text, such as schemas.
 
 use std::{
     fs::File,
-    io::{self, Read},
+    io::{self, Cursor, Read},
     path::Path,
 };
 
-use super::{binary::is_legacy_text, charset::TextReader};
-use crate::{
-    exit::{CliError, Exit},
-    format::quantity,
-};
+use tidemark_text::{Mark, Reader};
 
-/// Takes UTF-8, and UTF-16 with a byte-order mark. `-` is standard input.
+use super::{InputOptions, Remark, Shape};
+use crate::exit::{CliError, Exit};
+
+/// Reads a text file of at most `bytes_max` bytes. `-` is standard input.
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, CliError> {
-    let failed =
-        |exit, why: String| CliError::new(exit, format!("cannot read {}: {why}", path.display()));
-    let unreadable = |error: io::Error| {
-        let exit =
-            if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Error };
-        failed(exit, error.to_string())
-    };
-    let file: Box<dyn Read> = if path == Path::new("-") {
-        Box::new(io::stdin().lock())
+    let read = if path == Path::new("-") {
+        tidemark_text::read_from(io::stdin().lock(), bytes_max)
     } else {
-        Box::new(File::open(path).map_err(unreadable)?)
+        File::open(path).and_then(|file| tidemark_text::read_from(file, bytes_max))
     };
-    let mut bytes = Vec::new();
-    let mut reader = TextReader::new(file, false).take(bytes_max as u64 + 1);
-    reader.read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() > bytes_max {
-        return Err(failed(
-            Exit::Usage,
-            format!("it exceeds the limit of {}", quantity::bytes(bytes_max as u64)),
-        ));
-    }
-    if bytes.contains(&0) {
-        return Err(failed(Exit::Error, "it is not text".to_owned()).with_hint("save it as UTF-8"));
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let (bytes, valid) = (error.as_bytes(), error.utf8_error().valid_up_to());
-        let line = bytes[..valid].split(|byte| *byte == b'\n').count();
-        let hint = if is_legacy_text(bytes) {
-            "convert it with `iconv -f WINDOWS-1252 -t UTF-8`"
-        } else {
-            "save it as UTF-8"
+    read.map_err(|error| {
+        let exit = match error.kind() {
+            io::ErrorKind::NotFound => Exit::NotFound,
+            io::ErrorKind::FileTooLarge => Exit::Usage,
+            _ => Exit::Error,
         };
-        failed(Exit::Error, format!("line {line} is not UTF-8")).with_hint(hint)
+        CliError::new(exit, format!("cannot read {}: {error}", path.display()))
     })
+}
+
+/// The input as it is to be split into records.
+pub(super) struct Decoded<'a> {
+    pub(super) reader: Box<dyn Read + 'a>,
+    pub(super) remark: Option<Remark>,
+}
+
+/// Tables and JSON values are always text. Lines and the dumps of kcat may be binary, so they are
+/// text only if they begin with a byte-order mark.
+pub(super) fn decode<'a>(
+    mut input: impl Read + 'a,
+    options: &InputOptions,
+) -> io::Result<Decoded<'a>> {
+    let head = read_mark(&mut input)?;
+    let mark = Mark::of(&head);
+    let is_raw = options.key_delimiter.is_none() && !options.literal.value;
+    let (is_text, remark) = match (&options.shape, mark) {
+        (Shape::Csv(_) | Shape::JsonValues(_), _) => (true, None),
+        (Shape::Delimited(_) | Shape::Whole, _) if is_raw => (false, None),
+        (Shape::Lines, Some(Mark::Utf8)) if is_raw => (false, Some(Remark::ByteOrderMark)),
+        (Shape::Lines, Some(Mark::Utf16)) if is_raw => (true, Some(Remark::Utf16)),
+        _ => (mark.is_some(), None),
+    };
+    let input = Cursor::new(head).chain(input);
+    let reader: Box<dyn Read + 'a> =
+        if is_text { Box::new(Reader::new(input)) } else { Box::new(input) };
+    Ok(Decoded { reader, remark })
+}
+
+/// Reads as many bytes as a mark has, but only one if that is ASCII: a person may be typing.
+fn read_mark(input: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    input.by_ref().take(1).read_to_end(&mut head)?;
+    if !head.is_ascii() {
+        input.take(Mark::BYTES_MAX as u64 - 1).read_to_end(&mut head)?;
+    }
+    Ok(head)
 }

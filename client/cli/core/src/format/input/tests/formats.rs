@@ -32,7 +32,9 @@ fn remarks_on(input: &[u8], options: &InputOptions) -> Vec<Remark> {
         remarks.extend(chunk.remarks);
         true
     });
-    outcome.map(|()| remarks).unwrap()
+    outcome.unwrap();
+    remarks.retain(|remark| !matches!(remark, Remark::Header { .. }));
+    remarks
 }
 
 #[test]
@@ -58,7 +60,7 @@ fn the_header_and_the_separator_are_found() {
         "\n \nid;b\n1;x\n",
         "# one\n# two\nid,b\n1,x\n",
         "# one, with a comma\n#\n\n# a \"quote\nid;b\n1;x\n",
-        "# exported today, by Ann\nid,b\n1,x\n",
+        "id, b\n1, x\n",
         "#one\n#two\nid\tb\n1\tx\n",
         "id,b\n1,x\n\u{feff}id,b\n",
     ] {
@@ -66,7 +68,7 @@ fn the_header_and_the_separator_are_found() {
         assert_eq!(read(table.as_bytes(), &keyed).unwrap()[0].key.as_deref(), Some(&b"1"[..]));
     }
     for (table, expected) in [
-        ("id;price, EUR\n1;2,50\n", "{'id':'1','price, EUR':'2,50'}"),
+        ("id;price, EUR\n1;2\n", "{'id':'1','price, EUR':'2'}"),
         ("\"two\nlines\";b\n1;x\n", r"{'two\nlines':'1','b':'x'}"),
         ("id;tags\nx;a,b\ny;c,d\n", "{'id':'x','tags':'a,b'} {'id':'y','tags':'c,d'}"),
         ("# one\n# two\nid\n1\n", "{'id':'1'}"),
@@ -86,7 +88,6 @@ fn a_header_and_rows_may_begin_with_a_hash() {
         ("#,name\n1,x\n", "{'#':'1','name':'x'}"),
         ("#id,name\n#1,x\n#2,y\n", "{'#id':'#1','name':'x'} {'#id':'#2','name':'y'}"),
         ("##format=VCF\n#CHROM\tPOS\nchr1\t7\n", "{'#CHROM':'chr1','POS':'7'}"),
-        ("# x,y\n1.5,2\n", "{'# x':'1.5','y':'2'}"),
         ("color\n#fff\n", "{'color':'#fff'}"),
     ] {
         assert_eq!(objects(table, &csv()), expected, "{table:?}");
@@ -118,6 +119,68 @@ fn a_doubtful_header_has_to_be_named() {
 }
 
 #[test]
+fn a_table_with_two_readings_is_refused() {
+    let prices = "id;price (EUR,net)\r\n1;12,50\r\n";
+    for (table, says) in [
+        (prices, "the separator may be ',' or ';'"),
+        ("id;price, EUR\n1;2,50\n", "--separator"),
+        ("a|b\tc\nx|y\tz\n", r"'\t' or '|'"),
+        ("# exported today, by Ann\nid,b\n1,x\n", "may be a comment"),
+        ("# x,y\n1.5,2\n", "may be a comment"),
+        ("Orders, by day\nid,b\n1,x\n", "may be a title"),
+        ("a, b\n1, \"x\"\n", "a space before its opening quotation mark"),
+    ] {
+        let error = refusal(table.as_bytes(), &csv());
+        assert!(error.contains(says), "{table:?}: {error}");
+    }
+    let chosen = options(Shape::Csv(CsvOptions { separator: Some(b';'), ..Default::default() }));
+    assert_eq!(objects(prices, &chosen), "{'id':'1','price (EUR,net)':'12,50'}");
+}
+
+#[test]
+fn a_table_without_a_header_is_refused() {
+    for table in [
+        "1,x\n2,y\n",
+        "ann,42\nbob,7\n",
+        "ann;1.5\n",
+        "ann,2026-02-14T10:30:00Z\nbob,\n",
+        "ann,ann@example.com\nbob,bob@example.com\n",
+        "A-17,tea\nA-18,lamp\n",
+        "ann,paid\nbob,paid\n",
+    ] {
+        let error = refusal(table.as_bytes(), &csv());
+        assert!(error.contains("--header-line 1"), "{table:?}: {error}");
+    }
+    let named = options(Shape::Csv(CsvOptions { header_line: Some(1), ..Default::default() }));
+    assert_eq!(objects("id,2026\n1,x\n", &named), "{'id':'1','2026':'x'}");
+}
+
+#[test]
+fn an_empty_cell_is_no_key() {
+    let keyed =
+        options(Shape::Csv(CsvOptions { key_field: Some("id".into()), ..Default::default() }));
+    let records = read(b"id,b\n,x\n7,y\n", &keyed).unwrap();
+    assert_eq!([records[0].key.as_deref(), records[1].key.as_deref()], [None, Some(&b"7"[..])]);
+}
+
+#[test]
+fn columns_and_chunks_are_limited() {
+    let header = |columns: usize| format!("a{}\n", ",".repeat(columns - 1));
+    read_records(header(16_384).as_bytes(), &csv(), |_| true).unwrap();
+    assert!(refusal(header(16_385).as_bytes(), &csv()).contains("more than 16384 columns"));
+
+    let table = format!("{}\n{}", "a".repeat(50_000), "x\n".repeat(100));
+    let mut counts = Vec::new();
+    let outcome = read_records(table.as_bytes(), &csv(), |chunk| {
+        counts.push(chunk.records.len());
+        true
+    });
+    outcome.unwrap();
+    assert_eq!(counts.iter().sum::<usize>(), 100);
+    assert_eq!(counts.iter().max(), Some(&21));
+}
+
+#[test]
 fn unnamed_and_repeated_columns_get_names() {
     for (table, expected) in [
         (",a\n0,x\n", "{'column_1':'0','a':'x'}"),
@@ -131,8 +194,6 @@ fn unnamed_and_repeated_columns_get_names() {
     }
     let names = vec!["column_1".to_owned(), "a_2".to_owned()];
     assert_eq!(remarks_on(b",a,a\n1,2,3\n", &csv()), [Remark::GeneratedNames(names)]);
-    assert_eq!(remarks_on(b"1,x\n2,y\n", &csv()), [Remark::NumericHeader]);
-    assert_eq!(remarks_on(b"a, b\n1, x\n", &csv()), [Remark::Padding]);
 }
 
 #[test]
@@ -153,12 +214,12 @@ fn no_quotation_mark_is_lost_silently() {
 fn a_bad_table_is_refused_with_its_cause() {
     for (text, says) in [
         (&b"a,b\n1,2,3\n"[..], "the row has 3 fields, and the header names 2"),
-        (b"b\ncaf\xe9\n", "iconv"),
-        (b"a,b\nCAF\xc9,\x80\n", "byte 0xc9"),
+        (b"b\ncaf\xe9\n", "line 2 is not valid UTF-8"),
+        (b"\x1f\x8b\x08\0\0\0", "line 1 is not valid UTF-8"),
         (b"a,b\n1,\"open\n2,two\n", "is a quotation mark missing?"),
         (b"a\0,\0b\0\n\0x\0,\0y\0\n\0", "without a byte-order mark"),
-        (b"\xff\xfea\0\n\0\0\xd8b\0\n\0", "not UTF-16"),
-        (b"\xff\xfea\0\n\0b", "truncated"),
+        (b"\xff\xfea\0\n\0\0\xd8b\0\n\0", "line 2 is not valid UTF-16"),
+        (b"\xff\xfea\0\n\0b", "line 2 is not valid UTF-16"),
     ] {
         let error = refusal(text, &csv());
         assert!(error.contains(says), "{error}");
@@ -191,24 +252,9 @@ fn every_byte_of_a_kcat_dump_is_kept() {
     assert_eq!(read(&dump, &options(Shape::JsonRecords)).unwrap(), [expected]);
     let tombstone = read(b"{\"key\":\"\xff\",\"payload\":null}", &options(Shape::JsonRecords));
     assert_eq!(tombstone.unwrap()[0].value, None);
-    assert!(refusal(b"{\"key\":\"\xff\"}", &options(Shape::JsonRecords)).contains("not UTF-8"));
-}
-
-#[test]
-fn no_advice_corrupts_binary_data() {
-    let gzip = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\n\xe9";
-    for shape in [Shape::JsonRecords, Shape::JsonValues("id".into()), csv().shape] {
-        assert_eq!(
-            refusal(gzip, &options(shape)),
-            "the input is gzip-compressed; pipe it through `gzip -dc`"
-        );
-    }
-    assert!(matches!(remarks_on(gzip, &lines())[..], [Remark::Binary(_)]));
-    for value in [&b"\\u0000\xe9"[..], b"\xff\xd8\xff", b"a\x81", b"\xc3\xa9 and \xe9"] {
-        let line = [b"{\"value\":\"", value, b"\"}"].concat();
-        let error = refusal(&line, &options(Shape::JsonRecords));
-        assert!(error.contains("value_base64") && !error.contains("iconv"), "{error}");
-    }
+    assert!(
+        refusal(b"{\"key\":\"\xff\"}", &options(Shape::JsonRecords)).contains("not valid UTF-8")
+    );
 }
 
 #[test]
