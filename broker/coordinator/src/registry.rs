@@ -26,6 +26,7 @@ use self::{add::Addition, record::Change};
 pub use self::{
     catalog::Catalog,
     plan::{Plan, Reach},
+    read::unknown_schema,
     state::RegistryState,
 };
 use crate::{Decision, LoadError, Record, Token, decision::Reply};

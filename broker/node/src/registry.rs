@@ -19,7 +19,10 @@ use tidemark_protocol::{
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::cache::Cached;
-pub use self::{cache::Admission, candidate::Candidate};
+pub use self::{
+    cache::{Admission, Freshness, Relation},
+    candidate::Candidate,
+};
 use crate::{
     Node,
     coordinators::{Coordinators, topics::ensure},

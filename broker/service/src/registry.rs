@@ -7,12 +7,13 @@ pub mod rights;
 
 use std::sync::Arc;
 
+use tidemark_coordinator::registry::unknown_schema;
 use tidemark_node::registry::Candidate;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        RegistryCall, RegistryRequest, RegistryResponse, SchemaDefinition, SettingsChange,
-        StoredSchema, VersionFilter, Versions,
+        RegistryCall, RegistryRequest, RegistryResponse, SchemaDefinition, SchemaKey,
+        SettingsChange, StoredSchema, VersionFilter, Versions,
     },
     subject,
 };
@@ -93,9 +94,7 @@ impl Call<'_> {
         match call {
             RegistryCall::Schema { key, subject } => {
                 let mut response = RegistryResponse::default();
-                response.schema = Some(Arc::unwrap_or_clone(
-                    self.broker.registry.schema(key, &subject, self.deadline).await?,
-                ));
+                response.schema = Some(Arc::unwrap_or_clone(self.schema(key, &subject).await?));
                 Ok(response)
             }
             RegistryCall::List { filter, after } => self.list(filter, after).await,
@@ -150,6 +149,13 @@ impl Call<'_> {
         self.broker.registry.call(call, self.deadline).await
     }
 
+    /// A schema that is hidden from the caller fails like one that does not exist.
+    async fn schema(&self, key: SchemaKey, subject: &str) -> Result<Arc<StoredSchema>, Failure> {
+        let stored = self.broker.registry.schema(key, subject, self.deadline).await?;
+        let is_visible = Box::pin(rights::is_visible(self.broker, &stored.id, self.deadline));
+        if is_visible.await? { Ok(stored) } else { Err(unknown_schema(key)) }
+    }
+
     /// `deleted`: references may name soft-deleted versions.
     async fn candidate(
         &self,
@@ -185,6 +191,9 @@ impl Call<'_> {
         filter: VersionFilter,
         mut after: Option<(String, u32)>,
     ) -> Result<RegistryResponse, Failure> {
+        if let VersionFilter::Using { key, subject } = &filter {
+            self.schema(*key, subject).await?;
+        }
         loop {
             let mut page =
                 self.direct(RegistryCall::List { filter: filter.clone(), after }).await?;

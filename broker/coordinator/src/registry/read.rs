@@ -95,13 +95,7 @@ impl RegistryState {
             }
             _ => return Err(unsupported()),
         };
-        found.ok_or_else(|| {
-            let message = match key {
-                SchemaKey::Id(id) => format!("no schema has the id {id}"),
-                _ => "no schema has this GUID".to_owned(),
-            };
-            Failure::new(ErrorCode::UnknownSchema, message)
-        })
+        found.ok_or_else(|| unknown_schema(key))
     }
 
     fn is_version_of(&self, id: &SchemaId, subject: &str) -> bool {
@@ -229,6 +223,14 @@ impl RegistryState {
 /// The first page, and whether there is more.
 pub(super) fn page<T>(mut entries: impl Iterator<Item = T>) -> (Vec<T>, bool) {
     (entries.by_ref().take(PAGE_ENTRIES_MAX).collect(), entries.next().is_some())
+}
+
+pub fn unknown_schema(key: SchemaKey) -> Failure {
+    let message = match key {
+        SchemaKey::Id(id) => format!("no schema has the id {id}"),
+        _ => "no schema has this GUID".to_owned(),
+    };
+    Failure::new(ErrorCode::UnknownSchema, message)
 }
 
 fn unknown_subject(subject: &str) -> Failure {

@@ -100,9 +100,14 @@ async fn schemas(
     let mut schemas = Vec::new();
     for SchemaId { context, id, .. } in ids.into_iter().take(STATE_SCHEMAS_MAX) {
         let call = RegistryCall::Schema { key: SchemaKey::Id(id), subject: context };
-        match broker.registry.call(call, deadline).await {
-            Err(failure) if failure.code == ErrorCode::UnknownSchema => {}
-            outcome => schemas.extend(outcome?.schema),
+        let found = match broker.registry.call(call, deadline).await {
+            Err(failure) if failure.code == ErrorCode::UnknownSchema => None,
+            outcome => outcome?.schema,
+        };
+        if let Some(schema) = found
+            && rights::is_visible(broker, &schema.id, deadline).await?
+        {
+            schemas.push(schema);
         }
     }
     Ok(StateResponse::Schemas(schemas))

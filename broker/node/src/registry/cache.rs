@@ -11,7 +11,10 @@ use tidemark_controller::{Topic, settings::SubjectStrategy};
 use tidemark_formats::schemas::{Cache, Dependencies, Part, describe, parse, resolve};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId,
-    messages::{RegistryCall, SchemaDefinition, SchemaId, SchemaKey, StoredSchema, VersionFilter},
+    messages::{
+        RegistryCall, SchemaDefinition, SchemaId, SchemaKey, SchemaVersion, StoredSchema,
+        VersionFilter,
+    },
     subject,
 };
 use tidemark_runtime::memory::{Lease, Pool};
@@ -39,6 +42,22 @@ enum Key {
     Admitted(Admission),
     Stored(SchemaKey, String),
     Parsed(SchemaId),
+    Related(Relation),
+}
+
+/// The versions that have something to do with a schema.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Relation {
+    /// Those that are this schema.
+    Using(SchemaId),
+    /// Those with a reference to this version.
+    Referencing { subject: String, version: u32 },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    Cached,
+    Current,
 }
 
 #[derive(Clone, Debug)]
@@ -46,6 +65,7 @@ enum Value {
     Admitted,
     Stored(Arc<StoredSchema>),
     Parsed(Arc<Schema>),
+    Related(Arc<[SchemaVersion]>),
 }
 
 #[derive(Debug)]
@@ -73,6 +93,9 @@ impl Registry {
                 2 * subject.len() + it.definition.bytes()
             }
             (_, Value::Parsed(schema)) => schema.memory_bytes(),
+            (_, Value::Related(versions)) => {
+                versions.iter().map(|it| size_of_val(it) + it.subject.len()).sum()
+            }
             _ => 0,
         };
         let Cached { entries, lease } = &mut *self.cached();
@@ -141,6 +164,48 @@ impl Registry {
         };
         match self.get_or_fetch(Key::Stored(key, subject.to_owned()), deadline, fetch).await? {
             Value::Stored(stored) => Ok(stored),
+            _ => unreachable!("a key has one kind of value"),
+        }
+    }
+
+    /// The related versions, with the soft-deleted ones.
+    pub async fn related(
+        &self,
+        relation: Relation,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Arc<[SchemaVersion]>, Failure> {
+        let filter = match relation.clone() {
+            Relation::Using(id) => {
+                VersionFilter::Using { key: SchemaKey::Id(id.id), subject: id.context }
+            }
+            Relation::Referencing { subject, version } => {
+                VersionFilter::Referencing { subject, version }
+            }
+        };
+        let fetch = async |deadline| {
+            let mut versions = Vec::<SchemaVersion>::new();
+            loop {
+                let after = versions.last().map(|last| (last.subject.clone(), last.version));
+                let call = RegistryCall::List { filter: filter.clone(), after };
+                let page = self.call(call, deadline).await?;
+                versions.extend(page.versions);
+                if !page.has_more {
+                    return Ok::<_, Failure>(Value::Related(versions.into()));
+                }
+            }
+        };
+        let key = Key::Related(relation);
+        let value = match freshness {
+            Freshness::Cached => self.get_or_fetch(key, deadline, fetch).await?,
+            Freshness::Current => {
+                let value = Box::pin(fetch(deadline)).await?;
+                self.keep(key, value.clone());
+                value
+            }
+        };
+        match value {
+            Value::Related(versions) => Ok(versions),
             _ => unreachable!("a key has one kind of value"),
         }
     }

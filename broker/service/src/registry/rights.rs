@@ -1,15 +1,20 @@
 //! The ACLs of the registry. `TOPIC-key` and `TOPIC-value` follow their topic, and any other subject is
-//! decided like a topic of its name.
+//! decided like a topic of its name. A schema follows its subjects, and those of the schemas that refer to it.
+
+use std::collections::BTreeSet;
 
 use tidemark_controller::Image;
+use tidemark_node::registry::{Freshness, Relation};
 use tidemark_protocol::{
-    Failure,
+    ErrorCode, Failure,
     messages::{
-        Operation, RegistryCall, RegistryMode, ResourceKind, SettingsChange, VersionFilter,
+        Operation, RegistryCall, RegistryMode, ResourceKind, SchemaId, SettingsChange,
+        VersionFilter,
     },
     subject,
 };
 use tidemark_security::access::{CLUSTER, Resource};
+use tokio::time::Instant;
 
 use super::Call;
 use crate::{Guarded, topic};
@@ -87,6 +92,65 @@ pub fn require_read(broker: &Guarded, scope: &str) -> Result<(), Failure> {
         None if broker.may_some(Operation::Describe, ResourceKind::Topic) => Ok(()),
         None => broker.require_by(&image, Operation::Describe, CLUSTER),
     }
+}
+
+/// Whether the caller, who may read the registry, may see a schema that exists.
+pub async fn is_visible(
+    broker: &Guarded,
+    id: &SchemaId,
+    deadline: Instant,
+) -> Result<bool, Failure> {
+    if !broker.image().access().enforced {
+        return Ok(true);
+    }
+    // The cache keeps consumers going while the coordinator is down. It may lack a new subject.
+    for freshness in [Freshness::Cached, Freshness::Current] {
+        if reaches_visible_subject(broker, id, freshness, deadline).await? {
+            return Ok(true);
+        }
+    }
+    let subjects =
+        broker.registry.related(Relation::Using(id.clone()), Freshness::Cached, deadline).await?;
+    if let Some(resource) = subjects.first().and_then(|first| resource(&first.subject)) {
+        broker.audit_denial(Operation::Describe, resource);
+    }
+    Ok(false)
+}
+
+/// Searches the versions of a schema, and all that refer to them, directly or not.
+async fn reaches_visible_subject(
+    broker: &Guarded,
+    id: &SchemaId,
+    freshness: Freshness,
+    deadline: Instant,
+) -> Result<bool, Failure> {
+    let is_visible = visibility(broker);
+    let mut pending = vec![Relation::Using(id.clone())];
+    let mut visited = BTreeSet::new();
+    while let Some(relation) = pending.pop() {
+        if !visited.insert(relation.clone()) {
+            continue;
+        }
+        let versions = match broker.registry.related(relation, freshness, deadline).await {
+            Err(failure) if is_deleted(failure.code) => continue,
+            outcome => outcome?,
+        };
+        if versions.iter().any(|version| is_visible(&version.subject)) {
+            return Ok(true);
+        }
+        pending.extend(
+            versions.iter().map(|it| Relation::Referencing {
+                subject: it.subject.clone(),
+                version: it.version,
+            }),
+        );
+    }
+    Ok(false)
+}
+
+fn is_deleted(code: ErrorCode) -> bool {
+    use ErrorCode::{UnknownSchema, UnknownSchemaVersion, UnknownSubject};
+    matches!(code, UnknownSchema | UnknownSchemaVersion | UnknownSubject)
 }
 
 /// For lists, whose caller may read the registry.
