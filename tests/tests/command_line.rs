@@ -3,6 +3,7 @@
 
 mod consent;
 mod daily_use;
+mod input;
 mod topic_changes;
 
 use std::{
@@ -181,10 +182,9 @@ fn partial_success_is_exit_code_7() -> Result<()> {
     let produced = cli.pipe(&["produce", "orders", "-K", "="], b"a=1\nb\nc=3\n");
     produced.exits(7).says(&["1 record ", "record 2 has no key delimiter"]);
     assert_eq!(cli.done(&["consume", "orders", "-e", "-f", "%k=%v\\n"]).text(), "a=1\n");
-    // The topic rejects one oversized batch. The records around it are written, and the command
-    // reports the failure.
+    // The records before an oversized one are written.
     let large = [b"small\n".to_vec(), vec![b'x'; 2 << 20], b"\n".to_vec()].concat();
-    cli.pipe(&["produce", "orders"], &large).exits(7).says(&["1 record failed", "max_batch_bytes"]);
+    cli.pipe(&["produce", "orders"], &large).exits(7).says(&["--skip 1", "max_batch_bytes"]);
     Ok(())
 }
 
@@ -298,7 +298,7 @@ fn produce_reads_files_in_order_and_every_codec_round_trips() -> Result<()> {
 #[test]
 fn json_lines_make_the_round_trip_with_keys_headers_times_and_bytes() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
-    cli.done(&["topic", "create", "first", "second"]);
+    cli.done(&["topic", "create", "first", "second", "--set", "retention_ms=unlimited"]);
     let lines = concat!(
         r#"{"key":"k","value":"text \u00e9\n","headers":[{"key":"h","value":"1"},{"key":"h","value":null}],"timestamp_ms":1771065000000}"#,
         "\n",
@@ -418,7 +418,7 @@ fn times_choose_the_records() -> Result<()> {
 #[test]
 fn a_format_prints_every_part_of_a_record() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
-    cli.done(&["topic", "create", "t", "--partitions", "3"]);
+    cli.done(&["topic", "create", "t", "--partitions", "3", "--set", "retention_ms=unlimited"]);
     let line = r#"{"key":"k","value":"hi","headers":{"a":"1"},"timestamp_ms":1771065000250}"#;
     cli.pipe(&["produce", "t", "--json", "-p", "2"], line.as_bytes()).exits(0);
     let format =

@@ -258,10 +258,6 @@ fn old_records_expire_only_by_a_retention_that_was_set() -> Result<()> {
     let report = dev.response()?;
     assert_eq!(report["ignored_settings"], serde_json::json!([]));
     let cli = Cli::at(text(&report, "bootstrap_servers").to_owned());
-    let produce = |topic| {
-        let record = br#"{"value": "old", "timestamp_ms": 1672531200000}"#;
-        cli.pipe(&["produce", topic, "--json", "--quiet"], record).exits(0);
-    };
     // `consume` would fail if retention overtook it.
     let is_empty = |topic| {
         let described = cli.done(&["topic", "describe", topic, "-o", "json"]).json();
@@ -270,12 +266,13 @@ fn old_records_expire_only_by_a_retention_that_was_set() -> Result<()> {
         Ok(log["log_end_offset"] == start)
     };
     cli.done(&["topic", "create", "default"]);
-    cli.done(&["topic", "create", "week", "--set", "retention_ms=7d"]);
-    produce("default");
+    cli.done(&["topic", "create", "brief", "--set", "retention_ms=1ms"]);
+    let old = br#"{"value": "old", "timestamp_ms": 1672531200000}"#;
+    cli.pipe(&["produce", "default", "--json"], old).exits(0);
     // The second deletion shows that a whole pass has seen the first record.
     for _ in 0..2 {
-        produce("week");
-        eventually("the topic's own retention", || is_empty("week"))?;
+        cli.done(&["produce", "brief", "--value", "new"]);
+        eventually("the topic's own retention", || is_empty("brief"))?;
     }
     assert!(!is_empty("default")?);
     cli.done(&["cluster", "defaults", "--set", "retention_ms=1d", "--yes"]);

@@ -87,6 +87,24 @@ fn a_file_that_is_not_toml_is_refused_with_its_line() {
 }
 
 #[test]
+fn a_file_is_decoded_by_its_mark_and_has_a_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("t.toml");
+    let read = |content: &[u8]| {
+        fs::write(&path, content).unwrap();
+        let parsed = parse(&["--config", path.to_str().unwrap()], &[]);
+        parsed.map(|it| it.config.to_toml()).map_err(|error| error.to_string())
+    };
+    let utf16: Vec<u8> =
+        "\u{feff}rack = 'café'".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert!(read(&utf16).unwrap().contains("café"));
+    assert!(
+        read(b"node_id = 1\nrack = 'caf\xe9'").unwrap_err().contains("line 2 is not valid UTF-8")
+    );
+    assert!(read(&vec![b'#'; 2 << 20]).unwrap_err().contains("limit of 1048576 bytes"));
+}
+
+#[test]
 fn values_may_be_spelt_as_elsewhere() {
     let mut written = Written::default();
     let content = "\u{feff}log_level = \"INFO\"\r\nlog_format = \"JSON\"\r\n\

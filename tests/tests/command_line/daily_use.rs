@@ -35,7 +35,7 @@ fn files_of_other_tools_become_the_right_records() -> Result<()> {
     let marked = cli.pipe(&["produce", "mark"], b"a\r\nb\r\n");
     marked.exits(0).says(&["the \\r is part of each value"]);
     let latin = cli.pipe(&["produce", "mark", "--json"], b"{\"value\":\"caf\xe9\"}\n");
-    latin.exits(1).says(&["line 1", "iconv"]);
+    latin.exits(1).says(&["line 1", "not valid UTF-8"]);
     Ok(())
 }
 
@@ -51,33 +51,6 @@ fn an_interrupted_produce_explains_how_to_resume() -> Result<()> {
     let corrected = b"{\"value\":1}\n{\"value\":2}\n{\"value\":3}\n{\"value\":4}\n";
     cli.pipe(&["produce", "t", "--json", "--skip", "2"], corrected).exits(0);
     assert_eq!(cli.done(&["consume", "t", "-e"]).text(), "1\n2\n3\n4\n");
-    Ok(())
-}
-
-#[test]
-fn produce_json_warns_of_what_it_drops_and_can_keep_it() -> Result<()> {
-    let Bench { cli, .. } = &bench()?;
-    cli.done(&["topic", "create", "from", "to", "--partitions", "2"]);
-    for partition in ["0", "1"] {
-        cli.done(&["produce", "from", "-p", partition, "--value", partition]);
-    }
-    let dump = cli.done(&["consume", "from", "-e", "-o", "json"]);
-    cli.pipe(&["produce", "to", "--json", "-q"], dump.bytes()).says(&["--keep-partitions"]);
-    cli.done(&["topic", "trim", "to", "--before", "end", "--yes"]);
-    cli.pipe(&["produce", "to", "--json", "-q", "--keep-partitions"], dump.bytes()).says_nothing();
-    let mut places: Vec<_> = cli
-        .done(&["consume", "to", "-e", "-f", "%p%v\n"])
-        .text()
-        .lines()
-        .map(str::to_owned)
-        .collect();
-    places.sort_unstable();
-    assert_eq!(places, ["00", "11"]);
-    let old = br#"{"value":"old","timestamp_ms":1700000000000}"#;
-    let expired = cli.pipe(&["produce", "to", "--json"], old);
-    expired.exits(0).says(&["1 record is older than the 7d", "--now"]);
-    let renewed = cli.pipe(&["produce", "to", "--json", "--now", "-q"], old);
-    renewed.exits(0).says_nothing();
     Ok(())
 }
 
@@ -200,10 +173,11 @@ fn copies_and_exports_preserve_everything_and_resume() -> Result<()> {
 #[test]
 fn a_resumed_import_keeps_the_old_records_of_its_first_run() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
-    cli.done(&["topic", "create", "t"]);
+    cli.done(&["topic", "create", "t", "--set", "retention_ms=unlimited"]);
     // The new record keeps retention from deleting their segment.
     let records = br#"[{"value":"new"}, {"value":"old","timestamp_ms":1700000000000}]"#;
     cli.pipe(&["produce", "t", "--json"], records).exits(0);
+    cli.done(&["topic", "alter", "t", "--unset", "retention_ms", "--yes"]);
     let export = cli.done(&["topic", "export", "t", "-"]);
     let whole = export.bytes();
     let import = ["topic", "import", "-", "import"];
