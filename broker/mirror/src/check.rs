@@ -123,6 +123,7 @@ pub(crate) async fn check(
         local_access: Vec::new(),
     };
     let inspecting = async {
+        crate::source::refusal(node, &config.source).await.map_or(Ok(()), Err)?;
         check.inspect_source().await?;
         if existing == Existing::FailedBack {
             check.inspect_fail_back(name, &mut config).await?;

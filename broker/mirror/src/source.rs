@@ -1,6 +1,6 @@
 //! Reads the file that describes a source. [`tidemark_source`] interprets it.
 
-use std::{ops::Deref, sync::Arc};
+use std::{ops::Deref, path::Path, sync::Arc};
 
 use tidemark_controller::names::{check_topic_name, quote};
 use tidemark_node::Node;
@@ -53,6 +53,18 @@ impl Source {
         let now = Self::read(node, &self.name).await?;
         Ok((!Arc::ptr_eq(&now.settings, &self.settings)).then_some(now))
     }
+}
+
+/// Why no mirror may be started with this source: other users can read its password. A running one goes on.
+pub(super) async fn refusal(node: &Node, name: &str) -> Option<String> {
+    let source = Source::read(node, name).await.ok()?;
+    let find = move || source.world_readable_secret().map(Path::to_owned);
+    let path = node.tasks.blocking().run("source", find).await??;
+    Some(format!(
+        "{} contains a password or a key and is world-readable; `chmod 600` it, or for a Kubernetes \
+         Secret set `defaultMode: 0440` on the volume and `fsGroup` on the pod",
+        path.display()
+    ))
 }
 
 /// The weaker settings of a source, and the weaknesses that this broker has seen in its certificates.

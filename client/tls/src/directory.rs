@@ -162,13 +162,15 @@ pub fn create_authority(dir: &Path, now: Duration) -> Result<PathBuf, DirectoryE
 
 fn read_secret(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
     let content = read(path)?;
-    if content.is_some() {
-        let metadata = fs::metadata(path).map_err(|source| io_error(path, source))?;
-        if metadata.permissions().mode() & OTHERS != 0 {
-            return Err(DirectoryError::Open { path: path.to_owned() });
-        }
+    if content.is_some() && is_world_readable(path).map_err(|source| io_error(path, source))? {
+        return Err(DirectoryError::Open { path: path.to_owned() });
     }
     Ok(content)
+}
+
+/// Whether users who are neither its owner nor in its group have any access to a file.
+pub fn is_world_readable(path: &Path) -> io::Result<bool> {
+    Ok(fs::metadata(path)?.permissions().mode() & OTHERS != 0)
 }
 
 /// Reads a file of at most 1 MiB. `None`: it does not exist.

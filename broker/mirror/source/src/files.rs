@@ -48,7 +48,7 @@ impl Sources {
             return known.source.clone();
         }
         lock(&self.0).remove(name);
-        let mut files = Files { dir, inputs: Vec::new() };
+        let mut files = Files { dir, inputs: Vec::new(), has_key_secret: false };
         let [java, own] = ["properties", "toml"].map(|form| dir.join(format!("{name}.{form}")));
         let (path, source) = match (files.find(&java)?, files.find(&own)?) {
             (Some(text), None) => (java, kafka::parse(&text, &mut files)),
@@ -67,7 +67,12 @@ impl Sources {
                 ));
             }
         };
-        let source = source.map(Arc::new).map_err(|why| format!("{}: {why}", path.display()));
+        let source = source.map(|mut source| {
+            let has_secret = files.has_key_secret || source.has_credentials();
+            source.secret_file = has_secret.then(|| path.clone());
+            Arc::new(source)
+        });
+        let source = source.map_err(|why| format!("{}: {why}", path.display()));
         let known = Known { inputs: files.inputs, source: source.clone() };
         lock(&self.0).insert(name.to_owned(), Arc::new(known));
         source
@@ -96,6 +101,8 @@ fn summary(content: &Content) -> Content {
 pub(crate) struct Files<'a> {
     dir: &'a Path,
     inputs: Vec<(Input, Content)>,
+    /// Whether the source's file contains a private key, or the password of one.
+    pub(crate) has_key_secret: bool,
 }
 
 impl Files<'_> {

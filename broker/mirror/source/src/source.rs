@@ -3,10 +3,12 @@
 use std::{
     fmt,
     net::IpAddr,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
 };
 
 use tidemark_protocol::messages::Mechanism;
+use tidemark_tls::directory::is_world_readable;
 
 use crate::{
     Endpoint, OAuth, Tls,
@@ -26,7 +28,9 @@ pub struct Source {
     pub(crate) client_id: Option<String>,
     pub(crate) registry: Option<Endpoint>,
     /// A `NAME.properties` beside the TOML file.
-    pub(crate) ignored_file: Option<std::path::PathBuf>,
+    pub(crate) ignored_file: Option<PathBuf>,
+    /// The source's file, if that contains a password, a token or a private key.
+    pub(crate) secret_file: Option<PathBuf>,
     /// How often the source has refused a password.
     refusals: AtomicUsize,
     form: Form,
@@ -88,6 +92,7 @@ impl Source {
             client_id,
             registry,
             ignored_file,
+            secret_file: None,
             refusals,
             form,
         }
@@ -115,6 +120,18 @@ impl Source {
     pub fn password(&self) -> Option<&Password> {
         let turn = self.refusals.load(Ordering::Relaxed);
         self.passwords.get(turn.checked_rem(self.passwords.len())?)
+    }
+
+    /// Whether it logs in with something that its file contains.
+    pub(crate) fn has_credentials(&self) -> bool {
+        let mut endpoints = self.oauth.iter().filter_map(OAuth::endpoint).chain(&self.registry);
+        !self.passwords.is_empty() || endpoints.any(|it| it.authorization.is_some())
+    }
+
+    /// The source's file, if other users of this machine can read a secret in it now. It blocks.
+    pub fn world_readable_secret(&self) -> Option<&Path> {
+        // Reading the source again reports a file that is gone.
+        self.secret_file.as_deref().filter(|path| is_world_readable(path).unwrap_or(false))
     }
 
     /// Notes that a login with this password has failed. Returns whether there is another to try.

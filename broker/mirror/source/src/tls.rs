@@ -70,6 +70,7 @@ pub(crate) struct Settings<'a> {
 
 impl Tls {
     pub(crate) fn new(settings: &Settings<'_>, files: &mut Files<'_>) -> Result<Self, String> {
+        files.has_key_secret |= settings.store_password.or(settings.key_password).is_some();
         let mut provider = Arc::unwrap_or_clone(tidemark_tls::provider());
         let is_listed = |all: &[&str], name: &str| all.is_empty() || all.contains(&name);
         provider.cipher_suites.retain(|suite| {

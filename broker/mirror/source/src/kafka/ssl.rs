@@ -113,6 +113,7 @@ fn material(
         return Err(format!("`{key}` and `{other}` exclude each other; remove one"));
     }
     let is_path = key.ends_with("location");
+    files.has_key_secret |= value.contains("PRIVATE KEY");
     let bytes = if is_path { files.read_copied(&key, value)? } else { value.into() };
     Ok(Some(Material { key, bytes }))
 }
