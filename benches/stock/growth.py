@@ -215,7 +215,7 @@ def running_broker(options: argparse.Namespace, is_secured: bool) -> Iterator[Br
             "network-threads": 1,
             # The members send no heartbeats.
             "group-session-timeout": "30m",
-            **({"security-dir": f"{directory}/secure"} if is_secured else {}),
+            **({"security-dir": f"{directory}/secure", "anonymous-local-metrics": "true"} if is_secured else {}),
         }
         log = Path(directory, "log")
         with child([options.programs / "tidemarkd", *(f"--{name}={value}" for name, value in settings.items())], log) as process:

@@ -21,6 +21,7 @@ use std::{
 };
 
 use anyhow::Context;
+use rustix::{fs::Mode, process::umask};
 use tidemark_http::{
     console,
     monitoring_port::{Gate, HttpServer},
@@ -63,6 +64,9 @@ const LOST_METADATA_ADVICE: &str = "if the cluster has other controllers, list t
 
 /// Runs `tidemarkd`, built from `commit`, with the process's arguments and environment.
 pub fn main(commit: &str) -> ExitCode {
+    // Others get no access to anything that this process creates, through whichever library.
+    let inherited = umask(Mode::RWXO);
+    umask(inherited | Mode::RWXO);
     let command = command().version(release::with_commit(commit));
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let environment = env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
@@ -130,7 +134,9 @@ fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&explain(&error));
-            ExitCode::from(EXIT_FAILED)
+            let needs_setting =
+                matches!(error.downcast_ref(), Some(ServerError::TransitionNotChosen));
+            ExitCode::from(if needs_setting { EXIT_USAGE } else { EXIT_FAILED })
         }
     }
 }

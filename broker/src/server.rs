@@ -84,6 +84,14 @@ pub enum ServerError {
     OldPeer { node: NodeId },
     #[error("cannot secure connections: {0}")]
     Security(#[from] DirectoryError),
+    #[error(
+        "`security_dir` is new to this node, and the cluster has topics but does not enforce ACLs; \
+         choose one of these settings:\n\
+         `security_transition = \"enforce\"` denies from now on whatever no ACL allows\n\
+         `security_transition = \"open\"` lets every client do anything until `tidemark cluster \
+         enforce-access`"
+    )]
+    TransitionNotChosen,
     #[error("{0} logs were not closed cleanly; the next start recovers them")]
     Unclean(usize),
     #[error("cannot write the clean-shutdown marker: {0}")]
@@ -187,18 +195,24 @@ impl Server {
         let superseded = local.map_or_else(Shutdown::new, |local| local.superseded.clone());
         let diverged = local.map_or_else(Shutdown::new, |local| local.diverged.clone());
         let serving = async {
-            shutdown.or_stop(Box::pin(self.start(start, hosts, address))).await?;
-            shutdown.started().await;
-            Some(())
+            let started = shutdown.or_stop(Box::pin(self.start(start, hosts, address))).await?;
+            if started.is_ok() {
+                shutdown.started().await;
+            }
+            Some(started)
         };
         let Some(outcome) = diverged.or_stop(superseded.or_stop(serving)).await else {
             self.abandon().await;
             return Err(QuorumError::new("continue", Diverged).into());
         };
         match outcome {
-            Some(Some(())) => {
+            Some(Some(Ok(()))) => {
                 self.hand_over_leadership().await;
                 self.stop().await
+            }
+            Some(Some(Err(refusal))) => {
+                self.abandon().await;
+                Err(refusal)
             }
             Some(None) => {
                 tracing::info!("stopped during the start; the next start continues the recovery");

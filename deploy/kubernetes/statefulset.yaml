@@ -1,4 +1,7 @@
-# Three nodes, each a broker and a controller with its own volume. There is no TLS or authentication; the Helm chart has both.
+# Three nodes, each a broker and a controller with its own volume.
+#
+# WARNING: there is no TLS or authentication. Every pod that can reach the Services can read, write and delete all records.
+# The Helm chart is secured by default.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -451,6 +451,15 @@ groups:
           summary: "{{ $labels.instance }} cannot use a file in its security_dir"
           description: The node keeps using the last valid version, but would fail to restart. /health/ready on its HTTP port names the file.
 
+      - alert: TidemarkAclsNotEnforced
+        # Only a node with a security_dir has certificates.
+        expr: tidemark_access_enforced == 0 and on (job, namespace, instance) tidemark_certificates_valid_seconds
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has a security_dir, but any client can do anything"
+          description: The transition to enforced ACLs is still open. `tidemark access` lists what would be denied, and `tidemark cluster enforce-access` ends it.
+
       - alert: TidemarkCertificateExpires
         expr: tidemark_certificates_valid_seconds < 2 * 86400
         for: 1h

@@ -151,7 +151,7 @@ fn a_transaction_shows_while_it_is_open_and_once_it_has_ended() -> Result<()> {
     })
 }
 
-/// A secured broker serves its metrics to remote callers only if they log in as a user that may
+/// A secured broker serves its metrics to callers only if they log in as a user that may
 /// describe the cluster.
 #[test]
 fn prometheus_logs_in() -> Result<()> {
@@ -162,11 +162,11 @@ fn prometheus_logs_in() -> Result<()> {
     let path = |name: &str| dir.path().join(name).display().to_string();
     let (secure, login, password) = (path("secure"), path("login"), path("password"));
     fs::write(&password, "password of prometheus")?;
-    // Without namespaces every caller is local, and needs no login.
     cluster::with(ClusterConfig::nodes(1).network(Kind::Namespaces), |cluster| {
         cluster.cli().done(&["cluster", "secure", &secure]);
         cluster.terminate(1)?;
         cluster.set_flag(1, "security-dir", &secure)?;
+        cluster.set_flag(1, "security-transition", "open")?;
         cluster.start_node(1)?;
         let target = cluster.addresses(1)?.http_listen;
         let plain = |path: &str| http::get(target, path).map(|response| response.status);

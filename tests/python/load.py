@@ -87,7 +87,7 @@ def broker(
         security_dir = Path(directory, "security") if tls else None
         line = [str(programs / "tidemarkd"), "--data-dir", str(data_dir or f"{directory}/data"), "--log-level", "error", *flags]
         line += ["--listen", f"{HOST}:0", "--http-listen", f"{HOST}:0"]
-        line += ["--security-dir", str(security_dir)] if security_dir else []
+        line += ["--security-dir", str(security_dir), "--security-transition", "open"] if security_dir else []
         if cgroup:
             line = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup / "cgroup.procs"), *line]
         with subprocess.Popen(line, stdout=subprocess.PIPE, text=True, env=environment()) as process:

@@ -265,6 +265,13 @@ impl Addresses {
         Ok((peer, pushes))
     }
 
+    /// Whether a node is up, and has a certificate of this cluster.
+    pub async fn has_certificate(&self, tasks: &Tasks, tls: &Tls, node: NodeId) -> bool {
+        let Some(address) = self.of(node) else { return false };
+        let protection = Protection::Tls { tls, node, or_plain: false };
+        Peer::connect(tasks, &address, protection).await.is_ok()
+    }
+
     pub fn protection(&self, node: NodeId) -> Protection<'_> {
         match &self.tls {
             None => Protection::Plain,

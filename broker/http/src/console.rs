@@ -8,7 +8,7 @@ use std::{
 
 use tidemark_console::{Console, Level, Totals};
 use tidemark_runtime::{
-    config::{NodeConfig, value::ConsoleLevel},
+    config::{NodeConfig, listeners::is_loopback, value::ConsoleLevel},
     health::Health,
     metrics::Metrics,
     tasks::Shutdown,
@@ -65,12 +65,6 @@ fn lets_others_administer(config: &NodeConfig) -> bool {
     config.console == ConsoleLevel::Admin
         && config.security_dir.is_none()
         && !is_loopback(&config.http_listen)
-}
-
-fn is_loopback(listen: &str) -> bool {
-    let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    ip.map_or(host == "localhost", |ip| ip.is_loopback())
 }
 
 /// Where this machine reaches a broker that listens on `address`: one that stands for all interfaces includes the local

@@ -26,6 +26,7 @@ pub mod testing;
 pub mod upkeep;
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -183,6 +184,28 @@ impl Node {
         // If the time is over, the check says why.
         drop(tokio::time::timeout(timeout(timeout_ms), is_current.wait_for(|is| *is)).await);
         self.require_current()
+    }
+
+    /// The registered brokers and the configured controllers, without this node.
+    pub(crate) fn others(&self) -> BTreeSet<NodeId> {
+        let image = self.image();
+        let brokers = image.brokers().map(|broker| broker.id);
+        brokers.chain(self.config.controllers.keys().copied()).filter(|id| *id != self.id).collect()
+    }
+
+    /// Whether all nodes are known to run this release. Until then a rolling upgrade may be waiting for a
+    /// healthy cluster.
+    pub fn is_cluster_upgraded(&self) -> bool {
+        if self.image().feature_level() >= FeatureLevel::LATEST {
+            return true;
+        }
+        let others = self.others();
+        let evidence = self.monitor.evidence();
+        let reports =
+            evidence.peers.reports(self.clock.monotonic_ms(), self.monitor.timing.stall_ms);
+        // Release 0.5.0 sends no facts.
+        let upgraded = reports.filter(|(_, report)| report.status.facts.is_some());
+        others.is_subset(&upgraded.map(|(id, _)| id).collect())
     }
 
     /// For how long this node's partitions have been behind the metadata.

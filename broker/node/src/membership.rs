@@ -8,4 +8,5 @@ pub mod quorum_repair;
 pub(crate) mod reachability;
 pub mod readiness;
 pub mod registration;
+pub mod security_transition;
 pub mod topic_defaults;

@@ -102,6 +102,8 @@ pub struct Evidence {
     pub read_failed_ms: Option<u64>,
     /// How many files of the data directory this process may not read and write.
     pub denied_files: u64,
+    /// What other users of this machine can read.
+    pub world_readable: Vec<task::world_readable::Exposed>,
     /// The partitions with uncommitted records, by their high watermarks.
     pub commits: Stalls<(TopicPartition, Offset)>,
     pub checked: Option<Checked>,

@@ -172,6 +172,7 @@ impl Written {
         if let Some(values) = &values {
             listeners::check(values, &mut self.problems);
             check_together(values, &mut self.problems);
+            self.warnings.extend(listeners::exposure(values));
             let controllers = values.controllers.len();
             if controllers > 0 && controllers % 2 == 0 {
                 let less = controllers - 1;

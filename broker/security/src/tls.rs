@@ -40,6 +40,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
 use x509_cert::der::DateTime;
 
 pub(crate) use self::certificate::principal;
+pub use self::enforcement::UNSECURED_FILE;
 use self::{certificate::end_of_first, enforcement::Enforcement};
 use crate::{
     access::Identity,
@@ -128,9 +129,19 @@ impl Tls {
     }
 
     /// Refuses nodes without a certificate until the cluster's metadata is known and says otherwise. For the first start
-    /// of a node.
+    /// of a node, and for one that has settled in a cluster that enforces ACLs.
     pub async fn enforce(&self) {
         self.enforcement.begin().await;
+    }
+
+    /// Whether this node has run without `security_dir`, and [`Self::settle`] has not been called since.
+    /// Meanwhile it does not begin to refuse nodes without a certificate.
+    pub fn is_new(&self) -> bool {
+        self.enforcement.is_new()
+    }
+
+    pub async fn settle(&self) {
+        self.enforcement.settle().await;
     }
 
     /// Follows what the cluster's metadata say about that, until shutdown.

@@ -10,9 +10,11 @@ use tidemark_node::{
     balancer, coordinators, elections, lag,
     membership::{
         directory_version, listeners, minimum_level, quorum_repair, readiness,
-        registration::RegistrationTask, topic_defaults,
+        registration::RegistrationTask,
+        security_transition::{self, ChoiceRequired},
+        topic_defaults,
     },
-    monitor::task::{self as monitor, disk_check, permissions, poll, succession},
+    monitor::task::{self as monitor, disk_check, permissions, poll, succession, world_readable},
     queues,
     repair::{self, damage_watch, leader_handoff, move_verifier, scrubber},
     replicas::{IsrChanges, copying},
@@ -28,7 +30,7 @@ use tidemark_service::{audit::writer, cluster::health, queues::letters, transact
 use tidemark_storage::Checkpoints;
 use tokio::sync::{mpsc, watch};
 
-use super::Server;
+use super::{Server, ServerError};
 
 /// How often the free disk space is checked.
 const DISK_WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,9 +71,16 @@ impl Start {
 
 impl Server {
     /// Recovers the logs, registers the broker, and starts to serve.
-    pub(super) async fn start(&self, mut start: Start, hosts: Hosts, address: SocketAddr) {
+    pub(super) async fn start(
+        &self,
+        mut start: Start,
+        hosts: Hosts,
+        address: SocketAddr,
+    ) -> Result<(), ServerError> {
         let broker = &self.broker;
         writer::start(broker, &self.data_dir, start.checkpoints.is_clean()).await;
+        let admitted = security_transition::admit(broker, &self.data_dir, &broker.audit_log).await;
+        admitted.map_err(|ChoiceRequired| ServerError::TransitionNotChosen)?;
         let is_broker = broker.config.roles.is_broker();
         if is_broker {
             self.open_logs(&mut start).await;
@@ -98,6 +107,7 @@ impl Server {
         broker.health.clear(Reason::Joining);
         broker.health.clear(Reason::Starting);
         tracing::info!(%address, "serving");
+        Ok(())
     }
 
     /// Opens the existing logs.
@@ -202,6 +212,7 @@ impl Server {
         tasks.spawn("succession", succession::run(node(), shutdown()));
         tasks.spawn("disk-check", disk_check::run(node(), data_dir(), shutdown()));
         tasks.spawn("permissions", permissions::run(node(), data_dir(), shutdown()));
+        tasks.spawn("world-readable", world_readable::run(node(), shutdown()));
         let mirrors = Arc::clone(&self.mirrors);
         tasks.spawn("own-health", health::own::run(Arc::clone(broker), mirrors, shutdown()));
     }
@@ -252,6 +263,11 @@ impl Server {
             minimum_level::reach(broker).await;
         } else {
             readiness::reach_active_controller(broker).await;
+        }
+        if !security_transition::advance(broker, &broker.audit_log).await {
+            let audit_log = Arc::clone(&broker.audit_log);
+            let completing = security_transition::complete(Arc::clone(&broker.node), audit_log);
+            broker.tasks.spawn("security-transition", completing);
         }
         broker.note_joined();
         broker.is_current.send_replace(true);

@@ -78,6 +78,7 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
             cluster.await_in_sync("open")?;
             cluster.terminate(id)?;
             cluster.set_flag(id, "security-dir", &shown)?;
+            cluster.set_flag(id, "security-transition", "open")?;
             cluster.start_node(id)?;
             open.await_progress(TIMEOUT).with_context(|| format!("node {id} has certificates"))?;
         }

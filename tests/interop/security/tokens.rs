@@ -87,7 +87,8 @@ fn a_broker_fetches_the_keys_of_several_issuers() -> Result<()> {
         )
     });
     fs::write(secure.join("token-issuer.toml"), issuers.concat())?;
-    let config = BrokerConfig::new(&dir.path().join("data"))?;
+    let config =
+        BrokerConfig::new(&dir.path().join("data"))?.flag("anonymous-local-metrics", "true");
     let broker = config.flag("security-dir", &secure.display().to_string()).start()?;
     let admin = Cli::new(&broker).variable("TIDEMARK_SECURITY_DIR", &secure.display().to_string());
     admin.done(&["topic", "create", "orders"]);

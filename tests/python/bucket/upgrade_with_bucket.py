@@ -317,7 +317,8 @@ def run(programs: Path, previous: Path, level: int, directory: Path) -> None:
         print(f"{time.monotonic() - began:3.0f} s: {step}", flush=True)
 
     bucket, copy, mixed = directory / "bucket", directory / "bucket-copy", directory / "programs"
-    bucket.mkdir()
+    # The previous release writes world-readable objects, for which health would fail after the upgrade.
+    bucket.mkdir(mode=0o750)
     # The rig takes both programs from one directory, and its commands are those of the current CLI.
     mixed.mkdir()
     (mixed / "tidemarkd").symlink_to(previous)

@@ -34,7 +34,7 @@ class Racked(Nodes):
             flags |= {"http_listen": f"{HOST}:{self.metrics_ports[node]}", **self.flags}
             flags["controllers"] = ",".join(f"{other}@{self.address(other)}" for other in CONTROLLERS)
             flags |= {"rack": self.racks[node - 1]} if self.racks else {}
-            flags |= {"security_dir": self.security} if self.is_secured else {}
+            flags |= {"security_dir": self.security, "anonymous_local_metrics": "true"} if self.is_secured else {}
             programs = self.site.previous if node in self.old and self.site.previous else self.site.programs
             command = [str(programs / "tidemarkd"), *(f"--{it.replace('_', '-')}={value}" for it, value in flags.items())]
             log.touch()

@@ -194,8 +194,8 @@ fn every_source_address_needs_a_login() -> Result<()> {
 }
 
 #[test]
-fn metrics_are_open_only_to_direct_local_requests() -> Result<()> {
-    let node = Secured::start(&[])?;
+fn a_setting_opens_metrics_only_to_direct_local_requests() -> Result<()> {
+    let node = Secured::start(&[("anonymous-local-metrics", "true")])?;
     assert_eq!(node.http().status("/metrics")?, 200);
     assert_eq!(node.http().source(SIDECAR).status("/metrics")?, 403);
     for name in ["Forwarded", "X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "Via"] {
@@ -205,8 +205,8 @@ fn metrics_are_open_only_to_direct_local_requests() -> Result<()> {
 }
 
 #[test]
-fn a_setting_closes_local_metrics() -> Result<()> {
-    let node = Secured::start(&[("anonymous-local-metrics", "false")])?;
+fn metrics_need_a_login() -> Result<()> {
+    let node = Secured::start(&[])?;
     assert_eq!((node.http().status("/metrics")?, node.https().status("/metrics")?), (403, 401));
     assert_eq!(node.http().status("/health/live")?, 200);
     create_user(&node.admin, "shop", &[]);
@@ -375,7 +375,7 @@ fn acls_without_a_security_dir_close_the_console() -> Result<()> {
     cli.done(&["cluster", "enforce-access", "--anyway", "--yes"]);
     let Response { status, body } = browser.send("GET", "/console/api/history", "")?;
     ensure!(status == 403 && body.contains("security_dir"), "{status}: {body}");
-    assert_eq!(browser.status("/metrics")?, 200);
+    assert_eq!((browser.status("/metrics")?, browser.status("/health/ready")?), (403, 200));
     Ok(())
 }
 

@@ -5,6 +5,7 @@ pub mod disk_check;
 pub mod permissions;
 pub mod poll;
 pub mod succession;
+pub mod world_readable;
 
 use std::{sync::Arc, time::Duration};
 

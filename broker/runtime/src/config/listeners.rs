@@ -1,6 +1,9 @@
 //! The settings `listeners` and `advertised_listeners`: further addresses at which a node is reached.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use tidemark_controller::LISTENERS_MAX;
 
@@ -64,6 +67,33 @@ pub(super) fn check(values: &SettingValues, problems: &mut Vec<String>) {
         }
         taken.push((format!("the listener `{name}`"), address));
     }
+}
+
+/// The warning for a node without `security_dir` that other machines can reach.
+pub(super) fn exposure(values: &SettingValues) -> Option<String> {
+    if values.security_dir.is_some() {
+        return None;
+    }
+    let data = [&values.listen].into_iter().chain(values.listeners.values());
+    let exposed: Vec<_> = data.filter(|it| !is_loopback(it)).map(String::as_str).collect();
+    let (addresses, risk) = if !exposed.is_empty() {
+        (exposed.join(" or "), "read, write and delete all records")
+    } else if !is_loopback(&values.http_listen) {
+        (values.http_listen.clone(), "read the metrics and use the console")
+    } else {
+        return None;
+    };
+    Some(format!(
+        "this node has no authentication or encryption, so anyone who can reach {addresses} can \
+         {risk}; set `security_dir`, or listen on a loopback address"
+    ))
+}
+
+/// Whether only this machine can reach `host:port`.
+pub fn is_loopback(address: &str) -> bool {
+    split_address(address).is_some_and(|(host, _)| {
+        host.parse::<IpAddr>().map_or(host == "localhost", |ip| ip.is_loopback())
+    })
 }
 
 /// An additional listener of this node.

@@ -464,6 +464,15 @@ pub enum LogFormat {
     Json,
 }
 
+/// What a node with `security_dir` does in a cluster that does not enforce ACLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SecurityTransition {
+    /// The operator has not chosen.
+    Auto,
+    Enforce,
+    Open,
+}
+
 macro_rules! choices {
     ($name:ident, $placeholder:literal, $($variant:ident = $text:literal),+) => {
         impl Kind for $name {
@@ -495,6 +504,7 @@ choices!(
     Trace = "trace"
 );
 choices!(Roles, "ROLES", Broker = "broker", Controller = "controller", Both = "both");
+choices!(SecurityTransition, "MODE", Auto = "auto", Enforce = "enforce", Open = "open");
 choices!(LogFormat, "FORMAT", Text = "text", Json = "json");
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! Invariant: no step waits for the quorum, and every wait for another node has a time limit.
 
 mod explain;
+mod exposure;
 pub mod own;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -18,6 +18,17 @@ check_settings() {
 # The new `topicDefaults` that delete records with consent, as flags.
 confirmed_defaults=()
 
+check_security_transition() {
+  local topics
+  [[ -n ${TIDEMARK_SECURITY_DIR:-} && -f $previous/tls && $(< "$previous/tls") == false ]] || return 0
+  [[ ! " $* " =~ " --security-transition="(enforce|open)" " ]] || return 0
+  if ! topics=$(TIDEMARK_SECURITY_DIR='' tidemark topic list -o name) || [[ -n $topics ]]; then
+    echo "to enable TLS in a cluster with topics, set \`settings.security_transition\`: \`enforce\` stops clients without ACLs at once," \
+      "and \`open\` lets every client do anything until \`$run cluster enforce-access\`"
+    return 1
+  fi
+}
+
 check_topic_defaults() {
   local old='' pairs pair changes=() code topics
   [[ -f $previous/plan ]] || return 0
@@ -117,6 +128,7 @@ check_brokers() {
 }
 
 check_settings "$@"
+check_security_transition "$@"
 check_topic_defaults
 check_topics
 check_controllers

@@ -13,6 +13,7 @@ metadata:
 data:
   # The next upgrade or rollback compares its values with these.
   controllers: {{ include "tidemark.controllerCount" . | quote }}
+  tls: {{ .Values.tls.enabled | quote }}
   topicDefaults: {{ include "tidemark.topicDefaults" . | quote }}
   keptInRevision: "{{ range $suffix, $kind := $kept }}{{ if include "tidemark.isInRevision" (list $ $kind $suffix) }}{{ $suffix }} {{ end }}{{ end }}"
   checksum: {{ quote $checksum }}

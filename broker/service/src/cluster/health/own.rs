@@ -14,7 +14,7 @@ use tidemark_protocol::messages::{HealthFinding, NodeCheck, NodeFacts, QuorumMem
 use tidemark_runtime::{clock::OFFSET_MS_MAX, long_scan::long_scan, tasks::Shutdown};
 use tokio::time::{sleep, timeout};
 
-use super::MirrorHealth;
+use super::{MirrorHealth, exposure};
 use crate::{
     broker::Broker,
     cluster::{describe, describe::data_directory, quorum},
@@ -78,6 +78,7 @@ pub(super) fn report(broker: &Broker, members: &Members) -> Report {
 /// What this node finds besides its facts.
 fn findings(broker: &Broker, checked: Option<&Checked>) -> Vec<HealthFinding> {
     let mut findings = disk(broker);
+    findings.extend(exposure::findings(broker));
     let mut add = |verdict, message| findings.push(HealthFinding::new(verdict, message));
     if let Some(withdrawal) = *broker.monitor.withdrawal.borrow() {
         add(Verdict::Bad, withdrawal.reason().to_owned());

@@ -53,7 +53,8 @@ Examples:
   tidemark cluster enforce-access --off"
 )]
 pub(crate) struct EnforceArgs {
-    /// Stop enforcing ACLs and allow every request
+    /// Stop enforcing ACLs and allow every request; health then fails unless the nodes have
+    /// `security_transition = "open"`
     #[arg(long, conflicts_with = "anyway")]
     off: bool,
 

@@ -47,6 +47,8 @@ impl Report for Secured {
              nodes with"
                 .to_owned(),
             format!("  tidemarkd --security-dir {dir}"),
+            "A cluster that already has topics also needs `--security-transition enforce` or `open`."
+                .to_owned(),
             "To use the command line as the administrator:".to_owned(),
             format!("  export TIDEMARK_SECURITY_DIR={dir}"),
         ] {

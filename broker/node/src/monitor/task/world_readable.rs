@@ -1,0 +1,111 @@
+//! Keeps records and passwords from the other users of this machine.
+//!
+//! The process's umask closes all that it creates. Release 0.5.0 had none of its own, so a node also closes
+//! the entries of its data directory, and with them everything below. It changes no mode that the operator
+//! may have chosen: that of the data directory itself, a mount point, a bucket or a source's file. Health
+//! names those.
+
+use std::{
+    fs::{self, Metadata, Permissions},
+    io,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use tidemark_runtime::tasks::Shutdown;
+use tokio::time::sleep;
+
+use crate::Node;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The permissions of users who are neither the owner nor in the group.
+const OTHERS: u32 = 0o007;
+const OTHERS_MAY_ENTER: u32 = 0o001;
+
+/// Something that other users of this machine can read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Exposed {
+    /// The data directory or a bucket, with its content.
+    Records(PathBuf),
+    /// The data directory or a bucket, whose entries are all closed.
+    Directory(PathBuf),
+    /// The source's file of a running mirror.
+    Password(PathBuf),
+}
+
+/// Closes the entries of the data directory, and then watches until `shutdown`.
+pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
+    if node.tasks.sandbox.is_some() {
+        return;
+    }
+    let watching = async {
+        let root = node.config.data_dir.clone();
+        let close = move || close_entries(&root);
+        if let Some(Err(error)) = node.tasks.blocking().run("world-readable", close).await {
+            tracing::warn!(%error, "cannot close the data directory to other users");
+        }
+        loop {
+            let searched = Arc::clone(&node);
+            let found =
+                node.tasks.blocking().run("world-readable", move || search(&searched)).await;
+            node.monitor.evidence().world_readable = found.unwrap_or_default();
+            sleep(INTERVAL).await;
+        }
+    };
+    shutdown.or_stop(watching).await;
+}
+
+fn close_entries(root: &Path) -> io::Result<()> {
+    let device = fs::metadata(root)?.dev();
+    let mut outcome = Ok(());
+    for (path, metadata) in open_entries(root)? {
+        if metadata.dev() == device {
+            let closed = Permissions::from_mode(metadata.mode() & !OTHERS);
+            match fs::set_permissions(path, closed) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => outcome = Err(error),
+                _ => {}
+            }
+        }
+    }
+    outcome
+}
+
+fn search(node: &Node) -> Vec<Exposed> {
+    let config = &node.config;
+    let bucket = config.bucket_url.as_ref().and_then(|url| url.directory());
+    let directories = [&*config.data_dir].into_iter().chain(bucket);
+    let mut found: Vec<_> = directories.filter_map(exposure).collect();
+    if let Some(dir) = &config.sources_dir {
+        for (_, mirror) in node.image().mirrors() {
+            // The mirror reports a source that cannot be read.
+            let source = node.sources.read(dir, &mirror.config.source).ok();
+            let file = source.and_then(|it| it.world_readable_secret().map(Path::to_owned));
+            found.extend(file.map(Exposed::Password));
+        }
+    }
+    found
+}
+
+/// Those who use a directory report that it cannot be read.
+fn exposure(dir: &Path) -> Option<Exposed> {
+    let mode = fs::metadata(dir).ok()?.mode();
+    if mode & OTHERS == 0 {
+        None
+    } else if mode & OTHERS_MAY_ENTER != 0 && open_entries(dir).ok()?.next().is_some() {
+        Some(Exposed::Records(dir.to_owned()))
+    } else {
+        Some(Exposed::Directory(dir.to_owned()))
+    }
+}
+
+/// The entries to which others have some access. It leaves out those that are deleted meanwhile.
+fn open_entries(dir: &Path) -> io::Result<impl Iterator<Item = (PathBuf, Metadata)>> {
+    let entries = fs::read_dir(dir)?.filter_map(|entry| {
+        let path = entry.ok()?.path();
+        let metadata = fs::metadata(&path).ok()?;
+        Some((path, metadata))
+    });
+    Ok(entries.filter(|(_, metadata)| metadata.mode() & OTHERS != 0))
+}
