@@ -1,17 +1,25 @@
-//! Filters the records to print, by key and by searching their contents.
+//! Filters the records to print, by key, by time and by searching their contents.
 
 use clap::{Args, ValueEnum};
 use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
-use tidemark_protocol::batch::{Record, RecordHeader};
+use tidemark_protocol::{
+    TimestampMs,
+    batch::{Record, RecordHeader},
+};
 
-use crate::exit::CliError;
+use crate::{exit::CliError, position, session};
 
 #[derive(Debug, Args)]
 pub(super) struct FilterArgs {
     /// Only records with exactly this key
     #[arg(short, long)]
     key: Option<String>,
+
+    /// Only records with an earlier timestamp than this, such as 2026-02-14T10:30:00Z or -1h, even if
+    /// they follow a later one
+    #[arg(long, value_name = "TIME", value_parser = parse_time, allow_hyphen_values = true)]
+    before: Option<TimestampMs>,
 
     /// Only records whose value contains this text
     #[arg(long, value_name = "TEXT")]
@@ -31,6 +39,11 @@ pub(super) struct FilterArgs {
     parts: Vec<Part>,
 }
 
+fn parse_time(text: &str) -> Result<TimestampMs, String> {
+    position::timestamp(text.trim_start_matches('@'), session::now_ms())
+        .ok_or_else(|| "expected a time such as 2026-02-14T10:30:00Z or -1h".to_owned())
+}
+
 /// A part of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -44,6 +57,7 @@ enum Part {
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     key: Option<Vec<u8>>,
+    before_ms: Option<TimestampMs>,
     search: Option<(Needle, Vec<Part>)>,
 }
 
@@ -78,17 +92,21 @@ impl Filter {
         let needle = args.grep.as_ref().map(needle).transpose()?;
         Ok(Self {
             key: args.key.clone().map(String::into_bytes),
+            before_ms: args.before,
             search: needle.map(|needle| (needle, args.parts.clone())),
         })
     }
 
     pub(super) fn passes_all(&self) -> bool {
-        self.key.is_none() && self.search.is_none()
+        self.key.is_none() && self.before_ms.is_none() && self.search.is_none()
     }
 
     pub(super) fn passes(&self, record: &Record) -> bool {
         let has_key = self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key));
-        has_key && self.search.as_ref().is_none_or(|(needle, parts)| found(needle, parts, record))
+        let is_earlier = self.before_ms.is_none_or(|before_ms| record.timestamp_ms < before_ms);
+        has_key
+            && is_earlier
+            && self.search.as_ref().is_none_or(|(needle, parts)| found(needle, parts, record))
     }
 }
 
@@ -140,11 +158,18 @@ mod tests {
             "--grep trace=AB -i --in key,headers",
             "--grep ab12 --in all",
             "--grep Error --key user-7",
+            "--grep Error --before -1h",
         ] {
             assert!(passes(flags), "{flags}");
         }
-        for flags in ["--grep error", "--grep Err.r", "--grep user", "--grep ab12 --in key", "-k x"]
-        {
+        for flags in [
+            "--grep error",
+            "--grep Err.r",
+            "--grep user",
+            "--grep ab12 --in key",
+            "-k x",
+            "--before 0",
+        ] {
             assert!(!passes(flags), "{flags}");
         }
     }
