@@ -16,11 +16,13 @@ pub fn duration(duration: Duration) -> String {
     }
 }
 
-/// A duration as settings have it: `7d` rather than `7d 0h`.
+/// A duration as settings have it, in all its units: `7d`, `1d 30m`.
 pub fn period(period: Duration) -> String {
-    let text = duration(period);
-    match text.split_once(" 0") {
-        Some((whole, _)) => whole.to_owned(),
-        None => text,
+    let seconds = period.as_secs();
+    if seconds < 60 {
+        return duration(period);
     }
+    let counts = [seconds / 86_400, seconds % 86_400 / 3_600, seconds % 3_600 / 60, seconds % 60];
+    let units = counts.into_iter().zip(['d', 'h', 'm', 's']).filter(|(count, _)| *count > 0);
+    units.map(|(count, unit)| format!("{count}{unit}")).collect::<Vec<_>>().join(" ")
 }
