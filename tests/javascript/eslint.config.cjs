@@ -1,8 +1,8 @@
 const { configs } = require("@eslint/js");
 
 const readOnly = (names) => Object.fromEntries(names.split(/\s+/).map((name) => [name, false]));
-const BROWSER = `AbortSignal Blob FormData URL URLSearchParams addEventListener clearTimeout document fetch location navigator
-  removeEventListener scrollTo setTimeout`;
+const BROWSER = `AbortSignal Blob FormData URL URLSearchParams XMLHttpRequest addEventListener clearInterval clearTimeout
+  crypto document fetch location navigator removeEventListener scrollTo setInterval setTimeout`;
 
 module.exports = [
   configs.recommended,

@@ -4,6 +4,7 @@
 
 mod connections;
 mod gate;
+mod logout;
 
 use std::sync::Arc;
 
@@ -99,7 +100,8 @@ impl HttpServer {
             .with_state(self.state.clone())
             .merge(self.state.console.router())
             .fallback(not_found)
-            .layer(middleware::from_fn_with_state(self.gate.clone(), gate::check));
+            .layer(middleware::from_fn_with_state(self.gate.clone(), gate::check))
+            .layer(middleware::from_fn(logout::check));
         let routes = Arc::new(Routes(TowerToHyperService::new(router)));
         Box::pin(connections::run(self.listener, self.gate, routes, shutdown))
     }

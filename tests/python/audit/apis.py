@@ -79,7 +79,7 @@ OTHERS = {
         Queues.Acknowledge Topics.List Topics.Describe Groups.List Groups.Describe""",
     ),
     *names("registry", "look_up check"),
-    *names("console", "/records/write"),
+    *names("console", "/records/download /records/write"),
 }
 
 

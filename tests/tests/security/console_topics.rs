@@ -20,7 +20,7 @@ const ROUTES: [&str; 5] = [
     "cluster history topics topics/figures topic topic/groups groups group group/queue group/lag \
      subjects subject subject/version subject/diff access/users access/acls access/quotas \
      access/topic audit",
-    "records records/new record",
+    "records records/download records/new record",
     "records/write group/redrive group/seek group/undo",
     "topic/known-settings topic/create topic/alter topic/add-partitions topic/loss topic/delete",
 ];

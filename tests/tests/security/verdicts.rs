@@ -60,7 +60,7 @@ const ROUTES: &[(&str, &str)] = &[
 
 const OTHER_ROUTES: &str = "access/acls access/quotas access/topic access/users commit group/lag \
     group/queue group/redrive group/seek group/undo groups/payroll/seek history queues/payroll/acknowledge \
-    queues/payroll/receive record records records/new records/write subject subject/diff subject/version \
+    queues/payroll/receive record records records/download records/new records/write subject subject/diff subject/version \
     subjects topic topic/add-partitions topic/alter topic/create topic/delete topic/known-settings \
     topic/loss topics topics/orders topics/orders/records";
 

@@ -6,12 +6,10 @@
 
 pub(crate) mod deletion;
 
-use std::time::Duration;
-
 use axum::body::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_client::{Admin, AdminError, NewTopic, TopicChanges};
-use tidemark_controller::settings::{BUCKET, SCHEMAS, SETTINGS};
+use tidemark_controller::settings::{self, BUCKET, SCHEMAS, SETTINGS, WITHOUT_EFFECT};
 use tidemark_formats::{
     consent::{self, Assessment, TopicChange},
     topic_changes::{self, Change, KEYS_MOVE, NO_VALUE},
@@ -22,13 +20,11 @@ use tidemark_protocol::{
 };
 
 use crate::{
+    CHANGE_TIMEOUT,
     failure::{Failure, Outcome, respond},
     session::Session,
     write::parse,
 };
-
-/// Time limit of a change. It is longer than that of a read, because logs are created or deleted.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What a request would change.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +110,19 @@ fn parse_settings(written: &[String]) -> Result<TopicSettings, Failure> {
     pairs.and_then(topic_changes::settings).map_err(Failure::bad_request)
 }
 
+/// Warns of settings that are accepted, but will not do what the user expects.
+async fn ineffective(admin: &Admin, set: &TopicSettings) -> Vec<String> {
+    let known = set.keys().filter_map(|name| settings::find(name).ok());
+    let ignored = known.filter(|it| WITHOUT_EFFECT.iter().any(|other| other.name == it.name));
+    let mut warnings: Vec<_> = ignored
+        .map(|it| {
+            format!("`{}` is accepted for compatibility with Kafka, but has no effect", it.name)
+        })
+        .collect();
+    warnings.extend(topic_changes::unknown_racks(admin, set).await);
+    warnings
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Create {
@@ -137,7 +146,7 @@ pub(crate) async fn create(session: Session, body: Bytes) -> Outcome {
     let values = shape.into_iter().chain(validated.settings);
     let changes =
         values.map(|(setting, after)| Change { setting, before: NO_VALUE.to_owned(), after });
-    let warnings = topic_changes::unknown_racks(&admin, &topic.settings).await;
+    let warnings = ineffective(&admin, &topic.settings).await;
     let plan = Plan::new(changes.collect(), Assessment::default(), warnings);
     plan.carry_out(confirmed, admin.with_timeout(CHANGE_TIMEOUT).create_topic(topic)).await
 }
@@ -167,7 +176,7 @@ pub(crate) async fn alter(session: Session, body: Bytes) -> Outcome {
     let plan = Plan::new(
         topic_changes::compare(&asked, &before.settings, &after),
         consent::assess(&admin, &before, TopicChange::Settings(&after)).await,
-        topic_changes::unknown_racks(&admin, &asked.set).await,
+        ineffective(&admin, &asked.set).await,
     );
     let admin = admin.with_timeout(CHANGE_TIMEOUT);
     plan.carry_out(confirmed, admin.alter_topic(&topic.name, asked)).await

@@ -24,11 +24,16 @@ macro_rules! scripts {
 
 const SCRIPTS: &[Asset] = scripts![
     "main.js",
+    "address.js",
+    "requests.js",
+    "changes.js",
     "parts.js",
     "format.js",
     "overview.js",
     "views.js",
     "topics.js",
+    "topic.js",
+    "listing.js",
     "messages.js",
     "record.js",
     "groups.js",

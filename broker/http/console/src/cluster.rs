@@ -1,12 +1,17 @@
 //! The overview: cluster health and brokers.
 
+use axum::http::{HeaderMap, header};
 use futures_util::future::join_all;
 use serde::Serialize;
-use tidemark_client::{Admin, Health, protocol::messages::BrokerMetadata};
+use tidemark_client::{
+    Admin, AdminError, Health,
+    protocol::messages::{BrokerMetadata, Operation, ResourceKind},
+};
 
 use crate::{
+    Level,
     failure::{Outcome, respond},
-    session::Session,
+    session::{CLUSTER, Session},
 };
 
 #[derive(Serialize)]
@@ -20,6 +25,7 @@ struct Cluster {
     access: &'static str,
     /// Who is logged in.
     user: Option<String>,
+    offers: Offers,
     /// `None`: the user may not describe the cluster.
     is_healthy: Option<bool>,
     verdict: Option<&'static str>,
@@ -28,6 +34,16 @@ struct Cluster {
     topics: usize,
     partitions: usize,
     brokers: Vec<Broker>,
+}
+
+/// The actions that the page offers.
+#[derive(Serialize)]
+struct Offers {
+    create_topic: bool,
+    /// To at least one topic.
+    resend: bool,
+    /// A browser can be made to forget a password, but not a certificate.
+    log_out: bool,
 }
 
 #[derive(Serialize)]
@@ -41,22 +57,30 @@ struct Broker {
     disk_total_bytes: Option<u64>,
 }
 
-pub(crate) async fn show(session: Session) -> Outcome {
+pub(crate) async fn show(session: Session, headers: HeaderMap) -> Outcome {
     let admin = session.admin().await?;
     let may_describe = session.may_describe_cluster();
-    let (metadata, health) = if may_describe {
-        let health = admin.health().await?;
-        (admin.metadata(Some(Vec::new())).await?, health)
-    } else {
-        let metadata = admin.metadata(None).await?;
-        let mut counts = Health::default();
-        counts.topics = metadata.topics.len();
-        counts.partitions = metadata.topics.iter().map(|topic| topic.partitions.len()).sum();
-        (metadata, counts)
+    let health = async { if may_describe { admin.health().await } else { counts(&admin).await } };
+    let brokers = async {
+        let metadata = admin.metadata(Some(Vec::new())).await?;
+        let admin = may_describe.then_some(&admin);
+        let brokers = metadata.brokers.iter().map(|it| describe(admin, it, metadata.controller_id));
+        let brokers = join_all(brokers).await;
+        Ok((metadata.cluster_id, brokers))
     };
-    let brokers = metadata.brokers.iter();
-    let admin = may_describe.then_some(&admin);
-    let brokers = brokers.map(|broker| describe(admin, broker, metadata.controller_id));
+    // Both wait for a broker that hangs.
+    let (health, (id, brokers)) = tokio::try_join!(Box::pin(health), Box::pin(brokers))?;
+    let offers = Offers {
+        create_topic: session.offers(Level::Admin, Operation::Create, ResourceKind::Topic, None)
+            || session.offers(
+                Level::Admin,
+                Operation::Create,
+                ResourceKind::Cluster,
+                Some(CLUSTER),
+            ),
+        resend: session.offers(Level::Write, Operation::Write, ResourceKind::Topic, None),
+        log_out: session.user.is_some() && headers.contains_key(header::AUTHORIZATION),
+    };
     respond(&Cluster {
         version: tidemark_protocol::release::VERSION,
         // Any broker may have responded.
@@ -70,23 +94,33 @@ pub(crate) async fn show(session: Session) -> Outcome {
         notes: health.notes,
         topics: health.topics,
         partitions: health.partitions,
-        brokers: join_all(brokers).await,
-        id: metadata.cluster_id,
+        offers,
+        brokers,
+        id,
     })
 }
 
-/// Without `admin` the disk is left out.
+/// The topics and partitions that the user can see, without a verdict.
+async fn counts(admin: &Admin) -> Result<Health, AdminError> {
+    let topics = admin.metadata(None).await?.topics;
+    let mut counts = Health::default();
+    counts.topics = topics.len();
+    counts.partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+    Ok(counts)
+}
+
+/// Without `admin` the broker is not asked.
 async fn describe(
     admin: Option<&Admin>,
     broker: &BrokerMetadata,
     controller: Option<u32>,
 ) -> Broker {
-    // The row of a broker that does not respond has no disk.
     let dirs = match admin.filter(|_| !broker.fenced) {
-        Some(admin) => admin.describe_disks(Some(broker.id)).await.ok(),
+        Some(admin) => Some(admin.describe_disks(Some(broker.id)).await),
         None => None,
     };
-    let disk = dirs.as_ref().and_then(|response| response.dirs.first());
+    let has_responded = dirs.as_ref().map(Result::is_ok);
+    let disk = dirs.iter().flatten().next().and_then(|response| response.dirs.first());
     let host = &broker.host;
     let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
     Broker {
@@ -94,18 +128,21 @@ async fn describe(
         address: format!("{host}:{}", broker.port),
         rack: broker.rack.clone(),
         is_controller: controller == Some(broker.id),
-        state: state(broker),
+        state: state(broker, has_responded),
         disk_free_bytes: disk.map(|disk| disk.disk_free_bytes),
         disk_total_bytes: disk.map(|disk| disk.disk_total_bytes),
     }
 }
 
-fn state(broker: &BrokerMetadata) -> &'static str {
+/// The metadata alone never shows that a broker works: without a quorum, nobody fences a dead one.
+fn state(broker: &BrokerMetadata, has_responded: Option<bool>) -> &'static str {
     match broker {
         BrokerMetadata { fenced: true, .. } => "fenced",
+        _ if has_responded == Some(false) => "not responding",
         BrokerMetadata { shutting_down: true, .. } => "stopping",
         BrokerMetadata { read_only: true, .. } => "read-only",
         BrokerMetadata { draining: true, .. } => "draining",
+        _ if has_responded.is_none() => "unknown",
         _ => "ok",
     }
 }

@@ -34,6 +34,15 @@ impl Failure {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
+    }
+
+    /// Says that the change may have been made, at least in part.
+    pub(crate) fn indeterminate(self) -> Self {
+        Self { is_indeterminate: true, ..self }
+    }
+
     pub(crate) fn conflict(message: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, message)
     }
@@ -43,7 +52,7 @@ impl Failure {
         if !error.is_indeterminate() {
             return error.into();
         }
-        Self { is_indeterminate: true, ..Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()) }
+        Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()).indeterminate()
     }
 
     pub(crate) fn of_change_unless(is_dry_run: bool, error: AdminError) -> Self {
@@ -110,7 +119,7 @@ impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
         match error {
             AdminError::UnknownTopic { .. } | AdminError::UnknownPartition { .. } => {
-                Self::new(StatusCode::NOT_FOUND, error.to_string())
+                Self::not_found(error.to_string())
             }
             _ => Self::from_code(error.code(), error.to_string()),
         }
@@ -131,7 +140,7 @@ impl From<ConsumeError> for Failure {
     fn from(error: ConsumeError) -> Self {
         match error {
             ConsumeError::UnknownTopic { .. } | ConsumeError::UnknownPartition { .. } => {
-                Self::new(StatusCode::NOT_FOUND, error.to_string())
+                Self::not_found(error.to_string())
             }
             _ => Self::from_code(error.code(), error.to_string()),
         }
@@ -142,7 +151,7 @@ impl From<ProduceError> for Failure {
     fn from(error: ProduceError) -> Self {
         match error {
             ProduceError::UnknownTopic { .. } | ProduceError::UnknownPartition { .. } => {
-                Self::new(StatusCode::NOT_FOUND, error.to_string())
+                Self::not_found(error.to_string())
             }
             ProduceError::RecordTooLarge { .. } => {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string())

@@ -10,7 +10,7 @@ use tidemark_client::{
         TopicId, TopicPartition,
         messages::{
             GroupLag, GroupSeek, GroupState, GroupSummary, MemberDescription, OffsetChange,
-            RemovalReason, STREAMS,
+            Operation, RemovalReason, ResourceKind, STREAMS,
         },
         queue::SHARE,
     },
@@ -18,6 +18,7 @@ use tidemark_client::{
 use tidemark_gateway::describe::{state_name, topic_names};
 
 use crate::{
+    Level,
     failure::{Outcome, respond},
     session::Session,
 };
@@ -120,12 +121,20 @@ struct Described {
     is_streams_group: bool,
     /// Whether it is a Streams group whose topics are missing or wrongly partitioned.
     awaits_topics: bool,
+    offers: Offers,
     members: Vec<Member>,
     partitions: Vec<PartitionLag>,
     lag: Sum,
     seeks: Vec<Seek>,
     /// Former members, newest first.
     removals: Vec<Removal>,
+}
+
+/// The actions that the page offers.
+#[derive(Serialize)]
+struct Offers {
+    /// Resetting offsets, and redriving jobs.
+    change: bool,
 }
 
 #[derive(Serialize)]
@@ -201,7 +210,10 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome
     partitions
         .sort_by(|left, right| (&left.topic, left.partition).cmp(&(&right.topic, right.partition)));
     let is_streams_group = !group.is_classic && group.protocol.as_deref() == Some(STREAMS);
+    let change =
+        session.offers(Level::Write, Operation::Read, ResourceKind::Group, Some(&query.name));
     respond(&Described {
+        offers: Offers { change },
         is_streams_group,
         awaits_topics: is_streams_group && group.state == GroupState::PreparingRebalance,
         name: group.group,

@@ -49,6 +49,7 @@ use tokio::sync::Semaphore;
 
 use self::{
     failure::Failure,
+    guard::SeenChanges,
     history::History,
     lags::{GroupLag, Lags},
 };
@@ -56,6 +57,8 @@ pub use self::{history::Totals, level::Level, session::User};
 
 /// Longest wait for the cluster's response to one request of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit of a change. It is longer than that of a read, because logs may be created or deleted.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The console has a client for each user and address, so that the audit log can name both.
 const SESSIONS_MAX: usize = 64;
 /// Pages that read records or format schemas at the same time. Others wait, because a search is expensive.
@@ -82,6 +85,7 @@ struct Shared {
     schemas: Arc<Schemas>,
     history: Mutex<History>,
     lags: Mutex<Lags>,
+    changes: Mutex<SeenChanges>,
 }
 
 impl fmt::Debug for Shared {
@@ -112,6 +116,7 @@ impl Console {
             schemas: Schemas::new(SCHEMAS_BYTES_MAX),
             history: Mutex::default(),
             lags: Mutex::default(),
+            changes: Mutex::default(),
         };
         Self { shared: Arc::new(shared), hosts: Arc::default() }
     }
@@ -153,6 +158,7 @@ impl Console {
             router = router
                 .route("/console/api/records", get(records::list))
                 .route("/console/api/records/new", get(records::follow))
+                .route("/console/api/records/download", post(records::download))
                 .route("/console/api/record", get(records::show));
         }
         if level >= Level::Write {

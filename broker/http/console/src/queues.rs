@@ -1,4 +1,4 @@
-//! Share groups: their records by state, and the redrive of their dead letters.
+//! Share groups: their records by state, and the redrive of their failed records.
 
 use axum::{body::Bytes, extract::Query};
 use serde::{Deserialize, Serialize};
@@ -60,6 +60,7 @@ struct Request {
 #[derive(Serialize)]
 struct Redriven {
     requeued: u64,
+    uncertain: u64,
     missing: u64,
 }
 
@@ -70,9 +71,9 @@ pub(crate) async fn redrive(session: Session, body: Bytes) -> Outcome {
     let admin = session.admin().await?;
     let done =
         Box::pin(admin.redrive(&request.group, &what)).await.map_err(|error| match error {
-            RedriveError::Admin(error) => error.into(),
+            RedriveError::Admin(error) => Failure::of_change_unless(request.dry_run, error),
             RedriveError::Consume(error) => error.into(),
             _ => Failure::bad_request(error.to_string()),
         })?;
-    respond(&Redriven { requeued: done.requeued, missing: done.missing })
+    respond(&Redriven { requeued: done.requeued, uncertain: done.uncertain, missing: done.missing })
 }

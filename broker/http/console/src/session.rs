@@ -15,7 +15,7 @@ use crate::{Console, failure::Failure, level::Level};
 /// The cluster's name in ACLs.
 pub(crate) const CLUSTER: &str = "kafka-cluster";
 
-type Authorizer = dyn Fn(Operation, ResourceKind, &str) -> bool + Send + Sync;
+type Authorizer = dyn Fn(Operation, ResourceKind, Option<&str>) -> bool + Send + Sync;
 
 /// An authenticated user. The server in front of [`Console::router`] adds it to the extensions of a
 /// request, and the console then acts with this user's ACLs instead of its own.
@@ -26,11 +26,12 @@ pub struct User {
 }
 
 impl User {
-    /// `authorizer` tells whether ACLs allow the user an operation on a resource. It guards what the
-    /// console serves from its own memory; the brokers authorize everything else.
+    /// `authorizer` tells whether ACLs allow the user an operation on a resource or, without a name, on
+    /// any of that kind. It guards what the console serves from its own memory, and decides which
+    /// buttons the page offers. The brokers authorize everything else.
     pub fn new(
         principal: ActForRequest,
-        authorizer: impl Fn(Operation, ResourceKind, &str) -> bool + Send + Sync + 'static,
+        authorizer: impl Fn(Operation, ResourceKind, Option<&str>) -> bool + Send + Sync + 'static,
     ) -> Self {
         Self { principal, authorizer: Arc::new(authorizer) }
     }
@@ -86,7 +87,20 @@ impl Session {
 
     /// Checking first also keeps a page that polls from filling the brokers' logs with denials.
     pub(crate) fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
-        self.user.as_ref().is_none_or(|user| (user.authorizer)(operation, kind, name))
+        self.user.as_ref().is_none_or(|user| (user.authorizer)(operation, kind, Some(name)))
+    }
+
+    /// Whether the page offers an action that needs this level of the console and this ACL. Without
+    /// a name, the ACL may be that of any resource of the kind.
+    pub(crate) fn offers(
+        &self,
+        level: Level,
+        operation: Operation,
+        kind: ResourceKind,
+        name: Option<&str>,
+    ) -> bool {
+        self.console.level() >= level
+            && self.user.as_ref().is_none_or(|user| (user.authorizer)(operation, kind, name))
     }
 
     /// Hides `what` from anonymous users of a console that only gives an overview.

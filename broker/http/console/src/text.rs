@@ -103,14 +103,14 @@ fn hex(bytes: &[u8]) -> String {
 #[derive(Debug)]
 pub(crate) struct Needle {
     text: Vec<u8>,
-    /// Text with capitals is meant as it is written; other text matches either.
+    /// Text with capitals is meant as it is written; other text matches either case.
     is_exact: bool,
     lowered: Vec<u8>,
 }
 
 impl Needle {
     pub(crate) fn new(text: &str) -> Self {
-        let is_exact = text.chars().any(char::is_uppercase);
+        let is_exact = text.to_lowercase() != text;
         Self { text: text.as_bytes().to_vec(), is_exact, lowered: Vec::new() }
     }
 
@@ -119,7 +119,11 @@ impl Needle {
             return memchr::memmem::find(bytes, &self.text).is_some();
         }
         self.lowered.clear();
-        self.lowered.extend(bytes.iter().map(u8::to_ascii_lowercase));
+        if bytes.is_ascii() {
+            self.lowered.extend(bytes.iter().map(u8::to_ascii_lowercase));
+        } else {
+            self.lowered.extend(String::from_utf8_lossy(bytes).to_lowercase().as_bytes());
+        }
         memchr::memmem::find(&self.lowered, &self.text).is_some()
     }
 }
@@ -152,6 +156,7 @@ mod tests {
     #[test]
     fn small_letters_find_capitals_but_not_the_other_way_round() {
         assert!(Needle::new("error").is_in(b"an ERROR"));
+        assert!(Needle::new("äpfel").is_in(&[b"\xff", "ÄPFEL".as_bytes()].concat()));
         assert!(!Needle::new("Error").is_in(b"an ERROR"));
         assert!(Needle::new("ERROR").is_in(b"an ERROR"));
     }

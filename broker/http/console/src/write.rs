@@ -4,12 +4,15 @@ use axum::body::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tidemark_client::{
-    Admin, Client, OffsetSpec, ProducerConfig, ProducerRecord, RecordHeader,
+    Admin, Client, ErrorCode, OffsetSpec, ProduceError, ProducerConfig, ProducerRecord,
+    RecordHeader,
     protocol::{Offset, PartitionIndex, TopicPartition},
 };
+use tidemark_formats::schemas::{Encoder, Part};
 use tidemark_gateway::describe;
 
 use crate::{
+    CHANGE_TIMEOUT,
     failure::{Failure, Outcome, respond},
     groups::Names,
     records::read_one,
@@ -32,6 +35,9 @@ struct Write {
     records: Vec<NewRecord>,
     #[serde(default)]
     copies: Vec<Original>,
+    /// New records are not encoded, although the topic has a schema.
+    #[serde(default)]
+    without_schema: bool,
 }
 
 #[derive(Deserialize)]
@@ -64,33 +70,95 @@ struct Written {
     offset: Option<Offset>,
 }
 
+#[derive(Serialize)]
+struct Produced {
+    records: Vec<Written>,
+    /// The subjects whose latest schemas have encoded them.
+    subjects: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// Encodes one part of new records, as `produce --schema latest` does.
+struct Encoding {
+    part: Part,
+    encoder: Encoder,
+}
+
+impl Encoding {
+    /// The parts for which the topic has a subject.
+    async fn of(session: &Session, admin: &Admin, topic: &str) -> Result<Vec<Self>, Failure> {
+        let latest = "latest".parse().expect("it names a schema");
+        let mut found = Vec::new();
+        for part in [Part::Key, Part::Value] {
+            match session.console.shared.schemas.encoder(admin, (topic, part), &latest).await {
+                Ok(encoder) => found.push(Self { part, encoder }),
+                Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => {}
+                Err(error) => {
+                    return Err(Failure::from(error).context("cannot look up the topic's schema"));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn apply(&self, record: &mut ProducerRecord) -> Result<(), Failure> {
+        let bytes = match self.part {
+            Part::Key => &mut record.key,
+            Part::Value => &mut record.value,
+        };
+        if let Some(bytes) = bytes {
+            *bytes = self.encoder.encode_text(bytes).map_err(Failure::bad_request)?;
+        }
+        Ok(())
+    }
+}
+
 pub(crate) async fn records(session: Session, body: Bytes) -> Outcome {
     let write: Write = parse(&body)?;
     if write.records.len() + write.copies.len() > RECORDS_MAX {
         return Err(Failure::bad_request(format!("at most {RECORDS_MAX} records at once")));
     }
     let client = session.client().await?;
+    let encodings = if write.without_schema || write.records.is_empty() {
+        Vec::new()
+    } else {
+        Box::pin(Encoding::of(&session, &client.admin(), &write.topic)).await?
+    };
     let mut records = Vec::new();
     for new in write.records {
         let header = |NewHeader { key, value }| RecordHeader { key, value: value.map(Into::into) };
-        records.push(ProducerRecord {
+        let mut record = ProducerRecord {
             partition: write.partition,
             key: new.key.map(Into::into),
             value: new.value.map(Into::into),
             headers: new.headers.into_iter().map(header).collect(),
             ..ProducerRecord::to(write.topic.as_str())
-        });
+        };
+        encodings.iter().try_for_each(|encoding| encoding.apply(&mut record))?;
+        records.push(record);
     }
     for original in &write.copies {
         records.push(copy(&client, original, &write.topic, write.partition).await?);
     }
-    let producer = client.producer(ProducerConfig::default());
-    let (count, mut sent, mut failure) = (records.len(), Vec::new(), None);
+    respond(&Produced {
+        records: send(&client, records).await?,
+        subjects: encodings.iter().map(|it| it.part.subject(&write.topic)).collect(),
+        warnings: encodings.iter().filter_map(|it| it.encoder.warning()).collect(),
+    })
+}
+
+/// The failure is indeterminate unless no record was written.
+async fn send(client: &Client, records: Vec<ProducerRecord>) -> Result<Vec<Written>, Failure> {
+    let config = ProducerConfig { delivery_timeout: CHANGE_TIMEOUT, ..ProducerConfig::default() };
+    let producer = client.producer(config);
+    let count = records.len();
+    let mut sent = Vec::new();
+    let mut errors = Vec::new();
     for record in records {
         match producer.send(record).await {
             Ok(delivery) => sent.push(delivery),
             Err(error) => {
-                failure = Some(error);
+                errors.push(error);
                 break;
             }
         }
@@ -99,17 +167,16 @@ pub(crate) async fn records(session: Session, body: Bytes) -> Outcome {
     for delivery in join_all(sent).await {
         match delivery {
             Ok(it) => written.push(Written { partition: it.partition, offset: it.offset }),
-            Err(error) => failure = failure.or(Some(error)),
+            Err(error) => errors.push(error),
         }
     }
-    match failure.map(Failure::from) {
-        None => respond(&written),
-        Some(failure) if written.is_empty() => Err(failure),
-        Some(failure) => Err(failure.context(&format!(
-            "{} of {count} records were written, and sending again would duplicate them",
-            written.len()
-        ))),
+    let may_be_written = errors.iter().any(ProduceError::is_indeterminate);
+    let Some(failure) = errors.into_iter().next().map(Failure::from) else { return Ok(written) };
+    if !written.is_empty() {
+        let context = format!("{} of {count} records were written", written.len());
+        return Err(failure.context(&context).indeterminate());
     }
+    Err(if may_be_written { failure.indeterminate() } else { failure })
 }
 
 async fn copy(

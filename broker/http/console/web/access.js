@@ -1,6 +1,5 @@
 // Users, ACLs and quotas: all of them, those of one principal, and those of one topic.
 
-import { useState } from './hooks.mjs';
 import { bytes, count } from './format.js';
 import { Name, Pager, Pending, SearchBox, operand, usePaged } from './lists.js';
 import { Command, html } from './parts.js';
@@ -13,11 +12,11 @@ const Enforcement = ({ of }) => of?.is_enforced === false && html`<p class="prob
   may do everything. <code>tidemark cluster enforce-access</code> enforces them.</p>`;
 
 /** A paged table, or why there is none. */
-function Listing({ list: { data, error, isStale, setSkip }, noun, none, head, row }) {
+function Listing({ list: { data, error, isLoading, setSkip }, noun, none, head, row }) {
   if (!data) return html`<${Pending} error=${error} />`;
   if (data.total === 0) return html`<p>${none}</p>`;
   return html`
-    <div class="scroll" aria-busy=${isStale}><table aria-label=${noun}><thead><tr>${head}</tr></thead><tbody>${data.rows.map(row)}</tbody></table></div>
+    <div class="scroll" aria-busy=${isLoading}><table aria-label=${noun}><thead><tr>${head}</tr></thead><tbody>${data.rows.map(row)}</tbody></table></div>
     <${Pager} page=${data} setSkip=${setSkip} noun=${noun} />`;
 }
 
@@ -73,14 +72,13 @@ const TABS = new Map([
   ['quotas', { title: 'Quotas', table: QUOTAS, none: 'There are no quotas.', words: ['quota', 'list'] }],
 ]);
 
-function Tab({ name, cluster }) {
+function Tab({ name, search = '', cluster }) {
   const { title, table, none, words } = TABS.get(name);
-  const [search, setSearch] = useState('');
   const list = usePaged(`access/${name}`, { search });
   return html`
     <${Enforcement} of=${name !== 'quotas' && list.data} />
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
-      <${SearchBox} label="Search ${title}" onSearch=${setSearch} />
+      <${SearchBox} label="Search ${title}" search=${search} />
       ${list.data && html`<span class="right count">${count(list.data.total)} ${list.data.total === 1 ? table.noun.slice(0, -1) : table.noun}</span>`}
     </form>
     <${Listing} list=${list} ...${table} none=${search ? 'Nothing matches.' : none} />
@@ -107,13 +105,13 @@ function User({ name, cluster }) {
     ${!SPECIAL.has(name) && html`<${Command} cluster=${cluster} words=${['user', 'can', ...operand(name), 'read', 'TOPIC']} />`}`;
 }
 
-export function Access({ tab, name, cluster }) {
+export function Access({ tab, name, search, cluster }) {
   if (tab === 'users' && name) return html`<${User} key=${name} name=${name} cluster=${cluster} />`;
   const current = TABS.has(tab) ? tab : 'users';
   return html`
     <h1>Access</h1>
     <nav class="tabs">${[...TABS].map(([key, { title }]) => html`<a href="#/access/${key}" aria-current=${key === current ? 'page' : null}>${title}</a>`)}</nav>
-    <${Tab} key=${current} name=${current} cluster=${cluster} />`;
+    <${Tab} key=${current} name=${current} search=${search} cluster=${cluster} />`;
 }
 
 const OPERATIONS = ['read', 'write', 'describe', 'create', 'delete', 'alter', 'describe-configs', 'alter-configs'];

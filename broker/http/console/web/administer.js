@@ -1,88 +1,40 @@
 // The dialogs that create, change and delete topics. Each shows the effects and warnings before it changes anything.
 
-import { useEffect, useRef, useState } from './hooks.mjs';
+import { useState } from './hooks.mjs';
+import { query } from './address.js';
+import { ChangeDialog, Warnings } from './changes.js';
 import { counted, setting } from './format.js';
 import { operand } from './lists.js';
-import { Command, Dialog, Problem, api, html, query, useApi, withCode } from './parts.js';
+import { Problem, html, withCode } from './parts.js';
+import { useApi } from './requests.js';
 
-/** A ref with the id that the topic had when its page was opened. Changes name it, so they spare a newer topic of that name. */
-export function useLoadedId(name, cluster) {
-  const id = useRef();
-  const { data } = useApi(cluster?.access === 'admin' && `topic?${query({ name })}`);
-  id.current ??= data?.id;
-  return id;
-}
-
-/** For a broker that hangs. One that works reports its own timeout before this. */
-const RESPONSE_TIMEOUT_MS = 30_000;
-
-/** Posts a change. Returns `{ isDone }`, `{ error }` if it was refused, or `{ unknown }` if it may have been made. */
-async function apply(path, request) {
-  try {
-    await api(path, request, AbortSignal.timeout(RESPONSE_TIMEOUT_MS));
-    return { isDone: true };
-  } catch (error) {
-    return error.isRefusal ? { error: error.message } : { unknown: error.message };
-  }
-}
-
-const Warnings = ({ of }) => html`<ul class="problems" aria-label="Warnings">
-  ${of.map((text) => html`<li class="warning" key=${text}><strong>Warning:</strong> ${withCode(text)}.</li>`)}</ul>`;
-
-/** Names the cluster in a confirmation. */
-export const Affected = ({ cluster }) => html`<p>This affects cluster <code>${cluster?.id}</code> at <code>${location.host}</code>.</p>`;
-
-const Failed = ({ error, unknown }) => html`<${Problem} text=${error && withCode(error)} />
-  ${unknown && html`<p class="problem warning" role="alert"><strong>The outcome is unknown:</strong> ${unknown}.
-    ${' '}The change may have been made, or may still take effect. Check the topic before you try again.</p>`}`;
+/** A name that may wrap after its underscores and dots. */
+const breakable = (name) => name.split(/(?<=[_.])/).map((word) => html`${word}<wbr />`);
 
 function Plan({ changes, warnings, needs_consent: needsConsent }) {
   const hasBefore = changes.some((it) => it.before !== '-');
   const cell = (it, value) => html`<td title=${value}>${setting(it.setting, value)}</td>`;
-  return html`${changes.length === 0 ? html`<p>No value changes.</p>` : html`<div class="scroll"><table aria-label="Preview">
+  return html`${changes.length === 0 ? html`<p>No value changes.</p>` : html`<div class="scroll"><table class="words" aria-label="Preview">
     <thead><tr><th>Setting</th>${hasBefore && html`<th>Before</th>`}<th>${hasBefore ? 'After' : 'Value'}</th></tr></thead>
     <tbody>${changes.map((it) => html`<tr key=${it.setting}>
-      <th scope="row"><code>${it.setting}</code></th>${hasBefore && cell(it, it.before)}${cell(it, it.after)}
+      <th scope="row"><code>${breakable(it.setting)}</code></th>${hasBefore && cell(it, it.before)}${cell(it, it.after)}
     </tr>`)}</tbody>
   </table></div>`}<${Warnings} of=${warnings} />
   ${needsConsent && html`<p class="problem"><strong>This affects records that the topic has now, and cannot be undone.</strong></p>`}`;
 }
 
-/** A form whose first submission previews `request`, and whose second applies it. An edit discards the preview. */
-function ChangeDialog({ title, path, request, words, verb, done, cluster, onClose, children }) {
-  const [state, setState] = useState({});
-  const text = JSON.stringify(request);
-  const { plan, isBusy, isDone } = state;
-  const isPlanned = plan && state.text === text;
-  // In a long form, the warnings and errors above the button would otherwise be out of sight.
-  const end = useRef();
-  useEffect(() => { if (plan || state.error || state.unknown) end.current?.scrollIntoView({ block: 'nearest' }); }, [state]);
-  const submit = async (event) => {
-    event.preventDefault();
-    if (isBusy || isDone) return;
-    if (isPlanned) {
-      setState({ plan, text, isBusy: true });
-      setState({ ...await apply(path, { ...request, confirmed: plan }), done });
-    } else {
-      setState({ isBusy: true });
-      setState(await api(path, request).then((plan) => ({ plan, text }), (error) => ({ error: error.message })));
-    }
-  };
-  // The button that applies is a new element, and ignores a double click, so that the preview is not skipped by accident.
-  const button = html`<button class=${isPlanned && plan.needs_consent ? 'main danger' : 'main'} ref=${end} key=${Boolean(isPlanned)} disabled=${isBusy}
-    onClick=${(event) => event.detail > 1 && event.preventDefault()}>${isPlanned ? verb : 'Preview'}</button>`;
-  return html`<${Dialog} title=${title} onClose=${onClose}>
-    ${isDone ? html`<p class="good" role="status">${state.done}</p>` : html`<form class="fields" onSubmit=${submit} aria-busy=${Boolean(isBusy)}
-      onKeyDown=${(event) => event.repeat && event.key === 'Enter' && event.preventDefault()}>
-      ${children}
-      ${isPlanned && html`<${Plan} ...${plan} />`}
-      ${isPlanned && html`<${Affected} cluster=${cluster} />`}
-      <${Failed} ...${state} />
-      ${button}
-      <${Command} cluster=${cluster} words=${words} />
-    </form>`}
-  <//>`;
-}
+/** The broker makes a change only if the plan that the user has seen is still true. */
+const PREVIEW = {
+  confirms: (plan) => ({ confirmed: plan }),
+  show: (plan) => html`<${Plan} ...${plan} />`,
+  isDangerous: (plan) => plan.needs_consent,
+};
+
+const RETENTION = 'retention_ms';
+
+/** The setting that most users want. An empty field stands for the default. */
+const Retention = ({ value, setValue }) => html`<label>Retention
+  <input placeholder="default; or for example 12h, 30d, unlimited" autocapitalize="none" ...${bind(value, setValue)} /></label>`;
 
 /** Edits rows of `{ name, value }`. The row of a setting that the topic has already also has `original`, and maybe `isReset`. */
 function SettingsEditor({ rows, setRows }) {
@@ -122,27 +74,33 @@ export function CreateDialog({ cluster, onClose }) {
   const [partitions, setPartitions] = useState('');
   const [replicas, setReplicas] = useState('');
   const [rows, setRows] = useState([]);
-  const set = edited(rows);
+  const [retention, setRetention] = useState('');
+  const set = edited([{ name: RETENTION, value: retention.trim(), original: '' }, ...rows]);
   const request = { name, partitions: partitions ? Number(partitions) : null, replication_factor: replicas ? Number(replicas) : null, set };
   const words = ['topic', 'create', ...flags('--partitions', [partitions]), ...flags('--replication-factor', [replicas]), ...flags('--set', set), ...operand(name || 'TOPIC')];
-  const done = html`Created <a href="#/topics/${encodeURIComponent(name)}/details">${name}</a>.`;
-  return html`<${ChangeDialog} title="Create a topic" path="topic/create" verb="Create" ...${{ request, words, done, cluster, onClose }}>
+  const done = () => html`Created <a href="#/topics/${encodeURIComponent(name)}/details">${name}</a>.`;
+  return html`<${ChangeDialog} title="Create a topic" path="topic/create" verb="Create" preview=${PREVIEW} ...${{ request, words, done, cluster, onClose }}>
     <label>Name <input required autofocus autocapitalize="none" ...${bind(name, setName)} /></label>
     <div class="pair">
       <label>Partitions <input type="number" min="1" max="4294967295" placeholder="default" ...${bind(partitions, setPartitions)} /></label>
       <label>Replicas <input type="number" min="1" max="65535" placeholder="default" ...${bind(replicas, setReplicas)} /></label>
     </div>
+    <${Retention} value=${retention} setValue=${setRetention} />
     <${SettingsEditor} rows=${rows} setRows=${setRows} />
   <//>`;
 }
 
 function AlterDialog({ topic, described, cluster, onClose }) {
   const own = described.settings.filter((it) => it.source === 'topic');
-  const [rows, setRows] = useState(own.map(({ name, value }) => ({ name, value, original: value })));
-  const request = { topic, set: edited(rows), unset: rows.filter((row) => row.isReset).map((row) => row.name) };
+  const [rows, setRows] = useState(own.filter((it) => it.name !== RETENTION).map(({ name, value }) => ({ name, value, original: value })));
+  const original = setting(RETENTION, own.find((it) => it.name === RETENTION)?.value ?? '').replaceAll(' ', '');
+  const [retention, setRetention] = useState(original);
+  const all = [{ name: RETENTION, value: retention.trim(), original, isReset: original !== '' && retention.trim() === '' }, ...rows];
+  const request = { topic, set: edited(all), unset: all.filter((row) => row.isReset).map((row) => row.name) };
   const words = ['topic', 'alter', ...flags('--set', request.set), ...flags('--unset', request.unset), ...operand(topic.name)];
-  return html`<${ChangeDialog} title="Change settings of ${topic.name}" path="topic/alter" verb="Apply" done="The settings were changed."
-    ...${{ request, words, cluster, onClose }}>
+  return html`<${ChangeDialog} title="Change settings of ${topic.name}" path="topic/alter" verb="Apply" done=${() => 'The settings were changed.'}
+    preview=${PREVIEW} ...${{ request, words, cluster, onClose }}>
+    <${Retention} value=${retention} setValue=${setRetention} />
     <${SettingsEditor} rows=${rows} setRows=${setRows} />
   <//>`;
 }
@@ -151,8 +109,8 @@ function PartitionsDialog({ topic, described, cluster, onClose }) {
   const [total, setTotal] = useState(String(described.partitions.length + 1));
   const request = { topic, total: Number(total) };
   const words = ['topic', 'add-partitions', '--total', total, ...operand(topic.name)];
-  return html`<${ChangeDialog} title="Add partitions to ${topic.name}" path="topic/add-partitions" verb="Add partitions" done="The partitions were added."
-    ...${{ request, words, cluster, onClose }}>
+  return html`<${ChangeDialog} title="Add partitions to ${topic.name}" path="topic/add-partitions" verb="Add partitions" done=${() => 'The partitions were added.'}
+    preview=${PREVIEW} ...${{ request, words, cluster, onClose }}>
     <p>The topic has ${counted(described.partitions.length, 'partition')}. Partitions cannot be removed later.</p>
     <label>New total <input type="number" min="1" max="4294967295" required autofocus ...${bind(total, setTotal)} /></label>
   <//>`;
@@ -160,40 +118,38 @@ function PartitionsDialog({ topic, described, cluster, onClose }) {
 
 function DeleteDialog({ topic, cluster, onClose }) {
   const [typed, setTyped] = useState('');
-  const [state, setState] = useState({});
   const { data: loss, error } = useApi(`topic/loss?${query(topic)}`);
   // A topic that cannot be described can still be deleted.
-  const isReady = typed === topic.name && Boolean(loss ?? error) && !state.isBusy;
-  const submit = async (event) => {
-    event.preventDefault();
-    if (!isReady) return;
-    setState({ isBusy: true });
-    setState(await apply('topic/delete', { topic, typed_name: typed }));
-  };
-  const leave = () => { location.hash = '#/topics'; };
+  const isReady = typed === topic.name && Boolean(loss ?? error);
   const records = loss?.records == null ? 'an unknown number of records' : counted(loss.records, 'record');
-  return html`<${Dialog} title="Delete ${topic.name}" onClose=${state.isDone ? leave : onClose}>
-    ${state.isDone ? html`<p class="good" role="status">The topic was deleted. <a href="#/topics">Show all topics</a></p>`
-      : html`<form class="fields" onSubmit=${submit} aria-busy=${Boolean(state.isBusy)}>
-      <p>This permanently deletes the topic${loss ? html`, with <strong>${records}</strong> in ${counted(loss.partitions, 'partition')}` : ' and all its records'}.</p>
-      ${loss && html`<${Warnings} of=${loss.warnings} />`}
-      <${Affected} cluster=${cluster} />
-      <label>Type the topic's name to confirm <input autofocus autocomplete="off" autocapitalize="none" ...${bind(typed, setTyped)} /></label>
-      <${Failed} error=${state.unknown ? null : state.error ?? error} unknown=${state.unknown} />
-      <button class="main danger" disabled=${!isReady}>Delete topic</button>
-      <${Command} cluster=${cluster} words=${['topic', 'delete', ...operand(topic.name)]} />
-    </form>`}
+  const done = () => html`The topic was deleted. <a href="#/topics">Show all topics</a>`;
+  const close = (isDone) => {
+    if (isDone) location.hash = '#/topics';
+    else onClose();
+  };
+  return html`<${ChangeDialog} title="Delete ${topic.name}" path="topic/delete" verb="Delete topic" request=${{ topic, typed_name: typed }}
+    words=${['topic', 'delete', ...operand(topic.name)]} isDangerous onClose=${close} ...${{ isReady, done, cluster }}>
+    <p>This permanently deletes the topic${loss ? html`, with <strong>${records}</strong> in ${counted(loss.partitions, 'partition')}` : ' and all its records'}.</p>
+    <${Warnings} of=${loss?.warnings ?? (error ? [`what it holds is unknown: ${error}`] : [])} />
+    <label>Type the topic's name to confirm <input autofocus autocomplete="off" autocapitalize="none" ...${bind(typed, setTyped)} /></label>
   <//>`;
 }
 
-/** The buttons on a topic's page. `topic` is its latest description, and `loadedId` comes from `useLoadedId`. */
+/**
+ * The buttons on a topic's page. `topic` is its latest description, if it still exists. Changes name `loadedId`, which it had when
+ * the page was opened, so they spare a newer topic of that name. An open dialog outlives the topic, and can show its outcome.
+ */
 export function TopicActions({ topic, loadedId, cluster, onChange }) {
-  const [{ Open }, setDialog] = useState({});
-  loadedId.current ??= topic.id;
-  const isReplaced = loadedId.current !== topic.id;
-  const button = (Open, text, kind) => html`<button type="button" class=${kind} disabled=${isReplaced} onClick=${() => setDialog({ Open })}>${text}</button>`;
+  const [{ Open, described }, setDialog] = useState({});
+  const isReplaced = Boolean(topic) && topic.id !== loadedId;
+  const button = (offer, Open, text, kind) => topic?.offers[offer]
+    && html`<button type="button" class=${kind} disabled=${isReplaced} onClick=${() => setDialog({ Open, described: topic })}>${text}</button>`;
   return html`
     <${Problem} text=${isReplaced && 'This topic was deleted and created again since the page was loaded. Reload the page to change the new topic.'} />
-    <div class="tools">${button(AlterDialog, 'Change settings…')}${button(PartitionsDialog, 'Add partitions…')}${button(DeleteDialog, 'Delete…', 'danger')}</div>
-    ${Open && html`<${Open} topic=${{ name: topic.name, id: loadedId.current }} described=${topic} cluster=${cluster} onClose=${() => { setDialog({}); onChange(); }} />`}`;
+    <div class="tools">
+      ${button('configure', AlterDialog, 'Change settings…')}
+      ${button('add_partitions', PartitionsDialog, 'Add partitions…')}
+      ${button('delete', DeleteDialog, 'Delete…', 'danger')}
+    </div>
+    ${Open && html`<${Open} topic=${{ name: described.name, id: loadedId }} described=${described} cluster=${cluster} onClose=${() => { setDialog({}); onChange(); }} />`}`;
 }

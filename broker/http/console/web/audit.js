@@ -1,9 +1,11 @@
 // Searches the audit log. The address holds the search, so it can be bookmarked and shared.
 
 import { useState } from './hooks.mjs';
-import { count, counted, time } from './format.js';
-import { Name, Pager, Pending, useFresh, useStateFor } from './lists.js';
-import { Command, html, query } from './parts.js';
+import { query } from './address.js';
+import { count, counted, local, time } from './format.js';
+import { Name, Pager, Pending, useStateFor } from './lists.js';
+import { Command, html } from './parts.js';
+import { useApi } from './requests.js';
 
 const HOUR_MS = 3600000;
 const PERIODS = new Map([
@@ -13,9 +15,6 @@ const PERIODS = new Map([
   ['30d', ['Last 30 days', 30 * 24 * HOUR_MS]],
 ]);
 const OUTCOMES = new Map([['success', 'good'], ['failure', 'bad'], ['denied', 'bad'], ['unknown', '']]);
-
-/** Milliseconds as the value of a `datetime-local` input. */
-const local = (ms) => (ms ? time(Number(ms), true).slice(0, -4).replace(' ', 'T') : '');
 
 function Filters({ fields, onRepeat }) {
   const [period, setPeriod] = useStateFor(query(fields), fields.since_ms || fields.until_ms ? '' : fields.period ?? '1d');
@@ -95,13 +94,13 @@ export function Audit({ fields, cluster }) {
   // Later pages keep the time range of the first, so that new events do not shift them.
   const [later, setLater] = useStateFor(query(fields), null);
   const last = criteria.since_ms ? null : PERIODS.get(period)?.[1];
-  const { data, error, isStale, reload } = useFresh(`audit?${query({ ...criteria, last_ms: last, ...later })}`);
+  const { data, error, isLoading, reload } = useApi(`audit?${query({ ...criteria, last_ms: last, ...later })}`);
   const setSkip = (skip) => setLater({ skip, last_ms: null, since_ms: data.since_ms, until_ms: data.until_ms });
   return html`
     <h1>Audit log</h1>
     <${Filters} fields=${fields} onRepeat=${() => (later ? setLater(null) : reload())} />
     ${!data && html`<${Pending} error=${error} />`}
-    ${data && html`<div aria-busy=${isStale}>
+    ${data && html`<div aria-busy=${isLoading}>
       ${data.gaps.length > 0 && html`<div class="problem gaps" role="alert"><strong>Events may be missing from this result.</strong>
         <ul>${data.gaps.map((gap) => html`<li><${Name} of=${gap} /></li>`)}</ul></div>`}
       <p class="count" role="status">${data.matches === 0 ? 'No recorded event matches' : `${counted(data.matches, 'event')}, newest first,`} from ${time(data.since_ms, true).slice(0, -4)} to ${time(data.until_ms, true).slice(0, -4)}.

@@ -1,4 +1,4 @@
-// Numbers and times as people read them, and text for a shell and for spreadsheets.
+// Numbers and times as people read them, and text for a shell.
 
 const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'];
 
@@ -49,12 +49,29 @@ export function time(timestampMs, withDate = false) {
   return `${isToday && !withDate ? '' : `${day} `}${clock}.${String(at.getMilliseconds()).padStart(3, '0')}`;
 }
 
-/** A topic's setting as people write it: "7d" for 604800000 of `retention_ms`. */
+/** Milliseconds as the value of a `datetime-local` input. */
+export const local = (ms) => (ms ? time(Number(ms), true).slice(0, -4).replace(' ', 'T') : '');
+
+const DURATIONS = [['d', 86400000], ['h', 3600000], ['m', 60000], ['s', 1000], ['ms', 1]];
+
+/** A duration in all its units: "1d 30m". */
+function period(ms) {
+  const counts = DURATIONS.map(([unit, size], at) => [Math.floor((ms % (DURATIONS[at - 1]?.[1] ?? Infinity)) / size), unit]);
+  return counts.filter(([number]) => number > 0).map((part) => part.join('')).join(' ') || '0s';
+}
+
+/** A size in the largest unit that divides it: "1,536 KiB". */
+function size(number) {
+  const unit = number === 0 ? 0 : UNITS.findLastIndex((_, at) => number % 1024 ** at === 0);
+  return `${count(number / 1024 ** unit)} ${UNITS[unit]}`;
+}
+
+/** A topic's setting as people write it, without rounding: "7d" for 604800000 of `retention_ms`. */
 export function setting(name, value) {
   if (!/^\d+$/.test(value)) return value;
   if (Number(value) >= Number.MAX_SAFE_INTEGER) return 'unlimited';
-  if (name.endsWith('_bytes')) return bytes(Number(value));
-  return name.endsWith('_ms') ? span(Number(value)).replace(/ 0[hms]$/, '') : value;
+  if (name.endsWith('_bytes')) return size(Number(value));
+  return name.endsWith('_ms') ? period(Number(value)) : value;
 }
 
 /** Characters without a glyph: controls other than white space, private use, and unassigned ones. */
@@ -74,13 +91,3 @@ export const escaped = (text) => (isPrintable(text) ? text : visible(text.replac
 /** A word for a POSIX shell. */
 export const shell = (text) =>
   /^[\w./:@%+=,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-
-/** One row of CSV. A spreadsheet would take text that begins with `=` and the like for a formula. `produce --csv` leaves the apostrophe out. */
-export function csvRow(cells) {
-  const cell = (value) => {
-    const text = value == null ? '' : String(value);
-    const safe = typeof value === 'string' && /^'*[=+\-@\t\r]/.test(text) ? `'${text}` : text;
-    return `"${safe.replaceAll('"', '""')}"`;
-  };
-  return `${cells.map(cell).join(',')}\r\n`;
-}

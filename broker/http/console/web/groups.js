@@ -1,9 +1,13 @@
 // Consumer groups, their lag, and the dialog that resets their offsets.
 
 import { useMemo, useRef, useState } from './hooks.mjs';
+import { query } from './address.js';
+import { ChangeDialog, DRY_RUN } from './changes.js';
 import { ago, count, counted, span, time } from './format.js';
-import { Command, Curve, Dialog, Notes, Problem, api, html, mayWrite, query, useApi } from './parts.js';
+import { SearchBox } from './lists.js';
+import { Command, Curve, Notes, Status, html } from './parts.js';
 import { Queue } from './queues.js';
+import { useApi } from './requests.js';
 
 const SHOWN_MAX = 200;
 
@@ -36,19 +40,19 @@ function Trend({ of }) {
 /** Where a group stands: one without members is "empty", which reads as if it had no records. */
 export const State = ({ of }) => html`<span class="pill ${of === 'stable' ? 'good' : ''}">${of === 'empty' ? 'no members' : of}</span>`;
 
-export function Groups({ cluster }) {
-  const [text, setText] = useState('');
-  const { data, error } = useApi('groups', 3000);
+export function Groups({ search = '', cluster }) {
+  const polled = useApi('groups', 3000);
+  const { data } = polled;
   const groups = useMemo(
-    () => (data?.groups ?? []).filter((group) => group.name.toLowerCase().includes(text.toLowerCase())).sort(worst),
-    [data, text],
+    () => (data?.groups ?? []).filter((group) => group.name.toLowerCase().includes(search.toLowerCase())).sort(worst),
+    [data, search],
   );
   const trends = useTrends(data?.groups);
   return html`
     <h1>Groups</h1>
-    <${Problem} text=${error} />
+    <${Status} of=${polled} />
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
-      <input type="search" placeholder="Search ( / )" aria-label="Search groups" value=${text} onInput=${(event) => setText(event.target.value)} />
+      <${SearchBox} label="Search groups" search=${search} />
       <span class="right count">${data ? counted(groups.length, 'group') : 'Loading…'}${data && !data.is_complete && ', some coordinators are not responding'}</span>
     </form>
     <div class="scroll"><table>
@@ -77,79 +81,64 @@ function Changes({ changes }) {
   </table></div>`;
 }
 
-/** Shows what would change before it changes anything. */
-const explainFailedReset = (error) =>
-  (error.isRefusal ? error.message : `${error.message}. The outcome is unknown: reload the page, and look under “Offset resets”.`);
+const isEmpty = ({ changes }) => changes.every((it) => it.before === it.after);
 
-function SeekDialog({ group, topics, onClose }) {
+/** A reset that changes nothing cannot be applied: it would hide the last real one in the history. */
+const RESET_PREVIEW = {
+  ...DRY_RUN,
+  isEmpty,
+  show: (plan) => html`<${Changes} changes=${plan.changes} />${isEmpty(plan) && html`<p>The group is at these offsets already.</p>`}`,
+};
+
+function SeekDialog({ group, topics, cluster, onClose }) {
   const [chosen, setChosen] = useState(topics);
   const [to, setTo] = useState('earliest');
   const [at, setAt] = useState('');
-  const [state, setState] = useState({});
-  const target = to === 'time' ? { timestamp_ms: new Date(at).getTime() } : to;
-  const edit = (set) => (value) => {
-    set(value);
-    setState({});
-  };
-  const seek = async (isDry) => {
-    try {
-      const done = await api('group/seek', { group, topics: chosen, to: target, dry_run: isDry });
-      setState(isDry ? { planned: done } : { done });
-    } catch (error) {
-      setState({ error: isDry ? error.message : explainFailedReset(error) });
-    }
-  };
-  const toggle = (topic) => edit(setChosen)(chosen.includes(topic) ? chosen.filter((one) => one !== topic) : [...chosen, topic]);
-  const canPlan = chosen.length > 0 && (to !== 'time' || at);
-  return html`<${Dialog} title="Reset offsets of ${group}" onClose=${onClose}>
-    <form class="fields" onSubmit=${(event) => { event.preventDefault(); seek(!state.planned); }}>
-      <fieldset><legend>Topics</legend>${topics.map((topic) => html`<label class="check" key=${topic}>
-        <input type="checkbox" checked=${chosen.includes(topic)} onChange=${() => toggle(topic)} /> ${topic}</label>`)}</fieldset>
-      <label>To <select value=${to} onChange=${(event) => edit(setTo)(event.target.value)}>
-        <option value="earliest">earliest</option><option value="latest">latest</option><option value="time">a timestamp</option>
-      </select></label>
-      ${to === 'time' && html`<label>Time <input type="datetime-local" step="1" defaultValue=${at} onChange=${(event) => edit(setAt)(event.target.value)} /></label>`}
-      ${(state.planned ?? state.done) && html`<${Changes} changes=${(state.planned ?? state.done).changes} />`}
-      <${Problem} text=${state.error} />
-      ${state.done ? html`<p class="good" role="status">Done. To revert, click “Undo” under “Offset resets”.</p>`
-        : html`<button class="main" disabled=${!canPlan}>${state.planned ? 'Apply' : 'Preview'}</button>`}
-    </form>
+  const request = { group, topics: chosen, to: to === 'time' ? { timestamp_ms: new Date(at).getTime() } : to };
+  const toggle = (topic) => setChosen(chosen.includes(topic) ? chosen.filter((one) => one !== topic) : [...chosen, topic]);
+  const done = ({ changes }) => html`<${Changes} changes=${changes} /><p>Done. To revert, click “Undo” under “Offset resets”.</p>`;
+  return html`<${ChangeDialog} title="Reset offsets of ${group}" path="group/seek" verb="Apply" preview=${RESET_PREVIEW}
+    isReady=${chosen.length > 0} ...${{ request, done, cluster, onClose }}>
+    <fieldset><legend>Topics</legend>${topics.map((topic) => html`<label class="check" key=${topic}>
+      <input type="checkbox" checked=${chosen.includes(topic)} onInput=${() => toggle(topic)} /> ${topic}</label>`)}</fieldset>
+    <label>To <select value=${to} onInput=${(event) => setTo(event.target.value)}>
+      <option value="earliest">earliest</option><option value="latest">latest</option><option value="time">a timestamp</option>
+    </select></label>
+    ${to === 'time' && html`<label>Time <input type="datetime-local" step="1" required defaultValue=${at} onInput=${(event) => setAt(event.target.value)} /></label>`}
   <//>`;
 }
 
-function History({ group, seeks, canWrite, reload }) {
-  const [error, setError] = useState(null);
-  const undo = async (id) => {
-    try {
-      await api('group/undo', { group, id, dry_run: false });
-      setError(null);
-      reload();
-    } catch (problem) {
-      setError(explainFailedReset(problem));
-    }
-  };
+function UndoDialog({ group, id, cluster, onClose }) {
+  return html`<${ChangeDialog} title="Undo a reset of ${group}" path="group/undo" verb="Undo" request=${{ group, id }}
+    preview=${{ ...RESET_PREVIEW, isImmediate: true }} done=${() => 'The reset was undone.'} ...${{ cluster, onClose }} />`;
+}
+
+function History({ group: { name, seeks, offers }, cluster, reload }) {
+  const [id, setId] = useState(null);
   if (seeks.length === 0) return null;
-  return html`<h2>Offset resets</h2><${Problem} text=${error} />
-    ${seeks.map((seek) => html`<details class="change" key=${seek.id}><summary>
+  return html`<h2>Offset resets</h2>
+    <div>${seeks.map((seek) => html`<details class="change" key=${seek.id}><summary>
         ${time(seek.at_ms, true)}, ${seek.by}${seek.undo_of != null && `, undid change ${seek.undo_of}`}: ${counted(seek.changes.length, 'partition')}
-        ${canWrite && html` <button type="button" onClick=${(event) => { event.preventDefault(); undo(seek.id); }}>Undo</button>`}
-      </summary><${Changes} changes=${seek.changes} /></details>`)}`;
+        ${offers.change && html` <button type="button" onClick=${(event) => { event.preventDefault(); setId(seek.id); }}>Undo…</button>`}
+      </summary><${Changes} changes=${seek.changes} /></details>`)}</div>
+    ${id !== null && html`<${UndoDialog} group=${name} id=${id} cluster=${cluster} onClose=${() => { setId(null); reload(); }} />`}`;
 }
 
 function LastHour({ name }) {
-  const { data } = useApi(`group/lag?${query({ name })}`, 10000);
-  if (!data) return null;
+  const lag = useApi(`group/lag?${query({ name })}`, 10000);
+  const { current: data } = lag;
+  if (!data) return html`<${Status} of=${lag} />`;
   return html`${data.points && html`<section class="curves alone" aria-label="The last hour of this group">
     <${Curve} title="Lag" points=${data.points} intervalMs=${data.interval_ms} pick=${(it) => it} show=${(it) => counted(it, 'record')} />
   </section>`}<${Notes} notes=${data.notes} />`;
 }
 
 export function Group({ name, cluster }) {
-  const { data: group, error, reload } = useApi(`group?${query({ name })}`, 2000);
+  const polled = useApi(`group?${query({ name })}`, 2000);
+  const { data: group, reload } = polled;
   const [isSeeking, setSeeking] = useState(false);
-  const canWrite = mayWrite(cluster);
   const title = html`<h1><a href="#/groups">Groups</a> / ${name}</h1>`;
-  if (!group) return html`${title}<${Problem} text=${error} />`;
+  if (!group) return html`${title}<${Status} of=${polled} />`;
   const { records, age_ms: age } = group.lag;
   const topics = [...new Set(group.partitions.map((it) => it.topic))];
   // The member that stands for HTTP workers leaves a share group empty.
@@ -160,14 +149,14 @@ export function Group({ name, cluster }) {
       <div>${title}
         <p class="about"><${State} of=${group.state} /> ${group.is_streams_group && 'Kafka Streams, '}${isActive && `${counted(group.members.length, 'member')}, `}lag ${group.lag.is_partial && 'at least '}${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
       </div>
-      ${canWrite && html`<span>${isActive && html`<small>stop the group's consumers to reset offsets</small> `}
+      ${group.offers.change && html`<span>${isActive && html`<small>stop the group's consumers to reset offsets</small> `}
         <button type="button" disabled=${isActive || topics.length === 0} onClick=${() => setSeeking(true)}>Reset offsets…</button></span>`}
     </div>
-    <${Problem} text=${error} />
+    <${Status} of=${polled} />
     ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group consumed them.</p>`}
     ${group.awaits_topics && html`<p class="bad">This group gets no tasks until its topics exist and have matching partition counts. The application's log names them.</p>`}
     <${LastHour} name=${name} />
-    ${group.is_share_group && html`<${Queue} name=${name} cluster=${cluster} />`}
+    ${group.is_share_group && html`<${Queue} name=${name} mayRedrive=${group.offers.change} cluster=${cluster} />`}
     <h2>Partitions</h2>
     <div class="scroll"><table>
       <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide">${group.is_share_group ? 'Start' : 'Committed'} offset</th><th class="number wide">End offset</th><th class="number">Lag</th><th class="number">Time lag</th><th class="number wide" title="Estimated time until the lag reaches zero">Catch-up time</th><th class="number wide" title="Time until retention deletes the oldest unconsumed record">Expires in</th><th class="wide">Member</th></tr></thead>
@@ -184,7 +173,7 @@ export function Group({ name, cluster }) {
       <thead><tr><th>Client ID</th><th>Host</th><th class="number">Partitions</th><th class="wide">Member ID</th></tr></thead>
       <tbody>${group.members.map((it) => html`<tr key=${it.id}><td>${it.client_id}</td><td>${it.host}</td><td class="number">${it.partitions}</td><td class="wide">${it.id}</td></tr>`)}</tbody>
     </table></div>`}
-    <${History} group=${name} seeks=${group.seeks} canWrite=${canWrite} reload=${reload} />
+    <${History} group=${group} cluster=${cluster} reload=${reload} />
     ${group.removals.length > 0 && html`<h2>Former members</h2><ul>${group.removals.slice(0, 20).map((it, at) => html`<li key=${at}>${it.client_id}: ${it.reason}, ${ago(it.at_ms)}</li>`)}</ul>`}
-    ${isSeeking && html`<${SeekDialog} group=${name} topics=${topics} onClose=${() => { setSeeking(false); reload(); }} />`}`;
+    ${isSeeking && html`<${SeekDialog} group=${name} topics=${topics} cluster=${cluster} onClose=${() => { setSeeking(false); reload(); }} />`}`;
 }

@@ -1,18 +1,13 @@
 // Parts of the views whose lists the broker searches and pages.
 
-import { useEffect, useMemo, useState } from './hooks.mjs';
+import { useEffect, useMemo, useRef, useState } from './hooks.mjs';
+import { query, setFields } from './address.js';
 import { count, escaped } from './format.js';
-import { Problem, html, query, useApi } from './parts.js';
+import { Problem, html } from './parts.js';
+import { useApi } from './requests.js';
 
 /** A name that a user chose. Its control characters are visible, and it cannot reorder the text around it. */
 export const Name = ({ of }) => html`<bdi>${escaped(of)}</bdi>`;
-
-/** Like `useApi`, but an error replaces the data, and `isStale` says that the data is still that of an earlier path. */
-export function useFresh(path) {
-  const { data, error, path: loaded, reload } = useApi(path);
-  const isStale = loaded !== path;
-  return { data: error ? undefined : data, error: isStale ? undefined : error, isStale, reload };
-}
 
 /** State that returns to `initial` whenever `key` changes. */
 export function useStateFor(key, initial) {
@@ -25,14 +20,23 @@ export function useStateFor(key, initial) {
 /** One page of a list. It starts again at the first page when `fields` change. */
 export function usePaged(path, fields) {
   const [skip, setSkip] = useStateFor(query(fields), 0);
-  return { ...useFresh(`${path}?${query({ ...fields, skip })}`), setSkip };
+  return { ...useApi(`${path}?${query({ ...fields, skip })}`), setSkip };
 }
 
-/** Reports what is typed once the typing pauses. */
-export function SearchBox({ label, onSearch }) {
-  const [typed, setTyped] = useState('');
+/** Edits the field `search` of the address, once the typing pauses. Blanks around a pasted text do not count. */
+export function SearchBox({ label, search }) {
+  const [typed, setTyped] = useState(search);
+  const reported = useRef(search);
   useEffect(() => {
-    const timer = setTimeout(() => onSearch(typed), 200);
+    if (search !== reported.current) setTyped(search);
+    reported.current = search;
+  }, [search]);
+  useEffect(() => {
+    if (typed.trim() === reported.current) return undefined;
+    const timer = setTimeout(() => {
+      reported.current = typed.trim();
+      setFields({ search: reported.current });
+    }, 250);
     return () => clearTimeout(timer);
   }, [typed]);
   return html`<input type="search" placeholder="Search ( / )" aria-label=${label} value=${typed} onInput=${(event) => setTyped(event.target.value)} />`;

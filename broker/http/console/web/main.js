@@ -2,28 +2,14 @@
 
 import { render } from './preact.mjs';
 import { useEffect, useState } from './hooks.mjs';
-import { Problem, api, html, useApi } from './parts.js';
-import { Overview } from './overview.js';
-
-/** `#/topics/orders?in=key` -> `{ path: ['topics', 'orders'], fields: { in: 'key' } }` */
-function route() {
-  const [path, fields = ''] = location.hash.replace(/^#\/?/, '').split('?');
-  const decode = (part) => {
-    try {
-      return decodeURIComponent(part);
-    } catch {
-      return part;
-    }
-  };
-  return {
-    path: path.split('/').filter(Boolean).map(decode),
-    fields: Object.fromEntries(new URLSearchParams(fields)),
-  };
-}
+import { route } from './address.js';
+import { Overview, verdict } from './overview.js';
+import { Problem, Status, html } from './parts.js';
+import { api, logOut, useApi } from './requests.js';
 
 const AREAS = new Map([['topics', 'Topics'], ['groups', 'Groups'], ['schemas', 'Schemas'], ['access', 'Access'], ['audit', 'Audit']]);
 
-function View({ path, fields, cluster, reload }) {
+function View({ path, fields, cluster, isOutdated }) {
   const [area, name, ...rest] = path;
   const [{ views, error }, setLater] = useState({});
   useEffect(() => {
@@ -32,22 +18,23 @@ function View({ path, fields, cluster, reload }) {
       () => setLater({ error: 'the page did not load completely; reload it' }),
     );
   }, []);
-  if (!AREAS.has(area)) return html`<${Overview} cluster=${cluster} reload=${reload} />`;
+  if (!AREAS.has(area)) return html`<${Overview} cluster=${cluster} isOutdated=${isOutdated} />`;
   if (!views) return html`<${Problem} text=${error} />`;
   const { Topics, Topic, Group, Groups, Subject, Subjects, Access, Audit } = views;
   if (area === 'topics' && name) return html`<${Topic} key=${name} name=${name} place=${rest} fields=${fields} cluster=${cluster} />`;
-  if (area === 'topics') return html`<${Topics} cluster=${cluster} />`;
+  if (area === 'topics') return html`<${Topics} search=${fields.search} cluster=${cluster} />`;
   if (area === 'schemas' && name) return html`<${Subject} key=${name} name=${name} fields=${fields} cluster=${cluster} />`;
   if (area === 'schemas') return html`<${Subjects} fields=${fields} cluster=${cluster} />`;
-  if (area === 'access') return html`<${Access} tab=${name} name=${rest[0]} cluster=${cluster} />`;
+  if (area === 'access') return html`<${Access} tab=${name} name=${rest[0]} search=${fields.search} cluster=${cluster} />`;
   if (area === 'audit') return html`<${Audit} fields=${fields} cluster=${cluster} />`;
   if (area === 'groups' && name) return html`<${Group} key=${name} name=${name} cluster=${cluster} />`;
-  return html`<${Groups} cluster=${cluster} />`;
+  return html`<${Groups} search=${fields.search} cluster=${cluster} />`;
 }
 
 function App({ first }) {
   const [at, setAt] = useState(route);
-  const { data: cluster, error, reload } = useApi('cluster', 5000, first);
+  const polled = useApi('cluster', 5000, first);
+  const { data: cluster, isOutdated } = polled;
   useEffect(() => {
     const move = () => {
       setAt(route());
@@ -75,19 +62,20 @@ function App({ first }) {
   }, [area, name]);
   const link = (to, text) =>
     html`<a href="#/${to}" aria-current=${(area ?? '') === to ? 'page' : null}>${text}</a>`;
-  const health = cluster?.is_healthy ? 'good' : 'bad';
+  const health = verdict(cluster, isOutdated);
   return html`
     <header class="top">
       <a class="brand" href="#/" aria-label="Tidemark"><svg viewBox="0 0 16 16" aria-hidden="true"><path d="M1 6q3.5-4 7 0t7 0M1 11q3.5-4 7 0t7 0" /></svg><span>Tidemark</span></a>
       <nav>${link('', 'Cluster')} ${[...AREAS].map(([to, text]) => link(to, text))}</nav>
       <div class="status">
         ${cluster?.user && html`<span class="user" title="Logged in as ${cluster.user}">${cluster.user}</span>`}
-        ${cluster?.is_healthy != null && html`<a href="#/" class="health"><span class="pill ${health}">${cluster.verdict}</span></a>`}
+        ${cluster?.offers.log_out && html`<button type="button" onClick=${logOut}>Log out</button>`}
+        ${health && html`<a href="#/" class="health"><span class="pill ${health === 'healthy' ? 'good' : 'bad'}">${health}</span></a>`}
       </div>
     </header>
     <main>
-      <${Problem} text=${error} />
-      <${View} ...${at} cluster=${cluster} reload=${reload} />
+      <${Status} of=${polled} />
+      <${View} ...${at} cluster=${cluster} isOutdated=${isOutdated} />
     </main>`;
 }
 

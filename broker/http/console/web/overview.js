@@ -2,7 +2,11 @@
 
 import { useRef } from './hooks.mjs';
 import { bytes, count, counted } from './format.js';
-import { Command, Curve, Notes, html, useApi } from './parts.js';
+import { Command, Curve, Notes, Status, html, withCode } from './parts.js';
+import { useApi } from './requests.js';
+
+/** An outdated verdict is unknown. There is none for a user who may not describe the cluster. */
+export const verdict = (cluster, isOutdated) => cluster?.verdict && (isOutdated ? 'unknown' : cluster.verdict);
 
 function Begin({ address }) {
   const examples = [
@@ -19,8 +23,9 @@ function Begin({ address }) {
 }
 
 function Curves() {
-  const { data } = useApi('history', 10000);
-  if (!data) return null;
+  const history = useApi('history', 10000);
+  const { current: data } = history;
+  if (!data) return html`<${Status} of=${history} />`;
   const common = { points: data.points, intervalMs: data.interval_ms };
   const rate = (show) => (value) => `${show(value)}/s`;
   return html`<section class="curves" aria-label="The last hour of the cluster">
@@ -41,7 +46,7 @@ function Disk({ free, total }) {
     <rect width=${used * 100} height="1" /></svg>${bytes(free)} free of ${bytes(total)}`;
 }
 
-const Broker = ({ broker, isThis }) => html`<tr class=${broker.state === 'ok' ? '' : 'bad'}>
+const Broker = ({ broker, isThis }) => html`<tr class=${['ok', 'unknown'].includes(broker.state) ? '' : 'bad'}>
   <th scope="row">${broker.id}</th>
   <td>${broker.address}${isThis && html` <small>this broker</small>`}</td>
   <td>${broker.state}${broker.is_controller && html` <small>active controller</small>`}</td>
@@ -49,11 +54,13 @@ const Broker = ({ broker, isThis }) => html`<tr class=${broker.state === 'ok' ? 
   <td class="number wide"><${Disk} free=${broker.disk_free_bytes} total=${broker.disk_total_bytes} /></td>
 </tr>`;
 
-const Brokers = ({ cluster }) => html`
+const UNKNOWN = { state: 'unknown', is_controller: false };
+
+const Brokers = ({ cluster, isOutdated }) => html`
   <h2>Brokers</h2>
   <div class="scroll"><table>
     <thead><tr><th>ID</th><th>Address</th><th>State</th><th class="wide">Rack</th><th class="number wide">Disk</th></tr></thead>
-    <tbody>${cluster.brokers.map((broker) => html`<${Broker} key=${broker.id} broker=${broker} isThis=${broker.id === cluster.broker_id} />`)}</tbody>
+    <tbody>${cluster.brokers.map((broker) => html`<${Broker} key=${broker.id} broker=${{ ...broker, ...(isOutdated && UNKNOWN) }} isThis=${broker.id === cluster.broker_id} />`)}</tbody>
   </table></div>`;
 
 /** For a user who may not describe the cluster. */
@@ -62,26 +69,26 @@ const Restricted = ({ cluster }) => html`
   <p class="about">You can see <a href="#/topics">${counted(cluster.topics, 'topic')}</a>. Viewing health, traffic and disk usage requires the ACL <code>describe cluster</code>.</p>
   <${Brokers} cluster=${cluster} />`;
 
-export function Overview({ cluster }) {
+export function Overview({ cluster, isOutdated }) {
   // The first topic does not take away the lines that are being followed.
   const isNew = useRef(false);
   isNew.current ||= cluster?.topics === 0;
   if (!cluster) return html`<p class="loading">Loading…</p>`;
   if (cluster.is_healthy === null) return html`<${Restricted} cluster=${cluster} />`;
-  const tone = cluster.is_healthy ? 'good' : 'bad';
+  const health = verdict(cluster, isOutdated);
+  const isHealthy = health === 'healthy';
   return html`
     <div class="state">
-      <svg viewBox="0 0 32 32" class=${tone} aria-hidden="true"><circle cx="16" cy="16" r="16" /><path d=${cluster.is_healthy ? 'M9.5 16.5l4.5 4.5 8.5-9.5' : 'M16 8.5v9M16 23v.1'} /></svg>
+      <svg viewBox="0 0 32 32" class=${isHealthy ? 'good' : 'bad'} aria-hidden="true"><circle cx="16" cy="16" r="16" /><path d=${isHealthy ? 'M9.5 16.5l4.5 4.5 8.5-9.5' : 'M16 8.5v9M16 23v.1'} /></svg>
       <div>
-        <h1>${cluster.verdict === 'unknown' ? 'Cluster health is unknown' : `Cluster is ${cluster.verdict}`}</h1>
+        <h1>${health === 'unknown' ? 'Cluster health is unknown' : `Cluster is ${health}`}</h1>
         <p class="about">${counted(cluster.brokers.length, 'broker')}, ${counted(cluster.topics, 'topic')}, ${counted(cluster.partitions, 'partition')}</p>
       </div>
     </div>
-    <ul class="problems">${cluster.problems.map((text) => html`<li class="bad">${text}</li>`)}${cluster.notes.map((text) => html`<li>${text}</li>`)}</ul>
+    <ul class="problems">${cluster.problems.map((text) => html`<li class="bad">${withCode(text)}</li>`)}${cluster.notes.map((text) => html`<li>${withCode(text)}</li>`)}</ul>
     <${Command} cluster=${cluster} words=${['cluster', 'health']} />
     ${isNew.current && !cluster.user && html`<${Begin} address=${cluster.address} />`}
-    <h2>Last hour <small>all brokers</small></h2>
-    <${Curves} />
-    <${Brokers} cluster=${cluster} />
+    ${!isOutdated && html`<h2>Last hour <small>all brokers</small></h2><${Curves} />`}
+    <${Brokers} cluster=${cluster} isOutdated=${isOutdated} />
     <${Command} cluster=${cluster} words=${['broker', 'list']} />`;
 }

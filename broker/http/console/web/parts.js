@@ -1,81 +1,14 @@
-// What all views share: requests, and the small parts that they are made of.
+// What all views share: the small parts that they are made of.
 
 import { h } from './preact.mjs';
 import { useEffect, useRef, useState } from './hooks.mjs';
 import htm from './htm.mjs';
-import { shell } from './format.js';
+import { ago, shell, time } from './format.js';
 
 export const html = htm.bind(h);
 
-/** Whether the setting `console` allows producing records and changing groups. */
-export const mayWrite = (cluster) => ['write', 'admin'].includes(cluster?.access);
-
 /** Text with `code` in it. */
 export const withCode = (text) => text.split('`').map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
-
-/** Asks the broker. `change`: a body to post. An error has `isRefusal` only if the change certainly was not made. */
-export async function api(path, change, signal) {
-  const options = change && {
-    method: 'POST',
-    headers: { 'content-type': 'application/json', 'x-tidemark-console': '1' },
-    body: JSON.stringify(change),
-    signal,
-  };
-  let response;
-  try {
-    response = await fetch(`console/api/${path}`, options);
-  } catch {
-    throw new Error('the broker is not responding');
-  }
-  // Refusals of a login are plain text.
-  const isPlain = response.headers.get('content-type')?.startsWith('text/plain');
-  const answer = !response.ok && isPlain ? { error: await response.text() } : await response.json().catch(() => null);
-  if (response.ok && answer !== null) return answer;
-  // A proxy's own 5xx says nothing about what the broker did.
-  const isRefusal = answer?.is_indeterminate === false || [401, 403, 404].includes(response.status);
-  throw Object.assign(new Error(answer?.error ?? `the broker returned HTTP status ${response.status}`), { isRefusal });
-}
-
-/** `a=1&b=x`, without what is empty. */
-export const query = (fields) =>
-  new URLSearchParams(Object.entries(fields).filter(([, value]) => value != null && value !== '')).toString();
-
-/**
- * Asks now and, with `everyMs`, again and again while the page is seen. `path` null: asks nothing.
- * `first`: an answer that is there already. Returns `{ data, error, reload }`; after an error `data` stays as it was.
- */
-export function useApi(path, everyMs, first) {
-  const [state, setState] = useState({ data: first });
-  const load = useRef(() => {});
-  useEffect(() => {
-    let isOver = false;
-    let timer;
-    load.current = async () => {
-      clearTimeout(timer);
-      if (!document.hidden) {
-        try {
-          const data = await api(path);
-          if (!isOver) setState({ path, data });
-        } catch (error) {
-          if (!isOver) setState((old) => ({ ...old, path, error: error.message }));
-        }
-      }
-      if (!isOver && everyMs) timer = setTimeout(load.current, everyMs);
-    };
-    const seen = () => document.hidden || load.current();
-    if (path) {
-      if (first) timer = setTimeout(load.current, everyMs);
-      else load.current();
-      document.addEventListener('visibilitychange', seen);
-    }
-    return () => {
-      isOver = true;
-      clearTimeout(timer);
-      document.removeEventListener('visibilitychange', seen);
-    };
-  }, [path, everyMs]);
-  return { ...state, reload: () => load.current() };
-}
 
 /** The same as the view, for a terminal. */
 export function Command({ cluster, words }) {
@@ -93,7 +26,24 @@ export function Command({ cluster, words }) {
   </p>`;
 }
 
-export const Problem = ({ text }) => text && html`<p class="problem" role="alert">${text}</p>`;
+export const Problem = ({ text }) => text && html`<p class="problem" role="alert">${withCode(text)}</p>`;
+
+/** How long ago something was, kept current. */
+function Age({ ms }) {
+  const [, setNow] = useState();
+  useEffect(() => {
+    const timer = setInterval(() => setNow(Date.now()), 1000);
+    return () => clearInterval(timer);
+  }, []);
+  return ago(ms);
+}
+
+/** Says why the data of `useApi` is missing, or that it is outdated and how old. */
+export function Status({ of: { data, error, isOutdated, loadedMs } }) {
+  if (!data || !isOutdated) return html`<${Problem} text=${error} />`;
+  return html`<p class="problem" role="alert"><strong>The current state is unknown:</strong> ${withCode(error ?? 'the broker has not responded yet')}.
+    ${' '}This data is from ${time(loadedMs).slice(0, -4)}, <${Age} ms=${loadedMs} />.</p>`;
+}
 
 /** A dialog that closes with Escape. `onClose` is called however it closes. */
 export function Dialog({ title, onClose, children }) {

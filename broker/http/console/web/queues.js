@@ -1,8 +1,11 @@
-// The records of a share group by state, and the dialog that redrives its dead letters.
+// The records of a share group by state, and the dialog that redrives its failed records.
 
-import { useEffect, useState } from './hooks.mjs';
+import { useState } from './hooks.mjs';
+import { query } from './address.js';
+import { ChangeDialog, DRY_RUN } from './changes.js';
 import { count, counted } from './format.js';
-import { Command, Dialog, Problem, api, html, mayWrite, query, useApi } from './parts.js';
+import { Command, Status, html, withCode } from './parts.js';
+import { useApi } from './requests.js';
 
 const STATES = [
   ['available', 'Available', 'Ready for a worker'],
@@ -11,58 +14,49 @@ const STATES = [
   ['blocked', 'Blocked', 'Waiting for an earlier record with the same key'],
   ['archiving', 'Archiving', 'Failed; the dead letter is being written'],
   ['parked', 'Parked', 'Failed; blocks its key until it is redriven or skipped'],
+  ['kept', 'Kept', 'Failed; kept until it is redriven, skipped or deleted by retention. It blocks nothing and is not lag'],
 ];
 
 const topicLink = (topic) => `#/topics/${encodeURIComponent(topic)}`;
 
-/** Counts the dead letters before it changes anything. */
-function RedriveDialog({ group, onClose }) {
-  const [state, setState] = useState({});
-  const redrive = async (isDry) => {
-    setState({});
-    try {
-      const result = await api('group/redrive', { group, dry_run: isDry });
-      setState(isDry ? { planned: result } : { done: result });
-    } catch (error) {
-      setState({ error: error.message });
-    }
-  };
-  useEffect(() => { redrive(true); }, [group]);
-  const { planned, done, error } = state;
-  const missing = (planned ?? done)?.missing;
-  return html`<${Dialog} title="Redrive dead letters of ${group}" onClose=${onClose}>
-    <form class="fields" onSubmit=${(event) => { event.preventDefault(); redrive(false); }}>
-      <${Problem} text=${error} />
-      ${!planned && !done && !error && html`<p>Reading the dead letters…</p>`}
-      ${planned && html`<p>${counted(planned.requeued, 'record')} will be delivered to this group again.</p>`}
-      ${done && html`<p role="status">${counted(done.requeued, 'record')} requeued.</p>`}
-      ${missing > 0 && html`<p class="bad">${counted(missing, 'record')} deleted from the topic. The command line can republish the copies.</p>`}
-      ${planned?.requeued > 0 && html`<button type="submit">Redrive</button>`}
-    </form>
-  <//>`;
+/** Counts the failed records before it changes anything. */
+function RedriveDialog({ group, hasLetters, cluster, onClose }) {
+  const outcome = (verb) => ({ requeued, uncertain, missing }) => html`<p>${counted(requeued, 'record')} ${verb}.</p>
+    ${uncertain > 0 && html`<p>${count(uncertain)} of them may have been processed already.</p>`}
+    ${missing > 0 && html`<p class="bad">${counted(missing, 'record')} deleted from the topic. ${hasLetters && 'The command line can republish the copies.'}</p>`}`;
+  const preview = { ...DRY_RUN, isImmediate: true, isEmpty: (plan) => plan.requeued === 0, show: outcome('will be delivered to this group again') };
+  return html`<${ChangeDialog} title="Redrive failed records of ${group}" path="group/redrive" verb="Redrive" request=${{ group }}
+    done=${outcome('requeued')} ...${{ preview, cluster, onClose }} />`;
 }
 
-export function Queue({ name, cluster }) {
-  const { data: queue, error, reload } = useApi(`group/queue?${query({ name })}`, 2000);
+/** Waiting for a transaction is no fault. */
+const isStuck = ({ stall }) => Boolean(stall) && stall.reason !== 'transaction';
+
+export function Queue({ name, mayRedrive, cluster }) {
+  const polled = useApi(`group/queue?${query({ name })}`, 2000);
+  const { data: queue, reload } = polled;
   const [isRedriving, setRedriving] = useState(false);
-  if (!queue) return html`<${Problem} text=${error} />`;
+  if (!queue) return html`<${Status} of=${polled} />`;
+  const kept = queue.partitions.reduce((sum, { records }) => sum + records.kept + records.parked, 0);
   const letters = queue.dead_letter_topic;
   const place = (it) => `${it.topic}/${it.partition}`;
   return html`
     <h2>Records by state</h2>
-    <${Problem} text=${error} />
-    ${queue.partitions.filter((it) => it.stall).map((it) => html`<p class="bad" key=${place(it)}>${place(it)}: ${it.stall.message}</p>`)}
+    <${Status} of=${polled} />
+    ${queue.partitions.filter((it) => it.stall).map((it) => html`<p class=${isStuck(it) ? 'bad' : ''} key=${place(it)}>${place(it)}: ${withCode(it.stall.message)}</p>`)}
     <div class="scroll"><table>
-      <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide" title="Every record below it is finished">Start offset</th>
+      <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide" title="Every record below it is finished or kept">Start offset</th>
         ${STATES.map(([state, label, title]) => html`<th class="number" key=${state} title=${title}>${label}</th>`)}</tr></thead>
-      <tbody>${queue.partitions.map((it) => html`<tr key=${place(it)} class=${it.stall ? 'bad' : ''}>
+      <tbody>${queue.partitions.map((it) => html`<tr key=${place(it)} class=${isStuck(it) ? 'bad' : ''}>
         <td><a href="${topicLink(it.topic)}?partition=${it.partition}">${it.topic}</a></td><td class="number">${it.partition}</td>
         <td class="number wide">${count(it.start)}</td>
         ${STATES.map(([state]) => html`<td class="number" key=${state}>${count(it.records[state])}</td>`)}
       </tr>`)}</tbody>
     </table></div>
-    ${letters && html`<p>Dead letters go to <a href=${topicLink(letters)}>${letters}</a>.
-      ${mayWrite(cluster) && html` <button type="button" onClick=${() => setRedriving(true)}>Redrive…</button>`}</p>`}
+    ${(letters || kept > 0) && html`<p>
+      ${kept > 0 && `${counted(kept, 'failed record')} kept for a redrive. `}
+      ${letters && html`Dead letters go to <a href=${topicLink(letters)}>${letters}</a>. `}
+      ${mayRedrive && html`<button type="button" onClick=${() => setRedriving(true)}>Redrive…</button>`}</p>`}
     <${Command} cluster=${cluster} words=${['group', 'records', name]} />
-    ${isRedriving && html`<${RedriveDialog} group=${name} onClose=${() => { setRedriving(false); reload(); }} />`}`;
+    ${isRedriving && html`<${RedriveDialog} group=${name} hasLetters=${Boolean(letters)} cluster=${cluster} onClose=${() => { setRedriving(false); reload(); }} />`}`;
 }

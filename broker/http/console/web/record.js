@@ -1,8 +1,11 @@
 // One record: folded in a list, or whole; and the form that writes one.
 
 import { useState } from './hooks.mjs';
+import { query } from './address.js';
+import { ChangeDialog, Warnings } from './changes.js';
 import { bytes, counted, escaped, isPrintable, time, visible } from './format.js';
-import { Dialog, Problem, api, html, query, useApi } from './parts.js';
+import { Problem, html } from './parts.js';
+import { useApi } from './requests.js';
 
 /** Text, or the digits of bytes that are none. */
 export const plain = (text) => (text == null ? null : text.text ?? text.hex);
@@ -76,7 +79,7 @@ function Value({ topic, name, text }) {
 }
 
 /** A record in full. `listed`: as the list has it, with long texts cut. */
-export function Whole({ topic, listed, place, canWrite, isAlone }) {
+export function Whole({ topic, listed, place, cluster, isAlone }) {
   const { partition, offset } = place;
   const isCut = !listed || listed.is_cut;
   const { data, error } = useApi(isCut && `record?${query({ topic, partition, offset })}`);
@@ -86,7 +89,7 @@ export function Whole({ topic, listed, place, canWrite, isAlone }) {
   return html`<div class="record ${isAlone ? 'card' : ''}">
     <p class="actions">
       ${!isAlone && html`<a href="#/topics/${encodeURIComponent(topic)}/${partition}/${offset}">Link to this record</a>`}
-      ${canWrite && html`<button type="button" onClick=${() => setSending(true)}>Resend…</button>`}
+      ${cluster.offers.resend && html`<button type="button" onClick=${() => setSending(true)}>Resend…</button>`}
     </p>
     <dl>
       <dt>Position</dt><dd>partition ${partition}, offset ${offset}</dd>
@@ -98,7 +101,7 @@ export function Whole({ topic, listed, place, canWrite, isAlone }) {
       <dt>Value</dt><dd>${record.value ? html`<${Value} topic=${topic} name="value" text=${record.value} />` : html`<em>null (a tombstone, which deletes the key in compacted topics)</em>`}</dd>
     </dl>
     <${Problem} text=${error} />
-    ${isSending && html`<${WriteDialog} topic=${topic} original=${{ topic, partition, offset }} record=${record} onClose=${() => setSending(false)} />`}
+    ${isSending && html`<${WriteDialog} topic=${topic} original=${{ topic, partition, offset }} record=${record} cluster=${cluster} onClose=${() => setSending(false)} />`}
   </div>`;
 }
 
@@ -130,39 +133,31 @@ function edited(form, record) {
   };
 }
 
+const written = ({ records: [{ partition, offset }], subjects, warnings }) => html`
+  written to partition ${partition} at offset ${offset}${subjects.length > 0 && `, encoded with ${subjects.join(' and ')}`}
+  <${Warnings} of=${warnings} />`;
+
 /** Writes a new record, or an old one again: as it was, byte for byte, or changed. */
-export function WriteDialog({ topic, original, record, onClose }) {
+export function WriteDialog({ topic, original, record, cluster, onClose }) {
   const isText = !record || !record.is_cut && !record.headers.some((header) => /[\r\n]/.test(headerLine(header))) && [record.key, record.value, ...record.headers.map(([, value]) => value)].every((text) => text == null || (text.text != null && text.schema_id == null && isPrintable(text.text)));
   const [isSame, setSame] = useState(Boolean(original));
-  const [state, setState] = useState({});
-  const send = async (event) => {
-    event.preventDefault();
-    const form = new FormData(event.target);
-    const partition = form.get('partition') === '' ? null : Number(form.get('partition'));
-    setState({ isBusy: true });
-    try {
-      const what = isSame ? { copies: [original] } : { records: [edited(form, record)] };
-      const [written] = await api('records/write', { topic: form.get('topic'), partition, ...what });
-      setState({ done: `written to partition ${written.partition} at offset ${written.offset}` });
-    } catch (error) {
-      setState({ error: error.message });
-    }
-  };
+  const request = (form) => ({
+    topic: form.get('topic'),
+    partition: form.get('partition') === '' ? null : Number(form.get('partition')),
+    ...(isSame ? { copies: [original] } : { records: [edited(form, record)], without_schema: form.has('without_schema') }),
+  });
   const old = record && !isSame ? record : null;
-  return html`<${Dialog} title=${original ? 'Resend a record' : 'Produce a record'} onClose=${onClose}>
-    <form class="fields" onSubmit=${send}>
-      <label>Topic <input name="topic" defaultValue=${topic} required /></label>
-      <label>Partition <input name="partition" inputmode="numeric" pattern="[0-9]{0,9}" placeholder="by key" /></label>
-      ${original && html`<label class="check"><input type="checkbox" checked=${isSame} disabled=${!isText} onChange=${(event) => setSame(event.target.checked)} />
-        send unchanged ${!isText && '(binary, too long, or with a line break in a header, so it cannot be edited here)'}</label>`}
-      ${!isSame && html`
-        <label>Key <input name="key" defaultValue=${plain(old?.key) ?? ''} placeholder="none" /></label>
-        <label>Value <textarea name="value" rows="8">${plain(old?.value) ?? ''}</textarea></label>
-        <label class="check"><input type="checkbox" name="tombstone" defaultChecked=${old?.value === null} /> tombstone (null value)</label>
-        <label>Headers <textarea name="headers" rows="2" placeholder="name: value">${old?.headers.map(headerLine).join('\n')}</textarea></label>`}
-      <${Problem} text=${state.error} />
-      ${state.done && html`<p class="good" role="status">${state.done}</p>`}
-      <button class="main" disabled=${state.isBusy}>Send</button>
-    </form>
+  return html`<${ChangeDialog} title=${original ? 'Resend a record' : 'Produce a record'} path="records/write" verb="Send" done=${written}
+    isRepeatable ...${{ request, cluster, onClose }}>
+    <label>Topic <input name="topic" defaultValue=${topic} required /></label>
+    <label>Partition <input name="partition" inputmode="numeric" pattern="[0-9]{0,9}" placeholder="by key" /></label>
+    ${original && html`<label class="check"><input type="checkbox" checked=${isSame} disabled=${!isText} onInput=${(event) => setSame(event.target.checked)} />
+      send unchanged ${!isText && '(binary, too long, or with a line break in a header, so it cannot be edited here)'}</label>`}
+    ${!isSame && html`
+      <label>Key <input name="key" defaultValue=${plain(old?.key) ?? ''} placeholder="none" /></label>
+      <label>Value <textarea name="value" rows="8">${plain(old?.value) ?? ''}</textarea></label>
+      <label class="check"><input type="checkbox" name="tombstone" defaultChecked=${old?.value === null} /> tombstone (null value)</label>
+      <label class="check"><input type="checkbox" name="without_schema" /> send as text, even if the topic has a schema</label>
+      <label>Headers <textarea name="headers" rows="2" placeholder="name: value">${old?.headers.map(headerLine).join('\n')}</textarea></label>`}
   <//>`;
 }

@@ -1,9 +1,11 @@
 // The schema registry: subjects, their versions, and the difference between two versions.
 
 import { useState } from './hooks.mjs';
+import { query } from './address.js';
 import { counted, visible } from './format.js';
-import { Name, Pager, Pending, SearchBox, Step, operand, useFresh, usePaged, useStateFor } from './lists.js';
-import { Command, html, query } from './parts.js';
+import { Name, Pager, Pending, SearchBox, Step, operand, usePaged, useStateFor } from './lists.js';
+import { Command, html } from './parts.js';
+import { useApi } from './requests.js';
 
 const VERSIONS_PER_PAGE = 10;
 
@@ -12,26 +14,25 @@ const subjectLink = (name, fields) => `#/schemas/${encodeURIComponent(name)}${fi
 const Deleted = ({ when }) => when && html` <span class="pill">deleted</span>`;
 
 /** All subjects, those of a `topic`, or those that have the schema `id`. */
-export function SubjectList({ topic, id, near, cluster }) {
-  const [search, setSearch] = useState('');
+export function SubjectList({ topic, id, near, search = '', cluster }) {
   const [deleted, setDeleted] = useState(Boolean(id));
   const fields = { search, deleted, topic, id, near };
   // The cursor of each page after the first, up to the one that is shown.
   const [cursors, setCursors] = useStateFor(query(fields), []);
-  const { data, error, isStale } = useFresh(`subjects?${query({ ...fields, after: cursors.at(-1) })}`);
+  const { data, error, isLoading } = useApi(`subjects?${query({ ...fields, after: cursors.at(-1) })}`);
   const isWhole = !data?.next && cursors.length === 0;
   let none = topic ? html`No subject is named <code>${topic}-key</code>, <code>${topic}-value</code> or <code>${topic}-RECORD</code>.` : 'No subjects to show.';
   if (search || !isWhole) none = data?.next ? 'No match so far. The next page continues the search.' : 'No subject matches.';
   const words = ['schema', 'list', ...(deleted ? ['--deleted'] : []), ...operand(topic ? `${topic}-*` : `*${search}*`)];
   return html`
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
-      <${SearchBox} label="Search subjects" onSearch=${setSearch} />
+      <${SearchBox} label="Search subjects" search=${search} />
       <label><input type="checkbox" checked=${deleted} onChange=${(event) => setDeleted(event.target.checked)} />Show deleted subjects</label>
       ${data && html`<span class="right count">${counted(data.subjects.length, 'subject')}${!isWhole && ' on this page'}</span>`}
     </form>
     ${!data && html`<${Pending} error=${error} />`}
     ${data?.subjects.length === 0 && html`<p>${none}</p>`}
-    ${data?.subjects.length > 0 && html`<div class="scroll" aria-busy=${isStale}><table>
+    ${data?.subjects.length > 0 && html`<div class="scroll" aria-busy=${isLoading}><table>
       <thead><tr><th>Subject</th><th class="number">${id ? 'Version' : 'Latest version'}</th><th class="number">Schema ID</th><th class="wide">Compatibility</th></tr></thead>
       <tbody>${data.subjects.map((it) => html`<tr>
         <th scope="row"><a href=${subjectLink(it.subject, id && { version: it.version })}><${Name} of=${it.subject} /></a><${Deleted} when=${it.is_deleted} /></th>
@@ -41,20 +42,20 @@ export function SubjectList({ topic, id, near, cluster }) {
     ${data && !isWhole && html`<nav class="pager" aria-label="Pages of subjects">
       <${Step} go=${cursors.length > 0 && (() => setCursors(cursors.slice(0, -1)))}>Previous<//>
       <span role="status">Page ${cursors.length + 1}</span>
-      <${Step} go=${data.next && !isStale && (() => setCursors([...cursors, data.next]))}>Next<//>
+      <${Step} go=${data.next && !isLoading && (() => setCursors([...cursors, data.next]))}>Next<//>
     </nav>`}
     ${data && cluster?.user && !topic && html`<p role="note"><small>A topic's subjects are listed only if you have the ACL <code>describe</code> on that topic.</small></p>`}
     <${Command} cluster=${cluster} words=${id ? ['schema', 'show', '--id', id, ...(near ? operand(near) : [])] : words.filter((word) => word !== '**')} />`;
 }
 
-export const Subjects = ({ fields: { id, near }, cluster }) => html`
+export const Subjects = ({ fields: { id, near, search }, cluster }) => html`
   <h1>${id ? html`<a href="#/schemas">Schemas</a> / ID ${id}` : 'Schemas'}</h1>
-  <${SubjectList} key=${id} id=${id} near=${near} cluster=${cluster} />`;
+  <${SubjectList} key=${id} id=${id} near=${near} search=${search} cluster=${cluster} />`;
 
 const SIGNS = { added: '+', removed: '−' };
 
 /** A page of a schema's text or, with `isDiff`, of a difference. */
-function Text({ page, setSkip, isDiff, isStale }) {
+function Text({ page, setSkip, isDiff, isLoading }) {
   const span = isDiff ? 4 : 2;
   const line = ({ kind, text, old, new: now }) => {
     if (kind === 'heading') return html`<tr class="heading"><th colspan=${span} scope="colgroup">${text}</th></tr>`;
@@ -66,13 +67,13 @@ function Text({ page, setSkip, isDiff, isStale }) {
   };
   return html`
     <${Pager} page=${page} setSkip=${setSkip} noun="rows" />
-    <div class="card source" aria-busy=${isStale}><table><tbody>${page.rows.map(line)}</tbody></table></div>`;
+    <div class="card source" aria-busy=${isLoading}><table><tbody>${page.rows.map(line)}</tbody></table></div>`;
 }
 
 const VersionLink = ({ of }) => html`<a href=${subjectLink(of.subject, { version: of.version })}><${Name} of=${of.subject} />, version ${of.version}</a>`;
 
 function Version({ name, version, cluster }) {
-  const { data, error, isStale, setSkip } = usePaged('subject/version', { name, version });
+  const { data, error, isLoading, setSkip } = usePaged('subject/version', { name, version });
   if (!data) return html`<h2>Version ${version}</h2><${Pending} error=${error} />`;
   const reference = (it) => html`<div><code><${Name} of=${it.name} /></code> from <${VersionLink} of=${it} /></div>`;
   const referrer = (it) => html`<div><${VersionLink} of=${it} /><${Deleted} when=${it.is_deleted} /></div>`;
@@ -87,12 +88,12 @@ function Version({ name, version, cluster }) {
         ${data.has_more_referrers && html`<div>and others</div>`}
         ${cluster?.user && html`<div><small>among the subjects on which you have the ACL <code>describe</code></small></div>`}</dd>
     </dl>
-    <${Text} page=${data.text} setSkip=${setSkip} isStale=${isStale} />
+    <${Text} page=${data.text} setSkip=${setSkip} isLoading=${isLoading} />
     <${Command} cluster=${cluster} words=${['schema', 'show', '--id', String(data.id), ...operand(name)]} />`;
 }
 
 function Difference({ name, from, to }) {
-  const { data, error, isStale, setSkip } = usePaged('subject/diff', { name, from, to });
+  const { data, error, isLoading, setSkip } = usePaged('subject/diff', { name, from, to });
   let body = html`<${Pending} error=${error} />`;
   if (data?.text.total === 0) {
     body = html`<p>${data.is_identical ? 'These versions have the same schema.' : 'These versions differ only in their formatting.'}</p>`;
@@ -100,7 +101,7 @@ function Difference({ name, from, to }) {
     body = html`
       <p><span class="good">${counted(data.added, 'row')} added</span>, <span class="bad">${data.removed} removed</span></p>
       ${data.is_coarse && html`<p role="note">There are too many changes to match them line by line. Everything from the first change to the last is shown as replaced.</p>`}
-      <${Text} page=${data.text} setSkip=${setSkip} isStale=${isStale} isDiff />`;
+      <${Text} page=${data.text} setSkip=${setSkip} isLoading=${isLoading} isDiff />`;
   }
   return html`<h2>Changes from version ${from} to ${to}</h2>${body}`;
 }
@@ -148,7 +149,7 @@ function explain(level) {
 }
 
 export function Subject({ name, fields, cluster }) {
-  const { data, error } = useFresh(`subject?${query({ name })}`);
+  const { data, error } = useApi(`subject?${query({ name })}`);
   const title = html`<h1><a href="#/schemas">Schemas</a> / <${Name} of=${name} /></h1>`;
   if (!data) return html`${title}<${Pending} error=${error} />`;
   const latest = data.versions.findLast((it) => !it.is_deleted) ?? data.versions.at(-1);

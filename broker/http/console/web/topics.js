@@ -1,9 +1,12 @@
 // All topics. Ten thousand are quick: the page shows the first hundred that match, and asks for their figures only.
 
 import { useMemo, useRef, useState } from './hooks.mjs';
+import { query } from './address.js';
 import { CreateDialog } from './administer.js';
 import { ago, bytes, count, counted, setting } from './format.js';
-import { Command, Problem, html, query, useApi } from './parts.js';
+import { SearchBox } from './lists.js';
+import { Command, Status, html } from './parts.js';
+import { useApi } from './requests.js';
 
 const SHOWN_MAX = 100;
 
@@ -28,20 +31,20 @@ function useRates(figures) {
   }, [figures]);
 }
 
-export function Topics({ cluster }) {
-  const [text, setText] = useState('');
+export function Topics({ search = '', cluster }) {
   const [order, setOrder] = useState('name');
   const [hasInternal, setInternal] = useState(false);
   const [isCreating, setCreating] = useState(false);
-  const { data: topics, error, reload } = useApi('topics', 15000);
+  const polled = useApi('topics', 15000);
+  const { data: topics, reload } = polled;
   const matching = useMemo(() => {
-    const wanted = text.toLowerCase();
+    const wanted = search.toLowerCase();
     const matches = (topic) => (hasInternal || !topic.is_internal) && topic.name.toLowerCase().includes(wanted);
     return (topics ?? []).filter(matches).sort(ORDERS[order]);
-  }, [topics, text, order, hasInternal]);
+  }, [topics, search, order, hasInternal]);
   const shown = matching.slice(0, SHOWN_MAX);
   const names = shown.map((topic) => topic.name).join(',');
-  const { data: figures } = useApi(names && `topics/figures?${query({ topics: names })}`, 5000);
+  const { current: figures } = useApi(names && `topics/figures?${query({ topics: names })}`, 5000);
   const rates = useRates(figures);
   const head = (key, title, kind = 'number') => html`<th class=${kind} aria-sort=${order === key ? (key === 'name' ? 'ascending' : 'descending') : null}>
     <button type="button" onClick=${() => setOrder(key)}>${title}</button>
@@ -49,11 +52,11 @@ export function Topics({ cluster }) {
   return html`
     <div class="title">
       <h1>Topics</h1>
-      ${cluster?.access === 'admin' && html`<button type="button" onClick=${() => setCreating(true)}>Create topic…</button>`}
+      ${cluster?.offers.create_topic && html`<button type="button" onClick=${() => setCreating(true)}>Create topic…</button>`}
     </div>
-    <${Problem} text=${error} />
+    <${Status} of=${polled} />
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
-      <input type="search" placeholder="Search ( / )" aria-label="Search topics" value=${text} onInput=${(event) => setText(event.target.value)} />
+      <${SearchBox} label="Search topics" search=${search} />
       <label><input type="checkbox" checked=${hasInternal} onChange=${(event) => setInternal(event.target.checked)} />Show internal topics</label>
       <span class="right count">${topics ? counted(matching.length, 'topic') : 'Loading…'}</span>
     </form>
@@ -78,6 +81,6 @@ export function Topics({ cluster }) {
       })}</tbody>
     </table></div>
     ${matching.length > SHOWN_MAX && html`<p>Showing the first ${SHOWN_MAX} topics. Search by name to find others.</p>`}
-    <${Command} cluster=${cluster} words=${text ? ['topic', 'list', `*${text}*`] : ['topic', 'list']} />
+    <${Command} cluster=${cluster} words=${search ? ['topic', 'list', `*${search}*`] : ['topic', 'list']} />
     ${isCreating && html`<${CreateDialog} cluster=${cluster} onClose=${() => { setCreating(false); reload(); }} />`}`;
 }

@@ -124,8 +124,9 @@ impl Gate {
             Guarded::over(PROTOCOL, broker, caller).audit_denial(Operation::Describe, CLUSTER);
             return Err(HttpRejection(StatusCode::FORBIDDEN, why));
         }
-        let may = move |operation, kind, name: &str| {
-            caller.may_request(&access, operation, Resource::new(kind, name))
+        let may = move |operation, kind, name: Option<&str>| match name {
+            Some(name) => caller.may_request(&access, operation, Resource::new(kind, name)),
+            None => caller.may_some(&access, operation, kind),
         };
         Ok(Some(User::new(principal, may)))
     }

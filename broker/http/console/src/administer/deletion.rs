@@ -7,8 +7,9 @@ use tidemark_client::{AdminError, OffsetSpec};
 use tidemark_formats::topic_changes::late_backup;
 use tidemark_gateway::describe::known_offsets;
 
-use super::{CHANGE_TIMEOUT, Loaded};
+use super::Loaded;
 use crate::{
+    CHANGE_TIMEOUT,
     failure::{Failure, Outcome, respond},
     session::Session,
     write::parse,

@@ -1,10 +1,10 @@
-//! Reads offset ranges of partitions.
+//! Reads the committed records in offset ranges of partitions.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::StatusCode;
 use tidemark_client::{
-    Client, ConsumedRecord, ConsumerConfig, OutOfRange, Position, Transport,
+    Client, ConsumedRecord, ConsumerConfig, Isolation, OutOfRange, Position, Transport,
     protocol::{Offset, PartitionIndex},
 };
 use tidemark_formats::newest;
@@ -35,6 +35,7 @@ pub(super) async fn read(
     }
     let mut consumer = client.consumer(ConsumerConfig {
         transport: Transport::Fetch,
+        isolation: Isolation::ReadCommitted,
         fetch_wait: WAIT,
         prefetch_bytes: 1 << 20,
         // Retention may overtake the reader.
@@ -84,7 +85,8 @@ pub(crate) async fn read_one(
     let take = |it: Readable| found = Some(it.record).filter(|it| it.offset == offset);
     read(client, topic, &windows, &mut Decoding::Off, take).await?;
     found.ok_or_else(|| {
-        let message = format!("{topic}/{partition} has no record at offset {offset}");
-        Failure::new(StatusCode::NOT_FOUND, message)
+        Failure::not_found(format!(
+            "{topic}/{partition} has no committed record at offset {offset}"
+        ))
     })
 }

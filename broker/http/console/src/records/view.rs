@@ -53,37 +53,50 @@ impl RecordView {
     }
 }
 
-/// Which records a list has.
+/// Which records a list has. It agrees with the filters of `tidemark consume`, whose command the page shows.
 #[derive(Debug)]
 pub(super) struct Filter {
+    search: Option<Search>,
+    before_ms: Option<i64>,
+}
+
+impl Filter {
+    /// `None` without a text to search for or a time: then every record is listed.
+    pub(super) fn new(text: &str, field: &str, before_ms: Option<i64>) -> Option<Self> {
+        let is_any = !["key", "value", "headers"].contains(&field);
+        let is_in = |name| is_any || field == name;
+        let search = (!text.is_empty()).then(|| Search {
+            needle: Needle::new(text),
+            in_key: is_in("key"),
+            in_value: is_in("value"),
+            in_headers: is_in("headers"),
+        });
+        (search.is_some() || before_ms.is_some()).then_some(Self { search, before_ms })
+    }
+
+    pub(super) fn matches(&mut self, readable: &Readable) -> bool {
+        self.before_ms.is_none_or(|before_ms| readable.record.timestamp_ms < before_ms)
+            && self.search.as_mut().is_none_or(|search| search.matches(readable))
+    }
+}
+
+#[derive(Debug)]
+struct Search {
     needle: Needle,
     in_key: bool,
     in_value: bool,
     in_headers: bool,
 }
 
-impl Filter {
-    /// `None` without a text to search for: then every record is listed.
-    pub(super) fn new(text: &str, field: &str) -> Option<Self> {
-        let is_any = !["key", "value", "headers"].contains(&field);
-        let is_in = |name| is_any || field == name;
-        (!text.is_empty()).then(|| Self {
-            needle: Needle::new(text),
-            in_key: is_in("key"),
-            in_value: is_in("value"),
-            in_headers: is_in("headers"),
-        })
-    }
-
-    pub(super) fn matches(&mut self, Readable { record, key, value }: &Readable) -> bool {
+impl Search {
+    fn matches(&mut self, Readable { record, key, value }: &Readable) -> bool {
         let Self { needle, in_key, in_value, in_headers } = self;
         (*in_value && value.bytes(record.value.as_deref()).is_some_and(|value| needle.is_in(value)))
             || (*in_key && key.bytes(record.key.as_deref()).is_some_and(|key| needle.is_in(key)))
             || (*in_headers
                 && record.headers.iter().any(|header| {
-                    let value = header.value.as_deref();
-                    needle.is_in(header.key.as_ref())
-                        || value.is_some_and(|value| needle.is_in(value))
+                    let value = header.value.as_deref().unwrap_or_default();
+                    needle.is_in(&[header.key.as_bytes(), b"=", value].concat())
                 }))
     }
 }
