@@ -11,6 +11,10 @@ mod snapshot;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::{
+    import::{first_taken, import_one},
+    snapshot::Entry,
+};
 use crate::{
     exit::{CliError, Exit},
     session::Session,

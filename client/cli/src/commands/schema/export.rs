@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidemark_client::{Admin, ErrorCode};
 use tidemark_formats::{
-    confluent::{ConfigBody, SchemaBody, format_guid},
+    confluent::{ConfigBody, SchemaBody},
     listing::Listing,
 };
 use tidemark_protocol::{
@@ -14,7 +14,7 @@ use tidemark_protocol::{
     subject::{canonical, context_of, qualified},
 };
 
-use super::snapshot::Snapshot;
+use super::snapshot::{Entry, Snapshot};
 use crate::{
     exit::{CliError, Exit},
     format::output,
@@ -79,7 +79,8 @@ async fn all_versions(admin: &Admin) -> Result<Versions, CliError> {
                      contain it; export as a user whose ACLs allow it to describe that subject"
                 ));
             }
-            let bodies = entries.into_iter().map(|(it, schema)| body(it, schema)).collect();
+            let bodies =
+                entries.into_iter().map(|(it, schema)| Entry::new(it, schema).into()).collect();
             return Ok(Versions { bodies, is_complete: missing.is_empty() });
         }
         missing_before = missing;
@@ -112,13 +113,4 @@ async fn schema_of(
         Err(error) if error.code() == Some(ErrorCode::UnknownSchema) => Ok(None),
         outcome => Ok(Some(outcome?)),
     }
-}
-
-fn body(version: &SchemaVersion, schema: &StoredSchema) -> SchemaBody {
-    let StoredSchema { guid, definition, .. } = schema;
-    let mut body = SchemaBody::of(definition.clone());
-    (body.version, body.id) = (Some(version.version.into()), Some(version.id.into()));
-    (body.subject, body.guid) = (Some(version.subject.clone()), Some(format_guid(guid)));
-    body.deleted = version.is_deleted.then_some(true);
-    body
 }

@@ -1,7 +1,7 @@
 //! `tidemark schema import`: takes over another registry with its ids.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -13,7 +13,10 @@ use tidemark_protocol::{
     messages::{
         RegistryCall, RegistryResponse, SchemaImport, SchemaKey, SchemaVersion, SettingsChange,
     },
-    subject::{self, context_of, qualified},
+    subject::{
+        self, context_of, qualified,
+        transfer::{self, VersionKey},
+    },
 };
 
 use super::{
@@ -118,29 +121,28 @@ pub(super) async fn run(
 }
 
 async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Imported, CliError> {
-    let (mut report, mut left, status) = (omissions(&snapshot), Vec::new(), Status::new());
+    let (mut report, mut entries, status) = (omissions(&snapshot), Vec::new(), Status::new());
     let Snapshot { mut max_ids, settings, versions, .. } = snapshot;
     for body in versions {
         let mut entry = Entry::try_from(body).map_err(CliError::error)?;
         let max_id = max_ids.entry(context_of(&entry.version.subject).to_owned()).or_default();
         *max_id = entry.version.id.max(*max_id);
         entry.version.subject = qualified(context, &entry.version.subject);
-        left.push(entry);
+        entries.push(entry);
     }
     report.subjects =
-        left.iter().map(|it| &it.version.subject).collect::<BTreeSet<_>>().len() as u64;
-    require_free_ids(admin, &left).await?;
+        entries.iter().map(|it| &it.version.subject).collect::<BTreeSet<_>>().len() as u64;
+    require_free_ids(admin, &entries).await?;
     // First, so that no registration takes one of the ids meanwhile.
     for (its, max_id) in max_ids {
         admin
             .registry(RegistryCall::ReserveIds { context: qualified(context, &its), max_id })
             .await?;
     }
-    let total = left.len();
-    while !left.is_empty() {
-        let stage = next_stage(&mut left);
+    let total = entries.len();
+    for stage in stages(&entries) {
         let importing =
-            stream::iter(&stage).map(async |entry| (entry, import_one(admin, entry).await));
+            stream::iter(stage).map(async |entry| (entry, import_one(admin, entry).await));
         let mut importing = importing.buffered(IMPORTS_IN_FLIGHT);
         while let Some((Entry { version, .. }, outcome)) = importing.next().await {
             let describe = |why| format!("{} version {}: {why}", version.subject, version.version);
@@ -190,6 +192,20 @@ fn omissions(snapshot: &Snapshot) -> Imported {
 
 /// Records with an id that is taken would be decoded with the wrong schema, so nothing is imported then.
 async fn require_free_ids(admin: &Admin, entries: &[Entry]) -> Result<(), CliError> {
+    let Some(SchemaVersion { subject, id, .. }) = first_taken(admin, entries).await? else {
+        return Ok(());
+    };
+    let message =
+        format!("nothing was imported: id {id} of {subject} belongs to another schema here");
+    Err(CliError::error(message)
+        .with_hint("add --context NAME to import into a separate space of ids"))
+}
+
+/// The first version whose id belongs to another schema in this cluster.
+pub(crate) async fn first_taken<'a>(
+    admin: &Admin,
+    entries: &'a [Entry],
+) -> Result<Option<&'a SchemaVersion>, AdminError> {
     let used = admin.registry(RegistryCall::Contexts).await?.contexts;
     let may_be_taken = entries.iter().filter(|Entry { version, .. }| {
         used.iter().any(|(it, max_id)| it == context_of(&version.subject) && version.id <= *max_id)
@@ -199,44 +215,35 @@ async fn require_free_ids(admin: &Admin, entries: &[Entry]) -> Result<(), CliErr
         (entry, admin.schema(SchemaKey::Id(*id), context_of(subject)).await)
     });
     let mut reading = reading.buffered(IMPORTS_IN_FLIGHT);
-    while let Some((Entry { version, definition, .. }, found)) = reading.next().await {
+    while let Some((entry, found)) = reading.next().await {
         match found {
             Ok(stored)
-                if stored.id.context == context_of(&version.subject)
-                    && stored.definition.text != definition.text =>
+                if stored.id.context == context_of(&entry.version.subject)
+                    && entry.differs_from(&stored) =>
             {
-                let message = format!(
-                    "nothing was imported: id {} of {} belongs to another schema here",
-                    version.id, version.subject
-                );
-                return Err(CliError::error(message)
-                    .with_hint("add --context NAME to import into a separate space of ids"));
+                return Ok(Some(&entry.version));
             }
-            Err(error) if error.code() != Some(ErrorCode::UnknownSchema) => {
-                return Err(error.into());
-            }
+            Err(error) if error.code() != Some(ErrorCode::UnknownSchema) => return Err(error),
             _ => {}
         }
     }
-    Ok(())
+    Ok(None)
 }
 
-/// Takes out the versions that have no reference to another one that is left.
-fn next_stage(left: &mut Vec<Entry>) -> Vec<Entry> {
-    let waiting: BTreeSet<_> =
-        left.iter().map(|it| (it.version.subject.clone(), it.version.version)).collect();
-    let is_ready = |entry: &mut Entry| {
-        let context = context_of(&entry.version.subject);
-        let mut references = entry.definition.references.iter();
-        references.all(|it| !waiting.contains(&(qualified(context, &it.subject), it.version)))
-    };
-    let stage: Vec<_> = left.extract_if(.., is_ready).collect();
-    // Versions with circular references are all refused.
-    if stage.is_empty() { std::mem::take(left) } else { stage }
+/// Divides the versions so that a stage has references only to earlier ones.
+fn stages(entries: &[Entry]) -> Vec<Vec<&Entry>> {
+    // A source can list a version twice, and the import then reports it.
+    let mut by_key: BTreeMap<VersionKey, Vec<&Entry>> = BTreeMap::new();
+    for entry in entries {
+        by_key.entry(entry.key()).or_default().push(entry);
+    }
+    let references = |key: &VersionKey| by_key[key].iter().flat_map(|it| it.references()).collect();
+    let stages = transfer::stages(by_key.keys().collect(), references).into_iter();
+    stages.map(|keys| keys.into_iter().flat_map(|key| &by_key[key]).copied().collect()).collect()
 }
 
 /// The inner error says why the version was not imported. Reads it back by its id.
-async fn import_one(
+pub(crate) async fn import_one(
     admin: &Admin,
     entry: &Entry,
 ) -> Result<Result<RegistryResponse, String>, AdminError> {

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidemark_formats::confluent::{ConfigBody, SchemaBody};
-use tidemark_protocol::messages::{SchemaDefinition, SchemaVersion};
+use tidemark_formats::confluent::{ConfigBody, SchemaBody, format_guid};
+use tidemark_protocol::{
+    messages::{SchemaDefinition, SchemaVersion, StoredSchema},
+    subject::{context_of, qualified, transfer::VersionKey},
+};
 
 const FORMAT: &str = "tidemark/schemas/1";
 
@@ -22,8 +25,10 @@ pub(super) struct Snapshot {
 }
 
 /// A version with its schema.
-pub(super) struct Entry {
-    pub(super) version: SchemaVersion,
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "SchemaBody", into = "SchemaBody")]
+pub(crate) struct Entry {
+    pub(crate) version: SchemaVersion,
     pub(super) definition: SchemaDefinition,
     pub(super) guid: Option<[u8; 16]>,
 }
@@ -43,6 +48,46 @@ impl Snapshot {
             ));
         }
         Ok(snapshot)
+    }
+}
+
+impl Entry {
+    pub(crate) fn new(version: &SchemaVersion, schema: &StoredSchema) -> Self {
+        Self {
+            version: version.clone(),
+            definition: schema.definition.clone(),
+            guid: Some(schema.guid),
+        }
+    }
+
+    pub(crate) fn key(&self) -> VersionKey {
+        (self.version.subject.clone(), self.version.version)
+    }
+
+    pub(crate) fn references(&self) -> Vec<VersionKey> {
+        let context = context_of(&self.version.subject);
+        let references = self.definition.references.iter();
+        references.map(|it| (qualified(context, &it.subject), it.version)).collect()
+    }
+
+    /// Whether `stored` is another schema. Registries spell references differently, so a difference beside
+    /// the text counts only if the GUIDs differ too.
+    pub(super) fn differs_from(&self, stored: &StoredSchema) -> bool {
+        let has_other_guid = self.guid.is_some_and(|guid| guid != stored.guid);
+        self.definition.text != stored.definition.text
+            || (has_other_guid && self.definition != stored.definition)
+    }
+}
+
+impl From<Entry> for SchemaBody {
+    fn from(Entry { version, definition, guid }: Entry) -> Self {
+        let mut body = Self::of(definition);
+        body.subject = Some(version.subject);
+        body.version = Some(version.version.into());
+        body.id = Some(version.id.into());
+        body.guid = guid.as_ref().map(format_guid);
+        body.deleted = version.is_deleted.then_some(true);
+        body
     }
 }
 

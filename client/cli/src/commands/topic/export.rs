@@ -5,6 +5,7 @@ mod offline;
 use std::{
     fs::{File, OpenOptions},
     io::{self, BufReader, BufWriter, Seek as _, SeekFrom, Write},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     time::Instant,
 };
@@ -13,13 +14,12 @@ use clap::Args;
 use tidemark_client::Client;
 use tidemark_protocol::{Offset, limits::TOPIC_PARTITIONS_MAX};
 
-use super::{
-    copy,
-    transfer::{
-        Portion, Transferred,
-        archive::{ArchiveError, Reader, Title, Writer},
-        origin::Origin,
-    },
+use super::transfer::{
+    Item, Omission, Transferred, Without,
+    archive::{ArchiveError, Reader, Title, Writer},
+    origin::Origin,
+    schemas,
+    source::Source,
 };
 use crate::{
     exit::{CliError, Exit},
@@ -32,11 +32,12 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// Export a topic to a file for `topic import`
 ///
-/// The file contains the topic's settings and its current records, in the broker's storage format.
-/// If the export is interrupted, run the same command to resume.
+/// The file contains the topic's settings, its schemas and its current records, in the broker's storage
+/// format. If the export is interrupted, run the same command to resume. It exits with 7 if it had to
+/// leave anything out, such as records that were deleted before it could read them.
 ///
 /// With --data-dir, the records come from the files of a stopped broker, and no cluster is needed.
-/// Such an export has no topic settings. It exits with 7 if it had to leave anything out.
+/// Such an export has no topic settings and no schemas.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -60,11 +61,18 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "COUNT", requires = "data_dir",
         value_parser = clap::value_parser!(u32).range(1..=i64::from(TOPIC_PARTITIONS_MAX)))]
     partitions: Option<u32>,
+
+    #[command(flatten)]
+    without: Without,
 }
 
 impl ExportArgs {
     fn is_stdout(&self) -> bool {
         self.file == Path::new("-")
+    }
+
+    fn resumes(&self) -> bool {
+        !self.is_stdout() && self.file.exists()
     }
 
     fn unwritable(&self, error: &io::Error) -> CliError {
@@ -82,6 +90,8 @@ struct OpenExport {
     writer: Writer<Box<dyn Write>>,
     title: Title,
     positions: Vec<Offset>,
+    /// Those that the file has.
+    omissions: Vec<Omission>,
     resumed: bool,
 }
 
@@ -91,10 +101,10 @@ impl OpenExport {
         let unwritable = |error: io::Error| args.unwritable(&error);
         if args.is_stdout() {
             begin(Box::new(io::stdout()), title).map_err(unwritable)
-        } else if args.file.exists() {
+        } else if args.resumes() {
             resume(&args.file, &title, origin)
         } else {
-            let file = File::create(&args.file).map_err(unwritable)?;
+            let file = create(&args.file).map_err(unwritable)?;
             begin(Box::new(file), title).map_err(unwritable)
         }
     }
@@ -102,13 +112,20 @@ impl OpenExport {
     fn empty_report(&self, args: &ExportArgs) -> Transferred {
         let file = args.file.display().to_string();
         let report = Transferred::new("exported", &args.topic, &file, self.positions.len());
-        Transferred { resumed: self.resumed, ..report }
+        let omitted = self.omissions.iter().map(Omission::to_string).collect();
+        Transferred { resumed: self.resumed, omitted, ..report }
     }
 
-    fn add(&mut self, portion: &Portion, report: &mut Transferred) -> io::Result<()> {
-        report.records += u64::from(portion.batch.header.record_count);
-        report.bytes += portion.batch.bytes().len() as u64;
-        self.writer.add(portion)
+    fn add(&mut self, item: &Item, report: &mut Transferred) -> io::Result<()> {
+        match item {
+            Item::Portion(portion) => {
+                report.records += u64::from(portion.batch.header.record_count);
+                report.bytes += portion.batch.bytes().len() as u64;
+            }
+            Item::Omission(omission) if self.omissions.contains(omission) => return Ok(()),
+            Item::Omission(omission) => report.omitted.push(omission.to_string()),
+        }
+        self.writer.add(item)
     }
 }
 
@@ -117,18 +134,26 @@ pub(super) async fn run(session: &Session, args: ExportArgs) -> Result<Exit, Cli
         return offline::run(session, &args, data_dir);
     }
     let client = session.client().await?;
-    let origin = copy::describe(&client, &args.topic).await?;
-    let id = format!("{}@{}", origin.id, session::now_ms());
-    let title = Title::new(&args.topic, id, origin.settings, origin.partitions);
-    let begun = OpenExport::open(&args, title, &origin.id)?;
-    let mut report = begun.empty_report(&args);
-    let exit = write(&client, &args, begun, &mut report).await?;
-    if exit == Exit::Success {
-        conclude(session, &args, &report)?;
-    } else {
-        output::note("interrupted; run the same command to resume");
+    let source = Source::describe(&client, &args.topic).await?;
+    let id = format!("{}@{}", source.id, session::now_ms());
+    let settings = source.required_settings(args.without)?;
+    let mut title = Title::new(&args.topic, id, settings, source.partitions.clone());
+    if !args.without.schemas && !args.resumes() {
+        title.schemas = Some(schemas::read(&client, &args.topic, source.partitions).await?);
     }
-    Ok(exit)
+    let begun = OpenExport::open(&args, title, &source.id)?;
+    let mut report = begun.empty_report(&args);
+    if let Some(exit) = write(&client, &args, begun, &mut report).await? {
+        output::note("interrupted; run the same command to resume");
+        return Ok(exit);
+    }
+    conclude(session, &args, &report)?;
+    Ok(report.verdict())
+}
+
+/// Creates an export file that other users cannot read.
+pub(super) fn create(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o660).open(path)
 }
 
 /// Makes a complete file durable, and prints the report.
@@ -145,7 +170,8 @@ fn conclude(session: &Session, args: &ExportArgs, report: &Transferred) -> Resul
 fn begin(out: Box<dyn Write>, title: Title) -> io::Result<OpenExport> {
     let out: Box<dyn Write> = Box::new(BufWriter::with_capacity(BUFFER_BYTES, out));
     let positions = title.partitions.iter().map(|(start, _)| *start).collect();
-    Ok(OpenExport { writer: Writer::begin(out, &title)?, title, positions, resumed: false })
+    let writer = Writer::begin(out, &title)?;
+    Ok(OpenExport { writer, title, positions, omissions: Vec::new(), resumed: false })
 }
 
 /// Goes on with a file that an earlier run left incomplete.
@@ -164,9 +190,17 @@ fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<OpenExport, CliEr
         return Err(taken("contains an export of another topic"));
     }
     let mut positions: Vec<_> = reader.title.partitions.iter().map(|(start, _)| *start).collect();
+    let mut omissions = Vec::new();
     loop {
         match reader.next() {
-            Ok(Some(it)) => positions[it.partition as usize] = it.batch.header.next_offset(),
+            Ok(Some(item)) => {
+                if let Some((partition, next)) = item.progress() {
+                    positions[partition as usize] = next;
+                }
+                if let Item::Omission(omission) = item {
+                    omissions.push(omission);
+                }
+            }
             Ok(None) => return Err(taken("already contains a complete export")),
             Err(ArchiveError::Io(error)) => {
                 return Err(CliError::error(format!("cannot read {shown}: {error}")));
@@ -174,20 +208,24 @@ fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<OpenExport, CliEr
             Err(_end) => break,
         }
     }
+    if !reader.title.has_current_format() {
+        return Err(taken("was begun by an earlier release, which did not export schemas"));
+    }
     let mut file = OpenOptions::new().write(true).open(path).map_err(failed)?;
     file.set_len(reader.at).map_err(failed)?;
     file.seek(SeekFrom::End(0)).map_err(failed)?;
     let out: Box<dyn Write> = Box::new(BufWriter::with_capacity(BUFFER_BYTES, file));
     let writer = Writer::resume(out, reader.batches);
-    Ok(OpenExport { writer, title: reader.title, positions, resumed: true })
+    Ok(OpenExport { writer, title: reader.title, positions, omissions, resumed: true })
 }
 
+/// Returns the exit code if a signal stopped it.
 async fn write(
     client: &Client,
     args: &ExportArgs,
     mut begun: OpenExport,
     report: &mut Transferred,
-) -> Result<Exit, CliError> {
+) -> Result<Option<Exit>, CliError> {
     let failed = |error: io::Error| args.interrupted(&error);
     let began = Instant::now();
     let ranges = begun.positions.iter().zip(&begun.title.partitions);
@@ -198,21 +236,18 @@ async fn write(
     let mut progress = Progress::new(Some(total));
     let mut stop = Stop::new()?;
     loop {
-        let portions = tokio::select! {
-            portions = origin.next() => portions?,
-            exit = stop.next() => {
-                // What is in the buffer is written when it is dropped.
-                return Ok(exit);
-            }
+        let items = tokio::select! {
+            items = origin.next() => items?,
+            // What is in the buffer is written when it is dropped.
+            exit = stop.next() => return Ok(Some(exit)),
         };
-        let Some(portions) = portions else { break };
-        for portion in portions {
-            begun.add(&portion, report).map_err(failed)?;
+        let Some(items) = items else { break };
+        for item in items {
+            begun.add(&item, report).map_err(failed)?;
         }
         progress.update(report.records, report.records, report.bytes);
     }
     begun.writer.end().map_err(failed)?;
-    copy::tell_lost(origin.lost);
     report.end(began);
-    Ok(Exit::Success)
+    Ok(None)
 }

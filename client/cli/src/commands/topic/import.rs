@@ -8,14 +8,17 @@ use std::{
 };
 
 use clap::Args;
+use tidemark_client::Client;
+use tidemark_protocol::{messages::TopicSettings, subject::transfer::Renaming};
 use tokio::sync::mpsc;
 
 use super::{
     copy::NewTopicArgs,
     transfer::{
-        Portion, Transferred,
-        archive::{ArchiveError, Reader},
+        Item, Transferred,
+        archive::{ArchiveError, Reader, Title},
         fill::{Filler, Plan},
+        schemas::{self, AssignedIds},
     },
 };
 use crate::{
@@ -31,9 +34,12 @@ const BATCHES_QUEUED_MAX: usize = 16;
 
 /// Create a topic from a file written by `topic export`
 ///
-/// The new topic has the settings, partitions, keys, headers and timestamps of the exported one. If
-/// the import is interrupted, run the same command to resume without duplicates. Nothing else may
-/// write to the topic until the import completes.
+/// The new topic has the settings, schemas, partitions, keys, headers and timestamps of the exported
+/// one. If the import is interrupted, run the same command to resume without duplicates. Nothing else
+/// may write to the topic until the import completes.
+///
+/// Replication and placement follow this cluster's defaults. Schemas keep their ids, and nothing is
+/// imported if one of them means another schema here. It exits with 7 if the export lacks records.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -63,28 +69,34 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> Result<Exit, Cli
         _ => error,
     })?;
     let title = reader.title.clone();
+    let without = args.new.without;
     let plan = Plan {
         topic: args.topic.unwrap_or_else(|| title.topic.clone()),
-        origin: title.id,
+        origin: title.id.clone(),
         partitions: title.partitions.clone(),
-        settings: title.settings,
+        settings: if without.settings { TopicSettings::new() } else { title.settings.clone() },
         chosen,
         replication_factor: args.new.replication_factor,
     };
     let client = session.client().await?;
     let mut report = Transferred::new("imported", &file, &plan.topic, plan.partitions.len());
-    let mut filler = Filler::open(&client, plan).await?;
+    let mut filler = Filler::prepare(&client, plan).await?;
     report.resumed = filler.is_resumed();
+    let forbidden = if without.schemas {
+        AssignedIds::default()
+    } else {
+        import_schemas(&client, &title, &report.to).await?
+    };
     let began = Instant::now();
     let total = title.partitions.iter().map(|(start, end)| end.saturating_sub(*start)).sum();
-    let outcome = fill(&mut filler, read(reader), total).await;
+    let outcome = fill(&mut filler, read(reader, forbidden), total, &mut report).await;
     (report.records, report.bytes) = (filler.records, filler.bytes);
     report.end(began);
     match outcome {
         Ok(None) => {
             filler.finish().await?;
             session.output.print(&report)?;
-            Ok(Exit::Success)
+            Ok(report.verdict())
         }
         Ok(Some(exit)) => {
             filler.save().await?;
@@ -101,6 +113,23 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> Result<Exit, Cli
         }
         Err(Failure::Cluster(error)) => Err(error),
     }
+}
+
+/// Returns the ids that the records may not name, because the file has no schemas to compare.
+async fn import_schemas(
+    client: &Client,
+    title: &Title,
+    topic: &str,
+) -> Result<AssignedIds, CliError> {
+    let admin = client.admin();
+    match &title.schemas {
+        Some(entries) => {
+            schemas::register(&admin, entries, Renaming { from: &title.topic, to: topic }).await?;
+        }
+        None if title.is_from(&client.cluster_id()) => {}
+        None => return AssignedIds::of(&admin).await,
+    }
+    Ok(AssignedIds::default())
 }
 
 /// Why the import stopped.
@@ -135,10 +164,17 @@ fn open(path: &Path) -> Result<Reader<Box<dyn BufRead + Send>>, CliError> {
 /// Reads the file on a thread of its own. The queue ends at the end of the file, or after an error.
 fn read(
     mut reader: Reader<Box<dyn BufRead + Send>>,
-) -> mpsc::Receiver<Result<Portion, ArchiveError>> {
+    forbidden: AssignedIds,
+) -> mpsc::Receiver<Result<Item, Failure>> {
     let (sender, receiver) = mpsc::channel(BATCHES_QUEUED_MAX);
     std::thread::spawn(move || {
         while let Some(next) = reader.next().transpose() {
+            let next = next.map_err(Failure::File).and_then(|item| {
+                if let Item::Portion(portion) = &item {
+                    forbidden.check(portion)?;
+                }
+                Ok(item)
+            });
             let is_last = next.is_err();
             if sender.blocking_send(next).is_err() || is_last {
                 return;
@@ -151,18 +187,28 @@ fn read(
 /// Returns the exit code if a signal stopped it.
 async fn fill(
     filler: &mut Filler,
-    mut portions: mpsc::Receiver<Result<Portion, ArchiveError>>,
+    mut items: mpsc::Receiver<Result<Item, Failure>>,
     total: u64,
+    report: &mut Transferred,
 ) -> Result<Option<Exit>, Failure> {
+    // If the first batch is refused, no topic is created.
+    let mut next = match items.recv().await {
+        Some(Err(refused @ Failure::Cluster(_))) => return Err(refused),
+        first => first,
+    };
+    filler.begin().await?;
     let mut progress = Progress::new(Some(total));
     let mut stop = Stop::new()?;
-    loop {
-        let portion = tokio::select! {
-            portion = portions.recv() => portion,
+    while let Some(item) = next {
+        match item? {
+            Item::Portion(portion) => filler.add(&portion).await?,
+            Item::Omission(omission) => report.omitted.push(format!("in the export, {omission}")),
+        }
+        progress.update(filler.records, filler.records, filler.bytes);
+        next = tokio::select! {
+            item = items.recv() => item,
             exit = stop.next() => return Ok(Some(exit)),
         };
-        let Some(portion) = portion else { return Ok(None) };
-        filler.add(&portion.map_err(Failure::File)?).await?;
-        progress.update(filler.records, filler.records, filler.bytes);
     }
+    Ok(None)
 }

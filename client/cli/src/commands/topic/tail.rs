@@ -1,24 +1,23 @@
 //! Saves the newest records of a topic that is about to be deleted, in the format of `topic export`.
 
 use std::{
-    fs::{self, File},
+    fs::{self, DirBuilder, File},
     io::{self, BufReader, BufWriter},
+    os::unix::fs::DirBuilderExt as _,
     path::Path,
     time::{Duration, Instant},
 };
 
 use tidemark_client::Client;
-use tidemark_protocol::{Offset, PartitionIndex};
+use tidemark_protocol::{Offset, PartitionIndex, messages::TopicSettings};
 
-use super::{
-    copy,
-    transfer::{
-        Portion,
-        archive::{Reader, Title, Writer},
-        origin::Origin,
-    },
+use super::transfer::{
+    Item, Portion,
+    archive::{Reader, Title, Writer},
+    origin::Origin,
+    source::Source,
 };
-use crate::{exit::CliError, session};
+use crate::{exit::CliError, format::output, session};
 
 /// How long no record may arrive, as when a transaction stays open.
 const STALL_TIMEOUT: Duration = Duration::from_mins(2);
@@ -32,9 +31,13 @@ pub(crate) struct Tail<'a> {
 impl<'a> Tail<'a> {
     /// At first it is the whole topic.
     pub(crate) async fn of(client: &'a Client, topic: &str) -> Result<Self, CliError> {
-        let origin = copy::describe(client, topic).await?;
-        let id = format!("{}@{}", origin.id, session::now_ms());
-        Ok(Self { client, title: Title::new(topic, id, origin.settings, origin.partitions) })
+        let source = Source::describe(client, topic).await?;
+        let id = format!("{}@{}", source.id, session::now_ms());
+        let settings = source.settings.unwrap_or_else(|| {
+            output::note(format_args!("note: not authorized to save the settings of `{topic}`"));
+            TopicSettings::new()
+        });
+        Ok(Self { client, title: Title::new(topic, id, settings, source.partitions) })
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionIndex> + use<> {
@@ -50,7 +53,8 @@ impl<'a> Tail<'a> {
     ) -> Result<(), CliError> {
         let (start, end) = self.title.partitions[partition as usize];
         let (from, mut records) = (offset.clamp(start, end), 0);
-        let count = |Portion { batch, from, .. }: &Portion| {
+        let count = |item: &Item| {
+            let Item::Portion(Portion { batch, from, .. }) = item else { return Ok(()) };
             let skipped = from.saturating_sub(batch.header.base_offset);
             records += u64::from(batch.header.record_count).saturating_sub(skipped);
             Ok(())
@@ -68,12 +72,16 @@ impl<'a> Tail<'a> {
             |error: io::Error| CliError::error(format!("cannot write {}: {error}", path.display()));
         let (dir, partial) =
             (path.parent().unwrap_or(Path::new(".")), path.with_extension("partial"));
-        fs::create_dir_all(dir).map_err(failed)?;
-        let (file, mut records) = (File::create(&partial).map_err(failed)?, 0);
+        DirBuilder::new().recursive(true).mode(0o770).create(dir).map_err(failed)?;
+        let file = super::export::create(&partial).map_err(failed)?;
+        let mut records = 0;
         let mut writer = Writer::begin(BufWriter::new(&file), &self.title).map_err(failed)?;
-        let add = |portion: &Portion| {
-            records += u64::from(portion.batch.header.record_count);
-            writer.add(portion).map_err(failed)
+        let add = |item: &Item| {
+            match item {
+                Item::Portion(portion) => records += u64::from(portion.batch.header.record_count),
+                Item::Omission(omission) => output::note(format_args!("warning: {omission}")),
+            }
+            writer.add(item).map_err(failed)
         };
         self.read((0..).zip(self.title.partitions.iter().copied()), add).await?;
         let written = writer.end().and_then(|_| file.sync_all());
@@ -91,21 +99,20 @@ impl<'a> Tail<'a> {
     async fn read(
         &self,
         ranges: impl Iterator<Item = (PartitionIndex, (Offset, Offset))>,
-        mut take: impl FnMut(&Portion) -> Result<(), CliError>,
+        mut take: impl FnMut(&Item) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let topic = &self.title.topic;
         let (mut origin, mut progressed_at) =
             (Origin::open(self.client, topic, ranges).await?, Instant::now());
-        while let Some(portions) = origin.next().await? {
-            if !portions.is_empty() {
+        while let Some(items) = origin.next().await? {
+            if !items.is_empty() {
                 progressed_at = Instant::now();
             } else if progressed_at.elapsed() > STALL_TIMEOUT {
                 return Err(CliError::error(format!("cannot export {topic}: no record arrives"))
                     .with_hint("see `tidemark txn hanging` and `tidemark cluster health`"));
             }
-            portions.iter().try_for_each(&mut take)?;
+            items.iter().try_for_each(&mut take)?;
         }
-        copy::tell_lost(origin.lost);
         Ok(())
     }
 
@@ -117,8 +124,10 @@ impl<'a> Tail<'a> {
             return Err(io::Error::other("it has another title"));
         }
         let mut records = 0;
-        while let Some(portion) = reader.next().map_err(io::Error::other)? {
-            records += u64::from(portion.batch.header.record_count);
+        while let Some(item) = reader.next().map_err(io::Error::other)? {
+            if let Item::Portion(portion) = item {
+                records += u64::from(portion.batch.header.record_count);
+            }
         }
         Ok(records)
     }

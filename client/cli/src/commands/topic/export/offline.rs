@@ -11,7 +11,7 @@ use tidemark_storage::{DiskError, OpenError, StoppedDataDir, StoppedLog, StoredT
 use super::{ExportArgs, OpenExport, conclude};
 use crate::{
     commands::topic::transfer::{
-        Portion, Transferred,
+        Item, Omission, Portion, Transferred,
         archive::Title,
         stored::{Omitted, read_committed},
     },
@@ -47,17 +47,16 @@ pub(super) fn run(session: &Session, args: &ExportArgs, root: &Path) -> Result<E
             .with_hint("choose another file, or delete that one first"));
     }
     let mut report = export.empty_report(args);
-    write(export, logs, &mut report, &mut warnings).map_err(|error| args.interrupted(&error))?;
+    write(export, logs, &mut report, warnings).map_err(|error| args.interrupted(&error))?;
     report.end(began);
 
-    for warning in &warnings {
-        output::note(format_args!("warning: {warning}"));
-    }
     output::note(
         "note: if the topic was replicated, the last records of a partition may be uncommitted, \
          and an out-of-sync replica lacks the newest ones",
     );
-    output::note("note: the export has no topic settings; pass them to `topic import` with --set");
+    output::note(
+        "note: the export has no topic settings or schemas; pass the settings to `topic import` with --set",
+    );
     if args.partitions.is_none() {
         output::note(format_args!(
             "note: assuming that the topic has {}; if it has more, this broker did not hold them \
@@ -66,7 +65,7 @@ pub(super) fn run(session: &Session, args: &ExportArgs, root: &Path) -> Result<E
         ));
     }
     conclude(session, args, &report)?;
-    Ok(if warnings.is_empty() { Exit::Success } else { Exit::Partial })
+    Ok(report.verdict())
 }
 
 fn unopened(root: &Path, error: &OpenError) -> CliError {
@@ -140,7 +139,7 @@ fn write(
     mut export: OpenExport,
     logs: Vec<Option<StoppedLog>>,
     report: &mut Transferred,
-    warnings: &mut Vec<String>,
+    mut warnings: Vec<String>,
 ) -> io::Result<()> {
     let total = export.title.partitions.iter().map(|(start, end)| end - start).sum();
     let mut progress = Progress::new(Some(total));
@@ -150,12 +149,15 @@ fn write(
         let omitted = read_committed(&log, |batch| {
             if batch.header.next_offset() > position {
                 let from = batch.header.base_offset.max(position);
-                export.add(&Portion { partition, from, batch }, report)?;
+                export.add(&Item::Portion(Portion { partition, from, batch }), report)?;
                 progress.update(report.records, report.records, report.bytes);
             }
             Ok::<_, io::Error>(())
         })?;
         warnings.extend(losses(partition, &log, &omitted));
+    }
+    for warning in warnings {
+        export.add(&Item::Omission(Omission::Unsalvaged(warning)), report)?;
     }
     export.writer.end().map(drop)
 }

@@ -1,10 +1,13 @@
 //! The export file format: a description of the topic, then its batches as the broker stores them.
 //!
-//! The file starts with a line of JSON, so `head -1` identifies it. Each batch is preceded by a
-//! 20-byte header: batch length, partition, first included offset and a CRC-32C, all big-endian.
-//! The CRC covers the other 16 header bytes and the first 21 bytes of the batch, which the batch's
-//! own CRC excludes. The file ends with a header of length 0 whose offset field holds the batch
-//! count. An export without this trailer is incomplete.
+//! The file starts with a line of JSON, so `head -1` identifies it, and the CRC-32C of that line. Each
+//! batch is preceded by a 20-byte header: batch length, partition, first included offset and a CRC-32C,
+//! all big-endian. The CRC covers the other 16 header bytes and the first 21 bytes of the batch, which
+//! the batch's own CRC excludes. A header with the partition 2^32 - 1 precedes an [`Omission`] in JSON
+//! instead, and its CRC covers all of that. The file ends with a header of length 0 whose offset field
+//! holds the number of other headers. An export without this trailer is incomplete.
+//!
+//! Version 1 has no schemas, no omissions, and no CRC of the first line.
 
 use std::{
     io::{self, BufRead, Read, Write},
@@ -15,24 +18,30 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     Offset, PartitionIndex,
-    batch::{Batch, BatchHeader, crc32c},
+    batch::{Batch, crc32c},
     limits::BATCH_BYTES_MAX,
     messages::TopicSettings,
 };
 
-use super::Portion;
+use super::{Item, Omission, Portion};
+use crate::commands::schema::Entry;
 
-const SCHEMA: &str = "tidemark/topic.export/1";
+const FORMAT_PREFIX: &str = "tidemark/topic.export/";
+const FORMAT_1: &str = "tidemark/topic.export/1";
+const FORMAT: &str = "tidemark/topic.export/2";
+/// Stands for the partition in the header of an omission.
+const OMISSION: PartitionIndex = PartitionIndex::MAX;
 const HEAD_BYTES: usize = 20;
 /// Bytes at the beginning of a batch that its own CRC does not cover.
 const UNCOVERED_BYTES: usize = 21;
-/// Longest first line: a hundred thousand partitions fit.
-const TITLE_BYTES_MAX: u64 = 16 << 20;
+/// Longest first line: a hundred thousand partitions fit, and thousands of schemas.
+const TITLE_BYTES_MAX: u64 = 64 << 20;
 
 /// The first line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::commands::topic) struct Title {
-    schema: String,
+    #[serde(rename = "schema")]
+    format: String,
     pub(in crate::commands::topic) topic: String,
     /// Tells this export from others: cluster, topic and time.
     pub(in crate::commands::topic) id: String,
@@ -40,6 +49,14 @@ pub(in crate::commands::topic) struct Title {
     pub(in crate::commands::topic) settings: TopicSettings,
     /// For each partition its first offset, and the offset after its last one.
     pub(in crate::commands::topic) partitions: Vec<(Offset, Offset)>,
+    /// The versions that its records can name. `None`: unknown.
+    pub(in crate::commands::topic) schemas: Option<Vec<Entry>>,
+}
+
+/// The field of the first line that every version has.
+#[derive(Deserialize)]
+struct Format {
+    schema: String,
 }
 
 /// Why a file cannot be read further.
@@ -47,6 +64,8 @@ pub(in crate::commands::topic) struct Title {
 pub(in crate::commands::topic) enum ArchiveError {
     #[error("this file was not written by `tidemark topic export`")]
     Foreign,
+    #[error("the file has the format {0:?}; use the `tidemark` of the release that wrote it")]
+    Newer(String),
     #[error("the file is corrupt at byte {at}: {what}")]
     Damaged { at: u64, what: String },
     #[error("the file ends at byte {at}, before the export was complete")]
@@ -68,7 +87,16 @@ impl Title {
         settings: TopicSettings,
         partitions: Vec<(Offset, Offset)>,
     ) -> Self {
-        Self { schema: SCHEMA.to_owned(), topic: topic.to_owned(), id, settings, partitions }
+        let format = FORMAT.to_owned();
+        Self { format, topic: topic.to_owned(), id, settings, partitions, schemas: None }
+    }
+
+    pub(in crate::commands::topic) fn has_current_format(&self) -> bool {
+        self.format == FORMAT
+    }
+
+    pub(in crate::commands::topic) fn is_from(&self, cluster_id: &str) -> bool {
+        self.id.split_once('/').is_some_and(|(id, _)| id == cluster_id)
     }
 }
 
@@ -81,8 +109,16 @@ pub(in crate::commands::topic) struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     pub(in crate::commands::topic) fn begin(mut out: W, title: &Title) -> io::Result<Self> {
-        serde_json::to_writer(&mut out, title)?;
-        out.write_all(b"\n")?;
+        let mut line = serde_json::to_vec(title)?;
+        line.push(b'\n');
+        if line.len() as u64 > TITLE_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "the topic's schemas exceed {} MiB; use --without-schemas and `tidemark schema export`",
+                TITLE_BYTES_MAX >> 20
+            )));
+        }
+        out.write_all(&line)?;
+        out.write_all(&crc32c(&line).to_be_bytes())?;
         Ok(Self { out, batches: 0 })
     }
 
@@ -91,10 +127,16 @@ impl<W: Write> Writer<W> {
         Self { out, batches }
     }
 
-    pub(in crate::commands::topic) fn add(&mut self, portion: &Portion) -> io::Result<()> {
-        let bytes = portion.batch.bytes();
+    pub(in crate::commands::topic) fn add(&mut self, item: &Item) -> io::Result<()> {
+        match item {
+            Item::Portion(it) => self.write(it.partition, it.from, it.batch.bytes()),
+            Item::Omission(omission) => self.write(OMISSION, 0, &serde_json::to_vec(omission)?),
+        }
+    }
+
+    fn write(&mut self, partition: PartitionIndex, from: Offset, bytes: &[u8]) -> io::Result<()> {
         let length = u32::try_from(bytes.len()).expect("a batch has at most 32 MiB");
-        self.out.write_all(&head(length, portion.partition, portion.from, bytes))?;
+        self.out.write_all(&head(length, partition, from, bytes))?;
         self.batches += 1;
         self.out.write_all(bytes)
     }
@@ -118,7 +160,9 @@ fn head(length: u32, partition: PartitionIndex, offset: Offset, batch: &[u8]) ->
 }
 
 fn checksum(head: &[u8], batch: &[u8]) -> u32 {
-    crc32c(&[&head[..16], &batch[..UNCOVERED_BYTES.min(batch.len())]].concat())
+    let is_omission = head[4..8] == OMISSION.to_be_bytes();
+    let covered = if is_omission { batch.len() } else { UNCOVERED_BYTES.min(batch.len()) };
+    crc32c(&[&head[..16], &batch[..covered]].concat())
 }
 
 /// Reads a file from its beginning.
@@ -135,15 +179,30 @@ impl<R: BufRead> Reader<R> {
     pub(in crate::commands::topic) fn open(mut input: R) -> Result<Self, ArchiveError> {
         let mut line = Vec::new();
         (&mut input).take(TITLE_BYTES_MAX).read_until(b'\n', &mut line)?;
-        let title: Title = serde_json::from_slice(&line).map_err(|_| ArchiveError::Foreign)?;
-        if title.schema != SCHEMA {
-            return Err(ArchiveError::Foreign);
+        let format: Format = serde_json::from_slice(&line).map_err(|_| ArchiveError::Foreign)?;
+        match format.schema.as_str() {
+            FORMAT | FORMAT_1 => {}
+            other if other.starts_with(FORMAT_PREFIX) => {
+                return Err(ArchiveError::Newer(format.schema));
+            }
+            _ => return Err(ArchiveError::Foreign),
         }
-        Ok(Self { input, title, at: line.len() as u64, batches: 0 })
+        let damaged = |what: String| ArchiveError::Damaged { at: 0, what };
+        let title: Title =
+            serde_json::from_slice(&line).map_err(|error| damaged(error.to_string()))?;
+        let mut reader = Self { input, title, at: line.len() as u64, batches: 0 };
+        if reader.title.has_current_format() {
+            let crc = crc32c(&line).to_be_bytes();
+            if reader.read(crc.len())? != crc {
+                return Err(damaged("checksum mismatch in the first line".to_owned()));
+            }
+            reader.at += crc.len() as u64;
+        }
+        Ok(reader)
     }
 
-    /// The next batch, checked; `None` at the end of a complete file.
-    pub(in crate::commands::topic) fn next(&mut self) -> Result<Option<Portion>, ArchiveError> {
+    /// The next batch or omission, checked; `None` at the end of a complete file.
+    pub(in crate::commands::topic) fn next(&mut self) -> Result<Option<Item>, ArchiveError> {
         let at = self.at;
         let damaged = |what: &str| ArchiveError::Damaged { at, what: what.to_owned() };
         let head_bytes = self.read(HEAD_BYTES)?;
@@ -155,7 +214,7 @@ impl<R: BufRead> Reader<R> {
             return Ok(None);
         }
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        if !(BatchHeader::BYTES..=BATCH_BYTES_MAX).contains(&length) {
+        if !(1..=BATCH_BYTES_MAX).contains(&length) {
             return Err(damaged("invalid batch length"));
         }
         let mut bytes = Bytes::from(self.read(length)?);
@@ -163,15 +222,22 @@ impl<R: BufRead> Reader<R> {
             return Err(damaged("batch header checksum mismatch"));
         }
         let partition = u32::try_from(number(4, 8)).expect("four bytes");
-        if partition as usize >= self.title.partitions.len() {
+        let item = if partition == OMISSION {
+            Item::Omission(
+                serde_json::from_slice(&bytes).map_err(|error| damaged(&error.to_string()))?,
+            )
+        } else {
+            let batch = Batch::parse(&mut bytes)
+                .and_then(|batch| batch.verify_crc().map(|()| batch))
+                .map_err(|error| damaged(&error.to_string()))?;
+            Item::Portion(Portion { partition, from, batch })
+        };
+        if item.progress().is_some_and(|(index, _)| index as usize >= self.title.partitions.len()) {
             return Err(damaged("the topic has no such partition"));
         }
-        let batch = Batch::parse(&mut bytes)
-            .and_then(|batch| batch.verify_crc().map(|()| batch))
-            .map_err(|error| damaged(&error.to_string()))?;
         self.at += (HEAD_BYTES + length) as u64;
         self.batches += 1;
-        Ok(Some(Portion { partition, from, batch }))
+        Ok(Some(item))
     }
 
     fn read(&mut self, length: usize) -> Result<Vec<u8>, ArchiveError> {
@@ -190,19 +256,20 @@ mod tests {
 
     use super::*;
 
-    fn portion(partition: PartitionIndex, offset: Offset) -> Portion {
+    fn portion(partition: PartitionIndex, offset: Offset) -> Item {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(5, Some(b"k"), Some(b"value"), &[]);
         let mut bytes = builder.build().unwrap().to_vec();
         stamp(&mut bytes, offset, 1);
         let batch = Batch::parse(&mut Bytes::from(bytes)).unwrap();
-        Portion { partition, from: offset, batch }
+        Item::Portion(Portion { partition, from: offset, batch })
     }
 
-    fn file() -> (Title, [Portion; 3], Vec<u8>) {
+    fn file() -> (Title, [Item; 4], Vec<u8>) {
         let settings = TopicSettings::from([("retention_ms".to_owned(), "5".to_owned())]);
-        let title = Title::new("t", "c/t@7".to_owned(), settings, vec![(3, 5), (0, 1)]);
-        let portions = [portion(0, 3), portion(1, 0), portion(0, 4)];
+        let title = Title::new("t", "c/t@7".to_owned(), settings, vec![(3, 8), (0, 1)]);
+        let gap = Item::Omission(Omission::Deleted { partition: 0, offsets: 4..7 });
+        let portions = [portion(0, 3), portion(1, 0), gap, portion(0, 7)];
         let mut writer = Writer::begin(Vec::new(), &title).unwrap();
         for portion in &portions {
             writer.add(portion).unwrap();
@@ -239,7 +306,7 @@ mod tests {
     #[test]
     fn a_file_that_was_cut_off_anywhere_is_incomplete_and_goes_on_after_its_last_batch() {
         let (_, portions, bytes) = file();
-        let title_bytes = bytes.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+        let title_bytes = usize::try_from(Reader::open(&bytes[..]).unwrap().at).unwrap();
         for end in title_bytes..bytes.len() {
             let (count, outcome) = read(&bytes[..end]);
             let Err(ArchiveError::Incomplete { at }) = outcome else {
@@ -255,12 +322,13 @@ mod tests {
     #[test]
     fn a_changed_byte_is_found() {
         let (_, _, bytes) = file();
-        let title_bytes = bytes.iter().position(|byte| *byte == b'\n').unwrap() + 1;
-        for at in title_bytes..bytes.len() {
+        for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 0x20;
             read(&changed).1.expect_err(&format!("byte {at}"));
         }
         assert_eq!(read(b"a,b\n1,2\n").1, Err(ArchiveError::Foreign));
+        let newer = read(br#"{"schema":"tidemark/topic.export/3"}"#).1;
+        assert_eq!(newer, Err(ArchiveError::Newer("tidemark/topic.export/3".to_owned())));
     }
 }

@@ -2,14 +2,10 @@
 //! that the origin does not list has its built-in default there, and must have it here too.
 
 use tidemark_client::{Admin, TopicChanges};
-use tidemark_formats::topic_changes::LEADER_RACKS;
-use tidemark_protocol::messages::TopicSettings;
+use tidemark_protocol::{messages::TopicSettings, topic_settings::is_carried};
 
 use super::fill::{Plan, is_postponed};
 use crate::exit::CliError;
-
-/// The built-in value depends on the replication factor, which is the target's choice.
-const MIN_INSYNC_REPLICAS: &str = "min_insync_replicas";
 
 /// Adds the built-in value to the plan for every default of the cluster that the plan leaves open, and
 /// overrides the defaults that would delete or refuse records while the topic is filled. It can be
@@ -17,10 +13,8 @@ const MIN_INSYNC_REPLICAS: &str = "min_insync_replicas";
 pub(super) async fn override_inherited(admin: &Admin, plan: &mut Plan) -> Result<(), CliError> {
     // Empty for a user who may not read settings.
     let mut described = admin.describe_topic(&plan.topic).await?.settings;
-    // Those with Kafka's names neither delete nor refuse records, and racks are each cluster's own.
-    described.retain(|it| {
-        ![MIN_INSYNC_REPLICAS, LEADER_RACKS].contains(&it.name.as_str()) && !it.name.contains('.')
-    });
+    // Those with Kafka's names neither delete nor refuse records.
+    described.retain(|it| is_carried(&it.name) && !it.name.contains('.'));
     let postponed = described.iter().map(|it| it.name.clone()).filter(|name| is_postponed(name));
     let unset: Vec<_> = postponed.collect();
     if unset.is_empty() {

@@ -2,25 +2,28 @@
 //!
 //! Each partition preserves its records' order, timestamps, keys and headers. Progress is
 //! checkpointed as the offsets of a temporary group. For each partition, the checkpoint holds the
-//! next source offset, the corresponding end offset of the target log, and the timestamp of the
-//! topic's oldest record. Records past that end offset were written just before the interruption,
-//! so the next run compares them instead of resending them.
+//! next source offset, the corresponding end offset of the target log, the timestamp of the
+//! topic's oldest record, and how many offsets the source has deleted unread. Records past that end
+//! offset were written just before the interruption, so the next run compares them instead of
+//! resending them.
 
 use std::{
     collections::VecDeque,
     hash::{DefaultHasher, Hash as _, Hasher as _},
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use tidemark_client::{
-    Admin, Client, ConsumerConfig, ErrorCode, NewTopic, OffsetSpec, Position, ProduceError,
-    Producer, ProducerConfig, ProducerRecord, TopicChanges,
+    Admin, Client, ConsumerConfig, ErrorCode, Isolation, NewTopic, OffsetSpec, Position,
+    ProduceError, Producer, ProducerConfig, ProducerRecord, TopicChanges,
 };
 use tidemark_protocol::{
     Compression, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
     batch::{Record, RecordHeader},
     messages::{OffsetToCommit, TopicMetadata, TopicSettings},
+    topic_settings::is_carried,
 };
 
 use super::{Portion, defaults::override_inherited};
@@ -46,8 +49,11 @@ const BATCH_BYTES: usize = 512 << 10;
 const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 /// A topic keeps everything while it is filled.
 const UNLIMITED: [&str; 2] = ["retention_ms", "retention_bytes"];
-/// Beginnings of settings that would delete records or change their times meanwhile.
-const POSTPONED: [&str; 3] = ["retention", "cleanup_policy", "message_timestamp"];
+/// Beginnings of settings that would delete or refuse records, or change their times meanwhile.
+const POSTPONED: [&str; 6] =
+    ["retention", "cleanup_policy", "message_timestamp", "key_schema", "value_schema", "confluent"];
+/// Precedes [`Partition::lost`] in a checkpoint.
+const LOST: &str = "lost=";
 
 /// What to fill.
 #[derive(Clone, Debug)]
@@ -70,6 +76,7 @@ pub(in crate::commands::topic) struct Filler {
     client: Client,
     admin: Admin,
     plan: Plan,
+    /// [`TopicId::ZERO`] until the topic exists.
     id: TopicId,
     group: String,
     /// Started with the first batch, whose compression it takes over.
@@ -91,24 +98,25 @@ struct Partition {
     next: Offset,
     /// The end of the log once everything sent is written.
     end: Offset,
+    /// How many offsets the origin has deleted before any run could read them.
+    lost: u64,
     /// Checksums of the records that an earlier run wrote after it last committed its progress.
     tail: VecDeque<u64>,
 }
 
 impl Filler {
-    /// Creates the topic, or finds out how far an earlier run has come.
-    pub(in crate::commands::topic) async fn open(
+    /// Checks that the topic can be created, or finds out how far an earlier run has come. Changes nothing:
+    /// call [`Self::begin`] next.
+    pub(in crate::commands::topic) async fn prepare(
         client: &Client,
-        plan: Plan,
+        mut plan: Plan,
     ) -> Result<Self, CliError> {
+        plan.settings.retain(|name, _| is_carried(name));
         client.check_advertised().await?;
         let admin = client.admin();
         let known = admin.newest_metadata(Some(vec![plan.topic.clone()])).await?.topics.pop();
         let is_new = known.is_none();
-        let id = match &known {
-            Some(known) => known.id,
-            None => create(&admin, &plan).await?,
-        };
+        let id = known.as_ref().map_or(TopicId::ZERO, |known| known.id);
         let first =
             |(from, _): &(Offset, Offset)| Partition { next: *from, ..Partition::default() };
         let mut filler = Self {
@@ -129,10 +137,24 @@ impl Filler {
         };
         match known {
             Some(known) => filler.resume(&known).await?,
-            None => filler.save().await?,
+            None => {
+                let mut topic = new_topic(&filler.plan);
+                topic.validate_only = true;
+                filler.admin.create_topic(topic).await?;
+            }
         }
-        override_inherited(&filler.admin, &mut filler.plan).await?;
         Ok(filler)
+    }
+
+    /// Creates the topic, unless an earlier run has.
+    pub(in crate::commands::topic) async fn begin(&mut self) -> Result<(), CliError> {
+        if self.id == TopicId::ZERO {
+            self.id = self.admin.create_topic(new_topic(&self.plan)).await?.id;
+        }
+        if self.is_new {
+            self.save().await?;
+        }
+        override_inherited(&self.admin, &mut self.plan).await
     }
 
     /// Whether an earlier run has filled a part.
@@ -143,6 +165,27 @@ impl Filler {
     /// For each partition the offset of the origin to go on at.
     pub(in crate::commands::topic) fn positions(&self) -> impl Iterator<Item = Offset> {
         self.partitions.iter().map(|partition| partition.next)
+    }
+
+    /// Goes on after offsets that the origin no longer has.
+    pub(in crate::commands::topic) fn skip(
+        &mut self,
+        partition: PartitionIndex,
+        offsets: Range<Offset>,
+    ) {
+        let partition = &mut self.partitions[partition as usize];
+        partition.lost += offsets.end.saturating_sub(offsets.start);
+        partition.next = partition.next.max(offsets.end);
+    }
+
+    /// What all runs have skipped, in words.
+    pub(in crate::commands::topic) fn losses(&self) -> Vec<String> {
+        let partitions = self.partitions.iter().enumerate().filter(|(_, it)| it.lost > 0);
+        let describe = |(index, partition): (usize, &Partition)| {
+            let records = quantity::counted(partition.lost, "record");
+            format!("partition {index} lacks up to {records}, deleted before they could be read")
+        };
+        partitions.map(describe).collect()
     }
 
     /// Finds out what an earlier run has written.
@@ -168,17 +211,19 @@ impl Filler {
             let numbers = progress.metadata.strip_prefix(&self.plan.origin).ok_or_else(taken)?;
             let mut numbers = numbers.split_whitespace();
             let end = numbers.next().and_then(|end| end.parse().ok()).ok_or_else(taken)?;
+            let lost = numbers.clone().find_map(|word| word.strip_prefix(LOST)?.parse().ok());
             let oldest_ms = numbers.next().and_then(|oldest_ms| oldest_ms.parse().ok());
             self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
             let partition = self.partitions.get_mut(one.partition.partition as usize);
             let partition = partition.ok_or_else(taken)?;
             (partition.next, partition.end) = (progress.offset, end);
+            partition.lost = lost.unwrap_or(0);
             found += 1;
         }
         if found == 0 && self.ends().await?.iter().all(|end| *end == 0) && is_untouched(known) {
             // An earlier run has created the topic and done no more.
             self.is_new = true;
-            return self.save().await;
+            return Ok(());
         }
         if found != count {
             return Err(taken());
@@ -196,7 +241,10 @@ impl Filler {
                 break;
             }
         }
-        let mut consumer = self.client.consumer(ConsumerConfig::default());
+        let mut consumer = self.client.consumer(ConsumerConfig {
+            isolation: Isolation::ReadUncommitted,
+            ..ConsumerConfig::default()
+        });
         let tails = (0..).zip(self.partitions.iter().zip(&ends));
         let tails = tails.filter(|(_, (partition, end))| partition.end < **end);
         let tails: Vec<(PartitionIndex, Offset)> =
@@ -237,9 +285,7 @@ impl Filler {
         &mut self,
         portion: &Portion,
     ) -> Result<(), CliError> {
-        let damaged = |error: tidemark_protocol::batch::BatchError| {
-            CliError::error(format!("partition {}: {error}", portion.partition))
-        };
+        let damaged = |error| portion.damaged(&error);
         let compression = portion.batch.header.compression();
         let index = portion.partition;
         let first = portion.from.max(self.partitions[index as usize].next);
@@ -321,7 +367,10 @@ impl Filler {
             partition: TopicPartition { topic_id: self.id, partition },
             offset: progress.next,
             leader_epoch: None,
-            metadata: format!("{} {} {oldest_ms}", self.plan.origin, progress.end),
+            metadata: format!(
+                "{} {} {oldest_ms} {LOST}{}",
+                self.plan.origin, progress.end, progress.lost
+            ),
         });
         let offsets: Vec<OffsetToCommit> = offsets.collect();
         let deadline = Instant::now() + NOTICE_TIME;
@@ -384,12 +433,12 @@ impl Filler {
     }
 }
 
-/// Whether the topic has the settings that [`create`] gives it.
+/// Whether the topic has the settings that [`new_topic`] gives it.
 fn is_untouched(topic: &TopicMetadata) -> bool {
     UNLIMITED.iter().all(|name| topic.settings.get(*name).is_some_and(|it| it == "unlimited"))
 }
 
-async fn create(admin: &Admin, plan: &Plan) -> Result<TopicId, CliError> {
+fn new_topic(plan: &Plan) -> NewTopic {
     let mut settings = plan.settings.clone();
     settings.extend(plan.chosen.clone());
     settings.retain(|name, _| !is_postponed(name));
@@ -400,10 +449,11 @@ async fn create(admin: &Admin, plan: &Plan) -> Result<TopicId, CliError> {
     topic.partitions = Some(u32::try_from(plan.partitions.len()).unwrap_or(u32::MAX));
     topic.replication_factor = plan.replication_factor;
     topic.settings = settings;
-    Ok(admin.create_topic(topic).await?.id)
+    topic
 }
 
 pub(super) fn is_postponed(setting: &str) -> bool {
+    let setting = setting.replace('.', "_");
     POSTPONED.iter().any(|beginning| setting.starts_with(beginning))
 }
 

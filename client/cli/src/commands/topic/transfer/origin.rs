@@ -7,10 +7,13 @@ use tidemark_client::{
 };
 use tidemark_protocol::{Offset, PartitionIndex};
 
-use super::Portion;
-use crate::exit::{CliError, Exit};
+use super::{Item, Omission, Portion};
+use crate::{
+    exit::{CliError, Exit},
+    format::output,
+};
 
-/// How long one call of [`Origin::next`] waits for records, so that its caller can tell the user.
+/// How long one call of [`Origin::next`] waits for records.
 const WAIT: Duration = Duration::from_secs(1);
 /// Most batches that one call returns: they are in memory together.
 const BATCHES_MAX: usize = 64;
@@ -21,8 +24,7 @@ pub(in crate::commands::topic) struct Origin {
     topic: String,
     /// Partitions that are not read to their end yet: where to go on, and where to stop.
     open: BTreeMap<PartitionIndex, (Offset, Offset)>,
-    /// Offsets that retention deleted before they were read.
-    pub(in crate::commands::topic) lost: u64,
+    has_said_waiting: bool,
 }
 
 impl Origin {
@@ -44,19 +46,32 @@ impl Origin {
             let positions = positions.map(|(topic, at, from)| (topic, at, Position::Offset(from)));
             consumer.assign(positions).await?;
         }
-        Ok(Self { consumer, topic: topic.to_owned(), open, lost: 0 })
+        Ok(Self { consumer, topic: topic.to_owned(), open, has_said_waiting: false })
     }
 
-    /// The next batches; `None` at the end. An empty list: nothing has come for a second, for
-    /// example because a transaction is open.
-    pub(in crate::commands::topic) async fn next(
-        &mut self,
-    ) -> Result<Option<Vec<Portion>>, CliError> {
+    /// The next batches, or a gap before them; `None` at the end. An empty list: nothing has come for a
+    /// second, for example because a transaction is open.
+    pub(in crate::commands::topic) async fn next(&mut self) -> Result<Option<Vec<Item>>, CliError> {
         if self.open.is_empty() {
             return Ok(None);
         }
-        let mut portions = Vec::new();
-        for it in self.poll().await? {
+        let items = match self.consumer.poll_batches(WAIT).await {
+            Err(ConsumeError::OffsetOutOfRange { partition, offset, .. }) => {
+                vec![Item::Omission(self.skip_deleted(partition, offset).await?)]
+            }
+            polled => self.take(polled?),
+        };
+        self.close_finished();
+        if items.is_empty() && !self.open.is_empty() && !self.has_said_waiting {
+            self.has_said_waiting = true;
+            output::note("waiting for records; `tidemark txn list` shows open transactions");
+        }
+        Ok(Some(items))
+    }
+
+    fn take(&mut self, batches: Vec<ConsumedBatch>) -> Vec<Item> {
+        let mut items = Vec::new();
+        for it in batches {
             let Some((next, end)) = self.open.get_mut(&it.partition) else { continue };
             let header = &it.batch.header;
             if header.base_offset >= *end {
@@ -65,9 +80,13 @@ impl Origin {
             *next = header.next_offset();
             if !header.is_control() {
                 let (partition, from) = (it.partition, it.position);
-                portions.push(Portion { partition, from, batch: it.batch });
+                items.push(Item::Portion(Portion { partition, from, batch: it.batch }));
             }
         }
+        items
+    }
+
+    fn close_finished(&mut self) {
         // The consumer also moves past what it does not return: markers and aborted records.
         let finished: Vec<PartitionIndex> = self
             .open
@@ -81,31 +100,27 @@ impl Origin {
             self.open.remove(&partition);
             self.consumer.remove([(self.topic.as_str(), partition)]);
         }
-        Ok(Some(portions))
     }
 
     /// Goes on at the first record that is left if retention was faster.
-    async fn poll(&mut self) -> Result<Vec<ConsumedBatch>, CliError> {
-        loop {
-            match self.consumer.poll_batches(WAIT).await {
-                Err(ConsumeError::OffsetOutOfRange { partition, offset, .. }) => {
-                    self.consumer.seek(&self.topic, partition, Position::Earliest).await?;
-                    let start = self.consumer.position(&self.topic, partition);
-                    let Some(start) = start.filter(|start| *start > offset) else {
-                        // From its start this log has records that were read already, or those of another topic.
-                        let message = format!(
-                            "{}/{partition} no longer has offset {offset}: the topic was \
-                             recreated or truncated",
-                            self.topic
-                        );
-                        return Err(CliError::new(Exit::Conflict, message)
-                            .with_hint("delete the partial output and start over"));
-                    };
-                    self.lost += start - offset;
-                }
-                polled => return Ok(polled?),
-            }
-        }
+    async fn skip_deleted(
+        &mut self,
+        partition: PartitionIndex,
+        offset: Offset,
+    ) -> Result<Omission, CliError> {
+        self.consumer.seek(&self.topic, partition, Position::Earliest).await?;
+        let start = self.consumer.position(&self.topic, partition);
+        let Some(start) = start.filter(|start| *start > offset) else {
+            // From its start this log has records that were read already, or those of another topic.
+            let message = format!(
+                "{}/{partition} no longer has offset {offset}: the topic was recreated or truncated",
+                self.topic
+            );
+            return Err(CliError::new(Exit::Conflict, message)
+                .with_hint("delete the partial output and start over"));
+        };
+        let end = self.open.get(&partition).map_or(start, |(_, end)| start.min(*end));
+        Ok(Omission::Deleted { partition, offsets: offset..end })
     }
 }
 
@@ -124,7 +139,7 @@ mod tests {
         let mut origin = Origin::open(&client, "t", [(0, (5, 9))].into_iter()).await.unwrap();
         let ended = loop {
             match origin.next().await {
-                Ok(Some(portions)) => assert_eq!(portions, []),
+                Ok(Some(items)) => assert_eq!(items, []),
                 ended => break ended,
             }
         };
