@@ -117,6 +117,7 @@ pub struct AcquiredPartition {
 /// The settings of a share group that a worker needs to know.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "each is a field on the wire")]
 pub struct QueuePolicy {
     pub delivery_limit: u16,
     pub has_dead_letters: bool,

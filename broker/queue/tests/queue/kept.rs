@@ -87,7 +87,7 @@ fn scattered_failures_stop_nothing_and_none_is_forgotten_in_bounded_state() {
 #[test]
 fn consecutive_failures_are_one_stored_range() {
     let mut rig = Rig::new(&[]);
-    (0..20).for_each(|_| rig.append([(None, None); 1_000]));
+    (0..20).for_each(|_| rig.append(vec![(None, None); 1_000]));
     work(&mut rig, |_| Reject);
     let ranges = rig.pages.values().flat_map(|page| &page.ranges);
     assert_eq!(ranges.map(|range| range.count).collect::<Vec<_>>(), [20_000]);

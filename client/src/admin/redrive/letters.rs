@@ -96,7 +96,7 @@ impl<'a> Letters<'a> {
             let consumer = if let Some(consumer) = &mut self.consumer {
                 consumer
             } else {
-                let mut new = self::consumer(self.admin);
+                let mut new = consumer(self.admin);
                 new.assign([(&*self.topic, id.partition, Position::Offset(from))]).await?;
                 self.consumer.insert(new)
             };
