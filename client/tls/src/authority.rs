@@ -17,6 +17,7 @@ use webpki::EndEntityCert;
 use crate::{
     member::{ANY_NODE, Member, is_reserved, node_host},
     provider,
+    trust::to_pem,
 };
 
 const AUTHORITY_VALID: Duration = Duration::from_hours(10 * 365 * 24);
@@ -96,7 +97,7 @@ impl Authority {
             params.key_identifier_method = KeyIdMethod::PreSpecified(key_id);
         }
         check(first, &key, &params)?;
-        let trusted_pem = certificates_in(&String::from_utf8_lossy(text));
+        let trusted_pem = certificates.iter().map(to_pem).collect();
         Ok(Self { issuer: Issuer::new(params, key), roots: Arc::new(roots), trusted_pem })
     }
 
@@ -210,14 +211,6 @@ fn check(
         return Err(AuthorityError::Foreign);
     }
     Ok(())
-}
-
-/// The certificates of a PEM text, without its keys.
-fn certificates_in(text: &str) -> String {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    let certificates = text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
-    certificates.flat_map(|(content, _)| [BEGIN, content, END, "\n"]).collect()
 }
 
 fn distinguished_name(common_name: &str) -> DistinguishedName {

@@ -49,7 +49,7 @@ pub fn trusts(trusted: &[u8], chain: &[CertificateDer<'_>], name: &ServerName<'_
     verifier.verify_server_cert(first, rest, name, &[], UnixTime::now()).is_ok()
 }
 
-fn to_pem(der: &CertificateDer<'_>) -> String {
+pub(crate) fn to_pem(der: &CertificateDer<'_>) -> String {
     let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
     pem::encode_config(&Pem::new("CERTIFICATE", der.to_vec()), config)
 }
