@@ -5,6 +5,7 @@ mod consent;
 mod daily_use;
 mod input;
 mod topic_changes;
+mod transfers;
 
 use std::{
     collections::BTreeMap,

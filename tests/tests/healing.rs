@@ -94,9 +94,12 @@ fn a_single_node_that_grows_to_three_can_then_be_lost() -> Result<()> {
 
     let mut brokers = start_together(&configs)?;
     cli.done(&["partition", "move", "orders", "--replication-factor", "3", "--yes"]);
-    let health = cli.done(&["cluster", "health", "--wait", "40s"]);
-    let advice = "`tidemark topic alter orders --set min_insync_replicas=2`";
-    ensure!(health.text().contains(advice), "{}", health.text());
+    eventually("writes need two replicas", || {
+        let described = cli.done(&["topic", "describe", "orders", "-o", "json"]).json();
+        let mut settings = described["topics"][0]["settings"].as_array().into_iter().flatten();
+        Ok(settings.any(|it| it["name"] == "min_insync_replicas" && it["value"] == "2"))
+    })?;
+    cli.done(&["cluster", "health", "--wait", "40s"]);
     brokers.remove(0).kill()?;
     let cli = Cli::new(&brokers[0]);
     cli.pipe(&["produce", "orders"], b"second\n").exits(0);

@@ -238,7 +238,7 @@ fn redundancy(evidence: &Evidence<'_>, rights: Rights<'_>) -> Vec<String> {
     thin.into_iter().chain(crowded).collect()
 }
 
-/// Topics that were given three replicas later, and kept a minimum ISR of 1.
+/// Topics that have a partition with three replicas, and a minimum ISR of 1.
 fn weak_acknowledgements(evidence: &Evidence<'_>, rights: Rights<'_>) -> Vec<String> {
     let mut weak = evidence.topics.iter().filter(|topic| {
         topic.name != AUDIT_TOPIC

@@ -93,7 +93,7 @@ def oldest_acls(site: Site) -> None:
 
 
 def replaced_settings(site: Site) -> None:
-    """As Terraform's provider does it: after `AlterConfigs`, a topic's own settings are exactly the declared ones."""
+    """After `AlterConfigs`, a topic's own settings are the declared ones, and those that it shows as read-only."""
 
     def own(topic: str) -> dict[str, str]:
         return {name: it.value for name, it in configs.describe("topic", topic).items() if it.source == OF_TOPIC}
@@ -103,7 +103,8 @@ def replaced_settings(site: Site) -> None:
 
     with site.nodes("node", 3) as nodes:
         configs, declared = Configs(nodes), {"retention.ms": "1000000"}
-        nodes.create_topic("fast", "durability=memory", "value_schema=id")
+        read_only = {"durability": "memory", "value_schema": "id", "copy_to_bucket": "false"}
+        nodes.create_topic("fast", "segment_ms=1h", *(f"{name}={value}" for name, value in read_only.items()))
         nodes.cli("topic", "create", "grown", "--partitions", "1", "--replication-factor", "1")
         nodes.cli("partition", "move", "grown/0", "--to", "1,2,3", "--yes")
         wait_until("three replicas", lambda: len(partition()["isr"]) == 3)
@@ -112,7 +113,7 @@ def replaced_settings(site: Site) -> None:
             await_setting(nodes, topic, "retention_ms", "1000000", "topic")
         wait_until("the change", lambda: all("retention.ms" in own(topic) for topic in ("fast", "grown")))
         found = [own("fast"), own("grown")]
-        assert found == [declared, declared], found
+        assert found == [declared | read_only, declared], found
         assert configs.value("topic", "grown", "min.insync.replicas") == ("2", BUILT_IN)
 
         assert configs.alter("broker", "1", "leader.replication.throttled.rate", "1000000") == ""

@@ -32,7 +32,8 @@ fn a_user_logs_in_with_the_file_that_was_printed_for_it() -> Result<()> {
     assert_eq!(user.done(read).text(), "by a user\n");
     let export = dir.path().join("prices.export").display().to_string();
     let hidden = "user grant USER --allow 'describe-configs topic prices'";
-    user.run(&["topic", "export", "prices", &export]).exits(0).says(&[hidden]);
+    user.run(&["topic", "export", "prices", &export]).exits(1).says(&[hidden]);
+    user.done(&["topic", "export", "prices", &export, "--without-settings"]);
     user.run(&["topic", "create", "mine"]).exits(1).says(&["no ACL allows user shop"]);
 
     fs::write(&file, printed.replace("password = \"", "password = \"x"))?;

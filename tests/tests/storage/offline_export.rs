@@ -69,6 +69,12 @@ impl Rig {
         read(&self.cli, &[topic, "-p", partition])
     }
 
+    /// The same for an export that has left something out.
+    fn import_partial(&self, topic: &str, omission: &str) -> Vec<String> {
+        self.cli.run(&["topic", "import", &self.path(topic)]).exits(7).says(&[omission]);
+        read(&self.cli, &[topic, "-p", "0"])
+    }
+
     /// Creates the directory of a stopped broker, with five batches in each partition of `log`.
     fn with_log(partitions: u32) -> Result<Self> {
         let rig = Self::new()?;
@@ -123,7 +129,7 @@ fn the_segments_are_exported_if_the_journal_is_lost() -> Result<()> {
     let rig = Rig::with_fixture("journal")?;
     fs::remove_file(rig.path("data/journal/0000"))?;
     rig.export("orders", &[])?.exits(7).says(&["the journal is corrupt"]);
-    ensure!(rig.import("orders", "0") == lines("order ", 1..=2));
+    ensure!(rig.import_partial("orders", "the journal is corrupt") == lines("order ", 1..=2));
     Ok(())
 }
 
@@ -132,7 +138,7 @@ fn an_export_without_the_checkpoint_does_not_claim_to_be_complete() -> Result<()
     let rig = Rig::with_log(1)?;
     fs::remove_file(rig.path("data/checkpoint"))?;
     rig.export("log", &[])?.exits(7).says(&["the true end of the log is unknown"]);
-    ensure!(rig.import("log", "0") == lines("value ", 0..5));
+    ensure!(rig.import_partial("log", "the true end of the log") == lines("value ", 0..5));
     Ok(())
 }
 
@@ -149,7 +155,9 @@ fn corrupt_or_missing_records_are_reported_and_the_rest_is_exported() -> Result<
         "partition 2: left out corrupt offsets 0 to 4",
         "did not hold these partitions, so they are empty in the export: 3, 4",
     ]);
-    ensure!(rig.import("log", "0") == lines("value ", [0, 1, 3, 4].into_iter()));
+    ensure!(
+        rig.import_partial("log", "offsets 2 to 2") == lines("value ", [0, 1, 3, 4].into_iter())
+    );
     ensure!(read(&rig.cli, &["log", "-p", "4"]).is_empty());
     Ok(())
 }
