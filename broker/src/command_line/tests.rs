@@ -128,8 +128,8 @@ fn every_problem_is_reported_at_once_with_bounds_and_source() {
             "`listen` must be host:port such as 127.0.0.1:9092, not `here` (in flag --listen)",
             "`max_frame_bytes` must be between 64KiB and 64MiB, not 1KiB (in environment variable \
              TIDEMARK_MAX_FRAME_BYTES)",
-            "`send_timeout` must be a duration with a unit, such as 250ms, 5s or 12h, not `5` (in environment \
-             variable TIDEMARK_SEND_TIMEOUT)",
+            "`send_timeout` must be a duration, not `5`; write a number with a unit, such as 500ms, 30s, \
+             5m, 1h30m, 2d or 1w (in environment variable TIDEMARK_SEND_TIMEOUT)",
         ]
     );
 }

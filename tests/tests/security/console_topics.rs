@@ -146,6 +146,31 @@ fn a_change_is_made_only_with_the_warnings_that_were_shown() -> Result<()> {
 }
 
 #[test]
+fn a_change_needs_consent_once_the_topic_has_records() -> Result<()> {
+    let node = Open::start("admin")?;
+    let Open { cli, browser, .. } = &node;
+    cli.done(&["topic", "create", "carts", "-p", "1", "--set", "cleanup_policy=compact,delete"]);
+    let topic = load(browser, "carts")?;
+    let mut previews = Vec::new();
+    for (path, request) in [
+        ("topic/alter", json!({"topic": topic, "set": ["retention_ms=1s"], "unset": []})),
+        ("topic/add-partitions", json!({"topic": topic, "total": 2})),
+    ] {
+        let harmless = confirmed(browser, path, request.clone())?;
+        assert_eq!(harmless["confirmed"]["needs_consent"], false);
+        previews.push((path, request, harmless));
+    }
+    cli.done(&["produce", "carts", "--key", "alice", "--value", "tea"]);
+    for (path, request, harmless) in previews {
+        assert_refused(&browser.post(path, &harmless)?, 409, "preview again");
+        assert_eq!(confirmed(browser, path, request)?["confirmed"]["needs_consent"], true);
+    }
+    let months = json!({"topic": topic, "set": ["retention_ms=6M"], "unset": []});
+    assert_refused(&browser.post("topic/alter", &months)?, 400, "minutes or months");
+    Ok(())
+}
+
+#[test]
 fn refusals_are_those_of_the_command_line() -> Result<()> {
     let node = Open::start("admin")?;
     let Open { cli, browser, .. } = &node;

@@ -12,7 +12,7 @@ use crate::{
     confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
-        output::{self, Page, Report, Rows, Tone},
+        output::{Page, Report, Rows, Tone},
         quantity,
     },
     session::Session,

@@ -73,16 +73,13 @@ struct Removal {
 }
 
 impl Removal {
-    /// Asks for consent, unless it is a dry run.
     fn plan(
-        session: &Session,
-        admin: &Admin,
         mirror: &str,
         mirror_deleted: bool,
         topics: Vec<MirrorTopic>,
         mut warnings: Vec<String>,
-        consent: Consent,
-    ) -> Result<Self, CliError> {
+        dry_run: bool,
+    ) -> Self {
         for topic in topics.iter().filter(|it| it.may_have_own_records).take(NAMED_MAX) {
             warnings.push(format!(
                 "{0} does not follow the source, which may lack its records; `tidemark mirror promote \
@@ -91,19 +88,12 @@ impl Removal {
             ));
         }
         let topics = topics.into_iter().map(|topic| topic.name).collect();
-        let plan = Self {
-            dry_run: consent.dry_run,
-            mirror: mirror.to_owned(),
-            mirror_deleted,
-            topics,
-            warnings,
-        };
-        if !plan.dry_run {
-            let question = Question::new(session, admin, format!("Delete {}?", plan.subject()))
-                .after_all(plan.warnings.clone());
-            consent.obtain(&question)?;
-        }
-        Ok(plan)
+        Self { dry_run, mirror: mirror.to_owned(), mirror_deleted, topics, warnings }
+    }
+
+    fn question(&self, session: &Session, admin: &Admin) -> Question {
+        Question::new(session, admin, format!("Delete {}?", self.subject()))
+            .after_all(self.warnings.clone())
     }
 
     fn subject(&self) -> String {
@@ -140,8 +130,9 @@ pub(super) async fn resync(
     args: &ResyncArgs,
 ) -> Result<Exit, CliError> {
     let topics = choose(find(admin, &args.name).await?, &args.topics)?;
-    let plan = Removal::plan(session, admin, &args.name, false, topics, Vec::new(), args.consent)?;
+    let plan = Removal::plan(&args.name, false, topics, Vec::new(), args.consent.dry_run);
     if !plan.dry_run {
+        args.consent.obtain(&plan.question(session, admin))?;
         // A topic that was promoted while the question was open must stay.
         for topic in choose(find(admin, &args.name).await?, &plan.topics)? {
             admin.delete_topic(&topic.name, None).await?;
@@ -168,16 +159,10 @@ pub(super) async fn delete(
         format!("the {acls} and {quotas} that the mirror has copied {fate}")
     });
     let topics = choose(mirror, &[])?;
-    let mut plan = Removal::plan(
-        session,
-        admin,
-        &args.name,
-        true,
-        topics,
-        access.into_iter().collect::<Vec<_>>(),
-        args.consent,
-    )?;
+    let warnings = access.into_iter().collect();
+    let mut plan = Removal::plan(&args.name, true, topics, warnings, args.consent.dry_run);
     if !plan.dry_run {
+        args.consent.obtain(&plan.question(session, admin))?;
         let action =
             if args.access { MirrorAction::DeleteWithAccess } else { MirrorAction::Delete };
         plan.warnings
