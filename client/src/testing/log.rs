@@ -9,9 +9,9 @@ use tidemark_protocol::{
     ids::NO_TIMESTAMP,
     limits::BATCH_BYTES_MAX,
     messages::{
-        AbortedRecords, Durability, FetchedPartition, Isolation, ListOffsetsPartition,
-        ListedOffset, OffsetQuery, PartitionMetadata, ProducePartition, ProduceReceipt, StablePart,
-        TopicMetadata, TopicSettings,
+        AbortedRecords, Durability, FetchPartition, FetchedPartition, Isolation,
+        ListOffsetsPartition, ListedOffset, OffsetQuery, PartitionMetadata, ProducePartition,
+        ProduceReceipt, StablePart, TopicMetadata, TopicSettings,
     },
 };
 
@@ -253,14 +253,12 @@ impl Topics {
     pub(super) fn read(
         &self,
         at: BrokerId,
-        epoch: Option<LeaderEpoch>,
-        partition: TopicPartition,
-        offset: Offset,
-        max_bytes: usize,
+        wanted: &FetchPartition,
         isolation: Isolation,
     ) -> Result<(FetchedPartition, Bytes, Offset), Failure> {
+        let &FetchPartition { partition, leader_epoch, offset, max_bytes } = wanted;
         let log = self.log(partition)?;
-        log.check_leader(at, epoch)?;
+        log.check_leader(at, leader_epoch)?;
         if offset < log.start || offset > log.end {
             let message = format!("offset {offset} is outside {} to {}", log.start, log.end);
             return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
@@ -270,7 +268,7 @@ impl Topics {
         let end = log.readable_end(isolation);
         let is_wanted = |batch: &&Batch| (offset + 1..=end).contains(&batch.header.next_offset());
         for batch in log.batches.iter().filter(is_wanted) {
-            if !payload.is_empty() && payload.len() + batch.bytes().len() > max_bytes {
+            if !payload.is_empty() && payload.len() + batch.bytes().len() > max_bytes as usize {
                 break;
             }
             payload.extend_from_slice(batch.bytes());

@@ -21,9 +21,9 @@ use tidemark_protocol::{
         Acks, AddPartitionsRequest, AddPartitionsResponse, CheckRightResponse, CreateTopicRequest,
         CreateTopicResponse, CreditHeader, DeleteRecordsRequest, DeleteRecordsResponse,
         DeleteTopicRequest, DeleteTopicResponse, DescribeTopicRequest, DescribeTopicResponse,
-        FetchRequest, FetchResponse, Isolation, ListOffsetsRequest, ListOffsetsResponse,
-        MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse, PushHeader,
-        SubscribeRequest, SubscribeResponse, SubscribedPartition,
+        FetchPartition, FetchRequest, FetchResponse, Isolation, ListOffsetsRequest,
+        ListOffsetsResponse, MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse,
+        PushHeader, SubscribePartition, SubscribeRequest, SubscribeResponse, SubscribedPartition,
     },
 };
 use tokio::{
@@ -206,13 +206,11 @@ impl Connection {
                 let read = if let Some(code) = refused.take() {
                     Err(Failure::new(code, "injected"))
                 } else {
-                    let (at, epoch) = (self.state.id, part.leader_epoch);
+                    let max_bytes = u32::try_from(left).expect("it is at most `max_bytes`");
+                    let wanted = FetchPartition { max_bytes, ..*part };
                     locked(&self.state.shared.topics).read(
-                        at,
-                        epoch,
-                        part.partition,
-                        part.offset,
-                        left,
+                        self.state.id,
+                        &wanted,
                         request.isolation,
                     )
                 };
@@ -243,9 +241,9 @@ impl Connection {
             let read = if let Some(code) = refused.take() {
                 Err(Failure::new(code, "injected"))
             } else {
-                let (at, epoch) = (self.state.id, part.leader_epoch);
-                let topics = locked(&self.state.shared.topics);
-                topics.read(at, epoch, part.partition, part.offset, 0, request.isolation)
+                let &SubscribePartition { partition, leader_epoch, offset } = part;
+                let wanted = FetchPartition { partition, leader_epoch, offset, max_bytes: 0 };
+                locked(&self.state.shared.topics).read(self.state.id, &wanted, request.isolation)
             };
             if read.is_ok() {
                 positions.push((part.partition, part.offset));
@@ -267,7 +265,7 @@ impl Connection {
             writer: self.writer.clone(),
             correlation: frame.correlation,
             credit: credit.clone(),
-            max_push_bytes: request.max_push_bytes as usize,
+            max_push_bytes: request.max_push_bytes,
             isolation: request.isolation,
         };
         let stopped = stop.clone();
@@ -408,7 +406,7 @@ struct PushTask {
     writer: Arc<Mutex<OwnedWriteHalf>>,
     correlation: u32,
     credit: Arc<Credit>,
-    max_push_bytes: usize,
+    max_push_bytes: u32,
     isolation: Isolation,
 }
 
@@ -426,17 +424,15 @@ impl PushTask {
                 while self.credit.bytes.load(Ordering::Acquire) <= 0 {
                     self.credit.granted.notified().await;
                 }
-                let max_bytes = self.max_push_bytes;
                 self.state.wait_unpaused().await;
-                let broker = self.state.id;
-                let read = locked(&self.state.shared.topics).read(
-                    broker,
-                    None,
-                    *partition,
-                    *offset,
-                    max_bytes,
-                    self.isolation,
-                );
+                let wanted = FetchPartition {
+                    partition: *partition,
+                    leader_epoch: None,
+                    offset: *offset,
+                    max_bytes: self.max_push_bytes,
+                };
+                let read =
+                    locked(&self.state.shared.topics).read(self.state.id, &wanted, self.isolation);
                 let (outcome, payload) = match read {
                     Ok((_, payload, _)) if payload.is_empty() => continue,
                     Ok((fetched, payload, next)) => {

@@ -137,8 +137,6 @@ fn group_offsets_are_set_listed_and_restored() -> Result<()> {
             produce(&client, "orders", 2, 20).await.map(drop)
         })?;
         let cli = cluster.cli();
-        let none = cli.done(&["consume", "orders", "--group", "billing", "-n", "0"]);
-        ensure!(none.text().is_empty(), "{}", none.text());
         let read = cli.done(&["consume", "orders", "--group", "billing", "-e"]);
         ensure!(read.text().lines().count() == 20, "{}", read.text());
         let again = cli.done(&["consume", "orders", "--group", "billing", "-e"]);

@@ -38,6 +38,7 @@ fn only_records_that_have_left_standard_output_are_committed() -> Result<()> {
     cluster::with(config(1), |cluster| {
         let cli = cluster.cli();
         fill(&cli, "jobs", &numbers(0, 500));
+        assert_eq!(cli.done(&["consume", "jobs", "-g", "head", "-n", "0"]).text(), "");
         let closed = "pipe on standard output was closed";
         // The slow reader outlasts a delivery, so the member polls while records are pending.
         let slow = "| { read -r a; sleep 3; read -r b; }";

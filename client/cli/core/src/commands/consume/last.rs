@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_client::{Client, ConsumedRecord, Position};
+use tidemark_client::{Client, ConsumedRecord, Consumer, Position};
 use tidemark_formats::newest::{Newest, Windows};
 use tidemark_protocol::PartitionIndex;
 
@@ -26,7 +26,8 @@ pub(super) async fn print(
     let ranges = slices.extents().into_iter().map(|(at, (start, end))| (at, start..end));
     let mut newest = Newest::all(ranges.collect(), count.try_into().unwrap_or(usize::MAX));
     while let Some(windows) = newest.wanted() {
-        read(client, args, slices, windows.clone(), timeout, &mut newest, printer).await?;
+        let consumer = args.consumer(client);
+        read(consumer, slices, windows.clone(), timeout, &mut newest, printer).await?;
         newest.loaded(&windows);
     }
     for record in newest.into_items().into_iter().rev() {
@@ -37,15 +38,14 @@ pub(super) async fn print(
 
 /// Reads these windows into `newest`.
 async fn read(
-    client: &Client,
-    args: &ConsumeArgs,
+    mut consumer: Consumer,
     slices: &Slices,
     mut unread: Windows<Partition>,
     timeout: Option<Duration>,
     newest: &mut Newest<Partition, ConsumedRecord>,
     printer: &mut Printer,
 ) -> Result<(), CliError> {
-    let (mut consumer, mut unknown_starts) = (args.consumer(client), slices.unknown_starts.clone());
+    let mut unknown_starts = slices.unknown_starts.clone();
     let starts =
         unread.iter().map(|((topic, at), it)| (topic.clone(), *at, Position::Offset(it.start)));
     consumer.assign(starts.collect::<Vec<_>>()).await?;
