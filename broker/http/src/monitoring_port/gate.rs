@@ -1,7 +1,7 @@
 //! Access control for the HTTP port when ACLs are enforced.
 //!
 //! - `/health` is open, because an orchestrator's probes have no credentials.
-//! - `/metrics` requires the ACL `describe cluster`, except for direct requests from localhost.
+//! - `/metrics` requires the ACL `describe cluster`, unless `anonymous_local_metrics` exempts the request.
 //! - Everything else requires authentication, and the console acts with that user's ACLs.
 
 use std::{
@@ -45,7 +45,7 @@ const NO_TLS: &str = "this cluster enforces ACLs, so this page requires authenti
 #[derive(Clone, Debug, Default)]
 pub struct Gate {
     is_secured: bool,
-    closes_local_metrics: bool,
+    has_anonymous_local_metrics: bool,
     broker: Arc<OnceLock<Weak<Broker>>>,
 }
 
@@ -55,10 +55,10 @@ impl Gate {
         Self { is_secured, ..Self::default() }
     }
 
-    /// Applies the setting `anonymous_local_metrics`, which is on by default.
+    /// Applies the setting `anonymous_local_metrics`.
     #[must_use]
     pub fn with_anonymous_local_metrics(self, is_allowed: bool) -> Self {
-        Self { closes_local_metrics: !is_allowed, ..self }
+        Self { has_anonymous_local_metrics: is_allowed, ..self }
     }
 
     /// Applies this broker's users and ACLs from now on.
@@ -87,7 +87,7 @@ impl Gate {
         let is_exempt =
             !self.is_secured || is_direct_and_local(peer.caller.peer_ip, &request.headers);
         if request.uri.path().starts_with("/health/")
-            || (is_metrics && is_exempt && !self.closes_local_metrics)
+            || (is_metrics && is_exempt && self.has_anonymous_local_metrics)
         {
             return Ok(None);
         }

@@ -29,7 +29,7 @@ const OTHERS_MAY_ENTER: u32 = 0o001;
 pub enum Exposed {
     /// The data directory or a bucket, with its content.
     Records(PathBuf),
-    /// The data directory or a bucket, whose entries are all closed.
+    /// The data directory or a bucket, whose subdirectories are all closed.
     Directory(PathBuf),
     /// The source's file of a running mirror.
     Password(PathBuf),
@@ -61,7 +61,7 @@ fn close_entries(root: &Path) -> io::Result<()> {
     let device = fs::metadata(root)?.dev();
     let mut outcome = Ok(());
     for (path, metadata) in open_entries(root)? {
-        if metadata.dev() == device {
+        if metadata.dev() == device && !path.is_symlink() {
             let closed = Permissions::from_mode(metadata.mode() & !OTHERS);
             match fs::set_permissions(path, closed) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => outcome = Err(error),
@@ -92,12 +92,15 @@ fn search(node: &Node) -> Vec<Exposed> {
 fn exposure(dir: &Path) -> Option<Exposed> {
     let mode = fs::metadata(dir).ok()?.mode();
     if mode & OTHERS == 0 {
-        None
-    } else if mode & OTHERS_MAY_ENTER != 0 && open_entries(dir).ok()?.next().is_some() {
-        Some(Exposed::Records(dir.to_owned()))
-    } else {
-        Some(Exposed::Directory(dir.to_owned()))
+        return None;
     }
+    // Records are always in subdirectories.
+    let has_open_records = open_entries(dir).ok()?.any(|(_, metadata)| metadata.is_dir());
+    Some(if mode & OTHERS_MAY_ENTER != 0 && has_open_records {
+        Exposed::Records(dir.to_owned())
+    } else {
+        Exposed::Directory(dir.to_owned())
+    })
 }
 
 /// The entries to which others have some access. It leaves out those that are deleted meanwhile.

@@ -47,7 +47,7 @@ fn access(broker: &Broker) -> Option<HealthFinding> {
 fn file(exposed: &Exposed) -> HealthFinding {
     let (verdict, path, risk) = match exposed {
         Exposed::Records(path) => (Verdict::Bad, path, "with the records in it"),
-        Exposed::Directory(path) => (Verdict::Good, path, "although the files in it are not"),
+        Exposed::Directory(path) => (Verdict::Good, path, "although the records in it are not"),
         Exposed::Password(path) => (Verdict::Bad, path, "with the password in it"),
     };
     let path = path.display();
