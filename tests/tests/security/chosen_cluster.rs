@@ -56,8 +56,9 @@ fn the_environment_and_the_profile_must_name_one_cluster() -> Result<()> {
     let login = prepare(&secured::administrator(&production, &dir), dir.path(), "production");
     let plain_login = prepare(&Cli::new(&staging), dir.path(), "staging");
     Cli::new(&test).done(&["topic", "create", "test"]);
-    let [at_production, at_staging, at_test] =
-        [&production, &staging, &test].map(|it| it.address());
+    let at_production = production.address();
+    let at_staging = staging.address();
+    let at_test = test.address();
     let shell = Shell(dir.path());
     shell.run(&format!("profile set production --login {login} --mark red")).exits(0);
     shell.run(&format!("profile set staging --at {at_staging}")).exits(0);
