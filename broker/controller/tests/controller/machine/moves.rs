@@ -18,10 +18,17 @@ fn rig() -> (Rig, TopicPartition) {
     (rig, id)
 }
 
-fn reassign(rig: &mut Rig, partition: TopicPartition, replicas: &[BrokerId]) {
+fn reassignment(partition: TopicPartition, replicas: &[BrokerId]) -> Command {
     let changes = vec![ReassignPartition { partition, replicas: Some(replicas.to_vec()) }];
-    let command = Reassign { changes, throttle_bytes_per_second: None, keeps_replica_count: false };
-    rig.run(Command::Reassign(command)).unwrap();
+    Command::Reassign(Reassign {
+        changes,
+        throttle_bytes_per_second: None,
+        keeps_replica_count: false,
+    })
+}
+
+fn reassign(rig: &mut Rig, partition: TopicPartition, replicas: &[BrokerId]) {
+    rig.run(reassignment(partition, replicas)).unwrap();
 }
 
 fn complete(rig: &mut Rig, reduction: Reduction) {
@@ -110,4 +117,15 @@ fn a_chosen_minimum_isr_stays() {
         rig.pass(1_000, &[1, 2, 3, 4]);
         assert_eq!(minimum(&rig, "orders"), 2);
     }
+}
+
+#[test]
+fn a_minimum_isr_that_an_earlier_release_left_above_the_majority_stays() {
+    let (rig, id) = rig();
+    let mut image = Image::clone(rig.machine.image());
+    let reduction = reassignment(id, &[1, 2]);
+    assert_eq!(image.lowerable_by(&reduction), [id.topic_id].into());
+    let (records, _) = image.decide(&reduction).unwrap();
+    image.apply(image.metadata_index(), &records).unwrap();
+    assert!(image.lowerable_by(&reassignment(id, &[1, 4])).is_empty());
 }

@@ -3,7 +3,7 @@
 //! The file starts with a line of JSON, so `head -1` identifies it, and the CRC-32C of that line. Each
 //! batch is preceded by a 20-byte header: batch length, partition, first included offset and a CRC-32C,
 //! all big-endian. The CRC covers the other 16 header bytes and the first 21 bytes of the batch, which
-//! the batch's own CRC excludes. A header with the partition 2^32 - 1 precedes an [`Omission`] in JSON
+//! the batch's own CRC excludes. A header with the partition 2^32 - 1 precedes an omission in JSON
 //! instead, and its CRC covers all of that. The file ends with a header of length 0 whose offset field
 //! holds the number of other headers. An export without this trailer is incomplete.
 //!
@@ -23,7 +23,7 @@ use tidemark_protocol::{
     messages::TopicSettings,
 };
 
-use super::{Item, Omission, Portion};
+use super::{Item, Portion};
 use crate::commands::schema::Entry;
 
 const FORMAT_PREFIX: &str = "tidemark/topic.export/";
@@ -254,7 +254,7 @@ impl<R: BufRead> Reader<R> {
 mod tests {
     use tidemark_protocol::batch::{BatchBuilder, Compression, stamp};
 
-    use super::*;
+    use super::{super::Omission, *};
 
     fn portion(partition: PartitionIndex, offset: Offset) -> Item {
         let mut builder = BatchBuilder::new(Compression::None);

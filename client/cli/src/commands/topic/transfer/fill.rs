@@ -135,13 +135,12 @@ impl Filler {
             bytes: 0,
             plan,
         };
-        match known {
-            Some(known) => filler.resume(&known).await?,
-            None => {
-                let mut topic = new_topic(&filler.plan);
-                topic.validate_only = true;
-                filler.admin.create_topic(topic).await?;
-            }
+        if let Some(known) = known {
+            filler.resume(&known).await?;
+        } else {
+            let mut topic = new_topic(&filler.plan);
+            topic.validate_only = true;
+            filler.admin.create_topic(topic).await?;
         }
         Ok(filler)
     }
