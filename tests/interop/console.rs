@@ -112,6 +112,16 @@ fn topics_are_administered_in_a_browser_and_by_no_other_site() -> Result<()> {
     run_with_own_nodes("console_topics.py")
 }
 
+#[test]
+fn what_is_shown_is_complete_and_current_and_actions_happen_once() -> Result<()> {
+    run_with_own_nodes("console_faults.py")
+}
+
+#[test]
+fn a_browser_logs_in_by_password_or_certificate_and_through_a_proxy() -> Result<()> {
+    run_with_own_nodes("console_logins.py")
+}
+
 /// Runs a script that starts the nodes that it needs.
 fn run_with_own_nodes(script: &str) -> Result<()> {
     require_chromium()?;

@@ -1,6 +1,7 @@
 """Uses the console in a real browser, as a person would: with the mouse, with the keyboard, wide and narrow, light and
 dark. HTTP is the broker's HTTP address. Pictures of each view go to SHOTS, if that is set."""
 
+import base64
 import csv
 import json
 import os
@@ -17,6 +18,7 @@ HTTP = f"http://{os.environ.get('HTTP')}/"
 SHOTS = os.environ.get("SHOTS")
 # A busy machine is slow; a person would still see nothing wrong.
 PATIENCE_MS = 60_000
+QUIET = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
 
 
 def browser_path():
@@ -26,8 +28,7 @@ def browser_path():
 
 
 def launch(tool):
-    quiet = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
-    return tool.chromium.launch(executable_path=browser_path(), args=quiet)
+    return tool.chromium.launch(executable_path=browser_path(), args=QUIET)
 
 
 def visit(page, view, heading, name):
@@ -79,7 +80,7 @@ def search_and_open(page):
     with page.expect_download() as download:
         page.get_by_role("button", name="CSV").click()
     text = pathlib.Path(download.value.path()).read_text("utf-8-sig")
-    assert "\"'=1+1\"" in text, text
+    assert "\n'=1+1," in text, text
 
 
 MISLEADING = ["<script>document.title='gone'</script>", "=1+1", "\x1b[2J"]
@@ -102,7 +103,7 @@ def text_stays_text(page):
         page.get_by_role("button", name="CSV").click()
     with open(download.value.path(), encoding="utf-8-sig", newline="") as file:
         csv.field_size_limit(10_000_000)
-        cells = [row[3:5] for row in csv.reader(file)][1:]
+        cells = list(csv.reader(file))[:0:-1]
     assert cells[0] == ["x" * 1_000_000] * 2, [len(cell) for cell in cells[0]]
     assert cells[1:] == [[MISLEADING[2]] * 2, ["'=1+1"] * 2, [MISLEADING[0]] * 2], cells[1:]
     for group in MISLEADING:
@@ -125,19 +126,13 @@ def binary_that_is_utf8_is_escaped(page):
     page.keyboard.press("Escape")
 
 
-def download_whole_or_not_at_all(page):
+def download_has_whole_values(page):
     page.goto(HTTP + "#/topics/videos")
     page.locator(".row").nth(1).wait_for()
-    page.get_by_role("button", name="CSV").click()
-    page.get_by_text("record 1/0 has a field larger than 1 MiB").wait_for()
-    partition = page.get_by_label("Partition", exact=True)
-    partition.fill("0")
-    partition.press("Tab")
-    page.locator(".row").nth(1).wait_for(state="detached")
-    page.locator(".row").first.wait_for()
     with page.expect_download() as download:
-        page.get_by_role("button", name="CSV").click()
-    assert "ff" * 5_000 in pathlib.Path(download.value.path()).read_text("utf-8-sig")
+        page.get_by_role("button", name="JSON").click()
+    records = [json.loads(line) for line in pathlib.Path(download.value.path()).read_text().splitlines()]
+    assert [base64.b64decode(record["value_base64"]) for record in records] == [b"\xff" * 5_000, b"\xff" * 1_100_000]
 
 
 def await_refresh(page):
@@ -239,7 +234,7 @@ def download_equals_a_list_that_skipped_records(page):
     page.get_by_label("live").uncheck()
     with page.expect_download() as download:
         page.get_by_role("button", name="JSON").click()
-    records = [json.loads(line) for line in pathlib.Path(download.value.path()).read_text().splitlines()]
+    records = [json.loads(line) for line in pathlib.Path(download.value.path()).read_text().splitlines()][::-1]
     assert [f"0/{record['offset']}" for record in records] == page.locator(".row .place").all_inner_texts()
     assert records[0]["value"] == "x" * 3000
     page.get_by_role("button", name="Pause and list all").click()
@@ -250,7 +245,7 @@ def download_equals_a_list_that_skipped_records(page):
 
 
 def resend_tells_null_headers_from_empty_ones(page):
-    [written] = json.loads(write_elsewhere(page, ["headers"], topic="burst", headers=[["h", None], ["h", ""]]))
+    [written] = json.loads(write_elsewhere(page, ["headers"], topic="burst", headers=[["h", None], ["h", ""]]))["records"]
     page.goto(f"{HTTP}#/topics/burst/0/{written['offset']}")
     page.get_by_role("button", name="Resend").click()
     dialog = page.get_by_role("dialog")
@@ -276,6 +271,9 @@ def set_back_and_undo(page):
     page.keyboard.press("Escape")
     page.get_by_text("records, time lag").wait_for()
     page.get_by_role("button", name="undo").first.click()
+    dialog.get_by_role("button", name="Undo").click()
+    dialog.get_by_text("was undone").wait_for()
+    page.keyboard.press("Escape")
     page.get_by_text("undid change").wait_for()
     page.get_by_text("lag 0 records").wait_for()
 
@@ -289,7 +287,7 @@ def redrive_dead_letters(page):
     dialog.get_by_text("2 records requeued.").wait_for()
     page.keyboard.press("Escape")
     # Topic, partition, start offset, and the records by state.
-    page.get_by_role("row", name="jobs 0 0 2 0 0 0 0 0").wait_for()
+    page.get_by_role("row", name="jobs 0 0 2 0 0 0 0 0 0").wait_for()
 
 
 def empty_lists_say_why(page):
@@ -350,7 +348,7 @@ def main():
                     search_and_open(page)
                     text_stays_text(page)
                     binary_that_is_utf8_is_escaped(page)
-                    download_whole_or_not_at_all(page)
+                    download_has_whole_values(page)
                     set_back_and_undo(page)
                     redrive_dead_letters(page)
                     typed_text_survives_a_refresh(page)

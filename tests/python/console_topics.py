@@ -43,6 +43,13 @@ def console_page(browser: Browser, url: str, user: str = "") -> Iterator[Page]:
     assert not unexpected, unexpected
 
 
+def console_url(nodes: Nodes) -> str:
+    """That of node 1, from its banner."""
+    address = re.search(r"metrics and health +https?://([^/\s]+)", (nodes.site.directory / f"{nodes.name}-1.log").read_text())
+    assert address, "the banner has the console's address"
+    return f"{'https' if nodes.is_secured else 'http'}://{address[1]}/"
+
+
 def look(page: Page, name: str) -> None:
     for width, scheme in ((390, "dark"), (1280, "light")):
         page.set_viewport_size({"width": width, "height": 900})
@@ -94,7 +101,8 @@ def create(page: Page, nodes: Nodes) -> None:
     expect(dialog.get_by_role("alert")).to_contain_text("<img")
     dialog.get_by_label("Name").fill("orders")
     dialog.get_by_label("Partitions").fill("2")
-    for name, value in {"retention_ms": "30d", "segment_ms": "1d", "max_batch_bytes": "2MiB", "leader_racks": "mars"}.items():
+    dialog.get_by_label("Retention").fill("30d")
+    for name, value in {"segment_ms": "1d", "max_batch_bytes": "2MiB", "leader_racks": "mars"}.items():
         add_setting(dialog, name, value)
     click(dialog, "Preview")
     expect(dialog.get_by_label("Warnings")).to_contain_text('no broker has the rack "mars"')
@@ -111,10 +119,10 @@ def change_only_what_was_edited(page: Page, nodes: Nodes) -> None:
     dialog = open_dialog(page, "orders", "Change settings…")
     page.set_viewport_size({"width": 390, "height": 500})
     click(dialog, "Reset leader_racks")
-    dialog.get_by_label("Value of retention_ms").fill("2d")
+    dialog.get_by_label("Retention", exact=True).fill("2d")
     page.keyboard.press("Enter")
     expect(dialog.get_by_text("records older than 2d are deleted")).to_be_in_viewport()
-    dialog.get_by_label("Value of retention_ms").fill("1h")
+    dialog.get_by_label("Retention", exact=True).fill("1h")
     expect(dialog.get_by_label("Warnings")).to_have_count(0)
     click(dialog, "Preview")
     expect(dialog.get_by_label("Warnings")).to_contain_text("records older than 1h are deleted")
@@ -192,9 +200,7 @@ def a_timeout_is_no_failure(browser: Browser, site: Site) -> None:
     # The long timeouts keep the controller in office while the deletion waits for a majority.
     with site.nodes("three", 3, console="admin", election_timeout="5s", broker_session_timeout="1m") as nodes:
         nodes.create_topic("orders")
-        url = re.search(r"metrics and health +(http://\S+)", (site.directory / "three-1.log").read_text())
-        assert url, "the banner has the console's address"
-        with console_page(browser, url[1]) as page:
+        with console_page(browser, console_url(nodes)) as page:
             dialog = open_dialog(page, "orders", "Delete…")
             dialog.get_by_text("0 records").wait_for()
 
@@ -225,7 +231,9 @@ def a_mirrored_topic_is_refused(page: Page, nodes: Nodes, site: Site) -> None:
 
 
 def a_denial_is_shown_and_audited(page: Page, nodes: Nodes) -> None:
+    nodes.cli("user", "grant", "shop", "--allow", "delete topic orders")
     dialog = open_dialog(page, "orders", "Delete…")
+    nodes.cli("user", "revoke", "shop", "--allow", "delete topic orders")
     delete(dialog, "orders")
     expect(dialog.get_by_role("alert")).to_contain_text("delete topic orders")
     expect(dialog.get_by_role("alert")).not_to_contain_text(UNKNOWN)
