@@ -86,8 +86,9 @@ impl Cluster {
 
     fn publish(&mut self, brokers: &[BrokerId], pairs: &[(&str, &str)]) {
         for broker in brokers {
-            let overrides = self.image.withholding_defaults(*broker, &of(pairs));
-            overrides.iter().for_each(|(name, value)| self.set(name, Some(value)));
+            for (name, value) in self.image.withholding_defaults(*broker, &of(pairs)) {
+                self.set(&name, Some(&value));
+            }
             let run = self.run_of(*broker);
             self.submit(&ChangeTopicDefaults::Publish { run, configured: of(pairs) });
         }
