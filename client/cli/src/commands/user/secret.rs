@@ -8,7 +8,7 @@ use tidemark_protocol::{
     messages::{Mechanism, Verifier},
     scram::{ITERATIONS_MAX, ITERATIONS_MIN},
 };
-use tidemark_text::{FILE_BYTES_MAX, Reader};
+use tidemark_text::{FILE_BYTES_MAX, Mark, Reader};
 use uuid::Uuid;
 
 use crate::{exit::CliError, format::output};
@@ -96,7 +96,14 @@ pub(crate) fn read(question: &str) -> Result<String, CliError> {
     let failed = |error: io::Error| CliError::error(format!("cannot read the password: {error}"));
     let stdin = io::stdin();
     if !stdin.is_terminal() {
-        return first_line(stdin.lock()).map_err(failed);
+        let mut input = stdin.lock();
+        if Mark::of(input.fill_buf().map_err(failed)?).is_some() {
+            output::note(
+                "note: the file's byte-order mark is not part of the password; save the file as \
+                 UTF-8 without a mark for clients that send its bytes as they are",
+            );
+        }
+        return first_line(input).map_err(failed);
     }
     let mut stderr = io::stderr();
     write!(stderr, "{question}").and_then(|()| stderr.flush()).map_err(failed)?;
