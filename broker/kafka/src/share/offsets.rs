@@ -86,7 +86,7 @@ async fn describe_group(context: &Context, asked: AskedGroup, lags: &mut Vec<i64
             let epoch =
                 one.and(image.partition(id)).and_then(|it| i32::try_from(it.leader_epoch).ok());
             let measured = one.filter(|one| one.end_offset.is_some());
-            lags.push(measured.map_or(NONE.into(), |one| signed(one.records.total())));
+            lags.push(measured.map_or(NONE.into(), |one| signed(one.records.outstanding())));
             ShownPartition::default()
                 .with_partition_index(index)
                 .with_start_offset(one.map_or(NONE.into(), |one| signed(one.start_offset)))
