@@ -142,6 +142,7 @@ def add_partitions(page: Page) -> None:
     dialog.get_by_label("New total").fill("5")
     click(dialog, "Preview")
     expect(dialog.get_by_label("Warnings")).to_contain_text("keyed records may go to a different partition")
+    expect(dialog).to_contain_text("This affects cluster")
     look(page, "partitions")
     click(dialog, "Add partitions")
     dialog.get_by_role("status").wait_for()
