@@ -193,6 +193,18 @@ impl Node {
         brokers.chain(self.config.controllers.keys().copied()).filter(|id| *id != self.id).collect()
     }
 
+    /// Tests often produce records with fixed dates, so under `--dev` only a retention time that was
+    /// set deletes any. Kafka's clients still see the default value, which tests also assert.
+    pub fn keeps_old_records(&self, topic: TopicId) -> bool {
+        const RETENTION_MS: &str = "retention_ms";
+        if !self.config.is_temporary {
+            return false;
+        }
+        let image = self.image();
+        image.topic_defaults().get(RETENTION_MS).is_none()
+            && image.topic_by_id(topic).is_some_and(|it| !it.given.contains_key(RETENTION_MS))
+    }
+
     /// Whether all nodes are known to run this release. Until then a rolling upgrade may be waiting for a
     /// healthy cluster.
     pub fn is_cluster_upgraded(&self) -> bool {

@@ -72,8 +72,11 @@ impl Maintenance {
         let ask = |ids: Vec<TopicPartition>, reply| {
             let permit = self.node.retention_permit();
             // At time 0 no record has expired, but a limit on the size still applies.
-            let time_ms =
-                |id| permit.of(id).map(|ms| if self.keeps_old_records(id) { 0 } else { ms });
+            let time_ms = |id: TopicPartition| {
+                permit
+                    .of(id)
+                    .map(|ms| if self.node.keeps_old_records(id.topic_id) { 0 } else { ms })
+            };
             let partitions: Vec<_> = ids
                 .into_iter()
                 .map(|id| Maintained { id, retention_time_ms: time_ms(id) })
@@ -86,18 +89,6 @@ impl Maintenance {
         };
         self.ask_in_turn(ask, |()| {}).await;
         self.node.monitor.retention_paused.store(paused, Ordering::Relaxed);
-    }
-
-    /// Tests often produce records with fixed dates, so under `--dev` only a retention time that was
-    /// set deletes any. The setting keeps its default value, which tests also assert.
-    fn keeps_old_records(&self, id: TopicPartition) -> bool {
-        const RETENTION_MS: &str = "retention_ms";
-        if !self.node.config.is_temporary {
-            return false;
-        }
-        let image = self.node.image();
-        image.topic_defaults().get(RETENTION_MS).is_none()
-            && image.topic_by_id(id.topic_id).is_some_and(|it| !it.given.contains_key(RETENTION_MS))
     }
 
     fn begin_traffic_windows(&self) {

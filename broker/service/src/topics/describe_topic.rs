@@ -1,5 +1,6 @@
 //! Describes a topic: its metadata, its settings, and the logs that this broker holds.
 
+use tidemark_controller::settings::UNLIMITED;
 use tidemark_partitions::view::PartitionView;
 use tidemark_protocol::{
     Failure, TopicPartition,
@@ -31,7 +32,12 @@ pub fn describe_topic(
         logs.extend(log);
     }
     let may_see_settings = broker.may(&image, Operation::DescribeConfigs, named(&topic.name));
-    let settings = image.effective_settings(topic).describe();
+    let mut settings = image.effective_settings(topic).describe();
+    if broker.keeps_old_records(topic.id)
+        && let Some(retention) = settings.iter_mut().find(|it| it.name == "retention_ms")
+    {
+        UNLIMITED.clone_into(&mut retention.value);
+    }
     let settings = if may_see_settings { settings } else { Vec::new() };
     let page = request.from_partition.map(|_| PageEnd::new(broker.id, next));
     Ok(DescribeTopicResponse { topic: described, settings, logs, page })
