@@ -256,6 +256,7 @@ impl<'a> Splitter<'a> {
             if self.begins_document(self.buffer.len()) {
                 return self.drain_document(at_end, records);
             }
+            self.refuse_carriage_returns()?;
             let raw = self.buffer.split().freeze();
             self.record(raw, records)?;
         } else if self.buffer.len() > self.options.record_bytes_max {
@@ -263,6 +264,16 @@ impl<'a> Splitter<'a> {
                 return self.drain_document(at_end, records);
             }
             return Err(self.too_large());
+        }
+        Ok(())
+    }
+
+    /// Refuses keyed lines that all end with a lone `\r`, which would become a single record.
+    fn refuse_carriage_returns(&self) -> Result<(), InputError> {
+        let is_keyed = self.options.shape == Shape::Lines && self.key_finder.is_some();
+        if is_keyed && self.records == 0 && self.buffer.trim_ascii_end().contains(&b'\r') {
+            let detail = r"it contains \r; pass -D '\r' if that ends the lines, or else -D '\n'";
+            return Err(InputError::Text { line: 1, detail: detail.to_owned() });
         }
         Ok(())
     }

@@ -99,6 +99,7 @@ fn keyed_lines_and_tombstones_may_end_with_a_carriage_return() {
     let keyed =
         InputOptions { key_delimiter: Some(b":".to_vec()), empty_is_tombstone: true, ..lines() };
     assert_eq!(read(b"a:\r\nb:v\r\n", &keyed).unwrap(), read(b"a:\nb:v\n", &keyed).unwrap());
+    assert!(read(b"a:\rb:v\r", &keyed).unwrap_err().to_string().contains(r"-D '\r'"));
     let unkeyed = InputOptions { empty_is_tombstone: true, ..lines() };
     assert_eq!(read(b"\r\n", &unkeyed).unwrap()[0].value, None);
     let chosen = InputOptions { shape: Shape::Delimited(b"\n".to_vec()), ..keyed };
