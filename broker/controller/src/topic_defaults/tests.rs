@@ -85,8 +85,9 @@ impl Cluster {
     }
 
     fn publish(&mut self, brokers: &[BrokerId], pairs: &[(&str, &str)]) {
+        let configured = TopicDefaults::canonical(pairs.iter().copied()).unwrap();
         for broker in brokers {
-            for (name, value) in self.image.withholding_defaults(*broker, &of(pairs)) {
+            for (name, value) in self.image.withholding_defaults(*broker, &configured) {
                 self.set(&name, Some(&value));
             }
             let run = self.run_of(*broker);
