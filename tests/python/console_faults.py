@@ -112,12 +112,13 @@ def live_shows_new_partitions_and_bursts(page: Page, nodes: Nodes) -> None:
     follow(page, "#/topics/live")
     held: list[Route] = []
     page.route("**/records/new?*", lambda route: held.append(route), times=1)
-    page.wait_for_event("request", lambda request: "/records/new?" in request.url)
+    # Playwright runs the handlers of routes only during its own calls.
+    wait_until("the page's request", lambda: page.title() and held)
     # All of this happens between two requests of the page.
     nodes.cli("topic", "add-partitions", "live", "--total", "13", "--yes")
     produce(nodes, "live", [{"value": "in the new partition"}], "-p", "12")
     produce(nodes, "live", [{"key": "same", "value": "burst"}] * 100)
-    wait_until("the page's request", lambda: page.evaluate("true") and held)[0].continue_()
+    held[0].continue_()
     expect(values(page)).to_have_text(["burst"] * 100 + ["in the new partition"])
     expect(gaps(page)).to_be_hidden()
 
@@ -365,7 +366,8 @@ def a_node_that_stops_responding_is_unknown(page: Page, nodes: Nodes) -> None:
     for fault, reason in ((signal.SIGSTOP, "the broker has not responded yet"), (signal.SIGKILL, "the broker is not responding")):
         nodes.processes[1].send_signal(fault)
         try:
-            expect(page.get_by_role("alert")).to_contain_text(re.compile(rf"unknown: {reason}\.\s+This data is from .*s ago"))
+            notice = re.compile(rf"unknown: {reason}\.\s+This data is from .*s ago")
+            expect(page.get_by_role("alert").first).to_contain_text(notice)
             expect(heading).to_have_text("Cluster health is unknown")
             expect(page.locator(".health")).to_have_text("unknown")
             expect(page.get_by_role("cell", name="unknown")).to_have_count(1)

@@ -109,7 +109,8 @@ def the_password_prompt_logs_in_until_the_user_logs_out(page: Page, nodes: Nodes
     page.get_by_role("button", name="Delete…").wait_for()
     click(page, "Log out")
     expect(page.locator("#app")).to_have_count(0)
-    assert "logged-out" not in nodes.cli("audit"), "logging out is no failed login"
+    log = (nodes.site.directory / "secured-1.log").read_text()
+    assert log.count("authentication failed") == 1, "logging out is no failed login"
 
 
 def a_consumer_is_offered_no_changes(page: Page) -> None:
