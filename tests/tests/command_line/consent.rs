@@ -12,7 +12,7 @@ use tidemark_client::{Client, GroupConfig, ProducerRecord, TransactionalConfig};
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig, TIMEOUT},
-    rigs::bucket::{Store, assert_holds, cluster_id, done, produce, run, sync},
+    rigs::bucket::{Store, assert_holds, cluster_id, done, produce, records, run, sync},
     wait::eventually,
 };
 
@@ -152,12 +152,14 @@ fn no_record_offset_schema_or_user_goes_without_consent() -> Result<()> {
             "cluster defaults",
             "consume orders -e",
             "group history billing -o name",
-            "group list -o csv",
+            "group list -o name",
             "schema list",
             "user list",
         ];
         walk(cluster, Scene::InUse, &views)?;
         assert_eq!(done(cli, "access -o json").json()["enforced"], false);
+        assert_eq!(done(cli, "consume orders --group billing -e").text(), records(4..10));
+        assert_eq!(done(cli, "consume orders --queue jobs -e").text(), records(1..10));
 
         let runtime = tokio::runtime::Runtime::new()?;
         let _member = runtime.block_on(async {

@@ -9,7 +9,7 @@ use tidemark_tests::{
     cli::Cli,
     cluster::{self, ClusterConfig},
     isolation::isolated,
-    process::{BrokerConfig, programs_dir},
+    process::{BrokerConfig, program},
     repository::read,
     rigs::bucket::{done, run},
 };
@@ -127,7 +127,9 @@ fn run_job(name: &str, dir: &Path, variables: &[(&str, &str)]) -> Result<Output>
     let script = script.concat().replace("/etc/tidemark", &dir.to_string_lossy());
     let mut bash = isolated("bash");
     bash.args(["-c", &script]).current_dir(dir).envs(variables.iter().copied());
-    bash.env("PATH", format!("{}:/usr/bin:/bin", programs_dir().display()));
+    let cli = program("tidemark");
+    let programs = cli.parent().context("the programs are in a directory")?;
+    bash.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
     bash.envs(["BROKER_COUNT", "CONTROLLER_COUNT", "CHECKSUM"].map(|name| (name, "1")));
     bash.envs(["NAME", "NAMESPACE", "BALANCE"].map(|name| (name, "test")));
     Ok(bash.env("CONTROLLERS", "").output()?)

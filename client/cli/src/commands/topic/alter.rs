@@ -65,7 +65,7 @@ impl Report for Altered {
 
     fn page(&self, page: &mut Page) {
         if self.changes.is_empty() {
-            return page.line(&format!("{} has these values already", self.topic), Tone::Plain);
+            return page.line(&format!("the values of {} stay the same", self.topic), Tone::Plain);
         }
         let mut rows =
             Rows::new(&["SETTING", "BEFORE", if self.dry_run { "WOULD BE" } else { "NOW" }]);
