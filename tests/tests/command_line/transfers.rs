@@ -19,7 +19,7 @@ fn register(cli: &Cli, subject: &str, name: &str, fields: &[&str], flags: &[&str
     };
     let fields: Vec<_> = fields.iter().map(field).collect();
     let schema = serde_json::json!({"type": "record", "name": name, "fields": fields});
-    let command = [&["schema", "register", subject, "-"], flags].concat();
+    let command = [&["schema", "register", subject, "-", "--type", "avro"], flags].concat();
     cli.pipe(&command, schema.to_string().as_bytes()).exits(0);
 }
 
@@ -116,6 +116,13 @@ fn a_schema_conflict_fails_before_any_change() -> Result<()> {
         .says(&["version 1 of \"other-value\""]);
     east.cli.run(&["topic", "copy", "orders", "letters"]).exits(4).says(&["already exists"]);
     assert_eq!(state(&east.cli), before);
+
+    east.cli.done(&["topic", "delete", "orders", "--yes"]);
+    for flags in [&["--yes"][..], &["--yes", "--permanent"]] {
+        east.cli.done(&[&["schema", "delete", "orders-value"], flags].concat());
+    }
+    let copy = [&["topic", "copy", "letters", "letters"], &to_west[..]].concat();
+    east.cli.run(&copy).exits(4).says(&["schema id 1, which could not be read"]);
     Ok(())
 }
 

@@ -90,9 +90,9 @@ pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliEr
     if !args.new.without.schemas {
         // Within a cluster, the ids in the records mean the same anyway.
         let scanned = if is_same_cluster { Vec::new() } else { ranges.clone() };
-        let entries = schemas::read(&client, &args.from, scanned).await?;
+        let carried = schemas::read(&client, &args.from, scanned).await?;
         let renaming = Renaming { from: &args.from, to: &args.to };
-        schemas::register(&target.admin(), &entries, renaming).await?;
+        schemas::register(&target.admin(), &carried, renaming).await?;
     }
     filler.begin().await?;
     let began = Instant::now();

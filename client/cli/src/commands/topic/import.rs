@@ -123,8 +123,8 @@ async fn import_schemas(
 ) -> Result<AssignedIds, CliError> {
     let admin = client.admin();
     match &title.schemas {
-        Some(entries) => {
-            schemas::register(&admin, entries, Renaming { from: &title.topic, to: topic }).await?;
+        Some(carried) => {
+            schemas::register(&admin, carried, Renaming { from: &title.topic, to: topic }).await?;
         }
         None if title.is_from(&client.cluster_id()) => {}
         None => return AssignedIds::of(&admin).await,

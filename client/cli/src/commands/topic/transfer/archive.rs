@@ -23,8 +23,7 @@ use tidemark_protocol::{
     messages::TopicSettings,
 };
 
-use super::{Item, Portion};
-use crate::commands::schema::Entry;
+use super::{Item, Portion, schemas::Schemas};
 
 const FORMAT_PREFIX: &str = "tidemark/topic.export/";
 const FORMAT_1: &str = "tidemark/topic.export/1";
@@ -49,8 +48,8 @@ pub(in crate::commands::topic) struct Title {
     pub(in crate::commands::topic) settings: TopicSettings,
     /// For each partition its first offset, and the offset after its last one.
     pub(in crate::commands::topic) partitions: Vec<(Offset, Offset)>,
-    /// The versions that its records can name. `None`: unknown.
-    pub(in crate::commands::topic) schemas: Option<Vec<Entry>>,
+    /// `None`: unknown.
+    pub(in crate::commands::topic) schemas: Option<Schemas>,
 }
 
 /// The field of the first line that every version has.

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use tidemark_client::{Admin, Client, ErrorCode};
 use tidemark_formats::schemas::{Part, schema_key};
 use tidemark_protocol::{
     Offset,
-    messages::{SchemaKey, SchemaVersion, VersionFilter},
+    messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
     subject::{
         context_of, topic_of,
         transfer::{self, Renaming, VersionKey},
@@ -23,34 +24,71 @@ use crate::{
     format::{output, progress::Status, quantity},
 };
 
+/// Binary data can look like any number of ids. The lowest ones are kept.
+const UNREADABLE_IDS_MAX: usize = 10_000;
+
+/// The schemas that the records of a topic can name. Export files store it as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::commands::topic) struct Schemas {
+    versions: Vec<Entry>,
+    /// Ids in the records whose schemas were deleted, or are hidden from the user.
+    unreadable_ids: BTreeSet<u32>,
+}
+
 /// Reads the versions of `TOPIC-key` and `TOPIC-value`, those of other subjects that the records in `ranges`
 /// name, and all that these refer to.
 pub(in crate::commands::topic) async fn read(
     client: &Client,
     topic: &str,
     ranges: Vec<(Offset, Offset)>,
-) -> Result<Vec<Entry>, CliError> {
+) -> Result<Schemas, CliError> {
     let admin = client.admin();
     let listed = list(&admin).await?;
-    let (mut used, others): (Vec<_>, Vec<_>) =
-        listed.values().cloned().partition(|it| topic_of(&it.subject) == Some(topic));
-    if !others.is_empty() {
-        let ids = others.iter().map(|it| it.id);
-        let ids = ids.filter(|id| used.iter().all(|own| own.id != *id)).collect();
-        for key in scan(client, topic, ranges, &ids).await? {
-            let users = versions_using(&admin, key).await?;
-            if users.iter().all(|it| !used.contains(it)) {
-                used.extend(users.into_iter().min_by_key(|it| it.is_deleted));
+    let listed_ids: BTreeSet<_> = listed.values().map(|it| it.id).collect();
+    let own = listed.values().filter(|it| topic_of(&it.subject) == Some(topic));
+    let mut used: Vec<_> = own.cloned().collect();
+    let own_ids: BTreeSet<_> = used.iter().map(|it| it.id).collect();
+    let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
+    let assigned = 1..=contexts.iter().map(|(_, max_id)| *max_id).max().unwrap_or(0);
+    let is_foreign = |id| assigned.contains(&id) && !own_ids.contains(&id);
+
+    let mut named = BTreeSet::new();
+    let mut unreadable_ids = BTreeSet::new();
+    if assigned.clone().any(is_foreign) {
+        let collect = |key| match key {
+            SchemaKey::Id(id) if !is_foreign(id) => {}
+            SchemaKey::Id(id) if !listed_ids.contains(&id) => {
+                if unreadable_ids.insert(id) && unreadable_ids.len() > UNREADABLE_IDS_MAX {
+                    unreadable_ids.pop_last();
+                }
             }
+            key => drop(named.insert(key)),
+        };
+        scan(client, topic, ranges, collect).await?;
+    }
+    for key in named {
+        let users = versions_using(&admin, key).await?;
+        if users.iter().all(|it| !used.contains(it)) {
+            used.extend(users.into_iter().min_by_key(|it| it.is_deleted));
         }
     }
+    let versions = with_references(&admin, used, &listed).await?;
+    Ok(Schemas { versions, unreadable_ids })
+}
+
+/// Reads these versions, and those that they refer to, directly or not.
+async fn with_references(
+    admin: &Admin,
+    used: Vec<SchemaVersion>,
+    listed: &BTreeMap<VersionKey, SchemaVersion>,
+) -> Result<Vec<Entry>, CliError> {
     let mut unvisited: Vec<_> = used.into_iter().map(|it| (it.subject, it.version)).collect();
     let mut entries = BTreeMap::new();
     while let Some(key) = unvisited.pop() {
         if entries.contains_key(&key) {
             continue;
         }
-        let version = listed.get(&key).ok_or_else(|| unlisted(topic, &key))?;
+        let version = listed.get(&key).ok_or_else(|| unlisted(&key))?;
         let schema = admin.schema(SchemaKey::Id(version.id), context_of(&version.subject)).await?;
         let entry = Entry::new(version, &schema);
         unvisited.extend(entry.references());
@@ -59,9 +97,9 @@ pub(in crate::commands::topic) async fn read(
     Ok(entries.into_values().collect())
 }
 
-fn unlisted(topic: &str, (subject, version): &VersionKey) -> CliError {
+fn unlisted((subject, version): &VersionKey) -> CliError {
     CliError::error(format!(
-        "`{topic}` needs version {version} of {subject:?}, which cannot be read"
+        "a schema refers to version {version} of {subject:?}, which cannot be read"
     ))
     .with_hint("use a login that may describe that subject, or pass --without-schemas")
 }
@@ -84,30 +122,30 @@ async fn versions_using(admin: &Admin, key: SchemaKey) -> Result<Vec<SchemaVersi
     }
 }
 
-/// Reads the records, to find the schemas that they name.
+/// Reads the records, and passes on the schemas that they name.
 async fn scan(
     client: &Client,
     topic: &str,
     ranges: Vec<(Offset, Offset)>,
-    ids: &BTreeSet<u32>,
-) -> Result<BTreeSet<SchemaKey>, CliError> {
+    mut collect: impl FnMut(SchemaKey),
+) -> Result<(), CliError> {
     let mut origin = Origin::open(client, topic, (0..).zip(ranges)).await?;
     let status = Status::new();
-    let mut named = BTreeSet::new();
     let mut records = 0;
     while let Some(items) = origin.next().await? {
         for item in items {
             let Item::Portion(portion) = item else { continue };
-            named.extend(named_by(&portion, ids)?);
+            named_by(&portion)?.into_iter().for_each(&mut collect);
             records += u64::from(portion.batch.header.record_count);
         }
         status.show(format!("looking for schemas: {}", quantity::counted(records, "record")));
     }
-    Ok(named)
+    Ok(())
 }
 
-/// The schemas that a batch names: those of `ids`, and GUIDs in headers. Any other prefix is binary data.
-fn named_by(portion: &Portion, ids: &BTreeSet<u32>) -> Result<BTreeSet<SchemaKey>, CliError> {
+/// The schemas that a batch seems to name. Serializers write a GUID only in a header, so a prefix that looks
+/// like one is binary data.
+fn named_by(portion: &Portion) -> Result<BTreeSet<SchemaKey>, CliError> {
     let mut named = BTreeSet::new();
     for record in portion.batch.iter_records().map_err(|error| portion.damaged(&error))? {
         let record = record.map_err(|error| portion.damaged(&error))?;
@@ -118,10 +156,7 @@ fn named_by(portion: &Portion, ids: &BTreeSet<u32>) -> Result<BTreeSet<SchemaKey
             let header = record.headers.iter().rfind(|it| it.key == part.header());
             let header = header.and_then(|it| it.value.as_deref());
             let key = bytes.as_deref().and_then(|bytes| schema_key(bytes, header));
-            named.extend(key.filter(|key| match key {
-                SchemaKey::Id(id) => ids.contains(id),
-                _ => header.is_some(),
-            }));
+            named.extend(key.filter(|key| matches!(key, SchemaKey::Id(_)) || header.is_some()));
         }
     }
     Ok(named)
@@ -130,14 +165,21 @@ fn named_by(portion: &Portion, ids: &BTreeSet<u32>) -> Result<BTreeSet<SchemaKey
 /// Imports the versions that the destination lacks, after it has compared all of them with its own.
 pub(in crate::commands::topic) async fn register(
     admin: &Admin,
-    entries: &[Entry],
+    Schemas { versions, unreadable_ids }: &Schemas,
     renaming: Renaming<'_>,
 ) -> Result<(), CliError> {
-    if entries.is_empty() {
+    if versions.is_empty() && unreadable_ids.is_empty() {
         return Ok(());
     }
-    let mut wanted = renamed(entries, renaming);
+    let mut wanted = renamed(versions, renaming);
     let here = list(admin).await?;
+    if let Some(SchemaVersion { id, .. }) = here.values().find(|it| unreadable_ids.contains(&it.id))
+    {
+        return Err(conflict(format!(
+            "nothing was changed: records name schema id {id}, which could not be read at the \
+             source, and may mean another schema in the destination cluster"
+        )));
+    }
     require_no_conflict(admin, &wanted, &here).await?;
     wanted.retain(|entry| !here.contains_key(&entry.key()));
     let has_schema = |Entry { version, .. }: &Entry| {
@@ -229,7 +271,8 @@ impl AssignedIds {
         if self.0.is_empty() {
             return Ok(());
         }
-        let Some(SchemaKey::Id(id)) = named_by(portion, &self.0)?.pop_first() else {
+        let is_assigned = |key: &SchemaKey| matches!(key, SchemaKey::Id(id) if self.0.contains(id));
+        let Some(SchemaKey::Id(id)) = named_by(portion)?.into_iter().find(is_assigned) else {
             return Ok(());
         };
         let message = format!(
