@@ -47,7 +47,7 @@ fn data_buckets_and_exports_are_closed_to_others() -> Result<()> {
     cli.done(&["topic", "create", "salaries", "-p", "1"]);
     cli.done(&["produce", "salaries", "--value", "100"]);
     cli.done(&["topic", "export", "salaries", &export.display().to_string()]);
-    let backed_up = ["consume", "salaries", "--bucket", &url, "-e"];
+    let backed_up = ["consume", "salaries", "--from", &url];
     eventually("the upload", || Ok(cli.run(&backed_up).text() == "100\n"))?;
     broker.stop()?;
     let created = [tree(&data)?, tree(&bucket)?, tree(&export)?].concat();

@@ -53,7 +53,7 @@ fn a_schema_is_visible_through_its_subjects_and_those_that_refer_to_it() -> Resu
     let listed = get("/schemas".to_owned())?.body;
     ensure!(listed.contains("Shared") && !listed.contains("Salary"), "{listed}");
     let [hidden, missing] = [1, 9].map(|id| get(format!("/schemas/ids/{id}")));
-    assert_eq!(hidden?.body, missing?.body.replace(" 9 ", " 1 "));
+    assert_eq!(hidden?.body, missing?.body.replace('9', "1"));
 
     register("orders-value", &record("Order", "Price"), &["-r", "Price=prices-value"])?;
     assert_eq!(visible()?, [2, 3, 4]);
