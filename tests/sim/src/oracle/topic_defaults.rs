@@ -20,8 +20,10 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
         require(restored.is_ok_and(|restored| restored == *after), "S41", || {
             format!("a snapshot with the defaults {defaults:?} gives other metadata")
         })?;
-        // Only a command can be confirmed, and a command publishes nothing.
-        let is_published = defaults.by_broker != before.topic_defaults().by_broker;
+        // A command can remove a configured value, but only the brokers can add one.
+        let was_configured = before.topic_defaults().set_in(DefaultSource::Configuration);
+        let mut configured = defaults.set_in(DefaultSource::Configuration).iter();
+        let is_published = configured.any(|(name, value)| was_configured.get(name) != Some(value));
         require(!is_published || before.topics_at_risk(after).next().is_none(), "S41", || {
             format!("the configured defaults in {defaults:?} delete records without consent")
         })?;
