@@ -47,7 +47,9 @@ impl OffsetManager<'_> {
         check_size(&seek)?;
         let new = seek.changes.iter().filter(|change| change.before.is_none());
         self.context.check_memory(new.count() * OFFSET_BYTES)?;
-        if !dry_run {
+        // An undo after a repeated seek must restore the offsets from before the first one.
+        let has_effect = seek.changes.iter().any(|change| change.before != change.after);
+        if !dry_run && has_effect {
             self.apply_seek(now, group, &seek, |_| String::new());
         }
         Ok(seek)
