@@ -19,8 +19,13 @@ const LABELS_OF_PROMETHEUS: &[&str] = &["job", "instance", "le"];
 /// Metrics of Prometheus itself.
 const METRICS_OF_PROMETHEUS: &[&str] = &["up"];
 /// Environment variables that are not broker settings.
-const OTHER_VARIABLES: &[&str] =
-    &["TIDEMARK_BINARIES", "TIDEMARK_BROKERS", "TIDEMARK_COMMIT", "TIDEMARK_LOG"];
+const OTHER_VARIABLES: &[&str] = &[
+    "TIDEMARK_BINARIES",
+    "TIDEMARK_BROKERS",
+    "TIDEMARK_COMMIT",
+    "TIDEMARK_LOG",
+    "TIDEMARK_PROFILE",
+];
 
 #[test]
 fn every_metric_of_alerts_and_dashboards_exists_and_has_the_labels_it_is_asked_for() {

@@ -7,6 +7,7 @@
 
 use std::{
     fmt,
+    io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -152,7 +153,9 @@ impl Target {
         let login = login.as_ref().map(|login| &login.source);
         let has_profile = self.choice.profile.is_some();
         let suspect = match error {
-            ConnectError::Insecure { .. } if has_profile || login.is_some() => Some(&trust.source),
+            _ if is_tls_failure(&error) && trust.value != Trust::Plain => {
+                (has_profile || login.is_some()).then_some(&trust.source)
+            }
             ConnectError::LoginRefused { .. } | ConnectError::Metadata { .. } => {
                 login.filter(|login| self.doubts().any(|other| other.source == **login))
             }
@@ -259,6 +262,17 @@ pub fn read_ca(path: &Path) -> Result<Security, CliError> {
     };
     let authorities = tidemark_text::read(path).map_err(|error| unusable(error.to_string()))?;
     Security::trusting(authorities.as_bytes()).map_err(|error| unusable(error.to_string()))
+}
+
+/// Whether the broker has another CA, or ends the handshake as one without TLS does.
+fn is_tls_failure(error: &ConnectError) -> bool {
+    match error {
+        ConnectError::Insecure { .. } => true,
+        ConnectError::Refused { source, .. } => {
+            matches!(source.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
+        }
+        _ => false,
+    }
 }
 
 fn is_subset(addresses: &[String], all: &[String]) -> bool {
