@@ -376,7 +376,8 @@ fn acls_without_a_security_dir_close_the_console() -> Result<()> {
     let Response { status, body } = browser.send("GET", "/console/api/history", "")?;
     ensure!(status == 403 && body.contains("security_dir"), "{status}: {body}");
     assert_eq!(browser.status("/metrics")?, 200);
-    cli.done(&["user", "revoke", "ANONYMOUS", "--admin"]);
+    // The command revokes its own right to show the result.
+    cli.run(&["user", "revoke", "ANONYMOUS", "--admin"]).says(&["authentication required"]);
     assert_eq!((browser.status("/metrics")?, browser.status("/health/ready")?), (403, 200));
     Ok(())
 }
