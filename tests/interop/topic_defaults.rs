@@ -48,6 +48,6 @@ fn unusual_requests_get_kafkas_responses() -> Result<()> {
 }
 
 #[test]
-fn alter_configs_replaces_everything_that_is_described() -> Result<()> {
+fn alter_configs_replaces_everything_but_read_only_settings() -> Result<()> {
     run(&["replaced_settings", "reported_settings"])
 }
