@@ -199,7 +199,7 @@ fn every_package_has_the_version_of_the_workspace() {
     let workspace = read("Cargo.toml");
     let ours = workspace.lines().filter(|line| line.starts_with("tidemark-"));
     let dated: Vec<_> = ours.filter(|line| line.contains("version")).collect();
-    assert_eq!(dated.len(), 3, "the client library and what it needs");
+    assert_eq!(dated.len(), 4, "the client library and what it needs");
     assert!(dated.iter().all(|line| line.contains(&version)), "{dated:?}");
 }
 
@@ -209,7 +209,7 @@ fn every_crate_that_is_packaged_may_be_published() {
     let script = read("deploy/packages.sh");
     let command = script.lines().find(|line| line.starts_with("cargo package")).expect("one line");
     let packages: Vec<_> = command.split(" -p ").skip(1).map(str::trim).collect();
-    assert_eq!(packages.len(), 3, "{command}");
+    assert_eq!(packages.len(), 4, "{command}");
     for manifest in tracked("Cargo.toml") {
         let text = read(&manifest);
         if packages.iter().any(|package| text.contains(&format!("\nname = \"{package}\"\n"))) {
