@@ -225,8 +225,9 @@ def settings_outlast_the_group(nodes: Nodes) -> None:
 def useless_delay(nodes: Nodes) -> None:
     jobs = Jobs(nodes, "brief", "--attempts 1", "retention_ms=1h")
     jobs.work()
-    assert "deleted before they are due" in jobs.add("job", options="--delay 2h")
-    assert "deleted before they are due" in jobs.run("group alter @ --delay 2h")
+    assert "deleted before they are due" in jobs.run("produce @ --delay 2h", stdin="job\n", code=4)
+    assert jobs.work() == []
+    assert "deleted before they are due" in jobs.run("group alter @ --delay 2h", code=4)
     assert "ignores the delay" in jobs.add("job", options="--delay 1m")
     jobs.run("group alter @ --delay-header")
     assert "warning" not in jobs.add("job", options="--delay 1m")

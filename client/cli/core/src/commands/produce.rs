@@ -390,11 +390,11 @@ async fn produce(session: &Session, args: ProduceArgs) -> Result<Exit, CliError>
     let client = session.client().await?;
     let checks = checks(&client.admin(), &args, &source).await?;
     client.check_advertised().await?;
+    if let Some(delay) = args.record.delay {
+        Box::pin(delay::check(&client.admin(), &args.topic, delay)).await?;
+    }
     if args.check {
         return check(session, &args, source, checks).await;
-    }
-    if let Some(delay) = args.record.delay {
-        Box::pin(delay::warn(&client.admin(), &args.topic, delay)).await;
     }
     if source.reads_terminal() && !args.quiet {
         output::note("type the records, one per line; Ctrl-D ends the input");

@@ -169,6 +169,9 @@ impl Report for Altered {
 pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliError> {
     let (changes, admin) = (args.changes()?, session.admin().await?);
     let before = admin.queue_settings(&args.group).await?;
+    if let Some(delay) = args.delay {
+        require_retention(&admin, &args.group, delay).await?;
+    }
     if let Some(topic) = &args.dead_letters {
         prepare_dead_letters(&admin, topic).await?;
     }
@@ -176,9 +179,6 @@ pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliE
     // The usual hint for a wrong setting is about topics.
     let without_hint = |error| CliError { hint: None, ..CliError::from(error) };
     let after = admin.alter_queue(&args.group, changes).await.map_err(without_hint)?;
-    if let Some(delay) = args.delay {
-        warn_of_retention(&admin, &args.group, delay).await;
-    }
     let value = |settings: &QueueSettingsResponse, name: &str| {
         settings.given.get(name).or(settings.defaults.get(name)).cloned().unwrap_or_default()
     };
@@ -192,14 +192,13 @@ pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliE
 }
 
 /// Looks at the topics that the group reads already, as far as the user may see them.
-async fn warn_of_retention(admin: &Admin, group: &str, delay: Duration) {
+async fn require_retention(admin: &Admin, group: &str, delay: Duration) -> Result<(), CliError> {
     let partitions = admin.describe_queue(group).await.map(|it| it.partitions).unwrap_or_default();
     let ids: BTreeSet<_> = partitions.iter().map(|it| it.partition.topic_id).collect();
     for topic in admin.topic_names(ids).await.unwrap_or_default().values() {
-        if let Some(warning) = delay::beyond_retention(admin, topic, delay).await {
-            output::note(format_args!("warning: {warning}"));
-        }
+        delay::require_retention(admin, topic, delay).await?;
     }
+    Ok(())
 }
 
 /// Makes sure that the topic exists and accepts dead letters.

@@ -1,5 +1,4 @@
-//! Warns of delays that will not have the effect that the user expects. What the user may not see is not
-//! checked.
+//! Checks that a delay has the effect that the user expects. What the user may not see is not checked.
 
 use std::time::Duration;
 
@@ -8,31 +7,38 @@ use tidemark_client::Admin;
 use tidemark_protocol::queue::setting;
 use tokio::time::timeout;
 
-use crate::format::{output, quantity};
+use crate::{
+    exit::{CliError, Exit},
+    format::{output, quantity},
+};
 
 /// The groups are checked for at most this long, and this many at a time.
 const GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
 const GROUPS_AT_ONCE: usize = 16;
 
 /// Checks the delay of `produce --delay`.
-pub(super) async fn warn(admin: &Admin, topic: &str, delay: Duration) {
-    if let Some(warning) = beyond_retention(admin, topic, delay).await {
-        output::note(format_args!("warning: {warning}"));
-    }
+pub(super) async fn check(admin: &Admin, topic: &str, delay: Duration) -> Result<(), CliError> {
+    require_retention(admin, topic, delay).await?;
     let _incomplete = timeout(GROUPS_TIMEOUT, warn_of_groups(admin, topic)).await;
+    Ok(())
 }
 
-/// The warning, if retention can delete records before they are due.
-pub async fn beyond_retention(admin: &Admin, topic: &str, delay: Duration) -> Option<String> {
-    let retention = super::retention(&admin.describe_topic(topic).await.ok()?.settings)?;
-    (delay >= retention).then(|| {
-        format!(
-            "{topic} keeps records for only {}, so they may be deleted before they are due, without a \
-             dead letter\n  hint: `tidemark topic alter {topic} --set retention_ms=DURATION` keeps them \
-             longer",
-            quantity::period(retention),
-        )
-    })
+/// Refuses a delay during which retention can delete the records.
+pub async fn require_retention(
+    admin: &Admin,
+    topic: &str,
+    delay: Duration,
+) -> Result<(), CliError> {
+    let described = admin.describe_topic(topic).await.ok();
+    let retention = described.and_then(|topic| super::retention(&topic.settings));
+    let Some(retention) = retention.filter(|retention| delay >= *retention) else { return Ok(()) };
+    let message = format!(
+        "{topic} keeps records for only {}, so they would be deleted before they are due",
+        quantity::period(retention),
+    );
+    let hint =
+        format!("`tidemark topic alter {topic} --set retention_ms=DURATION` keeps them longer");
+    Err(CliError::new(Exit::Conflict, message).with_hint(hint))
 }
 
 /// Names the share groups of a topic that ignore the delays of single records.
