@@ -180,11 +180,16 @@ async fn a_lost_answer_makes_the_producer_repeat_whole_requests_in_order() {
 
 #[tokio::test]
 async fn the_obstacle_and_the_error_name_what_delays_a_record() {
-    let (first, _second, client) = cluster().await;
-    for _ in 0..1000 {
-        first.inject(Api::Produce, Fault::RefuseFirstPartition(ErrorCode::NotEnoughReplicas));
-    }
-    let delivery_timeout = Duration::from_millis(300);
+    // A retry that is in flight at the timeout would rightly make the outcome indeterminate.
+    let never = Duration::from_secs(600);
+    let (first, _second, client) = common::cluster(|first| ClientConfig {
+        retry_backoff: never,
+        retry_backoff_max: never,
+        ..ClientConfig::new(first.address())
+    })
+    .await;
+    first.inject(Api::Produce, Fault::RefuseFirstPartition(ErrorCode::NotEnoughReplicas));
+    let delivery_timeout = Duration::from_secs(2);
     let config = ProducerConfig { delivery_timeout, ..ProducerConfig::default() };
     let producer = client.producer(config);
     assert!(producer.obstacle().is_none());

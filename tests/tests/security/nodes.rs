@@ -169,7 +169,8 @@ fn a_revoked_permission_stays_revoked_after_a_failover() -> Result<()> {
                 Raw::open_at(address, TIMEOUT)?.produce((topic.id, 0).into(), &batch(&[b"x"]))?;
             anyhow::Ok(outcome.err().map(|failure| failure.code))
         };
-        ensure!(produce(at(leader)?)?.is_none(), "the ACL has no effect");
+        // The grant has gone to the active controller, which may be another node.
+        eventually("the leader knows the grant", || Ok(produce(at(leader)?)?.is_none()))?;
         let next = topic.partitions[0].replicas.iter().find(|id| **id != leader);
         let next = *next.context("there are followers")?;
         let address = at(next)?;
