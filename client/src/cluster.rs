@@ -122,6 +122,9 @@ impl Cluster {
         match cluster.refresh(&[], deadline).await {
             Ok(_) => Ok(cluster),
             Err(RequestError::Connect(error)) => Err(error),
+            Err(RequestError::Refused(failure)) if failure.code == ErrorCode::NotReady => {
+                Err(ConnectError::NotReady { reason: failure.message.into() })
+            }
             Err(error) => Err(ConnectError::Metadata {
                 address: cluster.config.bootstrap.join(",").into(),
                 reason: error.to_string().into(),

@@ -49,6 +49,9 @@ pub enum ConnectError {
     /// A broker answered, but could not describe its cluster.
     #[error("{address} accepted the connection but did not describe its cluster: {reason}")]
     Metadata { address: Arc<str>, reason: Arc<str> },
+    /// A node answered that it is still starting, or waiting for other nodes.
+    #[error("the cluster is not ready: {reason}")]
+    NotReady { reason: Arc<str> },
     /// One address answers, but the brokers advertise only others, which do not.
     #[error(
         "{bootstrap} is reachable, but advertises the brokers at {advertised}, which cannot be \
@@ -77,6 +80,7 @@ impl ConnectError {
             | Self::Refused { .. }
             | Self::TimedOut { .. }
             | Self::Metadata { .. }
+            | Self::NotReady { .. }
             | Self::UnknownBroker { .. } => true,
             Self::NoBootstrap
             | Self::Unadvertised { .. }

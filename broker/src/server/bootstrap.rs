@@ -123,7 +123,7 @@ pub(crate) async fn join(
     let joining = async {
         tokio::select! {
             membership = poll_controllers(joiner, &tasks, tls, health) => membership,
-            never = accept_all(joiner, listeners, config, tls, &tasks) => never,
+            never = accept_all(joiner, listeners, config, tls, health, &tasks) => never,
         }
     };
     let membership = shutdown.or_stop(joining).await;
@@ -226,6 +226,7 @@ async fn accept_all<T>(
     listeners: &[TcpListener],
     config: &NodeConfig,
     tls: Option<&Arc<Tls>>,
+    health: &Health,
     tasks: &Tasks,
 ) -> T {
     let joiner = Arc::new(joiner.clone());
@@ -238,6 +239,7 @@ async fn accept_all<T>(
                     stream,
                     Arc::clone(&joiner),
                     tls.cloned(),
+                    health.clone(),
                     limits,
                     pool.clone(),
                     tasks.shutdown().clone(),
@@ -256,6 +258,7 @@ async fn serve(
     stream: TcpStream,
     joiner: Arc<JoiningNode>,
     tls: Option<Arc<Tls>>,
+    health: Health,
     limits: Limits,
     pool: BufferPool,
     shutdown: Shutdown,
@@ -275,7 +278,7 @@ async fn serve(
     let (_pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let is_asked_by_node = tls.is_none() || matches!(identity, Identity::Node(_));
     let decoder = FrameDecoder::new(FRAME_BYTES_MAX);
-    let handler = HelloHandler { joiner, decoder, is_asked_by_node };
+    let handler = HelloHandler { joiner, health, decoder, is_asked_by_node };
     let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
     let closed = connection.run(shutdown.started().map(|()| Closed::Stopping)).await;
     tracing::debug!(reason = %closed, "connection closed before this node belonged to a cluster");
@@ -284,9 +287,20 @@ async fn serve(
 /// The protocol handler of a node that belongs to no cluster yet.
 struct HelloHandler {
     joiner: Arc<JoiningNode>,
+    health: Health,
     decoder: FrameDecoder,
     /// Only nodes get a response to `QuorumHello`. Without TLS, every peer counts as a node.
     is_asked_by_node: bool,
+}
+
+impl HelloHandler {
+    /// Says what this node waits for. `/health/ready` tells anybody the same.
+    fn refusal(&self) -> Failure {
+        let waiting = self.health.state().reasons.remove(&Reason::Joining);
+        let why = waiting.map_or_else(String::new, |why| format!(": {why}"));
+        let message = format!("node {} does not belong to a cluster yet{why}", self.joiner.me.node);
+        Failure::new(ErrorCode::NotReady, message)
+    }
 }
 
 impl ProtocolHandler for HelloHandler {
@@ -314,8 +328,7 @@ impl ProtocolHandler for HelloHandler {
         let outcome = if api == Some(Api::QuorumHello) && self.is_asked_by_node {
             Ok(self.joiner.response())
         } else {
-            let message = "this node does not belong to a cluster yet";
-            Err(Failure::new(ErrorCode::NotReady, message))
+            Err(self.refusal())
         };
         let head = encode_head(FrameKind::Response, request.api, request.correlation, &outcome, 0);
         let head = head.expect("a handful of nodes is far below every limit");

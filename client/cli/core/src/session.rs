@@ -146,6 +146,9 @@ impl From<ConnectError> for CliError {
                 "if the broker requires authentication, pass a credentials file with --login, or \
                  set TIDEMARK_SECURITY_DIR to connect as the administrator"
             }
+            ConnectError::NotReady { .. } => {
+                "start the missing nodes; `/health/ready` on a node's HTTP port says what it waits for"
+            }
             ConnectError::OldBroker { .. } => {
                 "the `tidemark` of release 0.5.0 works with older brokers; see \
                  `docs/operations/upgrading.md`"

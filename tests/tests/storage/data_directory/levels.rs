@@ -144,6 +144,22 @@ fn the_raise_withholds_topic_defaults_that_would_delete_records() -> Result<()> 
     Ok(())
 }
 
+#[test]
+fn health_names_the_controller_for_which_a_new_cluster_waits() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let started = BrokerConfig::new(&dir.path().join("1"))?;
+    let missing = BrokerConfig::new(&dir.path().join("2"))?.listen;
+    let controllers = format!("1@{},2@{missing}", started.listen);
+    let config = started.flag("node-id", "1").flag("controllers", &controllers);
+    let broker = config.spawn(Log::default())?;
+    let cli = Cli::new(&broker);
+    let waiting = format!("waiting for all controllers: node 2 at {missing}");
+    eventually("the missing node, without a hint about logins", || {
+        let report = cli.run(&["cluster", "health"]).describe();
+        Ok(report.contains(&waiting) && !report.contains("--login"))
+    })
+}
+
 /// At its first start, node 3 has wrong addresses of the others. It responds to them, but cannot reach them.
 #[test]
 fn a_new_cluster_reaches_the_latest_level_after_a_failed_first_start() -> Result<()> {
