@@ -69,6 +69,25 @@ fn data_buckets_and_exports_are_closed_to_others() -> Result<()> {
 }
 
 #[test]
+fn a_bucket_in_the_data_directory_keeps_its_mode() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let data = dir.path().join("data");
+    let bucket = data.join("bucket");
+    let url = format!("file://{}", bucket.display());
+    let config = BrokerConfig::new(&data)?.flag("bucket-url", &url);
+    config.start()?.stop()?;
+    fs::create_dir_all(&bucket)?;
+    set_mode(&bucket, 0o755)?;
+    let broker = config.start()?;
+    // Health names it only after the node has closed the other entries.
+    let cli = Cli::new(&broker);
+    let cure = format!("chmod o= {}`", bucket.display());
+    eventually(&cure, || Ok(cli.run(&["cluster", "health"]).text().contains(&cure)))?;
+    assert_eq!(mode(&bucket)?, 0o755);
+    broker.stop()
+}
+
+#[test]
 fn a_readable_password_stops_only_new_mirrors() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let east = BrokerConfig::new(&dir.path().join("east"))?.start()?;

@@ -41,8 +41,8 @@ pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
         return;
     }
     let watching = async {
-        let root = node.config.data_dir.clone();
-        let close = move || close_entries(&root);
+        let closed = Arc::clone(&node);
+        let close = move || close_entries(&closed.config.data_dir, bucket_directory(&closed));
         if let Some(Err(error)) = node.tasks.blocking().run("world-readable", close).await {
             tracing::warn!(%error, "cannot close the data directory to other users");
         }
@@ -57,11 +57,19 @@ pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
     shutdown.or_stop(watching).await;
 }
 
-fn close_entries(root: &Path) -> io::Result<()> {
-    let device = fs::metadata(root)?.dev();
+fn bucket_directory(node: &Node) -> Option<&Path> {
+    node.config.bucket_url.as_ref()?.directory()
+}
+
+fn close_entries(root: &Path, bucket: Option<&Path>) -> io::Result<()> {
+    let root = fs::canonicalize(root)?;
+    // A bucket that does not exist yet has no mode to keep.
+    let bucket = bucket.and_then(|bucket| fs::canonicalize(bucket).ok());
+    let device = fs::metadata(&root)?.dev();
     let mut outcome = Ok(());
-    for (path, metadata) in open_entries(root)? {
-        if metadata.dev() == device && !path.is_symlink() {
+    for (path, metadata) in open_entries(&root)? {
+        let has_bucket = bucket.as_ref().is_some_and(|bucket| bucket.starts_with(&path));
+        if metadata.dev() == device && !path.is_symlink() && !has_bucket {
             let closed = Permissions::from_mode(metadata.mode() & !OTHERS);
             match fs::set_permissions(path, closed) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => outcome = Err(error),
@@ -74,8 +82,7 @@ fn close_entries(root: &Path) -> io::Result<()> {
 
 fn search(node: &Node) -> Vec<Exposed> {
     let config = &node.config;
-    let bucket = config.bucket_url.as_ref().and_then(|url| url.directory());
-    let directories = [&*config.data_dir].into_iter().chain(bucket);
+    let directories = [&*config.data_dir].into_iter().chain(bucket_directory(node));
     let mut found: Vec<_> = directories.filter_map(exposure).collect();
     if let Some(dir) = &config.sources_dir {
         for (_, mirror) in node.image().mirrors() {
