@@ -14,7 +14,8 @@ pub enum StartAt {
     /// At the first record that still exists.
     #[default]
     Earliest,
-    /// At the end: the next record to be written.
+    /// At the end: the next record to be written. The member commits that offset before it reads the
+    /// partition, also without `auto_commit`, so that its successor skips nothing.
     Latest,
     /// Do not start: poll returns
     /// [`GroupError::NothingCommitted`](crate::GroupError::NothingCommitted), and the program has

@@ -4,6 +4,9 @@
 //! This runs in a separate task, so a poll can return before the lookup completes and a later poll
 //! picks up the result. If a partition's position is not available yet (an open transaction has
 //! pending offsets for it, or it has no leader), the task retries without delaying the others.
+//!
+//! Invariant: a start at the end of a log is committed before the partition is read. Otherwise the next
+//! member would start at a later end, and skip the records in between.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,16 +15,20 @@ use std::{
 };
 
 use tidemark_protocol::{
-    Offset, TopicId, TopicPartition,
+    ErrorCode, Offset, TopicId, TopicPartition,
     messages::{FetchOffsetsRequest, FetchedOffset, ListedOffset, MetadataRequest},
 };
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, oneshot},
     task::JoinHandle,
     time::{Instant, sleep},
 };
 
-use super::config::{GroupConfig, StartAt};
+use super::{
+    commits::{Commit, CommitGeneration},
+    config::{GroupConfig, StartAt},
+    to_commit,
+};
 use crate::{
     cluster::{Retry, Target},
     consumer::to_consume_error,
@@ -86,6 +93,8 @@ impl Drop for Search {
 pub(super) struct Finder {
     pub(super) config: Arc<GroupConfig>,
     pub(super) coordinator: Coordinator,
+    pub(super) commits: mpsc::Sender<Commit>,
+    pub(super) generation: CommitGeneration,
 }
 
 /// The result of one attempt. Partitions in neither field are tried again.
@@ -142,6 +151,7 @@ impl Finder {
         is_stale: bool,
         attempt: &mut Attempt,
     ) -> Result<(), GroupError> {
+        let generation = self.generation.now();
         let deadline = Instant::now() + ATTEMPT_TIMEOUT;
         let request = FetchOffsetsRequest {
             group: self.config.group.clone(),
@@ -165,7 +175,29 @@ impl Finder {
                 Err(failure) => attempt.fail(GroupError::CommitRefused { failure }),
             }
         }
-        self.look_up(uncommitted, deadline, attempt).await
+        let mut starts = self.look_up(uncommitted, deadline, attempt).await?;
+        if self.config.start_at == StartAt::Latest && !starts.is_empty() {
+            match self.commit(generation, &mut starts).await {
+                // The member is losing the partitions, which ends this search.
+                Err(error) if is_fenced(&error) => return Ok(()),
+                committed => committed?,
+            }
+        }
+        attempt.starts.extend(starts);
+        Ok(())
+    }
+
+    async fn commit(&self, generation: u64, starts: &mut [Start]) -> Result<(), GroupError> {
+        let offset = |it: &Start| (it.partition, to_commit(it.partition, it.offset, String::new()));
+        let offsets = starts.iter().map(offset).collect();
+        let (reply, outcome) = oneshot::channel();
+        let commit = Commit { generation, offsets, reply: Some(reply) };
+        self.commits.send(commit).await.map_err(|_closed| GroupError::Closed)?;
+        outcome.await.unwrap_or(Err(GroupError::Closed))?;
+        for start in starts {
+            start.is_committed = true;
+        }
+        Ok(())
     }
 
     /// Finds the start of partitions without a committed offset, as `start_at` says.
@@ -174,8 +206,9 @@ impl Finder {
         uncommitted: Vec<(TopicPartition, Arc<str>)>,
         deadline: Instant,
         attempt: &mut Attempt,
-    ) -> Result<(), GroupError> {
-        let Some((first, topic)) = uncommitted.first() else { return Ok(()) };
+    ) -> Result<Vec<Start>, GroupError> {
+        let mut starts = Vec::new();
+        let Some((first, topic)) = uncommitted.first() else { return Ok(starts) };
         let spec = match self.config.start_at {
             StartAt::Earliest => OffsetSpec::Earliest,
             StartAt::Latest => OffsetSpec::Latest,
@@ -199,7 +232,7 @@ impl Finder {
         for ((partition, topic), answer) in uncommitted.into_iter().zip(answers) {
             match answer {
                 Ok(ListedOffset { offset, .. }) => {
-                    attempt.starts.push(Start { partition, topic, offset, is_committed: false });
+                    starts.push(Start { partition, topic, offset, is_committed: false });
                 }
                 // The topic or partition is newer than this client's metadata, or deleted; then the
                 // group will revoke it.
@@ -207,7 +240,7 @@ impl Finder {
                 Err(error) => attempt.fail(to_consume_error(error).into()),
             }
         }
-        Ok(())
+        Ok(starts)
     }
 
     /// The names of the partitions' topics. Deleted topics are missing. `is_stale`: refresh the
@@ -232,4 +265,11 @@ impl Finder {
         let name = |id: &TopicPartition| Some((*id, metadata.name_of(id.topic_id)?.clone()));
         Ok(partitions.iter().filter_map(name).collect())
     }
+}
+
+fn is_fenced(error: &GroupError) -> bool {
+    matches!(
+        error.code(),
+        Some(ErrorCode::UnknownMember | ErrorCode::FencedMemberEpoch | ErrorCode::FencedInstance)
+    )
 }

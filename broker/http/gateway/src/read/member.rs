@@ -38,12 +38,10 @@ pub(super) struct Member {
     revocation: Option<(Vec<PartitionKey>, Instant)>,
     /// Whether the next poll gives up partitions.
     has_released: bool,
-    /// Whether a partition without a committed offset is read from its end.
-    starts_at_end: bool,
 }
 
 impl Member {
-    pub(super) fn new(call: Call, consumer: GroupConsumer, starts_at_end: bool) -> Self {
+    pub(super) fn new(call: Call, consumer: GroupConsumer) -> Self {
         let (uncommitted, assigned_at, revocation, has_released) = Default::default();
         let (give_up, given_up) = mpsc::channel();
         let consumer = Some(consumer.holding_revocations().on_rebalance(move |change| {
@@ -52,16 +50,7 @@ impl Member {
                 give_up.send(keys.clone()).ok();
             }
         }));
-        Self {
-            call,
-            consumer,
-            uncommitted,
-            assigned_at,
-            given_up,
-            revocation,
-            has_released,
-            starts_at_end,
-        }
+        Self { call, consumer, uncommitted, assigned_at, given_up, revocation, has_released }
     }
 
     pub(super) fn consumer(&mut self) -> &mut GroupConsumer {
@@ -115,33 +104,9 @@ impl Member {
             let topics = feed.cursor.topics.keys().map(ToString::to_string).collect();
             let topics = Start { topics, ..Start::default() }.metadata(admin).await?;
             feed.cursor.topics = topics.into_iter().map(|it| (it.name.into(), it.id)).collect();
-            if self.starts_at_end {
-                self.commit_starts(added, &feed.cursor, admin).await?;
-            }
         }
         feed.push(batches);
         Ok(has_changed.then_some(assigned))
-    }
-
-    /// Commits where these partitions are first read, unless the group has offsets for them.
-    /// Otherwise their next reader would start at a later end, and skip the records in between.
-    async fn commit_starts(
-        &mut self,
-        mut added: BTreeSet<PartitionKey>,
-        cursor: &Cursor,
-        admin: &Admin,
-    ) -> Result<(), ApiError> {
-        let committed = committed(admin, cursor, &added).await?;
-        added.retain(|key| !committed.contains_key(key));
-        let commit = |key: PartitionKey| {
-            let start = *cursor.offsets.get(&key)?;
-            Some((key.0, key.1, start, String::new()))
-        };
-        let commits: Vec<_> = added.into_iter().filter_map(commit).collect();
-        if !commits.is_empty() {
-            self.consumer().commit_offsets(commits).await?;
-        }
-        Ok(())
     }
 
     /// Returns the partitions that the group wants back, once.

@@ -118,9 +118,8 @@ impl Call {
             pace.check(topics.iter().map(|topic| topic.partitions.len()).sum())?;
             let topics = topics.into_iter().map(|topic| (topic.name.into(), topic.id)).collect();
             let config = GroupConfig { consumer: config, ..group_config(&start, instance)? };
-            let starts_at_end = config.start_at == StartAt::Latest;
             let consumer = session.client.group_consumer(config).recovering_at_start();
-            let member = Member::new(self.clone(), consumer, starts_at_end);
+            let member = Member::new(self.clone(), consumer);
             (
                 Source::Group(Box::new(member)),
                 Cursor { topics, group: start.group, ..Cursor::default() },
