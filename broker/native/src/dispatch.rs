@@ -206,7 +206,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
             replier.respond_now(&frame, |_: DescribeDamageRequest| describe_damage(broker))
         }
         // A node sends this to the controller that it believes to be active, so it is not forwarded.
-        Api::DescribeQuorum if handler.is_introduced => replier.respond(&frame, describe_quorum),
+        Api::DescribeQuorum if handler.is_introduced && handler.is_node() => {
+            replier.respond(&frame, describe_quorum)
+        }
         Api::DescribeQuorum => replier.respond(&frame, describe_quorum_anywhere),
         // The node that forwards a change of the quorum has written its audit event already.
         Api::ChangeQuorum if handler.is_introduced && handler.is_node() => {

@@ -84,13 +84,14 @@ fn a_transition_that_nobody_chose_starts_but_fails_health() -> Result<()> {
     Ok(())
 }
 
-/// The first node is only a broker, and so has no metadata when it starts.
+/// The first node is only a broker, and so has no metadata when it starts. The second starts while ACLs are
+/// enforced, and the controller has no certificate.
 #[test]
 fn the_first_node_chooses_for_the_cluster_and_cuts_off_no_other() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let secure = dir.path().join("secure").display().to_string();
     Cli::at("").done(&["cluster", "secure", &secure]);
-    cluster::with(ClusterConfig::apart(1, 2), |cluster| {
+    cluster::with(ClusterConfig::apart(1, 3), |cluster| {
         cluster.create_topic(NewTopic::new("salaries").replication_factor(2))?;
         cluster.terminate(3)?;
         cluster.set_flag(3, "security-dir", &secure)?;
@@ -98,7 +99,7 @@ fn the_first_node_chooses_for_the_cluster_and_cuts_off_no_other() -> Result<()> 
         ensure!(refused.status.code() == Some(2), "{refused:?}");
 
         cluster.set_flag(3, "security-transition", "enforce")?;
-        for id in [3, 1, 2] {
+        for id in [3, 2, 1, 4] {
             if cluster.is_up(id) {
                 cluster.terminate(id)?;
                 cluster.set_flag(id, "security-dir", &secure)?;

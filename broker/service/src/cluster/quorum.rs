@@ -47,7 +47,15 @@ pub async fn describe_quorum_anywhere(
     broker: Guarded,
     request: DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, Failure> {
-    ask_active(broker, request, Operation::Describe, ANSWER_TIMEOUT, describe_quorum).await
+    ask_active(broker, request, Operation::Describe, ANSWER_TIMEOUT, describe_if_allowed).await
+}
+
+async fn describe_if_allowed(
+    broker: Guarded,
+    request: DescribeQuorumRequest,
+) -> Result<DescribeQuorumResponse, Failure> {
+    broker.require(Operation::Describe, CLUSTER)?;
+    describe_quorum(broker, request).await
 }
 
 /// [`change_quorum`] by the active controller, wherever it is.
@@ -67,12 +75,12 @@ pub async fn change_quorum_anywhere(
     Ok(response)
 }
 
-/// Describes the quorum and, if asked, the feature levels of the cluster and its nodes.
+/// Describes the quorum and, if asked, the feature levels of the cluster and its nodes. For nodes, so it
+/// checks no ACL: one that has no certificate yet is anonymous, and cannot start without the answer.
 pub async fn describe_quorum(
     broker: Guarded,
     request: DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, Failure> {
-    broker.require(Operation::Describe, CLUSTER)?;
     let status = active(&broker)?.status().await?;
     if !status.is_leader {
         return Err(Failure::new(
