@@ -247,3 +247,30 @@ fn an_export_file_of_version_2_is_imported_with_all_that_it_holds() -> Result<()
     );
     Ok(())
 }
+
+#[test]
+fn a_copy_fits_the_size_limits_of_its_source() -> Result<()> {
+    let Bench { cli, .. } = &bench_with(|config| config.flag("retention-interval", "1h"))?;
+    let retention_bytes = |topic| {
+        let described = cli.done(&["topic", "describe", topic, "-o", "json"]).json();
+        let settings = described["topics"][0]["settings"].as_array().cloned().unwrap_or_default();
+        settings
+            .into_iter()
+            .find(|it| it["name"] == "retention_bytes")
+            .map(|it| it["value"].clone())
+    };
+    let limits = ["--set", "max_batch_bytes=8KiB", "--set", "retention_bytes=100000"];
+    cli.done(&[&["topic", "create", "t"][..], &limits].concat());
+    let plain = lines(0..3_000);
+    let compressed = lines(vec!["x".repeat(50_000); 10]);
+    cli.pipe(&["produce", "t"], plain.as_bytes()).exits(0);
+    cli.pipe(&["produce", "t", "--compression", "zstd"], compressed.as_bytes()).exits(0);
+    cli.done(&["topic", "copy", "t", "copied"]);
+    assert_eq!(cli.done(&["consume", "copied", "-e"]).text(), plain + &compressed);
+    assert_eq!(retention_bytes("copied"), Some("100000".into()));
+
+    cli.done(&["topic", "alter", "t", "--set", "retention_bytes=1000", "--yes"]);
+    cli.done(&["topic", "copy", "t", "larger"]).says(&["unlimited retention"]);
+    assert_eq!(retention_bytes("larger"), Some("unlimited".into()));
+    Ok(())
+}

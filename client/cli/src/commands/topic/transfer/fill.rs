@@ -22,7 +22,7 @@ use tidemark_client::{
 use tidemark_protocol::{
     Compression, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
     batch::{Record, RecordHeader},
-    messages::{OffsetToCommit, TopicMetadata, TopicSettings},
+    messages::{OffsetToCommit, SettingValue, TopicMetadata, TopicSettings},
     topic_settings::is_carried,
 };
 
@@ -79,8 +79,10 @@ pub(in crate::commands::topic) struct Filler {
     /// [`TopicId::ZERO`] until the topic exists.
     id: TopicId,
     group: String,
-    /// Started with the first batch, whose compression it takes over.
-    producer: Option<Producer>,
+    /// Started with the first batch, and again if a record needs another compression.
+    producer: Option<(Producer, Compression)>,
+    /// The size at which a batch is sent, before compression.
+    batch_bytes: usize,
     topic: Arc<str>,
     partitions: Vec<Partition>,
     is_new: bool,
@@ -125,6 +127,7 @@ impl Filler {
             id,
             group: format!("topic-fill.{}", plan.topic),
             producer: None,
+            batch_bytes: BATCH_BYTES,
             topic: plan.topic.as_str().into(),
             partitions: plan.partitions.iter().map(first).collect(),
             is_new,
@@ -153,7 +156,13 @@ impl Filler {
         if self.is_new {
             self.save().await?;
         }
-        override_inherited(&self.admin, &mut self.plan).await
+        override_inherited(&self.admin, &mut self.plan).await?;
+        let settings = self.admin.describe_topic(&self.plan.topic).await?.settings;
+        if let Some(limit) = number(&settings, "max_batch_bytes") {
+            // Half of the limit leaves room for what compression can add.
+            self.batch_bytes = usize::try_from(limit / 2).unwrap_or(usize::MAX).min(BATCH_BYTES);
+        }
+        Ok(())
     }
 
     /// Whether an earlier run has filled a part.
@@ -337,13 +346,22 @@ impl Filler {
             headers: record.headers,
             ..ProducerRecord::to(self.topic.clone())
         };
-        let producer = self.producer.get_or_insert_with(|| {
-            self.client.producer(ProducerConfig {
+        // A change waits for all deliveries, so small records make do with any compression.
+        let is_large = bytes > self.batch_bytes as u64;
+        let is_unfit = |(_, used): &mut (Producer, Compression)| {
+            *used != compression && (*used == Compression::None || is_large)
+        };
+        if let Some((previous, _)) = self.producer.take_if(is_unfit) {
+            previous.flush().await?;
+        }
+        let (producer, _) = self.producer.get_or_insert_with(|| {
+            let config = ProducerConfig {
                 compression,
-                batch_bytes: BATCH_BYTES,
+                batch_bytes: self.batch_bytes,
                 delivery_timeout: DELIVERY_TIMEOUT,
                 ..ProducerConfig::default()
-            })
+            };
+            (self.client.producer(config), compression)
         });
         // The flush in `save` reports failures of deliveries.
         match producer.try_send(record) {
@@ -358,7 +376,7 @@ impl Filler {
 
     /// Waits until everything sent is written, and commits the progress.
     pub(in crate::commands::topic) async fn save(&mut self) -> Result<(), CliError> {
-        if let Some(producer) = &self.producer {
+        if let Some((producer, _)) = &self.producer {
             producer.flush().await?;
         }
         let oldest_ms = self.oldest_ms.map_or(String::new(), |oldest_ms| oldest_ms.to_string());
@@ -410,26 +428,54 @@ impl Filler {
                 it.value.clone_from(&it.default);
             }
         }
-        let retention = produce::retention(&settings);
-        if let (Some(retention), Some(oldest_ms)) = (retention, self.oldest_ms)
-            && !self.plan.chosen.contains_key("retention_ms")
-            && i128::from(session::now_ms()) - i128::from(oldest_ms)
-                > i128::try_from(retention.as_millis()).unwrap_or(i128::MAX)
-        {
+        let exceeded = [self.exceeded_age(&settings), self.exceeded_size(&settings).await?];
+        for (name, excess) in UNLIMITED.into_iter().zip(exceeded) {
+            let Some(excess) = excess.filter(|_| !self.plan.chosen.contains_key(name)) else {
+                continue;
+            };
             let topic = &self.plan.topic;
-            set.remove("retention_ms");
-            unset.retain(|name| name != "retention_ms");
+            set.remove(name);
+            unset.retain(|it| it != name);
             output::note(format_args!(
-                "note: some records are older than the source's retention of {}, so {topic} has \
-                 unlimited retention\n  hint: `tidemark topic alter {topic} --set \
-                 retention_ms=…` deletes them",
-                quantity::period(retention)
+                "note: {excess}, so {topic} has unlimited retention\n  hint: `tidemark topic alter \
+                 {topic} --set {name}=…` deletes them"
             ));
         }
         let changes = TopicChanges { set, unset, validate_only: false };
         self.admin.alter_topic(&self.plan.topic, changes).await?;
         Ok(self.admin.delete_group(&self.group).await?)
     }
+
+    /// Says so if the `retention_ms` of these settings would delete records.
+    fn exceeded_age(&self, settings: &[SettingValue]) -> Option<String> {
+        let retention = produce::retention(settings)?;
+        let age_ms = u128::try_from(session::now_ms().saturating_sub(self.oldest_ms?)).ok()?;
+        let limit = quantity::period(retention);
+        (age_ms > retention.as_millis())
+            .then(|| format!("some records are older than the source's retention of {limit}"))
+    }
+
+    /// The same for `retention_bytes`. A copy can be larger than its source, because it has other
+    /// batches and segments.
+    async fn exceeded_size(&self, settings: &[SettingValue]) -> Result<Option<String>, CliError> {
+        let deletes =
+            |it: &SettingValue| it.name == "cleanup_policy" && it.value.contains("delete");
+        let limit = number(settings, "retention_bytes").filter(|_| settings.iter().any(deletes));
+        let Some(limit) = limit else { return Ok(None) };
+        let indexes = (0..).take(self.partitions.len());
+        let partitions: Vec<_> = indexes.map(|index| (&*self.topic, index)).collect();
+        for log in self.admin.describe_replicas(&partitions).await? {
+            if log?.size_bytes > limit {
+                let limit = quantity::bytes(limit);
+                return Ok(Some(format!("some records exceed the source's retention of {limit}")));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn number(settings: &[SettingValue], name: &str) -> Option<u64> {
+    settings.iter().find(|it| it.name == name)?.value.parse().ok()
 }
 
 /// Whether the topic has the settings that [`new_topic`] gives it.
