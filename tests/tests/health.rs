@@ -52,6 +52,24 @@ fn health_needs_the_controller_at_once_and_waits_for_a_lost_quorum() -> Result<(
 }
 
 #[test]
+fn without_a_controller_no_other_broker_is_shown_as_active() -> Result<()> {
+    cluster::with(ClusterConfig::apart(1, 2), |cluster| {
+        let cli = Cli::new(cluster.broker(2)?);
+        cli.done(&["cluster", "health", "--wait", "1m"]);
+        cluster.kill(1)?;
+        cluster.kill(3)?;
+        for command in [["broker", "list", "-o", "json"], ["cluster", "info", "-o", "json"]] {
+            eventually("the unknown state", || {
+                let brokers = &cli.done(&command).json()["brokers"];
+                Ok(brokers[0]["state"] == "active" && brokers[1]["state"] == "unknown")
+            })?;
+        }
+        cluster.start_node(1)?;
+        cluster.start_node(3)
+    })
+}
+
+#[test]
 fn the_metrics_show_a_controller_that_lacks_the_bucket() -> Result<()> {
     let bucket = tempfile::tempdir()?;
     let url = format!("file://{}", bucket.path().display());

@@ -54,6 +54,13 @@ pub(crate) fn state(broker: &BrokerMetadata) -> &'static str {
     states.into_iter().find_map(|(is, name)| is.then_some(name)).unwrap_or("active")
 }
 
+/// The state to show. Without a controller nobody fences a dead broker, so the metadata vouches only
+/// for the broker that has sent it.
+pub(crate) fn current_state(metadata: &MetadataResponse, broker: &BrokerMetadata) -> &'static str {
+    let is_current = metadata.controller_id.is_some() || broker.id == metadata.broker_id;
+    if is_current || broker.fenced { state(broker) } else { "unknown" }
+}
+
 fn find(metadata: &MetadataResponse, id: BrokerId) -> Result<&BrokerMetadata, CliError> {
     metadata.brokers.iter().find(|broker| broker.id == id).ok_or_else(|| {
         CliError::new(Exit::NotFound, format!("no broker {id}"))

@@ -33,7 +33,7 @@ struct Row {
     host: String,
     port: u16,
     rack: Option<String>,
-    /// `active`, `draining`, `read-only`, `stopping` or `fenced`.
+    /// `active`, `draining`, `read-only`, `stopping`, `fenced`, or `unknown` without a controller.
     state: &'static str,
     controller: bool,
     /// Partitions it leads.
@@ -60,8 +60,8 @@ impl Report for Brokers {
             ">OUT OF SYNC",
         ]);
         for it in &self.brokers {
-            let troubled =
-                ["fenced", "read-only"].contains(&it.state) || it.replicas_out_of_sync > 0;
+            let troubled = ["fenced", "read-only", "unknown"].contains(&it.state)
+                || it.replicas_out_of_sync > 0;
             rows.push_toned(
                 vec![
                     it.id.to_string(),
@@ -86,23 +86,23 @@ impl Report for Brokers {
 
 pub(super) async fn run(session: &Session, ListArgs {}: &ListArgs) -> Result<Exit, CliError> {
     let metadata = session.admin().await?.whole_cluster().await?;
-    session.output.print(&Brokers::new(metadata))?;
+    session.output.print(&Brokers::new(&metadata))?;
     Ok(Exit::Success)
 }
 
 impl Brokers {
-    fn new(metadata: MetadataResponse) -> Self {
+    fn new(metadata: &MetadataResponse) -> Self {
         let partitions = placement::partitions(&metadata.topics);
         let count = |of: &dyn Fn(&placement::Partition) -> bool| {
             partitions.iter().filter(|it| of(it)).count()
         };
         let mut brokers: Vec<Row> = metadata
             .brokers
-            .into_iter()
+            .iter()
             .map(|broker| {
                 let id = broker.id;
                 Row {
-                    state: super::state(&broker),
+                    state: super::current_state(metadata, broker),
                     controller: metadata.controller_id == Some(id),
                     leaders: count(&|it| it.metadata.leader == Some(id)),
                     replicas: count(&|it| it.metadata.replicas.contains(&id)),
@@ -110,9 +110,9 @@ impl Brokers {
                         it.origin().contains(&id) && !it.metadata.isr.contains(&id)
                     }),
                     id,
-                    host: broker.host,
+                    host: broker.host.clone(),
                     port: broker.port,
-                    rack: broker.rack,
+                    rack: broker.rack.clone(),
                     epoch: broker.epoch,
                 }
             })
@@ -154,7 +154,7 @@ mod tests {
             page: None,
         };
         let output = Output::new(Format::Table, false, Color::Never);
-        let text = String::from_utf8(output.render(&Brokers::new(metadata)).unwrap()).unwrap();
+        let text = String::from_utf8(output.render(&Brokers::new(&metadata)).unwrap()).unwrap();
         let words: Vec<Vec<&str>> =
             text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(words[0], ["1", "h:1", "a", "controller", "active", "2", "2", "0"]);

@@ -97,7 +97,7 @@ struct Broker {
     rack: Option<String>,
     controller: bool,
     fenced: bool,
-    /// `active`, `draining`, `read-only`, `stopping` or `fenced`.
+    /// `active`, `draining`, `read-only`, `stopping`, `fenced`, or `unknown` without a controller.
     state: &'static str,
     /// `None`: the node did not respond.
     version: Option<String>,
@@ -176,23 +176,24 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
         tokio::join!(levels, join_all(versions), dedicated_controllers(&admin, &metadata));
     let nodes = levels.iter().flat_map(|FeatureLevels { nodes, .. }| nodes);
     let supported = nodes.map(|one| SupportedLevel { node: one.node, level: one.supported });
-    let brokers = metadata.brokers.into_iter().zip(versions).map(|(broker, version)| Broker {
+    let brokers = metadata.brokers.iter().zip(versions).map(|(broker, version)| Broker {
         controller: Some(broker.id) == controller_id,
-        state: broker::state(&broker),
+        state: broker::current_state(&metadata, broker),
         id: broker.id,
-        host: broker.host,
+        host: broker.host.clone(),
         port: broker.port,
-        rack: broker.rack,
+        rack: broker.rack.clone(),
         fenced: broker.fenced,
         version,
     });
+    let brokers = brokers.collect();
     session.output.print(&Info {
         cluster_id: metadata.cluster_id,
         controller_id,
         version,
         topics: metadata.topics.len(),
         partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),
-        brokers: brokers.collect(),
+        brokers,
         dedicated_controllers,
         feature_level: levels.as_ref().map(|levels| levels.cluster),
         feature_level_pinned: levels.as_ref().is_some_and(|levels| levels.is_pinned),
