@@ -83,6 +83,7 @@ fn a_standby_takes_over_through_failovers_and_hands_back() -> Result<()> {
         new.done(&["mirror", "start", "east"]);
         await_last(&new, "orders", 999)?;
         new.pipe(&["produce", "orders"], b"early\n").exits_among(&[1, 2, 4]).says(&["mirror"]);
+        new.pipe(&["produce", "orders", "--check"], b"early\n").exits(1).says(&["read-only"]);
         eventually("the group offsets", || Ok(status(&new)["offsets_age_ms"].is_u64()))?;
         assert_exposed(west, "tidemark_mirror_")?;
         assert!(new.run(&["cluster", "health"]).text().contains("mirror east: 1 topic"));

@@ -4,6 +4,7 @@ mod cache;
 mod decode;
 mod encode;
 mod resolve;
+mod validate;
 
 use std::{
     borrow::Cow,
@@ -25,6 +26,7 @@ pub use self::{
     decode::{Decoded, Decoder},
     encode::{Encoder, SchemaChoice},
     resolve::{Dependencies, parse, resolve},
+    validate::Validator,
 };
 
 /// The part of a record that a schema describes.

@@ -103,3 +103,44 @@ fn a_check_passes_what_the_topic_accepts() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_check_validates_schemas_as_the_topic_does() -> Result<()> {
+    let Bench { cli, .. } = &bench()?;
+    cli.done(&["topic", "create", "t", "--set", "value_schema=full"]);
+    for (subject, schema) in [("t-value", r#""long""#), ("other-value", r#""int""#)] {
+        cli.pipe(&["schema", "register", subject, "-", "--type", "avro"], schema.as_bytes())
+            .exits(0);
+    }
+    for (flags, input, exit) in [
+        (&["--schema", "latest"][..], &b"7"[..], 0),
+        (&["--whole"], b"\0\0\0\0\x01\x0e", 0),
+        (&["--tombstones"], b"\n", 0),
+        (&[], b"7", 1),
+        (&["--schema", "other-value"], b"7", 1),
+        (&["--whole"], b"\0\0\0\0\x09\x0e", 1),
+        (&["--whole"], b"\0\0\0\0\x01\xff", 1),
+    ] {
+        cli.pipe(&[&["produce", "t", "--check"], flags].concat(), input).exits(exit);
+        cli.pipe(&[&["produce", "t"], flags].concat(), input).exits(exit);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_first_row_of_words_and_utf_32_are_not_guessed_at() -> Result<()> {
+    let Bench { cli, .. } = &bench()?;
+    cli.done(&["topic", "create", "t"]);
+    let csv = |flags: &[&str], table: &str| {
+        cli.pipe(&[&["produce", "t", "--csv"], flags].concat(), table.as_bytes())
+    };
+    csv(&[], "alice,london\nbob,paris\n").exits(1).says(&["--header-line 1"]);
+    cli.pipe(&["produce", "t"], b"\xff\xfe\0\0a\0\0\0\n\0\0\0").exits(1).says(&["UTF-32"]);
+    assert_eq!(sorted(cli, "t", "%v\n"), [""; 0]);
+    csv(&["--header-line", "1"], "who,city\nbob,paris\n").exits(0);
+    csv(&["--key-field", "who"], "who,city\nbob,paris\n").exits(0);
+    csv(&[], "First Name,city\nbob,paris\n").exits(0);
+    csv(&[], "who,age\nbob,7\n").exits(0);
+    assert_eq!(sorted(cli, "t", "%v\n").len(), 4);
+    Ok(())
+}

@@ -155,3 +155,27 @@ fn queues() -> Result<()> {
         eventually("the dead letter", || Ok(admin.done(&["consume", "dead", "-e"]).text() == "1\n"))
     })
 }
+
+#[test]
+fn a_writer_that_cannot_see_the_retention_does_not_risk_it() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = config(&dir)?.start()?;
+    let admin = administrator(&broker, &dir);
+    let saved = dir.path().join("shop").display().to_string();
+    admin.done(&["topic", "create", "orders", "--set", "retention_ms=unlimited"]);
+    admin.done(&["user", "create", "shop", "--produce", "orders", "--save", &saved]);
+    let cli = Cli::new(&broker).variable("TIDEMARK_LOGIN", &format!("{saved}/tidemark.toml"));
+    let old = r#"{"value":"v","timestamp":1500000000000}"#;
+    let risky = [format!("produce orders --json < {old}"), "produce orders --delay 30d < v".into()];
+    for task in &risky {
+        assert!(run(&cli, task).is_err_and(|why| why.contains("describe-configs")), "{task}");
+    }
+    assert_eq!(admin.done(&["consume", "orders", "-e"]).text(), "");
+    assert_eq!(run(&cli, &format!("produce orders --json --now < {old}")), Ok(()));
+    admin.done(&["user", "grant", "shop", "--allow", "describe-configs topic orders"]);
+    for task in &risky {
+        assert_eq!(run(&cli, task), Ok(()));
+    }
+    assert_eq!(run(&cli, "produce orders --check < v"), Ok(()));
+    Ok(())
+}

@@ -3,6 +3,7 @@
 //! Files are checked whole before their first record is sent. A stream stops at the first failure;
 //! the records accepted before are still delivered and reported.
 
+mod check;
 pub mod delay;
 mod encode;
 mod obstacle;
@@ -18,10 +19,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tidemark_client::{Acks, Admin, Compression, Durability, ProducerConfig, ProducerRecord};
 use tidemark_protocol::{
-    Offset, PartitionIndex, TimestampMs,
-    batch::RecordHeader,
-    limits::BATCH_BYTES_MAX,
-    messages::{Operation, ResourceKind},
+    Offset, PartitionIndex, TimestampMs, batch::RecordHeader, limits::BATCH_BYTES_MAX,
     queue::DELIVER_AT_HEADER,
 };
 
@@ -41,7 +39,7 @@ use placement::Placement;
 use rules::Rules;
 pub use rules::retention;
 use send::Tally;
-use source::{Checks, Pass, Source};
+use source::{Checks, Source};
 
 /// Time limit to deliver a record when `--timeout` is not given.
 const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
@@ -61,7 +59,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 /// With --csv, each row becomes a JSON object. The apostrophe that escapes a spreadsheet formula,
 /// as in '=1+1, is removed. Lines that start with `#` above the header are skipped; unnamed and
 /// duplicate columns become `column_1` and `name_2`. Cells are strings, unless --schema gives their
-/// fields another type; an empty cell is then null, or else the field's default.
+/// fields another type; an empty cell is then null, or else the field's default. If the first row
+/// could be data, as in a table of only words, confirm it with --header-line 1.
 ///
 /// Text is UTF-8, or UTF-16 with a byte-order mark. Files are checked first: if a record is invalid,
 /// nothing is sent. From a pipe, the command stops at the first invalid record; correct it, then
@@ -103,7 +102,7 @@ pub struct ProduceArgs {
     #[arg(hide_default_value = true)]
     skip: u64,
 
-    /// Check the input against the topic's settings without sending anything
+    /// Check the input against the topic's settings and schemas without sending anything
     #[arg(long)]
     check: bool,
 
@@ -394,7 +393,7 @@ async fn produce(session: &Session, args: ProduceArgs) -> Result<Exit, CliError>
         Box::pin(delay::check(&client.admin(), &args.topic, delay)).await?;
     }
     if args.check {
-        return check(session, &args, source, checks).await;
+        return Box::pin(check::run(session, &args, source, checks)).await;
     }
     if source.reads_terminal() && !args.quiet {
         output::note("type the records, one per line; Ctrl-D ends the input");
@@ -436,41 +435,8 @@ async fn checks(admin: &Admin, args: &ProduceArgs, source: &Source) -> Result<Ch
         .keep_partitions
         .then(|| Placement::new(&args.topic, partitions, args.record.keep_partitions));
     let settings = admin.describe_topic(&args.topic).await?.settings;
-    if args.check && settings.is_empty() {
-        let message = format!("cannot check the input: the settings of {} are hidden", args.topic);
-        return Err(CliError::error(message)
-            .with_hint("--check needs the right `describe-configs` on the topic"));
-    }
     let rules = Rules::new(&settings, template, args.tuning.compression, session::now_ms());
     Ok(Checks { rules, placement })
-}
-
-/// Reads the input to its end or to the first record that is wrong.
-async fn check(
-    session: &Session,
-    args: &ProduceArgs,
-    source: Source,
-    checks: Checks,
-) -> Result<Exit, CliError> {
-    if !session.admin().await?.has_right(Operation::Write, ResourceKind::Topic, &args.topic).await {
-        return Err(CliError::error(format!("this user may not write to {}", args.topic)));
-    }
-    let mut chunks = source.start(args.input.options(), checks, Pass::Check);
-    let mut records = 0;
-    while let Some(chunk) = chunks.recv().await {
-        let chunk = chunk?;
-        records += chunk.records.len() as u64;
-        for remark in chunk.remarks.iter().filter(|_| !args.quiet) {
-            output::note(format_args!("note: {remark}"));
-        }
-    }
-    if !args.quiet && session.output.format == Format::Table {
-        output::note(format_args!(
-            "{}, all valid; nothing was sent",
-            quantity::counted(records, "record")
-        ));
-    }
-    Ok(Exit::Success)
 }
 
 /// The result, for standard error or as a report.

@@ -128,7 +128,7 @@ pub(crate) fn read_records(
     options: &InputOptions,
     mut emit: impl FnMut(Chunk) -> bool,
 ) -> Result<(), InputError> {
-    let Decoded { mut reader, mut remark } = text::decode(reader, options)?;
+    let Decoded { mut reader, mut remark, is_text } = text::decode(reader, options)?;
     let mut splitter = Splitter::new(options);
     let mut at_end = false;
     while !at_end || splitter.has_rows_left {
@@ -137,7 +137,9 @@ pub(crate) fn read_records(
             chunk.bytes = splitter.fill(&mut reader)? as u64;
             at_end = chunk.bytes == 0;
         }
-        if matches!(options.shape, Shape::Csv(_) | Shape::JsonRecords | Shape::JsonValues(_)) {
+        // A delimiter may be a NUL.
+        let is_delimited = matches!(options.shape, Shape::Delimited(_));
+        if options.shape == Shape::JsonRecords || (is_text && !is_delimited) {
             tidemark_text::refuse_nul(&splitter.head)?;
         }
         let is_first = splitter.records == 0;
@@ -333,7 +335,9 @@ impl<'a> Splitter<'a> {
     ) -> Result<(), InputError> {
         if self.rows.is_none() {
             let is_complete = at_end || self.buffer.len() >= PREAMBLE_BYTES_MAX;
-            let Some(start) = preamble::find(&self.buffer, is_complete, options)? else {
+            let has_schema = self.options.literal.value;
+            let Some(start) = preamble::find(&self.buffer, is_complete, options, has_schema)?
+            else {
                 return Ok(());
             };
             if start.offset == self.buffer.len() && !at_end {

@@ -1,4 +1,4 @@
-//! Checks that a delay has the effect that the user expects. What the user may not see is not checked.
+//! Checks that a delay has the effect that the user expects. Hidden groups are not checked.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use tidemark_client::Admin;
 use tidemark_protocol::queue::setting;
 use tokio::time::timeout;
 
+use super::rules::{HIDDEN_RETENTION, revealing};
 use crate::{
     exit::{CliError, Exit},
     format::{output, quantity},
@@ -18,6 +19,12 @@ const GROUPS_AT_ONCE: usize = 16;
 
 /// Checks the delay of `produce --delay`.
 pub(super) async fn check(admin: &Admin, topic: &str, delay: Duration) -> Result<(), CliError> {
+    if delay > HIDDEN_RETENTION && admin.describe_topic(topic).await?.settings.is_empty() {
+        let message = format!(
+            "the delay may be beyond the retention of {topic}, which this user may not see"
+        );
+        return Err(CliError::new(Exit::Conflict, message).with_hint(revealing(topic)));
+    }
     require_retention(admin, topic, delay).await?;
     let _incomplete = timeout(GROUPS_TIMEOUT, warn_of_groups(admin, topic)).await;
     Ok(())

@@ -25,15 +25,18 @@ const BATCH_LIMIT_MIN: usize = 1 << 10;
 /// More than a batch of one record adds to its key, value and headers, and than a header adds.
 const BATCH_OVERHEAD_BYTES: usize = 256;
 const HEADER_OVERHEAD_BYTES: usize = 10;
+/// How long a topic is trusted to keep records if the user may not see its settings.
+pub(super) const HIDDEN_RETENTION: Duration = Duration::from_hours(1);
 
-/// The settings of a topic that decide on single records. A user who may not see the settings gets
-/// only the checks that need none.
+/// The settings of a topic that decide on single records. Of hidden settings, only retention can
+/// lose a record without an error, so [`HIDDEN_RETENTION`] replaces it.
 #[derive(Debug)]
 pub(super) struct Rules {
     template: RecordTemplate,
     compression: Compression,
     now_ms: TimestampMs,
     batch_bytes_max: usize,
+    are_settings_hidden: bool,
     is_compacted: bool,
     /// Whether the timestamps of the input are stored.
     keeps_timestamps: bool,
@@ -62,6 +65,7 @@ impl Rules {
             compression,
             now_ms,
             batch_bytes_max: limit.unwrap_or(usize::MAX).clamp(BATCH_LIMIT_MIN, BATCH_BYTES_MAX),
+            are_settings_hidden: settings.is_empty(),
             is_compacted: value(settings, "cleanup_policy")
                 .is_some_and(|it| it.contains("compact")),
             retention: retention(settings),
@@ -100,6 +104,18 @@ impl Rules {
         }
         let distance = Duration::from_millis(timestamp_ms.abs_diff(self.now_ms));
         let is_past = timestamp_ms < self.now_ms;
+        if self.are_settings_hidden && is_past && distance > HIDDEN_RETENTION {
+            let topic = &self.template.blank.topic;
+            let message = format!(
+                "its timestamp, {}, may be beyond the retention of {topic}, which this user may \
+                 not see",
+                quantity::timestamp(timestamp_ms)
+            );
+            return Err(CliError::error(message).with_hint(format!(
+                "pass --now to give the records the current time; or {}",
+                revealing(topic)
+            )));
+        }
         for (setting, limit) in [
             ("retention_ms", self.retention.filter(|_| is_past)),
             ("message_timestamp_before_max_ms", self.before_max.filter(|_| is_past)),
@@ -152,6 +168,13 @@ impl Rules {
              pass --compression"
         )))
     }
+}
+
+/// How a user gets to see the retention of a topic.
+pub(super) fn revealing(topic: &str) -> String {
+    format!(
+        "an administrator can run `tidemark user grant USER --allow 'describe-configs topic {topic}'`"
+    )
 }
 
 /// The age at which a topic's records are deleted; `None`: never.

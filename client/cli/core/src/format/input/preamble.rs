@@ -10,6 +10,8 @@ use super::{CsvOptions, InputError, Remark};
 const SEPARATORS: [u8; 4] = *b",;\t|";
 /// Lines that are examined, not counting comments.
 const SAMPLE_LINES: usize = 20;
+/// Last words of column names that hardly occur in data.
+const NAME_ENDINGS: [&[u8]; 4] = [b"id", b"key", b"name", b"value"];
 
 /// Where a table begins.
 #[derive(Debug)]
@@ -22,10 +24,12 @@ pub(super) struct Start {
 
 /// Examines the beginning of the input. `None`: more of it is needed, which never happens if
 /// `is_complete`. It waits for the first row, and further only if the header is in doubt.
+/// `has_schema`: the names of the columns are compared with those of a schema later.
 pub(super) fn find(
     text: &[u8],
     is_complete: bool,
     options: &CsvOptions,
+    has_schema: bool,
 ) -> Result<Option<Start>, InputError> {
     let sample = Sample::read(text, is_complete, options);
     let lines = &sample.lines[..];
@@ -67,6 +71,9 @@ pub(super) fn find(
             }
         }
         require_names(header, row, separator)?;
+        if let Some(row) = row.filter(|_| options.key_field.is_none() && !has_schema) {
+            require_contrast(header, row, separator)?;
+        }
     }
     Ok(Some(Start { separator, offset: header.offset, remark }))
 }
@@ -90,6 +97,29 @@ fn require_names(header: &Line, row: Option<&Line>, separator: u8) -> Result<(),
         String::from_utf8_lossy(cell)
     );
     Err(InputError::Text { line, detail })
+}
+
+/// Refuses a header that nothing tells from the row below it, as in a table of only words.
+fn require_contrast(header: &Line, row: &Line, separator: u8) -> Result<(), InputError> {
+    let has_digit = |cell: &[u8]| cell.iter().any(u8::is_ascii_digit);
+    let is_figure = |cell: &[u8]| has_digit(cell) || is_value(cell);
+    let mut pairs = header.cells(separator).zip(row.cells(separator));
+    if header.cells(separator).any(is_usual_name)
+        || pairs.any(|(name, cell)| !has_digit(name) && is_figure(cell))
+    {
+        return Ok(());
+    }
+    let line = header.number;
+    let detail = format!(
+        "this may be data or the header; pass --header-line {line} if it names the columns, or else \
+         add a row of column names above it"
+    );
+    Err(InputError::Text { line, detail })
+}
+
+fn is_usual_name(cell: &[u8]) -> bool {
+    let last = cell.rsplit(|byte| b" _-.#".contains(byte)).next().unwrap_or_default();
+    NAME_ENDINGS.iter().any(|ending| last.eq_ignore_ascii_case(ending))
 }
 
 fn ambiguous(line: &Line, kind: &str, below: &Line) -> InputError {

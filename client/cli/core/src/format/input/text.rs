@@ -32,6 +32,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, CliError> {
 pub(super) struct Decoded<'a> {
     pub(super) reader: Box<dyn Read + 'a>,
     pub(super) remark: Option<Remark>,
+    pub(super) is_text: bool,
 }
 
 /// Tables and JSON values are always text. Lines and the dumps of kcat may be binary, so they are
@@ -53,7 +54,7 @@ pub(super) fn decode<'a>(
     let input = Cursor::new(head).chain(input);
     let reader: Box<dyn Read + 'a> =
         if is_text { Box::new(Reader::new(input)) } else { Box::new(input) };
-    Ok(Decoded { reader, remark })
+    Ok(Decoded { reader, remark, is_text })
 }
 
 /// Reads as many bytes as a mark has, but only one if that is ASCII: a person may be typing.

@@ -88,7 +88,7 @@ fn a_header_and_rows_may_begin_with_a_hash() {
         ("#,name\n1,x\n", "{'#':'1','name':'x'}"),
         ("#id,name\n#1,x\n#2,y\n", "{'#id':'#1','name':'x'} {'#id':'#2','name':'y'}"),
         ("##format=VCF\n#CHROM\tPOS\nchr1\t7\n", "{'#CHROM':'chr1','POS':'7'}"),
-        ("color\n#fff\n", "{'color':'#fff'}"),
+        ("color\n#ff0\n", "{'color':'#ff0'}"),
     ] {
         assert_eq!(objects(table, &csv()), expected, "{table:?}");
     }
@@ -169,7 +169,7 @@ fn columns_and_chunks_are_limited() {
     read_records(header(16_384).as_bytes(), &csv(), |_| true).unwrap();
     assert!(refusal(header(16_385).as_bytes(), &csv()).contains("more than 16384 columns"));
 
-    let table = format!("{}\n{}", "a".repeat(50_000), "x\n".repeat(100));
+    let table = format!("{}\n{}", "a".repeat(50_000), "1\n".repeat(100));
     let mut counts = Vec::new();
     let outcome = read_records(table.as_bytes(), &csv(), |chunk| {
         counts.push(chunk.records.len());
@@ -185,8 +185,8 @@ fn unnamed_and_repeated_columns_get_names() {
     for (table, expected) in [
         (",a\n0,x\n", "{'column_1':'0','a':'x'}"),
         ("\"\",\"a\"\n\"1\",\"x\"\n", "{'column_1':'1','a':'x'}"),
-        ("a,,c\nx,y,z\nx,,z\n", "{'a':'x','column_2':'y','c':'z'} {'a':'x','column_2':'','c':'z'}"),
-        ("a,b,\nx,y,z\nx,y,\n", "{'a':'x','b':'y','column_3':'z'} {'a':'x','b':'y'}"),
+        ("a,,c\n1,y,z\nx,,z\n", "{'a':'1','column_2':'y','c':'z'} {'a':'x','column_2':'','c':'z'}"),
+        ("a,b,\n1,y,z\nx,y,\n", "{'a':'1','b':'y','column_3':'z'} {'a':'x','b':'y'}"),
         ("a,a,a_2,a\n1,2,3,4\n", "{'a':'1','a_3':'2','a_2':'3','a_4':'4'}"),
         (",column_1\n1,2\n", "{'column_1_2':'1','column_1':'2'}"),
     ] {
@@ -202,12 +202,12 @@ fn no_quotation_mark_is_lost_silently() {
     let expected = r"{'a':'\'Weird\' Al','b':'12\' single'} {'a':'x\ty','b':'\'\' \'\''}";
     assert_eq!(objects(tsv, &csv()), expected);
     assert_eq!(remarks_on(tsv.as_bytes(), &csv()), [Remark::QuotesInTsv]);
-    for table in ["a,b\n\"Weird\" Al,x\n", "a,b\n\"say \\\"hi\\\"\",x\n", "a\tb\n1\t\"x\n2\t\"y\n"]
+    for table in ["a,b\n\"Weird\" Al,1\n", "a,b\n\"say \\\"hi\\\"\",1\n", "a\tb\n1\t\"x\n2\t\"y\n"]
     {
         assert!(refusal(table.as_bytes(), &csv()).contains("--no-quoting"), "{table:?}");
     }
     let literal = options(Shape::Csv(CsvOptions { has_quoting: false, ..CsvOptions::default() }));
-    assert_eq!(objects("a\tb\n\"x\"\t\"y\n", &literal), r"{'a':'\'x\'','b':'\'y'}");
+    assert_eq!(objects("a\tb\n\"1\"\t\"y\n", &literal), r"{'a':'\'1\'','b':'\'y'}");
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn no_input_makes_a_parser_panic() {
         let input: Vec<u8> = (0..2 * random()).flat_map(|_| PIECES[random()]).copied().collect();
         let _either = json::parse(&input, Literal::default());
         let options = CsvOptions::default();
-        let Ok(start) = preamble::find(&input, true, &options) else { continue };
+        let Ok(start) = preamble::find(&input, true, &options, false) else { continue };
         let start = start.expect("complete input is decided on");
         let (preamble, mut rest) = input.split_at(start.offset);
         let mut rows = csv::Rows::new(start.separator, &options, preamble);
