@@ -229,7 +229,7 @@ async fn accept_all<T>(
     health: &Health,
     tasks: &Tasks,
 ) -> T {
-    let joiner = Arc::new(joiner.clone());
+    let waiting = Arc::new(WaitingNode { joiner: joiner.clone(), health: health.clone() });
     let (limits, pool) = (Limits::of(config), BufferPool::new(Memory::of(config)));
     loop {
         let (accepted, ..) = select_all(listeners.iter().map(|it| Box::pin(it.accept()))).await;
@@ -237,9 +237,8 @@ async fn accept_all<T>(
             Ok((stream, _peer)) => {
                 let serve = serve(
                     stream,
-                    Arc::clone(&joiner),
+                    Arc::clone(&waiting),
                     tls.cloned(),
-                    health.clone(),
                     limits,
                     pool.clone(),
                     tasks.shutdown().clone(),
@@ -256,9 +255,8 @@ async fn accept_all<T>(
 
 async fn serve(
     stream: TcpStream,
-    joiner: Arc<JoiningNode>,
+    waiting: Arc<WaitingNode>,
     tls: Option<Arc<Tls>>,
-    health: Health,
     limits: Limits,
     pool: BufferPool,
     shutdown: Shutdown,
@@ -278,7 +276,7 @@ async fn serve(
     let (_pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let is_asked_by_node = tls.is_none() || matches!(identity, Identity::Node(_));
     let decoder = FrameDecoder::new(FRAME_BYTES_MAX);
-    let handler = HelloHandler { joiner, health, decoder, is_asked_by_node };
+    let handler = HelloHandler { waiting, decoder, is_asked_by_node };
     let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
     let closed = connection.run(shutdown.started().map(|()| Closed::Stopping)).await;
     tracing::debug!(reason = %closed, "connection closed before this node belonged to a cluster");
@@ -286,14 +284,19 @@ async fn serve(
 
 /// The protocol handler of a node that belongs to no cluster yet.
 struct HelloHandler {
-    joiner: Arc<JoiningNode>,
-    health: Health,
+    waiting: Arc<WaitingNode>,
     decoder: FrameDecoder,
     /// Only nodes get a response to `QuorumHello`. Without TLS, every peer counts as a node.
     is_asked_by_node: bool,
 }
 
-impl HelloHandler {
+/// A joining node, and its progress.
+struct WaitingNode {
+    joiner: JoiningNode,
+    health: Health,
+}
+
+impl WaitingNode {
     /// Says what this node waits for. `/health/ready` tells anybody the same.
     fn refusal(&self) -> Failure {
         let waiting = self.health.state().reasons.remove(&Reason::Joining);
@@ -326,9 +329,9 @@ impl ProtocolHandler for HelloHandler {
             return Started::Silent;
         }
         let outcome = if api == Some(Api::QuorumHello) && self.is_asked_by_node {
-            Ok(self.joiner.response())
+            Ok(self.waiting.joiner.response())
         } else {
-            Err(self.refusal())
+            Err(self.waiting.refusal())
         };
         let head = encode_head(FrameKind::Response, request.api, request.correlation, &outcome, 0);
         let head = head.expect("a handful of nodes is far below every limit");
