@@ -7,6 +7,7 @@
 
 mod commits;
 mod config;
+mod gaps;
 mod member;
 mod place_notice;
 mod polled;
@@ -47,7 +48,7 @@ pub use self::{
 };
 use crate::{
     cluster::Cluster,
-    consumer::{Consumer, ConsumerConfig, OutOfRange, Position},
+    consumer::{Consumer, OutOfRange, Position},
     coordinator::Coordinator,
     error::{ConsumeError, GroupError},
     record::{ConsumedBatch, ConsumedRecord},
@@ -176,15 +177,16 @@ impl GroupConsumer {
             failed: commit_failed.clone(),
             timeout: cluster.config().request_timeout,
         };
-        let out_of_range = match config.start_at {
-            StartAt::Earliest => OutOfRange::Earliest,
-            StartAt::Latest => OutOfRange::Latest,
-            StartAt::Error => OutOfRange::Error,
-        };
-        let reads = ConsumerConfig { out_of_range, ..config.consumer.clone() };
+        let reads = config.reads();
         let rack = config.rack.as_deref().unwrap_or_default();
+        let finder = Finder {
+            config: config.clone(),
+            coordinator: coordinator(),
+            commits: commits.clone(),
+            generation: generation.clone(),
+        };
         Self {
-            finder: Arc::new(Finder { config: config.clone(), coordinator: coordinator() }),
+            finder: Arc::new(finder),
             search: None,
             consumer: Consumer::new(cluster.clone(), reads).with_rack(rack).reporting_gaps(),
             owned: BTreeMap::new(),
@@ -325,18 +327,6 @@ impl GroupConsumer {
                 owned.processed = position;
             }
         }
-    }
-
-    /// Commits the end of a gap, and returns the gap. Without the commit, a program that exits at the
-    /// error would get it again at every start.
-    async fn report_gap(&mut self) -> Result<(), GroupError> {
-        if let Some(ConsumeError::Gap { topic, partition, offsets }) = self.gap.clone() {
-            let end = (topic, partition, offsets.end, String::new());
-            if let Err(error) = self.commit_offsets([end]).await {
-                tracing::debug!(%error, "the end of a gap was not committed");
-            }
-        }
-        self.gap.take().map_or(Ok(()), |gap| Err(gap.into()))
     }
 
     /// The partitions that this member reads, sorted.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::consumer::ConsumerConfig;
+use crate::consumer::{ConsumerConfig, OutOfRange};
 
 /// Where to start a partition for which the group has committed no offset, or one beyond its end.
 ///
@@ -69,6 +69,16 @@ impl GroupConfig {
             start_at: StartAt::default(),
             consumer: ConsumerConfig::default(),
         }
+    }
+
+    /// The settings of the consumer that reads the member's partitions.
+    pub(super) fn reads(&self) -> ConsumerConfig {
+        let out_of_range = match self.start_at {
+            StartAt::Earliest => OutOfRange::Earliest,
+            StartAt::Latest => OutOfRange::Latest,
+            StartAt::Error => OutOfRange::Error,
+        };
+        ConsumerConfig { out_of_range, ..self.consumer.clone() }
     }
 
     /// Adds a topic to read.

@@ -40,7 +40,7 @@ struct Reading<'a> {
     args: &'a ConsumeArgs,
     admin: Admin,
     member: GroupConsumer,
-    /// Each record with the offset that commits it.
+    /// Each record with its offset.
     outbox: Outbox<(Partition, Offset)>,
     idle: Idle,
     /// Where the partitions ended when they were assigned.
@@ -153,27 +153,37 @@ impl Reading<'_> {
         };
         self.outbox.retain(|((topic, index), _)| self.member.position(topic, *index).is_some());
         self.outbox.extend(records.into_iter().map(|record: ConsumedRecord| {
-            let next = ((Arc::clone(&record.topic), record.partition), record.offset + 1);
-            (record, next)
+            let place = ((Arc::clone(&record.topic), record.partition), record.offset);
+            (record, place)
         }));
         Ok(())
     }
 
     /// Prints records, and commits those that have left standard output.
     async fn deliver(&mut self) -> Result<Delivery, CliError> {
-        let mut taken = Vec::new();
-        let delivery = self.outbox.deliver(&mut taken).await;
+        let delivery = self.outbox.deliver(&mut Vec::new()).await;
         let committed = if delivery == Ok(Delivery::Complete) {
-            // Also commits past markers and aborted records, for which no record is returned.
             self.member.commit().await
         } else {
-            let mut places = Places::new();
-            places.extend(taken);
-            places.retain(|(topic, index), _| self.member.position(topic, *index).is_some());
+            let places = self.first_undelivered();
             self.member.commit_offsets(offsets(places)).await
         };
         report_refusal(committed)?;
         delivery
+    }
+
+    /// Where each partition continues. That is past markers and aborted records, whose deletion would
+    /// otherwise look like a gap.
+    fn first_undelivered(&self) -> Places {
+        let position = |key: Partition| Some((key.clone(), self.member.position(&key.0, key.1)?));
+        let mut places: Places =
+            self.member.assignment().into_iter().filter_map(position).collect();
+        for (partition, offset) in self.outbox.undelivered() {
+            if let Some(place) = places.get_mut(partition) {
+                *place = (*place).min(*offset);
+            }
+        }
+        places
     }
 
     /// Whether the command is to exit at the end, and has reached it.
@@ -252,8 +262,8 @@ fn config(args: &ConsumeArgs, group: &str, range: Range) -> Result<GroupConfig, 
     Ok(config)
 }
 
-fn offsets(taken: Places) -> impl Iterator<Item = (Arc<str>, PartitionIndex, Offset, String)> {
-    taken.into_iter().map(|((topic, partition), offset)| (topic, partition, offset, String::new()))
+fn offsets(places: Places) -> impl Iterator<Item = (Arc<str>, PartitionIndex, Offset, String)> {
+    places.into_iter().map(|((topic, partition), offset)| (topic, partition, offset, String::new()))
 }
 
 /// Reports a refused commit and continues.

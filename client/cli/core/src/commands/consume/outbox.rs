@@ -64,6 +64,11 @@ impl<T> Outbox<T> {
         self.waiting.retain(|(_, receipt)| is_kept(receipt));
     }
 
+    /// The records that are not taken.
+    pub(super) fn undelivered(&self) -> impl Iterator<Item = &T> {
+        self.printed.iter().chain(self.waiting.iter().map(|(_, receipt)| receipt))
+    }
+
     /// Removes the records that are not taken.
     pub(super) fn take_undelivered(&mut self) -> Vec<T> {
         let waiting = self.waiting.drain(..).map(|(_, receipt)| receipt);
