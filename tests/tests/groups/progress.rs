@@ -1,9 +1,9 @@
 //! A group's progress passes only records that were delivered, and its lag shows all the others.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Result, ensure};
-use tidemark_client::{ProducerRecord, TransactionalConfig};
+use tidemark_client::{GroupConfig, ProducerRecord, StartAt, TransactionalConfig};
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster},
@@ -86,6 +86,56 @@ fn a_gap_is_named_once_and_the_remaining_records_are_read() -> Result<()> {
 }
 
 #[test]
+fn a_deleted_commit_marker_is_no_gap() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "pay", "-p", "1"]);
+        block_on(async {
+            let client = client(cluster).await?;
+            let mut till = client.transactional_producer(TransactionalConfig::new("till")).await?;
+            till.begin()?;
+            till.send(ProducerRecord::to("pay").value("paid")).await?.await?;
+            till.commit().await?;
+            Ok(())
+        })?;
+        assert_eq!(cli.done(&["consume", "pay", "-g", "counted", "-n", "1"]).text(), "paid\n");
+        let lag = cli.done(&["group", "lag", "counted", "-o", "json"]).json();
+        ensure!(lag["partitions"][0]["committed"] == 2, "{lag}");
+        // Kafka's clients commit the offset after their last record.
+        cli.done(&["group", "seek", "behind", "pay", "--to", "1", "--yes"]);
+        cli.done(&["group", "lag", "behind"]);
+        cli.done(&["topic", "trim", "pay", "--before", "2", "--yes"]);
+        for group in ["counted", "behind"] {
+            assert_eq!(cli.done(&["consume", "pay", "-g", group, "-e"]).text(), "");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_successor_of_a_member_that_started_at_the_end_skips_nothing() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "orders", "old\n");
+        block_on(async {
+            let mut config = GroupConfig::new("late").topic("orders");
+            config.start_at = StartAt::Latest;
+            config.auto_commit = None;
+            let client = client(cluster).await?;
+            let mut member = client.group_consumer(config);
+            while member.assignment().is_empty() {
+                member.poll(Duration::from_millis(100)).await?;
+            }
+            Ok(member.close().await?)
+        })?;
+        cli.done(&["produce", "orders", "--value", "new"]);
+        let read = cli.done(&["consume", "orders", "-g", "late", "--offset", "end", "-e"]);
+        assert_eq!(read.text(), "new\n");
+        Ok(())
+    })
+}
+
+#[test]
 fn lag_counts_partitions_without_a_committed_offset() -> Result<()> {
     cluster::with(config(1), |cluster| {
         let cli = cluster.cli();
@@ -147,6 +197,11 @@ fn csv_has_a_column_for_an_optional_field_and_keeps_negative_amounts() -> Result
             let read = cli.done(&[&["consume", "orders", "-o", "csv"], mode].concat());
             assert_eq!(read.text(), "total,coupon\n12.50,\n-2.50,'=a\n", "{mode:?}");
         }
+        // This rate takes one record at a time, so the header lacks the second field.
+        let stream = ["consume", "orders", "-o", "csv", "-e", "-g", "paced", "--rate", "4"];
+        let first = cli.run(&stream);
+        assert_eq!(first.exits(1).says(&["field `coupon`"]).text(), "total\n12.50\n");
+        assert_eq!(cli.done(&stream).text(), "coupon,total\n'=a,-2.50\n");
         Ok(())
     })
 }

@@ -96,7 +96,7 @@ Examples:
 /// With -o csv, each value that is a JSON object becomes a row, in the form that `tidemark produce
 /// --csv` reads. Other values are printed after their keys. A read with an end prints all rows at that
 /// end, with a column for every field. Otherwise, and with --group, --queue or --rate, the header names
-/// the fields of the first records, and a warning names each later column. Text that starts with =, +, -
+/// the fields of the first records, and a later field ends the read with an error. Text that starts with =, +, -
 /// or @ and is no number is prefixed with an apostrophe, so that spreadsheets do not evaluate it.
 #[derive(Debug, Args)]
 #[command(

@@ -1,7 +1,7 @@
 //! `consume -o csv`: prints records as rows, under a header that names the fields of all of them.
 //!
 //! Rows are held back until the columns are settled: at the end of a read that has one, and otherwise
-//! after its first records. A field that appears later gets a column at the end, and a warning names it.
+//! after its first records. A field that appears later ends the read: no row is wider than the header.
 
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
@@ -74,10 +74,10 @@ impl Rows {
             self.held_count += 1;
             return Ok(());
         }
-        for (number, name) in (1_usize..).zip(self.table.columns()).skip(known) {
-            output::note(format_args!(
-                "warning: {} has the new field `{name}`, which is column {number} from here on",
-                place()
+        if let Some(name) = self.table.columns().get(known) {
+            let message = format!("{} has the field `{name}`, which the header lacks", place());
+            return Err(CliError::error(message).with_hint(
+                "use -o json; with -e, and without --group, --queue and --rate, CSV has every field",
             ));
         }
         self.table.push_row(&row, out);
@@ -191,14 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_appears_after_the_header_gets_the_next_column() {
+    fn a_field_that_appears_after_the_header_is_refused() {
         let mut rows = Rows::new(true);
         let mut out = Vec::new();
         rows.plan(&record(0, "k", Some(r#"{"a":1}"#)));
         rows.settle(&mut out).unwrap();
-        for value in [r#"{"a":1}"#, r#"{"b":2,"a":3}"#, r#"{"a":4}"#] {
-            rows.push("orders", 2, &record(0, "k", Some(value)), &mut out).unwrap();
-        }
-        assert_eq!(out, b"a\n1\n3,2\n4,\n");
+        rows.push("orders", 2, &record(0, "k", Some(r#"{"a":1}"#)), &mut out).unwrap();
+        let late = rows.push("orders", 2, &record(1, "k", Some(r#"{"b":2,"a":3}"#)), &mut out);
+        assert!(late.unwrap_err().to_string().contains("at offset 1 has the field `b`"));
+        assert_eq!(out, b"a\n1\n");
     }
 }
