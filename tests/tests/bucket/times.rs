@@ -59,6 +59,28 @@ fn a_restore_reports_the_records_that_were_trimmed_before_their_backup_began() -
     })
 }
 
+#[test]
+fn consume_fails_if_it_passes_records_that_were_deleted_before_their_upload() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders -p 1");
+        produce(&cli, "orders", 0..10);
+        sync(&cli);
+        let dir = store.partitions(&cli, "orders")?.pop().context("no partition")?;
+        cluster.kill(1)?;
+        // A leader soon moves the start past a gap, unless it fails first.
+        let newest = files(&dir.join("manifests"), Some("json"))?.pop().context("no manifest")?;
+        let mut manifest = Manifest::decode("manifest", &fs::read(&newest)?)?;
+        manifest.entries.first_mut().context("no entry")?.is_gap = true;
+        fs::write(newest, manifest.encode())?;
+        let consume = format!("consume orders --from {}", store.url);
+        run(&cli, &consume).exits(1).says(&["of orders/0 were deleted before they were copied"]);
+        done(&cli, &format!("{consume} --offset 10"));
+        Ok(())
+    })
+}
+
 /// The disk has fewer records than the object had, so it cannot stand for the time before the compaction.
 fn after_a_repair_from_a_compacted_log(cli: &Cli, store: &Store) -> Result<()> {
     done(cli, &format!("topic create carts {COMPACTED}"));

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     backups::{Cluster, Source},
     exit::{CliError, Exit},
-    format::{output, progress::Progress},
+    format::progress::Progress,
     pattern,
     position::{Extent, Point, Range},
 };
@@ -74,7 +74,9 @@ pub(super) async fn run(
             problems.extend(problem);
             let (entries, topic) = (bucket.entries(&manifest).await?, topic.name.as_str().into());
             let backup = Backup { bucket, topic, partition, dir, manifest, entries };
-            let printed = backup.print(args, range, printer, &mut progress, pace).await;
+            let mut slice = backup.slice(range).await?;
+            let printed = backup.print(args, &mut slice, printer, &mut progress, pace).await;
+            problems.extend(backup.passed_gaps(&slice));
             printer.flush()?;
             if printed? == Printed::Enough {
                 return conclude(&problems);
@@ -109,37 +111,48 @@ fn conclude(problems: &[String]) -> Result<Exit, CliError> {
 }
 
 impl Backup<'_> {
-    async fn print(
-        &self,
-        args: &ConsumeArgs,
-        range: Range,
-        printer: &mut Printer,
-        progress: &mut Progress,
-        pace: Pace,
-    ) -> Result<Printed, CliError> {
+    async fn slice(&self, range: Range) -> Result<Slice, CliError> {
         let (start, end) = (self.manifest.start, self.manifest.end);
         let from_time = self.offset_of(range.from.and_then(Point::time)).await?;
         let to_time = self.offset_of(range.to.and_then(Point::time)).await?;
         let (from, to) = range.resolve(&Extent { start, end, from_time, to_time });
-        let to = to.map_or(end, |to| to.min(end));
-        let mut slice = Slice { from, to: Some(to), next: from };
-        let is_in_range = |entry: &&Entry| from.max(entry.base) < to.min(entry.end);
-        for gap in self.entries.iter().filter(is_in_range).filter(|entry| entry.is_gap) {
-            let (topic, partition, last) = (&self.topic, self.partition, gap.end - 1);
-            output::note(format_args!(
-                "warning: offsets {} to {last} of {topic}/{partition} were deleted before they \
-                 were copied",
-                gap.base
-            ));
-        }
-        let mut objects = pin!(self.objects(|entry| is_in_range(entry) && !entry.is_gap));
+        Ok(Slice { from, to: Some(to.map_or(end, |to| to.min(end))), next: from })
+    }
+
+    /// Names the offsets that the read has passed, and that were deleted before they were copied.
+    fn passed_gaps(&self, slice: &Slice) -> impl Iterator<Item = String> {
+        let Self { topic, partition, .. } = self;
+        let is_passed = |it: &&Entry| it.is_gap && slice.from.max(it.base) < slice.next.min(it.end);
+        self.entries.iter().filter(is_passed).map(move |gap| {
+            format!(
+                "offsets {} to {} of {topic}/{partition} were deleted before they were copied",
+                gap.base,
+                gap.end - 1
+            )
+        })
+    }
+
+    async fn print(
+        &self,
+        args: &ConsumeArgs,
+        slice: &mut Slice,
+        printer: &mut Printer,
+        progress: &mut Progress,
+        pace: Pace,
+    ) -> Result<Printed, CliError> {
+        let end = self.manifest.end;
+        let from = slice.from;
+        let to = slice.to.unwrap_or(end);
+        let has_records = |it: &&Entry| from.max(it.base) < to.min(it.end) && !it.is_gap;
+        let mut objects = pin!(self.objects(has_records));
         while let Some((entry, object)) = objects.try_next().await? {
+            slice.next = slice.next.max(entry.base);
             let batches = object.batches(from.max(entry.base), to.min(entry.end));
             for batch in batches.filter(|batch| args.read_uncommitted || is_visible(entry, batch)) {
                 let (topic, partition) = (Arc::clone(&self.topic), self.partition);
                 let batch =
                     ConsumedBatch { topic, partition, batch, position: from, high_watermark: end };
-                if printer.print(&batch, &mut slice, args.num).await? == Printed::Enough {
+                if printer.print(&batch, slice, args.num).await? == Printed::Enough {
                     return Ok(Printed::Enough);
                 }
                 if args.rate.is_some() {
@@ -151,6 +164,7 @@ impl Backup<'_> {
                 progress.update(printer.records(), printer.records(), printer.bytes());
             }
         }
+        slice.next = to;
         Ok(Printed::More)
     }
 
