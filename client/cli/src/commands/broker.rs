@@ -54,11 +54,10 @@ pub(crate) fn state(broker: &BrokerMetadata) -> &'static str {
     states.into_iter().find_map(|(is, name)| is.then_some(name)).unwrap_or("active")
 }
 
-/// The state to show. Without a controller nobody fences a dead broker, so the metadata vouches only
-/// for the broker that has sent it.
-pub(crate) fn current_state(metadata: &MetadataResponse, broker: &BrokerMetadata) -> &'static str {
-    let is_current = metadata.controller_id.is_some() || broker.id == metadata.broker_id;
-    if is_current || broker.fenced { state(broker) } else { "unknown" }
+/// The state to show. The metadata alone never shows that a broker works: without a controller,
+/// nobody fences a dead one.
+pub(crate) fn current_state(broker: &BrokerMetadata, has_responded: bool) -> &'static str {
+    if has_responded || broker.fenced { state(broker) } else { "unknown" }
 }
 
 fn find(metadata: &MetadataResponse, id: BrokerId) -> Result<&BrokerMetadata, CliError> {

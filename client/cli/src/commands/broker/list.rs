@@ -1,6 +1,9 @@
 //! `tidemark broker list`: one line for each broker.
 
+use std::time::Duration;
+
 use clap::Args;
+use futures_util::future::join_all;
 use serde::Serialize;
 use tidemark_protocol::{BrokerEpoch, BrokerId, messages::MetadataResponse};
 
@@ -10,6 +13,9 @@ use crate::{
     placement,
     session::Session,
 };
+
+/// How long a broker has to show that it is alive.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// List brokers: state, leaders and replicas
 #[derive(Debug, Args)]
@@ -33,7 +39,7 @@ struct Row {
     host: String,
     port: u16,
     rack: Option<String>,
-    /// `active`, `draining`, `read-only`, `stopping`, `fenced`, or `unknown` without a controller.
+    /// `active`, `draining`, `read-only`, `stopping`, `fenced`, or `unknown` if it does not respond.
     state: &'static str,
     controller: bool,
     /// Partitions it leads.
@@ -85,13 +91,22 @@ impl Report for Brokers {
 }
 
 pub(super) async fn run(session: &Session, ListArgs {}: &ListArgs) -> Result<Exit, CliError> {
-    let metadata = session.admin().await?.whole_cluster().await?;
-    session.output.print(&Brokers::new(&metadata))?;
+    let admin = session.admin().await?;
+    let metadata = admin.whole_cluster().await?;
+    let admin = admin.with_timeout(PROBE_TIMEOUT);
+    let others = metadata.brokers.iter().filter(|it| !it.fenced && it.id != metadata.broker_id);
+    let probes = others.map(async |broker| {
+        let error = admin.describe_broker(Some(broker.id), false).await.err()?;
+        // A refusal is a response.
+        error.code().is_none().then_some(broker.id)
+    });
+    let silent: Vec<BrokerId> = join_all(probes).await.into_iter().flatten().collect();
+    session.output.print(&Brokers::new(&metadata, &silent))?;
     Ok(Exit::Success)
 }
 
 impl Brokers {
-    fn new(metadata: &MetadataResponse) -> Self {
+    fn new(metadata: &MetadataResponse, silent: &[BrokerId]) -> Self {
         let partitions = placement::partitions(&metadata.topics);
         let count = |of: &dyn Fn(&placement::Partition) -> bool| {
             partitions.iter().filter(|it| of(it)).count()
@@ -102,7 +117,7 @@ impl Brokers {
             .map(|broker| {
                 let id = broker.id;
                 Row {
-                    state: super::current_state(metadata, broker),
+                    state: super::current_state(broker, !silent.contains(&id)),
                     controller: metadata.controller_id == Some(id),
                     leaders: count(&|it| it.metadata.leader == Some(id)),
                     replicas: count(&|it| it.metadata.replicas.contains(&id)),
@@ -154,7 +169,8 @@ mod tests {
             page: None,
         };
         let output = Output::new(Format::Table, false, Color::Never);
-        let text = String::from_utf8(output.render(&Brokers::new(&metadata)).unwrap()).unwrap();
+        let text =
+            String::from_utf8(output.render(&Brokers::new(&metadata, &[])).unwrap()).unwrap();
         let words: Vec<Vec<&str>> =
             text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(words[0], ["1", "h:1", "a", "controller", "active", "2", "2", "0"]);

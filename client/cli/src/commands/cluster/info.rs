@@ -97,7 +97,7 @@ struct Broker {
     rack: Option<String>,
     controller: bool,
     fenced: bool,
-    /// `active`, `draining`, `read-only`, `stopping`, `fenced`, or `unknown` without a controller.
+    /// `active`, `draining`, `read-only`, `stopping`, `fenced`, or `unknown` if it does not respond.
     state: &'static str,
     /// `None`: the node did not respond.
     version: Option<String>,
@@ -178,7 +178,7 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
     let supported = nodes.map(|one| SupportedLevel { node: one.node, level: one.supported });
     let brokers = metadata.brokers.iter().zip(versions).map(|(broker, version)| Broker {
         controller: Some(broker.id) == controller_id,
-        state: broker::current_state(&metadata, broker),
+        state: broker::current_state(broker, version.is_some()),
         id: broker.id,
         host: broker.host.clone(),
         port: broker.port,
