@@ -181,7 +181,7 @@ async fn a_lost_answer_makes_the_producer_repeat_whole_requests_in_order() {
 #[tokio::test]
 async fn the_obstacle_and_the_error_name_what_delays_a_record() {
     // A retry that is in flight at the timeout would rightly make the outcome indeterminate.
-    let never = Duration::from_secs(600);
+    let never = Duration::from_mins(10);
     let (first, _second, client) = common::cluster(|first| ClientConfig {
         retry_backoff: never,
         retry_backoff_max: never,
