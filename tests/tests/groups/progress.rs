@@ -23,10 +23,15 @@ fn fill(cli: &Cli, topic: &str, values: &str) {
     cli.pipe(&["produce", topic], values.as_bytes()).exits(0);
 }
 
-/// Runs `tidemark consume REST` in a shell. Returns its exit code and its standard error.
+/// Runs `tidemark consume REST` in a shell, in which `take N` reads N lines. Returns the exit code of
+/// `tidemark`, and the standard error.
 fn consume_in_shell(cluster: &Cluster, dir: &Path, rest: &str) -> Result<(Option<i32>, String)> {
-    let line = format!("\"$0\" consume {rest}; exit ${{PIPESTATUS[0]}}");
-    let mut shell = isolated("bash");
+    let functions = r#"
+        consume() { "$0" consume "$@"; echo $? > exit-code; }
+        take() { left=$1; while [ "$left" -gt 0 ] && read -r line; do left=$((left - 1)); done; }
+    "#;
+    let line = format!("{functions} consume {rest}; exit $(cat exit-code)");
+    let mut shell = isolated("sh");
     shell.args(["-c", &line]).arg(program("tidemark")).current_dir(dir);
     let output = shell.env("TIDEMARK_BROKERS", cluster.bootstrap().join(",")).output()?;
     Ok((output.status.code(), String::from_utf8(output.stderr)?))
@@ -43,8 +48,8 @@ fn only_records_that_have_left_standard_output_are_committed() -> Result<()> {
         // The slow reader outlasts a delivery, so the member polls while records are pending.
         let slow = "| { read -r a; sleep 3; read -r b; }";
         let failures = [
-            ("head", "-e | head -3", 3, closed),
-            ("following", "| head -500", 500, closed),
+            ("head", "-e | take 3", 3, closed),
+            ("following", "| take 500", 500, closed),
             ("slow", slow, 2, closed),
             ("full", "-e > /dev/full", 0, "cannot write"),
         ];

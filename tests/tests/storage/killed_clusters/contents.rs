@@ -134,7 +134,7 @@ impl Contents {
             Ok(found == committed)
         })?;
         let stored = ["committed ", "aborted ", "open "].map(|prefix| lines(prefix, 1..=3));
-        let found = read(cli, &["ledger"]);
+        let found = read(cli, &["ledger", "--read-uncommitted"]);
         ensure!(found == [stored.concat(), behind, added].concat(), "{found:?}");
         Ok(())
     }
