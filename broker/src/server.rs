@@ -49,6 +49,7 @@ use self::{
     assembly::{Environment, Workers},
     listener::Services,
     starting::{Hosts, Start},
+    stopping::CleanShutdown,
 };
 
 /// The number of logs that a replay of the journal fsyncs concurrently.
@@ -194,6 +195,7 @@ impl Server {
         let local = self.broker.control.local();
         let superseded = local.map_or_else(Shutdown::new, |local| local.superseded.clone());
         let diverged = local.map_or_else(Shutdown::new, |local| local.diverged.clone());
+        let last_shutdown = CleanShutdown::of(&start.checkpoints);
         let serving = async {
             let started = shutdown.or_stop(Box::pin(self.start(start, hosts, address))).await?;
             if started.is_ok() {
@@ -211,7 +213,9 @@ impl Server {
                 self.stop().await
             }
             Some(Some(Err(refusal))) => {
-                self.abandon().await;
+                if let Err(error) = self.withdraw(last_shutdown).await {
+                    tracing::warn!(%error, "cannot restore the clean-shutdown marker");
+                }
                 Err(refusal)
             }
             Some(None) => {

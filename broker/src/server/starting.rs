@@ -70,7 +70,7 @@ impl Start {
 }
 
 impl Server {
-    /// Recovers the logs, registers the broker, and starts to serve.
+    /// Recovers the logs, registers the broker, and starts to serve. It fails only before it opens a log.
     pub(super) async fn start(
         &self,
         mut start: Start,

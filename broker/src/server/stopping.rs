@@ -6,16 +6,32 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tidemark_node::elections::replica::are_candidates_clean;
 use tidemark_partitions::shard;
-use tidemark_protocol::messages::WantedState;
+use tidemark_protocol::{BrokerEpoch, messages::WantedState};
 use tidemark_runtime::disk::Disk;
 use tidemark_service::audit::writer;
-use tidemark_storage::DataDir;
+use tidemark_storage::{Checkpoints, DataDir, DiskError};
 use tokio::time::timeout;
 
 use super::{Server, ServerError};
 
 /// How long threads may take to end once they have nothing left to do.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The content of the clean-shutdown marker, which every start removes.
+pub(super) struct CleanShutdown {
+    broker_epoch: Option<BrokerEpoch>,
+    metadata_index: u64,
+}
+
+impl CleanShutdown {
+    pub(super) fn of(checkpoints: &Checkpoints) -> Option<Self> {
+        let is_clean = checkpoints.is_clean() && checkpoints.replayed().frames == 0;
+        is_clean.then(|| Self {
+            broker_epoch: checkpoints.clean_epoch(),
+            metadata_index: checkpoints.metadata_index(),
+        })
+    }
+}
 
 impl Server {
     /// Transfers the leadership of partitions and of the quorum to other nodes, if any, within
@@ -91,6 +107,22 @@ impl Server {
         checkpoints.extend(closed.checkpoints);
         let checkpoints: Vec<_> = checkpoints.into_iter().collect();
         data_dir.write_checkpoints(&checkpoints).map_err(ServerError::Close)
+    }
+
+    /// Stops a node that has refused to start, and has opened no log. The next start finds the directory as
+    /// clean as this one did.
+    pub(super) async fn withdraw(self, last: Option<CleanShutdown>) -> Result<(), DiskError> {
+        let broker = Arc::clone(&self.broker);
+        broker.tasks.shutdown().start();
+        let (_, data_dir) = self.stop_components().await;
+        let Some(CleanShutdown { broker_epoch, metadata_index }) = last else { return Ok(()) };
+        writer::save_pending(&broker, &data_dir).await?;
+        let Some(data_dir) = Arc::into_inner(data_dir) else {
+            tracing::warn!("the data directory is still in use; the next start scans the logs");
+            return Ok(());
+        };
+        let logs: Vec<_> = broker.partitions.not_open_checkpoints().into_iter().collect();
+        data_dir.close(&logs, broker_epoch, metadata_index)
     }
 
     /// Stops a broker that never served, or must not continue. It writes no clean-shutdown marker,

@@ -47,13 +47,17 @@ fn a_cluster_without_topics_enforces_acls_at_once() -> Result<()> {
 fn a_cluster_with_topics_needs_a_choice() -> Result<()> {
     let dir = tempfile::tempdir()?;
     run_unsecured(&dir, &["salaries"])?;
+    let marker = dir.path().join("data/clean");
+    ensure!(marker.exists(), "the shutdown was not clean");
     for _attempt in 0..2 {
         let refused = config(&dir)?.start_refused()?;
         let said = String::from_utf8(refused.stderr)?;
         ensure!(refused.status.code() == Some(2) && said.contains("security_transition"), "{said}");
+        ensure!(marker.exists(), "the refusal has left an unclean stop: {said}");
     }
 
     let open = config(&dir)?.flag("security-transition", "open").start()?;
+    ensure!(open.log().contains("clean=true"), "{}", open.log());
     Cli::new(&open).done(&["produce", "salaries", "--value", "100"]);
     assert!(health(&Cli::new(&open)).contains("the transition is open"));
     open.stop()?;
@@ -97,6 +101,7 @@ fn the_first_node_chooses_for_the_cluster_and_cuts_off_no_other() -> Result<()> 
         cluster.set_flag(3, "security-dir", &secure)?;
         let refused = cluster.start_refused(3, &program("tidemarkd"))?;
         ensure!(refused.status.code() == Some(2), "{refused:?}");
+        ensure!(cluster.files(3)?.join("clean").exists(), "the refusal has left an unclean stop");
 
         cluster.set_flag(3, "security-transition", "enforce")?;
         for id in [3, 2, 1, 4] {
