@@ -2,11 +2,12 @@
 
 use std::{
     fs::{self, Permissions},
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Result, ensure};
+use tempfile::TempDir;
 use tidemark_tests::{cli::Cli, process::BrokerConfig, wait::eventually};
 
 fn mode(path: &Path) -> Result<u32> {
@@ -15,6 +16,13 @@ fn mode(path: &Path) -> Result<u32> {
 
 fn set_mode(path: &Path, mode: u32) -> Result<()> {
     Ok(fs::set_permissions(path, Permissions::from_mode(mode))?)
+}
+
+/// A directory that others can reach, which one under `TMPDIR` need not be.
+fn open_directory() -> Result<TempDir> {
+    let dir = tempfile::tempdir_in("/tmp")?;
+    set_mode(dir.path(), 0o755)?;
+    Ok(dir)
 }
 
 /// `path` and everything below it.
@@ -38,7 +46,7 @@ fn await_health(cli: &Cli, is_healthy: bool, words: &str) -> Result<()> {
 
 #[test]
 fn data_buckets_and_exports_are_closed_to_others() -> Result<()> {
-    let dir = tempfile::tempdir()?;
+    let dir = open_directory()?;
     let [data, bucket, export] = ["data", "bucket", "export"].map(|name| dir.path().join(name));
     let url = format!("file://{}", bucket.display());
     let config = BrokerConfig::new(&data)?.flag("bucket-url", &url).flag("bucket-lag", "1s");
@@ -70,13 +78,14 @@ fn data_buckets_and_exports_are_closed_to_others() -> Result<()> {
 
 #[test]
 fn a_bucket_in_the_data_directory_keeps_its_mode() -> Result<()> {
-    let dir = tempfile::tempdir()?;
+    let dir = open_directory()?;
     let data = dir.path().join("data");
     let bucket = data.join("bucket");
     let url = format!("file://{}", bucket.display());
     let config = BrokerConfig::new(&data)?.flag("bucket-url", &url);
     config.start()?.stop()?;
     fs::create_dir_all(&bucket)?;
+    set_mode(&data, 0o755)?;
     set_mode(&bucket, 0o755)?;
     let broker = config.start()?;
     // Health names it only after the node has closed the other entries.
@@ -88,8 +97,41 @@ fn a_bucket_in_the_data_directory_keeps_its_mode() -> Result<()> {
 }
 
 #[test]
+fn health_judges_records_by_their_real_location() -> Result<()> {
+    let dir = open_directory()?;
+    let [home, volume] = ["home", "volume"].map(|name| dir.path().join(name));
+    let (data, bucket) = (home.join("data"), home.join("bucket"));
+    fs::create_dir(&home)?;
+    let config = BrokerConfig::new(&data)?;
+    let config = config.flag("bucket-url", &format!("file://{}", bucket.display()));
+    let broker = config.start()?;
+    let cli = Cli::new(&broker);
+    cli.done(&["topic", "create", "salaries", "-p", "1"]);
+    cli.done(&["produce", "salaries", "--value", "100"]);
+    cli.done(&["bucket", "status", "--sync"]);
+    broker.stop()?;
+    fs::rename(data.join("topics"), &volume)?;
+    symlink(&volume, data.join("topics"))?;
+    for path in [tree(&volume)?, tree(&bucket)?].concat() {
+        set_mode(&path, if path.is_dir() { 0o755 } else { 0o644 })?;
+    }
+    set_mode(&home, 0o700)?;
+
+    let broker = config.start()?;
+    let cure = format!("records in it; run `chmod o= {}`", fs::canonicalize(&volume)?.display());
+    await_health(&cli, false, &cure)?;
+    set_mode(&volume, 0o750)?;
+    // The bucket is open, but its parent is not.
+    eventually("a report without world-readable directories", || {
+        let ran = cli.run(&["cluster", "health"]);
+        Ok(ran.is_done() && !ran.text().contains("world-readable"))
+    })?;
+    broker.stop()
+}
+
+#[test]
 fn a_readable_password_stops_only_new_mirrors() -> Result<()> {
-    let dir = tempfile::tempdir()?;
+    let dir = open_directory()?;
     let east = BrokerConfig::new(&dir.path().join("east"))?.start()?;
     let at_east = Cli::new(&east);
     at_east.done(&["topic", "create", "orders", "-p", "1"]);

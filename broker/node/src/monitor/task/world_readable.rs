@@ -2,8 +2,8 @@
 //!
 //! The process's umask closes all that it creates. Release 0.5.0 had none of its own, so a node also closes
 //! the entries of its data directory, and with them everything below. It changes no mode that the operator
-//! may have chosen: that of the data directory itself, a mount point, a bucket or a source's file. Health
-//! names those.
+//! may have chosen: that of the data directory itself, a mount point, a link's target, a bucket or a source's
+//! file. Health names those that others can reach.
 
 use std::{
     fs::{self, Metadata, Permissions},
@@ -27,9 +27,9 @@ const OTHERS_MAY_ENTER: u32 = 0o001;
 /// Something that other users of this machine can read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exposed {
-    /// The data directory or a bucket, with its content.
+    /// The data directory, a bucket or a directory that one of them links to, with its content.
     Records(PathBuf),
-    /// The data directory or a bucket, whose subdirectories are all closed.
+    /// Such a directory, whose records are closed.
     Directory(PathBuf),
     /// The source's file of a running mirror.
     Password(PathBuf),
@@ -69,7 +69,7 @@ fn close_entries(root: &Path, bucket: Option<&Path>) -> io::Result<()> {
     let mut outcome = Ok(());
     for (path, metadata) in open_entries(&root)? {
         let has_bucket = bucket.as_ref().is_some_and(|bucket| bucket.starts_with(&path));
-        if metadata.dev() == device && !path.is_symlink() && !has_bucket {
+        if metadata.dev() == device && !has_bucket {
             let closed = Permissions::from_mode(metadata.mode() & !OTHERS);
             match fs::set_permissions(path, closed) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => outcome = Err(error),
@@ -83,26 +83,36 @@ fn close_entries(root: &Path, bucket: Option<&Path>) -> io::Result<()> {
 fn search(node: &Node) -> Vec<Exposed> {
     let config = &node.config;
     let directories = [&*config.data_dir].into_iter().chain(bucket_directory(node));
-    let mut found: Vec<_> = directories.filter_map(exposure).collect();
+    let mut found: Vec<_> = directories.flat_map(exposures).collect();
     if let Some(dir) = &config.sources_dir {
         for (_, mirror) in node.image().mirrors() {
             // The mirror reports a source that cannot be read.
             let source = node.sources.read(dir, &mirror.config.source).ok();
             let file = source.and_then(|it| it.world_readable_secret().map(Path::to_owned));
-            found.extend(file.map(Exposed::Password));
+            found.extend(file.filter(|it| is_reachable(it)).map(Exposed::Password));
         }
     }
     found
 }
 
+/// What others can read of the data directory or a bucket. A link's target has parents of its own, so the
+/// mode of `root` does not protect it.
+fn exposures(root: &Path) -> Vec<Exposed> {
+    let entries = fs::read_dir(root).into_iter().flatten().flatten();
+    let links = entries.filter(|entry| entry.file_type().is_ok_and(|it| it.is_symlink()));
+    let targets = links.filter_map(|link| fs::canonicalize(link.path()).ok());
+    let linked = targets.filter_map(|target| exposure(&target, |_| true));
+    // The root itself has records only in subdirectories.
+    exposure(root, Metadata::is_dir).into_iter().chain(linked).collect()
+}
+
 /// Those who use a directory report that it cannot be read.
-fn exposure(dir: &Path) -> Option<Exposed> {
+fn exposure(dir: &Path, holds_records: fn(&Metadata) -> bool) -> Option<Exposed> {
     let mode = fs::metadata(dir).ok()?.mode();
-    if mode & OTHERS == 0 {
+    if mode & OTHERS == 0 || !is_reachable(dir) {
         return None;
     }
-    // Records are always in subdirectories.
-    let has_open_records = open_entries(dir).ok()?.any(|(_, metadata)| metadata.is_dir());
+    let has_open_records = open_entries(dir).ok()?.any(|(_, metadata)| holds_records(&metadata));
     Some(if mode & OTHERS_MAY_ENTER != 0 && has_open_records {
         Exposed::Records(dir.to_owned())
     } else {
@@ -110,12 +120,18 @@ fn exposure(dir: &Path) -> Option<Exposed> {
     })
 }
 
-/// The entries to which others have some access. It leaves out those that are deleted meanwhile.
+/// Whether others may enter every directory above the real location of `path`.
+fn is_reachable(path: &Path) -> bool {
+    let is_open = |dir: &Path| fs::metadata(dir).is_ok_and(|it| it.mode() & OTHERS_MAY_ENTER != 0);
+    fs::canonicalize(path).is_ok_and(|real| real.ancestors().skip(1).all(is_open))
+}
+
+/// The entries to which others have some access. It leaves out links, and those that are deleted meanwhile.
 fn open_entries(dir: &Path) -> io::Result<impl Iterator<Item = (PathBuf, Metadata)>> {
     let entries = fs::read_dir(dir)?.filter_map(|entry| {
         let path = entry.ok()?.path();
-        let metadata = fs::metadata(&path).ok()?;
+        let metadata = fs::symlink_metadata(&path).ok()?;
         Some((path, metadata))
     });
-    Ok(entries.filter(|(_, metadata)| metadata.mode() & OTHERS != 0))
+    Ok(entries.filter(|(_, metadata)| !metadata.is_symlink() && metadata.mode() & OTHERS != 0))
 }
