@@ -118,12 +118,13 @@ def configured(site: Site) -> None:
         assert describe_defaults(nodes) == {}
 
         restart("retention_ms=20d,max_batch_bytes=2MiB", 1, 2)
-        await_warning("differ in retention_ms")
-        await_warning("orders (records older than 20d")
-        assert values(nodes)["retention_ms"] == (days(30), "configuration")
+        await_warning("of brokers [1, 2] is withheld")
+        assert values(nodes)["retention_ms"] == (days(30), "dynamic")
         restart("retention_ms=20d,max_batch_bytes=2MiB", 3)
+        await_warning("of brokers [1, 2, 3] is withheld")
         await_warning(f"`tidemark cluster defaults --set retention_ms={days(20)}`")
-        assert values(nodes)["retention_ms"] == (days(30), "configuration")
+        assert alter_defaults(nodes, ("log.retention.ms", DELETE, None)) == ""
+        assert values(nodes)["retention_ms"] == (days(30), "dynamic")
         defaults(nodes, "--set", f"retention_ms={days(20)}", "--yes")
         wait_until("the confirmation's end", lambda: values(nodes)["retention_ms"] == (days(20), "configuration"))
         await_setting(nodes, "orders", "retention_ms", days(20), "cluster")

@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeTopicDefaults {
     /// Sets dynamic defaults, or with `None` removes them. A removal also drops a value that is left
-    /// over from an earlier configuration or mirror.
+    /// over from an earlier configuration or mirror. An override that is still needed stays.
     Alter {
         changes: SettingChanges,
         /// Unless it is set, a change that puts a topic's records at risk is refused.
@@ -134,7 +134,7 @@ impl Image {
                 }
             }
         }
-        Ok(next)
+        Ok(self.with_overrides(next))
     }
 
     fn remove_default(&self, defaults: &mut TopicDefaults, name: &str) {

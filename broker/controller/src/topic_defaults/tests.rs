@@ -95,6 +95,18 @@ impl Cluster {
         }
     }
 
+    /// The same, as a controller of 0.5.0 decides it.
+    fn publish_to_old_controller(&mut self, brokers: &[BrokerId], pairs: &[(&str, &str)]) {
+        let configured = TopicDefaults::canonical(pairs.iter().copied()).unwrap();
+        for broker in brokers {
+            let mut next = self.image.topic_defaults().clone();
+            next.dynamic.extend(self.image.withholding_defaults(*broker, &configured));
+            next.by_broker.insert(*broker, configured.clone());
+            next.by_broker.retain(|_, configured| !configured.is_empty());
+            self.commit(vec![Record::TopicDefaultsChanged(next.agreed(&self.image))]);
+        }
+    }
+
     fn topic(&self, name: &str, own: &[(&str, &str)]) -> CreateTopic {
         CreateTopic {
             name: name.to_owned(),
@@ -260,14 +272,20 @@ fn a_default_must_not_conflict_with_a_topic() {
     let compact = change(&[("cleanup_policy", Some("compact"))], true);
     let refused = cluster.image.decide_topic_defaults(&compact).unwrap_err();
     assert!(refused.message.contains("only in the bucket"), "{refused}");
-    cluster.publish(&[1, 2, 3], &[("cleanup_policy", "compact")]);
+
+    cluster.create("slow", &[("min_compaction_lag_ms", "1d")]);
+    let conflicting = [("max_compaction_lag_ms", "3600000")];
+    cluster.publish(&[1, 2, 3], &conflicting);
     assert!(
         cluster.warnings().contains("not in effect") && cluster.image.topic_defaults().is_empty()
     );
+    cluster.alter("slow", "min_compaction_lag_ms", None);
+    assert!(!cluster.image.has_configured_defaults(1, &of(&conflicting)));
+    cluster.publish(&[1], &conflicting);
+    assert!(cluster.image.has_configured_defaults(1, &of(&conflicting)));
 
     cluster.alter("offloaded", "cleanup_policy", Some("delete"));
-    assert!(!cluster.image.has_configured_defaults(1, &of(&[("cleanup_policy", "compact")])));
-    cluster.publish(&[1], &[("cleanup_policy", "compact")]);
+    cluster.submit(&compact);
     let tiered =
         Command::CreateTopic(cluster.topic("tiered", &[("remote.storage.enable", "true")]));
     let refused = cluster.image.decide(&tiered).unwrap_err();
@@ -433,6 +451,7 @@ proptest! {
     #[test]
     fn no_edit_of_the_configuration_puts_records_at_risk(
         (own, first, second) in (some_settings(), some_settings(), some_settings()),
+        by_old_controller in any::<[bool; 3]>(),
     ) {
         fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
             settings.iter().map(|(name, value)| (&**name, &**value)).collect()
@@ -441,7 +460,17 @@ proptest! {
         cluster.publish(&[1, 2, 3], &pairs(&first));
         cluster.create("orders", &pairs(&own));
         let before = cluster.image.clone();
-        cluster.publish(&[1, 2, 3], &pairs(&second));
+        for (broker, is_old) in (1..).zip(by_old_controller) {
+            if is_old {
+                cluster.publish_to_old_controller(&[broker], &pairs(&second));
+            } else {
+                cluster.publish(&[broker], &pairs(&second));
+            }
+        }
+        prop_assert_eq!(before.topics_at_risk(&cluster.image).count(), 0);
+        // After a rollback, the brokers store no override.
+        let agreed = cluster.image.topic_defaults().agreed(&cluster.image);
+        cluster.commit(vec![Record::TopicDefaultsChanged(agreed)]);
         prop_assert_eq!(before.topics_at_risk(&cluster.image).count(), 0);
     }
 

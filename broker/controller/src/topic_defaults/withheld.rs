@@ -1,15 +1,21 @@
-//! Keeps the raise to the minimum feature level from deleting records, even under a controller of 0.5.0.
+//! Withholds the values of `topic_defaults` that put records at risk, until the operator confirms them.
 //!
-//! Releases before 0.5.0 could leave a cluster at a level at which `topic_defaults` had no effect, and
-//! a controller of 0.5.0 puts them into effect without asking. It does respect a dynamic default, so one
-//! that repeats the built-in value overrides each value that would put records at risk. The operator
-//! confirms the value by removing the override, which lists the topics at risk first.
+//! An edit of a file is no consent, and neither is the raise from a level at which the files had no effect.
+//! A controller of 0.5.0 applies whatever the brokers agree on, but it respects a dynamic default. So such a
+//! value is withheld by an *override*: a dynamic default that repeats the value in effect. The operator
+//! confirms the value by setting it, which lists the topics at risk first, and replaces the override.
 //!
 //! Invariants:
-//! 1. The overrides are stored before the brokers can agree. A broker of this release stores them before
-//!    it publishes. A controller that is no broker cannot count on one, and stores them with the raise.
-//! 2. An override ends once the brokers agree on another value that deletes no more than the
-//!    override, so it never shortens a retention that the operator has corrected.
+//! 1. An override is stored no later than the first broker's value that needs it. While a controller of
+//!    0.5.0 may be active, a broker stores it before it publishes. A controller that is no broker cannot count
+//!    on one during the raise, and stores the overrides with it.
+//! 2. An override ends once no broker's value deletes more, so it never shortens a retention that the operator
+//!    has corrected.
+//! 3. The withheld value does not become the configured one, so the removal of an override confirms nothing.
+//!
+//! A controller of 0.5.0 keeps only the first of these. The warnings name the dynamic default that it leaves.
+
+use std::collections::BTreeSet;
 
 use tidemark_protocol::{BrokerId, NodeId, is_internal_topic, messages::TopicSettings};
 
@@ -30,6 +36,58 @@ const RISKY_SETTINGS: [&str; 6] = [
     "durability",
 ];
 
+impl TopicDefaults {
+    /// The value that is in effect without a dynamic default. `None`: the built-in one.
+    fn underlying(&self, name: &str) -> Option<&str> {
+        self.configured.get(name).or(self.copied.get(name)).map(String::as_str)
+    }
+
+    /// The dynamic default, if it has the form of an override. Release 0.5.0 would drop a mark.
+    pub(super) fn override_of(&self, name: &str) -> Option<&str> {
+        let value = Some(self.dynamic.get(name)?.as_str());
+        let unconfigured = self.copied.get(name).map(String::as_str).or(built_in(name));
+        // A controller of 0.5.0 may have made the withheld value the configured one.
+        let is_override = value == self.underlying(name).or(built_in(name))
+            || value == unconfigured && deletes_more(name, value, self.underlying(name));
+        value.filter(|_| is_override)
+    }
+
+    /// Whether a broker has a value that deletes more than `value`.
+    fn has_riskier_vote(&self, name: &str, value: &str) -> bool {
+        let mut votes = self.by_broker.values().filter_map(|it| it.get(name));
+        votes.any(|vote| deletes_more(name, Some(value), Some(vote)))
+    }
+
+    /// The values of one broker that would delete more than those in effect, if the others agreed.
+    fn riskier_values(&self, configured: &TopicSettings) -> TopicSettings {
+        let is_riskier = |(name, value): &(&String, &String)| {
+            !self.dynamic.contains_key(*name)
+                && deletes_more(name, self.underlying(name), Some(value))
+        };
+        let riskier = configured.iter().filter(is_riskier);
+        riskier.map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+
+    /// Whether a broker has a value that needs an override as soon as a topic inherits it.
+    pub fn may_need_overrides(&self) -> bool {
+        self.by_broker.values().any(|configured| !self.riskier_values(configured).is_empty())
+    }
+
+    /// Takes back the values in `agreed` that an override withholds.
+    pub(super) fn hold_back(&self, agreed: &mut Self) {
+        for name in self.dynamic.keys() {
+            if let Some(value) = self.override_of(name)
+                && deletes_more(name, Some(value), agreed.underlying(name))
+            {
+                match self.configured.get(name) {
+                    Some(before) => agreed.configured.insert(name.clone(), before.clone()),
+                    None => agreed.configured.remove(name),
+                };
+            }
+        }
+    }
+}
+
 impl Image {
     /// The defaults that `controller` must store with the raise to the minimum level, if any. It does not
     /// know the brokers' configuration, so it overrides every risky setting.
@@ -45,73 +103,81 @@ impl Image {
         is_needed.then(|| TopicDefaults { dynamic, ..TopicDefaults::default() })
     }
 
-    /// The dynamic defaults that must be set before a broker publishes `configured`.
+    /// The overrides that a broker must store before it publishes `configured`.
     pub fn withholding_defaults(
         &self,
         broker: BrokerId,
         configured: &TopicSettings,
     ) -> TopicSettings {
-        let defaults = self.topic_defaults();
-        // A later level requires that every broker has run at this one, and so has published.
-        let may_have_waited = self.founding_level.is_none()
-            && self.feature_level == FeatureLevel::MINIMUM
-            && !defaults.by_broker.contains_key(&broker);
-        if !may_have_waited {
+        if self.feature_level > FeatureLevel::MINIMUM {
+            // No controller runs 0.5.0, and the others store them with the publication.
             return TopicSettings::new();
         }
-        let overriding = |(name, value): (&String, &String)| {
-            let mut next = defaults.clone();
-            next.configured.insert(name.clone(), value.clone());
-            let mut after = self.clone();
-            after.set_topic_defaults(next).ok()?;
-            self.topics_at_risk(&after).next()?;
-            let current = defaults.get(name).or(built_in(name))?;
-            Some((name.clone(), current.to_owned()))
-        };
-        let has_waited = |(name, _): &(&String, &String)| !defaults.configured.contains_key(*name);
-        configured.iter().filter(has_waited).filter_map(overriding).collect()
+        let mut published = self.topic_defaults().clone();
+        published.by_broker.insert(broker, configured.clone());
+        self.missing_overrides(&published)
     }
 
-    /// Removes from `next` the dynamic defaults that its newly agreed values have made needless:
-    /// confirmations of those values, and overrides of earlier ones.
-    pub(super) fn release_defaults(&self, next: &mut TopicDefaults) {
-        let before = &self.topic_defaults().configured;
-        let TopicDefaults { dynamic, configured, copied, .. } = next;
-        dynamic.retain(|name, current| {
-            let is_newly_agreed = before.get(name) != configured.get(name);
-            let is_confirmation = configured.get(name) == Some(current);
-            let released = configured.get(name).or(copied.get(name));
-            let is_needless_override = self.founding_level.is_none()
-                && is_override(copied, name, current)
-                && !deletes_more(name, Some(current), released);
-            !(is_newly_agreed && (is_confirmation || is_needless_override))
-        });
+    /// `defaults` with all overrides that the brokers' values need.
+    pub(super) fn with_overrides(&self, mut defaults: TopicDefaults) -> TopicDefaults {
+        let overrides = self.missing_overrides(&defaults);
+        defaults.dynamic.extend(overrides);
+        defaults
     }
 
-    /// One sentence for each value that is withheld, with the command that confirms it.
-    pub fn withheld_defaults_notes(&self) -> Vec<String> {
-        let defaults = self.topic_defaults();
-        if self.founding_level.is_some() {
-            return Vec::new();
+    fn missing_overrides(&self, defaults: &TopicDefaults) -> TopicSettings {
+        // An agreement can only be on values that each broker has.
+        let distinct: BTreeSet<_> =
+            defaults.by_broker.values().map(|it| defaults.riskier_values(it)).collect();
+        let mut names = Vec::new();
+        for riskier in distinct {
+            let (alone, others): (TopicSettings, TopicSettings) =
+                riskier.into_iter().partition(|it| self.is_risk(defaults, &[it.clone()].into()));
+            names.extend(alone.into_keys());
+            // A policy and a limit can be harmless by themselves.
+            if others.len() > 1 && self.is_risk(defaults, &others) {
+                names.extend(others.into_keys());
+            }
         }
-        let note = |(name, current): (&String, &String)| {
-            let mut configured = defaults.by_broker.values().filter_map(|it| it.get(name));
-            let waiting = configured.find(|value| *value != current)?;
-            is_override(&defaults.copied, name, current).then(|| {
-                format!(
-                    "{name}={waiting} in `topic_defaults` is withheld, and {current} stays in \
-                     effect; `tidemark cluster defaults --unset {name}` lists the records that it \
-                     can delete, and confirms it"
-                )
-            })
+        let overriding = |name: String| {
+            let value = defaults.underlying(&name).or(built_in(&name))?.to_owned();
+            Some((name, value))
         };
-        defaults.dynamic.iter().filter_map(note).collect()
+        names.into_iter().filter_map(overriding).collect()
     }
-}
 
-/// Whether a dynamic default only repeats what would be in effect without the brokers' configuration.
-fn is_override(copied: &TopicSettings, name: &str, value: &str) -> bool {
-    copied.get(name).map(String::as_str).or(built_in(name)) == Some(value)
+    /// Whether an agreement on `values` puts records at risk that `defaults` keep.
+    fn is_risk(&self, defaults: &TopicDefaults, values: &TopicSettings) -> bool {
+        let mut agreed = defaults.clone();
+        agreed.configured.extend(values.clone());
+        let (mut before, mut after) = (self.clone(), self.clone());
+        // No controller accepts defaults that it cannot apply.
+        before.set_topic_defaults(defaults.clone()).is_ok()
+            && after.set_topic_defaults(agreed).is_ok()
+            && before.topics_at_risk(&after).next().is_some()
+    }
+
+    /// Removes from `next` the dynamic defaults that a publication has made needless: confirmations of the
+    /// newly agreed values, and overrides that have nothing left to withhold.
+    pub(super) fn release_defaults(&self, next: &mut TopicDefaults) {
+        let before = self.topic_defaults();
+        let is_needless = |name: &str, value: &str| {
+            let is_newly_agreed = before.configured.get(name) != next.configured.get(name);
+            let is_confirmation =
+                is_newly_agreed && next.configured.get(name).is_some_and(|it| it == value);
+            // The overrides of the raise precede the brokers' values.
+            let was_withholding = before.override_of(name).is_some()
+                && (before.has_riskier_vote(name, value)
+                    || deletes_more(name, Some(value), before.underlying(name))
+                    || is_newly_agreed && self.founding_level.is_none());
+            let is_withholding = next.has_riskier_vote(name, value)
+                || deletes_more(name, Some(value), next.underlying(name));
+            is_confirmation || was_withholding && !is_withholding
+        };
+        let mut dynamic = next.dynamic.clone();
+        dynamic.retain(|name, value| !is_needless(name, value));
+        next.dynamic = dynamic;
+    }
 }
 
 fn built_in(name: &str) -> Option<&'static str> {

@@ -19,8 +19,8 @@ use crate::Node;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// While agreed values conflict with a topic or await confirmation, which can last for days. Each attempt
-/// looks at every topic.
+/// While values conflict with a topic, await confirmation or lack agreement, which can last for days.
+/// Each attempt looks at every topic.
 const CONFLICT_PAUSE: Duration = Duration::from_secs(15);
 /// Failures after which the reason is logged. The first ones are normal while a cluster starts.
 const FAILURES_TOLERATED: u32 = 5;
@@ -48,13 +48,18 @@ fn is_settled(node: &Node, image: &Image) -> bool {
         || image.has_configured_defaults(node.id, &node.config.topic_defaults)
 }
 
+/// A topic that is created while the brokers disagree can need an override.
+fn has_work(node: &Node, image: &Image) -> bool {
+    !is_settled(node, image) || image.topic_defaults().may_need_overrides()
+}
+
 async fn keep_published(node: &Node, audit_log: &AuditLog) {
     let (mut images, mut failures) = (node.images.clone(), 0);
-    while images.wait_for(|image| !is_settled(node, image)).await.is_ok() {
+    while images.wait_for(|image| has_work(node, image)).await.is_ok() {
         let defaults = node.image().topic_defaults().clone();
         match publish(node, audit_log).await {
             Ok(Outcome::Submitted) => failures = 0,
-            Ok(Outcome::Unchanged) if is_settled(node, &node.image()) => {}
+            Ok(Outcome::Unchanged) if !has_work(node, &node.image()) => {}
             Ok(Outcome::Unchanged) => {
                 let confirmed = images.wait_for(|image| *image.topic_defaults() != defaults);
                 drop(timeout(CONFLICT_PAUSE, confirmed).await);
@@ -92,19 +97,13 @@ async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> 
     Ok(Outcome::Submitted)
 }
 
-/// Overrides the values that would delete records of an upgraded cluster. A controller of 0.5.0 would
-/// put them into effect.
+/// Overrides the values that would delete records. A controller of 0.5.0 would put them into effect.
 async fn withhold(node: &Node, image: &Image) -> Result<(), Failure> {
     let find = || image.withholding_defaults(node.id, &node.config.topic_defaults);
     let overrides = long_scan(image.topic_count(), find);
     if overrides.is_empty() {
         return Ok(());
     }
-    let settings: Vec<_> = overrides.keys().collect();
-    tracing::warn!(
-        ?settings,
-        "withholding `topic_defaults` that can delete records; `tidemark cluster health` says how to confirm them"
-    );
     let changes = overrides.into_iter().map(|(name, value)| (name, Some(value))).collect();
     let change = ChangeTopicDefaults::Alter { changes, may_delete: false };
     let submission = Submission::ChangeTopicDefaults(change.clone());
@@ -132,10 +131,7 @@ fn log_outcome(node: &Node, audit_log: &AuditLog, before: &Image, after: &Image)
     let dynamic = after.topic_defaults().set_in(DefaultSource::Dynamic);
     for (name, configured) in &node.config.topic_defaults {
         if let Some(value) = dynamic.get(name).filter(|value| *value != configured) {
-            tracing::warn!(
-                "the dynamic default {name}={value} overrides `topic_defaults`; `tidemark cluster \
-                 defaults --unset {name}` removes it"
-            );
+            tracing::warn!("the dynamic default {name}={value} overrides `topic_defaults`");
         }
     }
     for warning in after.configured_defaults_warnings() {

@@ -28,8 +28,6 @@ use crate::{
 
 /// Most topics at risk that a response lists.
 const LISTED_MAX: usize = 1_000;
-/// Most that a warning names.
-const WARNED_MAX: usize = 20;
 
 /// Serves [`TopicDefaultsRequest`].
 pub async fn topic_defaults(
@@ -122,42 +120,12 @@ fn describe(
     }
     response.warnings = after.configured_defaults_warnings();
     response.warnings.extend(after.default_rack_warnings());
-    response.warnings.extend(after.disputed_defaults().into_iter().filter_map(|(name, value)| {
-        let deletions = deletions(broker, after, [(name, value)])?;
-        Some(format!(
-            "{name}={value} will need confirmation once the brokers agree on it. It {deletions}"
-        ))
-    }));
     if !changes.is_empty() {
         long_scan(before.topic_count(), || {
             add_topics(broker, before, after, changes, &mut response);
         });
     }
     response
-}
-
-/// Names the topics whose records are at risk if these defaults take effect, as part of a sentence.
-fn deletions<'a>(
-    broker: &Guarded,
-    image: &Image,
-    values: impl IntoIterator<Item = (&'a String, &'a String)>,
-) -> Option<String> {
-    let changes = values.into_iter().map(|(name, value)| (name.clone(), Some(value.clone())));
-    let changes: SettingChanges = changes.collect();
-    let change = ChangeTopicDefaults::Alter { changes: changes.clone(), may_delete: true };
-    let mut preview = TopicDefaultsResponse::default();
-    long_scan(image.topic_count(), || {
-        // Values that conflict with a topic do not take effect.
-        if let Ok(after) = image.after_defaults_change(&change) {
-            add_topics(broker, image, &after, &changes, &mut preview);
-        }
-    });
-    let first = preview.at_risk.iter().take(WARNED_MAX);
-    let first: Vec<_> =
-        first.map(|it| format!("{} ({})", it.name, it.effects.join("; "))).collect();
-    let (count, first) = (preview.topics_at_risk, first.join(", "));
-    (count > 0)
-        .then(|| format!("can then permanently delete records, in {count} of the topics: {first}"))
 }
 
 fn describe_default(defaults: &TopicDefaults, setting: &Setting) -> TopicDefault {

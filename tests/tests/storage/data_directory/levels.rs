@@ -132,13 +132,13 @@ fn the_raise_withholds_topic_defaults_that_would_delete_records() -> Result<()> 
         ensure!(in_effect(&cli, "retention_bytes")? == "unlimited");
         ensure!(read(&cli, &["orders"]).len() == 2_000);
         let report = health(&cli);
-        ensure!(report.contains("`tidemark cluster defaults --unset retention_bytes`"), "{report}");
+        ensure!(report.contains("`tidemark cluster defaults --set retention_bytes=1`"), "{report}");
         broker.kill()?;
     }
     let broker = config.start()?;
     let cli = Cli::new(&broker);
-    ensure!(!cli.run(&["cluster", "defaults", "--unset", "retention_bytes"]).is_done());
-    cli.done(&["cluster", "defaults", "--unset", "retention_bytes", "--yes"]);
+    ensure!(!cli.run(&["cluster", "defaults", "--set", "retention_bytes=1"]).is_done());
+    cli.done(&["cluster", "defaults", "--set", "retention_bytes=1", "--yes"]);
     ensure!(in_effect(&cli, "retention_bytes")? == "1");
     ensure!(!health(&cli).contains("withheld"));
     Ok(())

@@ -1,4 +1,4 @@
-//! The first publication of `topic_defaults` in a cluster that was raised to the minimum level.
+//! The overrides that withhold `topic_defaults`, after an edit and after the raise to the minimum level.
 
 use super::*;
 
@@ -12,15 +12,95 @@ fn a_value_that_puts_records_at_risk_waits_for_the_operator() {
     cluster.publish(&[1, 2, 3], &CONFIGURED);
     let config = cluster.config("orders");
     assert_eq!((config.retention_ms, config.max_batch_bytes), (before.retention_ms, 16 << 20));
-    let [note]: [String; 1] = cluster.image.withheld_defaults_notes().try_into().unwrap();
-    assert!(note.contains("`tidemark cluster defaults --unset retention_ms`"), "{note}");
+    let warnings = cluster.warnings();
+    assert!(warnings.contains("defaults --set retention_ms=3600000`"), "{warnings}");
 
-    let unconfirmed = change(&[("retention_ms", None)], false);
+    let unconfirmed = change(&[("retention_ms", Some("1h"))], false);
     cluster.image.decide_topic_defaults(&unconfirmed).unwrap_err();
-    cluster.set("retention_ms", None);
-    cluster.publish(&[1, 2, 3], &CONFIGURED);
+    cluster.set("retention_ms", Some("1h"));
+    cluster.publish(&[1], &CONFIGURED);
     assert_eq!(cluster.config("orders").retention_ms, Some(DAY_MS / 24));
-    assert_eq!(cluster.image.withheld_defaults_notes(), Vec::<String>::new());
+    assert!(cluster.image.topic_defaults().dynamic.is_empty());
+    assert_eq!(cluster.warnings(), "");
+}
+
+/// Its topic keeps records for 30 days, by the configuration.
+fn configured_cluster() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "30d")]);
+    cluster.create("orders", &[]);
+    cluster
+}
+
+#[test]
+fn an_edit_stays_withheld_under_an_old_controller() {
+    let (mut cluster, edited) = (configured_cluster(), [("retention_ms", "1d")]);
+    cluster.publish(&[1, 2, 3], &edited);
+    cluster.publish_to_old_controller(&[1], &edited);
+    assert_eq!(cluster.days("orders"), Some(30));
+    let warnings = cluster.warnings();
+    assert!(warnings.contains("defaults --unset retention_ms`"), "{warnings}");
+    cluster.image.decide_topic_defaults(&change(&[("retention_ms", None)], false)).unwrap_err();
+    cluster.set("retention_ms", None);
+    assert_eq!((cluster.days("orders"), &*cluster.warnings()), (Some(1), ""));
+}
+
+#[test]
+fn the_controller_overrides_the_value_of_an_old_broker_and_keeps_the_override() {
+    let mut cluster = configured_cluster();
+    for broker in 1..=3 {
+        let (run, configured) = (cluster.run_of(broker), of(&[("retention_ms", "1d")]));
+        cluster.submit(&ChangeTopicDefaults::Publish { run, configured });
+    }
+    // Kafka's `AlterConfigs` does this to every dynamic default that it does not name.
+    cluster.set("retention_ms", None);
+    assert_eq!(cluster.days("orders"), Some(30));
+    assert_eq!(at_risk_under_old_controller(&cluster.image, "retention_ms", "1d"), 0);
+}
+
+#[test]
+fn a_topic_that_is_created_during_a_disagreement_gets_an_override() {
+    let (mut cluster, edited) = (Cluster::new(), [("retention_ms", "1d")]);
+    cluster.publish(&[1, 2], &edited);
+    cluster.create("orders", &[]);
+    assert!(cluster.image.topic_defaults().may_need_overrides());
+    cluster.publish(&[1], &edited);
+    assert!(!cluster.image.topic_defaults().may_need_overrides());
+    assert_eq!(at_risk_under_old_controller(&cluster.image, "retention_ms", "1d"), 0);
+}
+
+#[test]
+fn values_that_delete_records_only_together_are_withheld() {
+    let mut cluster = Cluster::new();
+    cluster.publish(&[1, 2, 3], &[("cleanup_policy", "none"), ("retention_ms", "unlimited")]);
+    cluster.create("orders", &[]);
+    let edited = [("cleanup_policy", "delete"), ("retention_ms", "1d")];
+    cluster.publish_to_old_controller(&[1, 2, 3], &edited);
+    assert_eq!(cluster.days("orders"), None);
+}
+
+#[test]
+fn a_correction_names_the_brokers_that_are_left_and_the_value_in_effect() {
+    let (mut cluster, corrected) = (configured_cluster(), [("retention_ms", "60d")]);
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "1d")]);
+    cluster.publish(&[1], &corrected);
+    assert_eq!(
+        cluster.warnings(),
+        "retention_ms=86400000 in `topic_defaults` of brokers [2, 3] is withheld, because it can \
+         delete records, and 2592000000 stays in effect; correct it there, or confirm it with \
+         `tidemark cluster defaults --set retention_ms=86400000`, which lists the topics first"
+    );
+    cluster.publish(&[2, 3], &corrected);
+    assert_eq!((cluster.days("orders"), &*cluster.warnings()), (Some(60), ""));
+}
+
+#[test]
+fn a_dynamic_default_that_has_withheld_nothing_outlasts_an_edit() {
+    let mut cluster = configured_cluster();
+    cluster.set("retention_ms", Some("30d"));
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "60d")]);
+    assert_eq!(cluster.days("orders"), Some(30));
+    assert!(cluster.warnings().contains("overrides 5184000000"), "{}", cluster.warnings());
 }
 
 const RISKY: [(&str, &str); 6] = [
@@ -91,7 +171,7 @@ fn a_corrected_configuration_ends_the_override() {
     ] {
         let mut cluster = Cluster::starting_with(Vec::new());
         cluster.create("orders", &[]);
-        cluster.publish(&[1, 2, 3], &[("retention_ms", "1h")]);
+        cluster.publish_to_old_controller(&[1, 2, 3], &[("retention_ms", "1h")]);
         cluster.publish(&[1, 2, 3], &[("retention_ms", "2h")]);
         assert_eq!(cluster.config("orders").retention_ms, Some(7 * DAY_MS));
         cluster.publish(&[1, 2, 3], corrected);
@@ -101,7 +181,7 @@ fn a_corrected_configuration_ends_the_override() {
 }
 
 #[test]
-fn a_value_in_effect_is_not_overridden_for_a_broker_that_disagrees() {
+fn a_broker_that_disagrees_changes_no_value_and_hides_no_later_one() {
     let mut cluster = Cluster::starting_with(Vec::new());
     cluster.create("orders", &[]);
     cluster.publish(&[1, 2, 3], &[("retention_ms", "10d")]);
