@@ -143,8 +143,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::WriteQueues => replier.respond(&frame, async |broker, request| {
             store::write(&broker.coordinators, request).await
         }),
-        Api::MeasureQueues => replier
-            .respond(&frame, async |broker, request| Ok(measure::here(&broker.queues, request))),
+        Api::MeasureQueues => replier.respond(&frame, async |broker, request| {
+            Ok(measure::here(&broker.queues, request).await)
+        }),
 
         // Transactions
         Api::InitProducerId => replier.respond(&frame, init_producer_id),

@@ -27,7 +27,10 @@ use tidemark_protocol::{
 };
 
 pub use self::watch::LagWatch;
-use crate::Node;
+use crate::{
+    Node,
+    coordinators::{Coordinators, topics::partition_of_group},
+};
 
 /// Longest wait for another broker's measurement.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -98,6 +101,31 @@ pub async fn measure_committed(
 /// The records that a share group has finished or kept above its start offset. They are not part of its lag.
 pub fn finished_above_start(stored: &QueuePartition) -> u64 {
     (stored.frontier - stored.start_offset).saturating_sub(stored.records.outstanding())
+}
+
+/// Corrects a measurement from a share group's start offset by what it has [finished](finished_above_start)
+/// above that. Those records are neither lag nor, if the log has deleted them, lost.
+pub async fn subtract_finished(
+    coordinators: &Coordinators,
+    group: &str,
+    partition: TopicPartition,
+    finished: u64,
+    lag: &mut PartitionLag,
+) {
+    let mut in_log = finished;
+    if finished > 0
+        && lag.lost_records > 0
+        && let Ok(coordinator) = partition_of_group(&coordinators.node.image(), group)
+    {
+        let (name, from) = (group.to_owned(), lag.log_start_offset);
+        let counted = coordinators.groups.visit(coordinator, move |machine| {
+            machine.state().share_group(&name).map(|group| group.finished_from(partition, from))
+        });
+        // An error means that the coordinator has moved.
+        in_log = counted.await.ok().flatten().unwrap_or(finished);
+    }
+    lag.records = lag.records.saturating_sub(in_log);
+    lag.lost_records = lag.lost_records.saturating_sub(finished.saturating_sub(in_log));
 }
 
 /// Measures offsets in any partitions, in the given order.

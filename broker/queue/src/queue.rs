@@ -15,6 +15,7 @@
 
 mod delivery;
 mod failures;
+mod gap;
 mod inspect;
 mod intake;
 mod kept;
@@ -82,8 +83,6 @@ pub struct Queue {
     is_short_of_memory: bool,
     /// The limit on spans of kept records.
     kept_spans_max: usize,
-    /// Records that the log has deleted before their delivery, and that no worker was told of.
-    unreported_gap: u64,
     latest: Ticket,
     committed: Ticket,
     counters: Counters,
@@ -119,7 +118,6 @@ impl Queue {
             lookahead: 1,
             is_short_of_memory: false,
             kept_spans_max: KEPT_SPANS_MAX,
-            unreported_gap: 0,
             latest: Ticket::default(),
             committed: Ticket::default(),
             counters: Counters::default(),
@@ -240,11 +238,6 @@ impl Queue {
     /// Makes due records available, or blocked by their keys. Unless they are stored as available or
     /// delayed, the caller touches them.
     fn offer(&mut self, mut offsets: Range<Offset>, deliveries: u16) {
-        let deleted = offsets.start..offsets.end.min(self.log_start_offset);
-        if !deleted.is_empty() {
-            offsets.start = deleted.end;
-            self.expire(deleted);
-        }
         while !offsets.is_empty() {
             let (end, is_free) = self.keys.as_ref().map_or((offsets.end, true), |keys| {
                 let is_free = keys.is_free(offsets.start);
@@ -266,7 +259,6 @@ impl Queue {
     /// Finishes records that retention or compaction has deleted.
     fn expire(&mut self, offsets: Range<Offset>) {
         self.counters.expired += offsets.end - offsets.start;
-        self.unreported_gap += offsets.end.min(self.log_start_offset).saturating_sub(offsets.start);
         self.finish(offsets);
     }
 }

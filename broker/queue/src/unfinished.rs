@@ -58,6 +58,15 @@ impl State {
         }
     }
 
+    pub(crate) fn awaits_delivery(self) -> bool {
+        matches!(self, Self::Available | Self::Delayed { .. } | Self::Blocked)
+    }
+
+    /// Whether it has failed, and waits for an operator.
+    pub(crate) fn is_set_aside(self) -> bool {
+        matches!(self, Self::Parked | Self::Kept)
+    }
+
     pub(crate) fn is_held_by(self, by: Holder) -> bool {
         matches!(self, Self::Acquired { holder, .. } if holder == by)
     }

@@ -129,3 +129,50 @@ fn a_closed_pipe_and_a_gap_are_named() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_gap_outlasts_a_restart_and_deleted_jobs_are_not_counted() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&words("topic create jobs -p 1"));
+        cli.pipe(&["produce", "jobs"], b"0\n1\n2\n3\n4\n").exits(0);
+        // Job 0 waits for its retry, job 1 is finished, and the others are new.
+        for group in ["mailer", "web"] {
+            cli.done(&["group", "alter", group, "--backoff", "1h..1h"]);
+            cli.done(&["consume", "jobs", "-n", "2", "--queue", group, "--exec", "grep -v 0"]);
+        }
+        cli.done(&words("group alter keeper --attempts 1"));
+        work(&cli, "keeper", "exit 65", &[]);
+        cluster.kill(1)?;
+        cluster.heal()?;
+
+        cli.done(&words("topic trim jobs --before 3 --yes"));
+        assert_eq!(described(&cli, "keeper")["records"]["kept"], 2);
+        let asked = cli.run(&words("group seek keeper jobs --to end"));
+        asked.says(&["forgets 2 kept jobs", "nothing was changed"]);
+        for group in ["mailer", "web"] {
+            // This opens the queue, and waits until its changes are stored.
+            cli.run(&["group", "skip", group, "jobs/0/1", "--yes"]);
+            let records = described(&cli, group)["records"].take();
+            assert_eq!(json!([records["available"], records["delayed"]]), json!([2, 0]));
+        }
+        let groups = cli.done(&words("group list -o json")).json()["groups"].take();
+        assert_eq!(json!([groups[1]["lag_records"], groups[2]["lag_records"]]), json!([2, 2]));
+        cluster.kill(1)?;
+        cluster.heal()?;
+
+        let ran = cli.run(&words("consume jobs --queue mailer -e"));
+        assert_eq!(ran.exits(7).says(&["2 records", "jobs/0", "deleted"]).text(), "3\n4\n");
+        cli.done(&words("consume jobs --queue mailer -e")).says_nothing();
+
+        let body = r#"{"topic": "jobs", "wait_ms": 60000}"#;
+        let reply = http::post_json(cluster.addresses(1)?.listen, "/v1/queues/web/receive", body)?;
+        let reply: Value = serde_json::from_str(&reply.body)?;
+        assert_eq!(
+            reply["deleted"],
+            json!([{"partition": 0, "records": 2, "log_start_offset": 3}])
+        );
+        assert_eq!(reply["jobs"][0]["record"]["value"], "3");
+        Ok(())
+    })
+}

@@ -33,7 +33,7 @@ use crate::{
         ProduceRequest, ReceiveRequest, Record, RecordList, SubscribeRequest, TopicPartition,
     },
     produce::{Write, produce_stream},
-    queue::Locked,
+    queue::{Locked, Received},
     read::{Acks, Delivered, Event, Pace},
 };
 
@@ -171,7 +171,8 @@ async fn receive(call: Call, request: ReceiveRequest) -> Result<JobList, ApiErro
         delivery_count,
         lock_ms,
     };
-    Ok(JobList { jobs: call.receive(request).await?.into_iter().map(job).collect() })
+    let Received { locked, deleted } = call.receive(request).await?;
+    Ok(JobList { jobs: locked.into_iter().map(job).collect(), deleted })
 }
 
 async fn subscribe(

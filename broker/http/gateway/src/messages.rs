@@ -327,6 +327,18 @@ pub(crate) struct ReceiveRequest {
 pub(crate) struct JobList {
     #[prost(message, repeated, tag = 1)]
     pub jobs: Vec<Job>,
+    #[prost(message, repeated)]
+    pub deleted: Vec<DeletedJobs>,
+}
+
+#[derive(Clone, PartialEq, Message, Serialize)]
+pub(crate) struct DeletedJobs {
+    #[prost(uint32, tag = 1)]
+    pub partition: u32,
+    #[prost(uint64)]
+    pub records: u64,
+    #[prost(uint64)]
+    pub log_start_offset: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -13,7 +13,7 @@ use tidemark_protocol::{
 
 use crate::{
     ApiError, Call,
-    messages::{AcknowledgeRequest, Empty, ReceiveRequest, RecordResult},
+    messages::{AcknowledgeRequest, DeletedJobs, Empty, ReceiveRequest, RecordResult},
     read::{Delivered, Unpacked, WAIT_MAX, detach},
     sessions::{QueueKey, Session, lock},
 };
@@ -33,6 +33,11 @@ pub(crate) struct Locked {
     pub(crate) receipt: String,
     pub(crate) delivery_count: u32,
     pub(crate) lock_ms: u32,
+}
+
+pub(crate) struct Received {
+    pub(crate) locked: Vec<Locked>,
+    pub(crate) deleted: Vec<DeletedJobs>,
 }
 
 /// The records of a response so far.
@@ -87,7 +92,7 @@ impl Taken {
 
 impl Call {
     /// Records that are locked but not sent are returned to the queue, and use up no attempt.
-    pub(crate) async fn receive(&self, request: ReceiveRequest) -> Result<Vec<Locked>, ApiError> {
+    pub(crate) async fn receive(&self, request: ReceiveRequest) -> Result<Received, ApiError> {
         let ReceiveRequest { group, topic, max_records, wait_ms, lock_ms, decode } = request;
         self.caller.require(Operation::Read, ResourceKind::Topic, &topic)?;
         self.caller.require(Operation::Read, ResourceKind::Group, &group)?;
@@ -120,7 +125,15 @@ impl Call {
             self.shared.host.spawn(later.boxed());
         }
         Box::pin(give_back(&queue, left)).await;
-        error.filter(|_| taken.locked.is_empty()).map_or(Ok(taken.locked), Err)
+        if let Some(error) = error.filter(|_| taken.locked.is_empty()) {
+            return Err(error);
+        }
+        let deleted = queue.take_deleted_jobs().into_iter().map(|it| DeletedJobs {
+            partition: it.partition,
+            records: it.records,
+            log_start_offset: it.log_start_offset,
+        });
+        Ok(Received { locked: taken.locked, deleted: deleted.collect() })
     }
 
     /// Succeeds only if every outcome is stored.

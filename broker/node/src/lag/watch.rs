@@ -20,7 +20,7 @@ use tidemark_runtime::{
 };
 use tokio::time::MissedTickBehavior;
 
-use super::{finished_above_start, measure_committed, untouched_partitions};
+use super::{finished_above_start, measure_committed, subtract_finished, untouched_partitions};
 use crate::{
     Node,
     coordinators::{Coordinators, groups::assigned as assigned_to, topics::GROUPS, watch::led},
@@ -216,16 +216,20 @@ async fn round(watch: &LagWatch, coordinators: &Coordinators) {
     let node = &coordinators.node;
     let positions = positions(coordinators).await;
     let committed = positions.iter().map(|(_, partition, committed, _)| (*partition, *committed));
-    let measured = measure_committed(node, committed).await;
+    let mut measured = measure_committed(node, committed).await;
+    for ((group, partition, _, finished), lag) in positions.iter().zip(&mut measured) {
+        if let Ok(lag) = lag {
+            subtract_finished(coordinators, group, *partition, *finished, lag).await;
+        }
+    }
     let now_ms = node.clock.monotonic_ms();
     let mut groups: BTreeMap<String, BTreeMap<TopicPartition, Sample>> = BTreeMap::new();
     let before = std::mem::take(&mut *watch.lock());
-    for ((group, partition, committed, finished), lag) in positions.into_iter().zip(measured) {
+    for ((group, partition, committed, _), lag) in positions.into_iter().zip(measured) {
         let known = before.get(&group).and_then(|partitions| partitions.get(&partition));
         // If the measurement failed, the last one stays: an old rate is better than none.
         let sample = match (lag, known) {
-            (Ok(mut lag), known) => {
-                lag.records = lag.records.saturating_sub(finished);
+            (Ok(lag), known) => {
                 // With nothing left to read, no rate is needed.
                 let nothing = (lag.records == 0).then_some(0);
                 let drained_in_ms = nothing.or_else(|| {

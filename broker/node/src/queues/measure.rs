@@ -1,7 +1,7 @@
 //! The current state of a share group's partitions, which its coordinator asks their leaders for.
 //!
 //! The question carries the coordinator's fences and stored state. It thus also tells leaders of a reset,
-//! and has them open queues without workers whose dead letters are unwritten, or whose kept records are deleted.
+//! and has them open queues without workers whose dead letters are unwritten, or whose records are deleted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,6 +12,7 @@ use tidemark_protocol::{
         Isolation, MeasureQueuesRequest, MeasureQueuesResponse, QueuePartition, QueueStall,
     },
 };
+use tidemark_queue::Ticket;
 use tidemark_runtime::tasks::Shutdown;
 use tokio::time::{sleep, timeout};
 
@@ -20,6 +21,8 @@ use crate::coordinators::{topics::GROUPS, watch::led};
 
 /// Longest wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait of a leader for a queue that it opens to answer.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often coordinators look for archiving and kept records.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 /// Groups whose leaders are reminded at the same time.
@@ -29,18 +32,18 @@ const REMINDED_AT_ONCE: usize = 32;
 pub type Stored = Vec<(u64, QueuePartition)>;
 
 /// Serves [`MeasureQueuesRequest`] at a leader.
-pub fn here(queues: &Queues, request: MeasureQueuesRequest) -> MeasureQueuesResponse {
+pub async fn here(queues: &Queues, request: MeasureQueuesRequest) -> MeasureQueuesResponse {
     let (group, mut response) = (&request.group, MeasureQueuesResponse::default());
     let isolation = settings_of(&queues.shared.node, &queues.shared.node.image(), group).isolation;
-    let measure = |(fence, stored): (u64, QueuePartition)| {
-        one(queues, group, isolation, fence, stored.clone())
-            .unwrap_or_else(|failure| without_leader(stored, &failure.message))
+    let measure = |(fence, stored): (u64, QueuePartition)| async move {
+        let measured = one(queues, group, isolation, fence, stored.clone()).await;
+        measured.unwrap_or_else(|failure| without_leader(stored, &failure.message))
     };
-    response.partitions = request.partitions.into_iter().map(measure).collect();
+    response.partitions = join_all(request.partitions.into_iter().map(measure)).await;
     response
 }
 
-fn one(
+async fn one(
     queues: &Queues,
     group: &str,
     isolation: Isolation,
@@ -54,9 +57,16 @@ fn one(
     }
     // The letters of a mirrored partition are the source's to write, until it is promoted.
     let is_copy = queues.shared.node.image().mirrored(view.id.topic_id).is_some();
-    let has_lost_kept = stored.first_kept.is_some_and(|first| first < view.log_start_offset());
-    let is_needed = (stored.records.archiving > 0 || has_lost_kept) && !is_copy;
+    // The stored counts do not say how many of their records are deleted.
+    let first_outstanding = (stored.records.outstanding() > 0).then_some(stored.start_offset);
+    let firsts = [first_outstanding, stored.first_kept];
+    let has_deleted = firsts.into_iter().flatten().any(|first| first < view.log_start_offset());
+    let is_needed = (stored.records.archiving > 0 || has_deleted) && !is_copy;
     let queue = is_needed.then(|| queues.get(group, &view).ok()).flatten();
+    if let Some(queue) = queue.as_ref().filter(|queue| matches!(queue.describe(), (None, None))) {
+        // If it does not open, the answer is the stored state and the reason.
+        drop(timeout(OPENING_TIMEOUT, queue.committed(Ticket::default())).await);
+    }
     let queue = queue.or_else(|| queues.find(group, view.id));
     let (current, trouble) = queue.as_ref().map(|queue| queue.describe()).unwrap_or_default();
     let mut described = if let Some(current) = current {
@@ -108,7 +118,7 @@ pub async fn anywhere(queues: &Queues, group: &str, stored: Stored) -> Vec<Queue
         let request = MeasureQueuesRequest::new(group.to_owned(), stored);
         let why = match leader {
             None => "there is none".to_owned(),
-            Some(leader) if leader == node.id => return here(queues, request).partitions,
+            Some(leader) if leader == node.id => return here(queues, request).await.partitions,
             Some(leader) => {
                 let asking = node.control.peers().call(leader, &request, TIMEOUT);
                 match timeout(TIMEOUT, asking).await {

@@ -12,7 +12,7 @@ use tidemark_controller::Image;
 use tidemark_partitions::view::PartitionView;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, PartitionIndex, TimestampMs,
-    messages::{Isolation, QueueGap, QueuePartition, QueueStall, QueueWrite},
+    messages::{Isolation, QueuePartition, QueueStall, QueueWrite},
 };
 use tidemark_queue::{Acquisition, Demand, Now, Queue as Machine, Settings, Ticket, Write};
 use tidemark_runtime::memory::Lease;
@@ -241,41 +241,40 @@ impl Queue {
         Some(outcome)
     }
 
-    /// Acquires records, or without a demand only looks. Returns what there was before.
+    /// Acquires records, or without a demand only looks. A fetch that gets none learns what to wait for.
     pub fn acquire(self: &Arc<Self>, demand: Option<Demand>) -> (Readiness, Acquisition) {
         let (mut inner, now) = (lock(&self.inner), self.shared.now());
         inner.used_ms = now.mono_ms;
+        self.follow_log_start(&mut inner);
         let readiness = inner.readiness(now);
-        match (&mut inner.phase, demand) {
+        let acquisition = match (&mut inner.phase, demand) {
             (Phase::Open(open), Some(demand)) if readiness == Readiness::Ready => {
-                let acquisition = open.machine.acquire(now, demand);
                 open.used_ms = now.wall_ms;
-                self.settle(&mut inner, now, false);
-                (readiness, acquisition)
+                open.machine.acquire(now, demand)
             }
             (Phase::Unstarted, _) => {
                 // The caller has the group started, and the next fetch opens a new queue.
                 self.close_locked(&mut inner);
-                (readiness, Acquisition::default())
+                return (readiness, Acquisition::default());
             }
-            _ => {
-                self.settle(&mut inner, now, true);
-                (inner.readiness(now), Acquisition::default())
-            }
-        }
+            _ => Acquisition::default(),
+        };
+        let is_starved = acquisition.ranges.is_empty();
+        self.settle(&mut inner, now, is_starved);
+        (if is_starved { inner.readiness(now) } else { readiness }, acquisition)
     }
 
-    /// The deleted records that no worker was told of yet.
-    pub fn take_gap(&self) -> Option<QueueGap> {
-        let Phase::Open(open) = &mut lock(&self.inner).phase else { return None };
-        open.machine.take_gap(self.view.id)
+    fn follow_log_start(&self, inner: &mut Inner) {
+        if let Phase::Open(open) = &mut inner.phase {
+            open.machine.set_log_start(self.view.log_start_offset());
+        }
     }
 
     /// Starts what the state calls for. `is_starved`: a fetch has just found nothing.
     fn settle(self: &Arc<Self>, inner: &mut Inner, now: Now, is_starved: bool) {
         let is_starved = is_starved || !inner.waiters.is_empty();
+        self.follow_log_start(inner);
         if let Phase::Open(open) = &mut inner.phase {
-            open.machine.set_log_start(self.view.log_start_offset());
             inner.lease.resize(QUEUE_BYTES + open.machine.memory_bytes());
             open.machine.set_short_of_memory(self.shared.is_short_of_memory());
             let end = match open.machine.settings().isolation {
@@ -338,9 +337,7 @@ impl Queue {
                 self.request_write(open);
             }
             let counts = open.machine.counts();
-            let has_work = counts.acquired + counts.archiving > 0
-                || open.machine.has_unreported_gap()
-                || !open.is_committed();
+            let has_work = counts.acquired + counts.archiving > 0 || !open.is_committed();
             let is_current =
                 open.machine.settings() == settings || open.machine.configure(settings.clone());
             is_current && (has_work || idle_ms < IDLE_MS)
@@ -379,6 +376,7 @@ impl Queue {
         }
         inner.phase = open.map_or(Phase::Unstarted, |open| Phase::Open(Box::new(open)));
         inner.trouble = None;
+        self.follow_log_start(&mut inner);
         self.changed.notify_waiters();
         drop(inner);
         // The settings may have changed meanwhile.
@@ -498,7 +496,8 @@ impl Queue {
 
     /// The current state if the queue is open, and the last failure of a job.
     pub(super) fn describe(&self) -> (Option<QueuePartition>, Option<QueueStall>) {
-        let (inner, now) = (lock(&self.inner), self.shared.now());
+        let (mut inner, now) = (lock(&self.inner), self.shared.now());
+        self.follow_log_start(&mut inner);
         let trouble = inner.trouble.as_ref().filter(|(at_ms, _)| now.mono_ms < at_ms + TROUBLE_MS);
         let described = match &inner.phase {
             Phase::Open(open) => {

@@ -40,11 +40,18 @@ pub struct Acquisition {
     pub ranges: Vec<AcquiredRange>,
     /// Whether the records have failed so often that nothing else may be in their response.
     pub is_isolated: bool,
+    /// Records that the log has deleted before their delivery. They are finished now, so the worker must
+    /// be told.
+    pub deleted_records: u64,
 }
 
 impl Queue {
-    /// Whether a fetch without other records would get one.
+    /// Whether a fetch without other records would get one, or learn of a gap.
     pub fn can_deliver(&self) -> bool {
+        self.can_lock() || self.has_gap()
+    }
+
+    fn can_lock(&self) -> bool {
         self.unfinished.counts().available > 0 && self.free_locks() > 0 && !self.is_backlogged()
     }
 
@@ -53,11 +60,11 @@ impl Queue {
         self.settings.locks_max.min(reserve).saturating_sub(self.unfinished.counts().acquired)
     }
 
-    /// Locks available records, lowest offsets first.
+    /// Reports the gap, and locks available records, lowest offsets first.
     pub fn acquire(&mut self, now: Now, demand: Demand) -> Acquisition {
-        let mut acquisition = Acquisition::default();
-        let mut room =
-            if self.can_deliver() { demand.records_max.min(self.free_locks()) } else { 0 };
+        let mut acquisition =
+            Acquisition { deleted_records: self.close_gap(), ..Acquisition::default() };
+        let mut room = if self.can_lock() { demand.records_max.min(self.free_locks()) } else { 0 };
         while room > 0
             && let Some((offsets, entry)) = self.unfinished.first_available()
         {
@@ -129,9 +136,12 @@ impl Queue {
         }
     }
 
-    /// Finishes acquired offsets at which the log has nothing to deliver, as after compaction.
+    /// Finishes acquired offsets at which the log has nothing to deliver, as after compaction. Those
+    /// below the log start join the gap.
     pub fn not_found(&mut self, holder: Holder, offsets: Range<Offset>) {
-        for (offsets, _) in self.held(holder, offsets) {
+        let first_present = self.log_start_offset.clamp(offsets.start, offsets.end);
+        self.give_back(holder, offsets.start..first_present, None);
+        for (offsets, _) in self.held(holder, first_present..offsets.end) {
             self.expire(offsets);
         }
     }

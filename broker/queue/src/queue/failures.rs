@@ -100,7 +100,7 @@ impl Queue {
 
     /// Whether an operator's change has an effect on a record.
     pub fn is_affected(&self, change: RecordChange, offset: Offset) -> bool {
-        let state = self.unfinished.get(offset).map(|entry| entry.state);
+        let state = self.entry_outside_gap(offset).map(|entry| entry.state);
         if change == RecordChange::Skip {
             return state.is_some();
         }
@@ -109,7 +109,7 @@ impl Queue {
     }
 
     pub fn is_delayed(&self, offset: Offset) -> bool {
-        self.unfinished.get(offset).is_some_and(|it| matches!(it.state, State::Delayed { .. }))
+        self.entry_outside_gap(offset).is_some_and(|it| matches!(it.state, State::Delayed { .. }))
     }
 
     /// Makes those of the records due that are delayed. They keep their delivery counts.

@@ -4,7 +4,7 @@ use std::ops::AddAssign;
 
 use tidemark_protocol::{
     Offset, TopicPartition,
-    messages::{QueueGap, QueuePartition, QueueStall, RecordCounts, RecordState, UnfinishedRecord},
+    messages::{QueuePartition, QueueStall, RecordCounts, RecordState, UnfinishedRecord},
     queue::setting,
 };
 
@@ -62,31 +62,25 @@ impl Queue {
         self.log_start_offset
     }
 
-    /// The records that the log has deleted before their delivery, since the last call.
-    pub fn take_gap(&mut self, partition: TopicPartition) -> Option<QueueGap> {
-        let records = std::mem::take(&mut self.unreported_gap);
-        (records > 0).then(|| QueueGap::new(partition, records, self.log_start_offset))
-    }
-
-    pub fn has_unreported_gap(&self) -> bool {
-        self.unreported_gap > 0
-    }
-
-    /// The state of a partition whose high watermark is `end`.
+    /// The state of a partition whose high watermark is `end`, as it will be once the gap is reported.
     pub fn describe(&self, partition: TopicPartition, end: Offset) -> QueuePartition {
-        let first = self.unfinished.outstanding(0..Offset::MAX).next();
-        let start = first.map_or(self.frontier, |(offsets, _)| offsets.start);
-        let mut described = QueuePartition::new(partition, start, self.frontier);
+        let frontier = self.frontier.max(self.log_start_offset);
+        let first = self.spans_outside_gap(0).find(|(_, entry)| entry.state != State::Kept);
+        let start = first.map_or(frontier, |(offsets, _)| offsets.start);
+        let mut described = QueuePartition::new(partition, start, frontier);
         described.first_kept = self.unfinished.kept().next().map(|(offsets, _)| offsets.start);
         (described.end_offset, described.records) = (Some(end), self.counts());
-        let unscanned = end.saturating_sub(self.frontier);
+        for (offsets, entry) in self.scanned_gap() {
+            *described.records.get_mut(entry.state.shown()) -= offsets.end - offsets.start;
+        }
+        let unscanned = end.saturating_sub(frontier);
         let state = if self.resumes_at_ms.is_some() {
             RecordState::Delayed
         } else {
             RecordState::Available
         };
         *described.records.get_mut(state) += unscanned;
-        described.stall = self.stall(unscanned > 0);
+        described.stall = self.stall(unscanned > 0 && !self.has_gap());
         described
     }
 
@@ -131,7 +125,7 @@ impl Queue {
         from: Offset,
         wanted: Option<RecordState>,
     ) -> impl Iterator<Item = UnfinishedRecord> {
-        let spans = self.unfinished.within(from..Offset::MAX);
+        let spans = self.spans_outside_gap(from);
         let spans = spans.filter(move |(_, Entry { state, .. })| {
             wanted.map_or(*state != State::Kept, |wanted| wanted == state.shown())
         });

@@ -1,4 +1,4 @@
-//! Follows the log: takes in new records, and lets go of deleted ones.
+//! Follows the log: takes in new records, and lets go of compacted ones.
 
 use std::ops::Range;
 
@@ -39,7 +39,8 @@ impl Queue {
         let has_room = !self.is_full() && !self.is_out_of_memory() && !self.is_backlogged();
         request.reads_due_times = self.settings.honours_delay_header;
         (request.delay_ms, request.asked_ms) = (self.settings.delay_ms, now.wall_ms);
-        (self.frontier < end && is_wanted && !is_paused && has_room).then_some(request)
+        let is_readable = (self.log_start_offset..end).contains(&self.frontier);
+        (is_readable && is_wanted && !is_paused && has_room).then_some(request)
     }
 
     /// Whether more records wait than the group allows.
@@ -77,7 +78,7 @@ impl Queue {
             self.lookahead = records.clamp(1, LOOKAHEAD_RECORDS_MAX);
         }
         for Found { offsets, key, due_ms } in &scan.found {
-            // Retention may have moved the frontier meanwhile.
+            // The frontier may have passed a gap meanwhile.
             let offsets = offsets.start.max(self.frontier)..offsets.end;
             if offsets.is_empty() {
                 continue;
@@ -96,7 +97,7 @@ impl Queue {
     }
 
     /// Moves the frontier over offsets that have nothing to deliver.
-    fn pass(&mut self, end: Offset) {
+    pub(super) fn pass(&mut self, end: Offset) {
         if self.frontier < end {
             self.touch(&(self.frontier..end));
             self.frontier = end;
@@ -126,34 +127,12 @@ impl Queue {
         }
     }
 
-    /// Notes where the log begins.
-    pub fn set_log_start(&mut self, offset: Offset) {
-        if offset <= self.log_start_offset {
-            return;
-        }
-        self.log_start_offset = offset;
-        if let Some(keys) = &mut self.keys {
-            keys.take_unread(&(0..offset));
-        }
-        self.drop_waiting(0..offset);
-        let unscanned = offset.saturating_sub(self.frontier);
-        self.counters.expired += unscanned;
-        self.unreported_gap += unscanned;
-        self.pass(offset);
-    }
-
-    /// Finishes records that the log no longer has. A worker may still finish one that it holds, and one
+    /// Finishes records that compaction has removed. A worker may still finish one that it holds, and one
     /// that is archiving still gets its dead letter.
     fn drop_waiting(&mut self, offsets: Range<Offset>) {
         for (offsets, entry) in self.unfinished.within(offsets).collect::<Vec<_>>() {
-            match entry.state {
-                State::Acquired { .. } | State::Archiving { .. } => {}
-                State::Available | State::Delayed { .. } | State::Blocked => self.expire(offsets),
-                // No worker would have got them.
-                State::Parked | State::Kept => {
-                    self.counters.expired += offsets.end - offsets.start;
-                    self.finish(offsets);
-                }
+            if entry.state.awaits_delivery() || entry.state.is_set_aside() {
+                self.expire(offsets);
             }
         }
     }

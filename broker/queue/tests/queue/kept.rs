@@ -3,7 +3,6 @@
 use tidemark_protocol::{
     Offset,
     messages::{
-        QueueGap,
         QueueOutcome::{self, Accept, Reject, Release},
         RecordChange, RecordState,
     },
@@ -17,11 +16,10 @@ use crate::rig::{PARTITION, Rig};
 fn work(rig: &mut Rig, outcome_of: impl Fn(Offset) -> QueueOutcome) {
     loop {
         rig.settle();
-        let acquired = rig.acquire(1, 500);
-        if acquired.is_empty() {
+        if !rig.queue.can_deliver() {
             return;
         }
-        for (offset, _) in acquired {
+        for (offset, _) in rig.acquire(1, 500) {
             rig.acknowledge(1, offset, outcome_of(offset)).unwrap();
         }
     }
@@ -118,7 +116,29 @@ fn only_records_that_waited_for_a_delivery_are_a_gap() {
     rig.append([(None, None); 4]);
     rig.queue.set_log_start(6);
     assert_eq!(kept(&rig), [0; 0]);
-    assert_eq!(rig.queue.take_counters().expired, 5);
-    assert_eq!(rig.queue.take_gap(PARTITION), Some(QueueGap::new(PARTITION, 4, 6)));
-    assert_eq!(rig.queue.take_gap(PARTITION), None);
+    work(&mut rig, |_| Accept);
+    assert_eq!((rig.reported, rig.queue.take_counters().expired), (4, 5));
+}
+
+#[test]
+fn every_new_leader_finds_a_gap_until_a_worker_is_told() {
+    let mut rig = Rig::new(&[]);
+    rig.append([(None, None); 3]);
+    work(&mut rig, |offset| if offset == 1 { Accept } else { Release });
+    rig.append([(None, None); 4]);
+    for _ in 0..2 {
+        rig.queue.set_log_start(6);
+        rig.settle();
+        let described = rig.queue.describe(PARTITION, rig.end);
+        assert_eq!((described.start_offset, described.records.total()), (6, 1));
+        assert_eq!(rig.listed(&rig.queue).count(), 0);
+        assert!(rig.queue.can_deliver(), "waiting workers are woken");
+        rig.queue = rig.reopened();
+    }
+    for _ in 0..2 {
+        rig.queue.set_log_start(6);
+        work(&mut rig, |_| Accept);
+        assert_eq!((rig.reported, rig.stored()), (5, (7, Vec::new())));
+        rig.queue = rig.reopened();
+    }
 }

@@ -69,6 +69,10 @@ struct Model {
     accepted: BTreeSet<Offset>,
     requeued: BTreeSet<Offset>,
     rejected: BTreeSet<Offset>,
+    /// Delivered for their last attempt.
+    exhausted: BTreeSet<Offset>,
+    /// Deleted, and reported to a worker.
+    reported: BTreeSet<Offset>,
     /// The stored frontier, and the delivery counts of the unfinished records below it.
     stored: (Offset, BTreeMap<Offset, u16>),
     /// Those of them that are kept.
@@ -86,6 +90,8 @@ impl Model {
             accepted: BTreeSet::new(),
             requeued: BTreeSet::new(),
             rejected: BTreeSet::new(),
+            exhausted: BTreeSet::new(),
+            reported: BTreeSet::new(),
             stored: (0, BTreeMap::new()),
             kept: BTreeSet::new(),
         }
@@ -93,6 +99,12 @@ impl Model {
 
     fn is_stored_as_finished(&self, offset: Offset) -> bool {
         offset < self.stored.0 && !self.stored.1.contains_key(&offset)
+    }
+
+    /// The deleted records that were not processed, have not failed, and that no worker was told of.
+    fn unreported(&self) -> impl Iterator<Item = Offset> {
+        let causes = [&self.may_finish, &self.rejected, &self.exhausted, &self.reported];
+        (0..self.log_start).filter(move |offset| !causes.iter().any(|it| it.contains(offset)))
     }
 
     fn take(&mut self, step: Step) {
@@ -167,6 +179,10 @@ impl Model {
 
     fn acquire(&mut self, holder: Holder, count: u64) {
         let (acquired, now) = (self.rig.acquire(holder, count), self.rig.now);
+        let gap: Vec<_> = self.unreported().filter(|it| !self.locks.contains_key(it)).collect();
+        let reported = std::mem::take(&mut self.rig.reported);
+        assert!((gap.len() as u64..=self.log_start).contains(&reported), "Q3: {gap:?}");
+        self.reported.extend(gap);
         assert!(acquired.is_sorted() && acquired.len() as u64 <= count, "Q4");
         for (offset, count) in acquired {
             let at = usize::try_from(offset).unwrap();
@@ -175,6 +191,7 @@ impl Model {
             assert!(!self.accepted.contains(&offset), "Q2: {offset}");
             assert!(offset >= self.log_start, "Q4: {offset}");
             assert!(count <= LIMIT, "Q6: {offset}");
+            self.exhausted.extend((count == LIMIT).then_some(offset));
             if self.requeued.contains(&offset) {
                 continue;
             }
@@ -219,6 +236,8 @@ impl Model {
         }
         let counts = records.iter().map(|record| (record.offset, record.delivery_count)).collect();
         let before = std::mem::replace(&mut self.stored, (frontier, counts));
+        let passed = self.unreported().find(|offset| self.is_stored_as_finished(*offset));
+        assert_eq!(passed, None, "Q3: progress has passed a deleted record in silence");
         for offset in self.log_start..frontier {
             let was_finished = offset < before.0 && !before.1.contains_key(&offset);
             match self.stored.1.get(&offset) {
@@ -236,7 +255,10 @@ impl Model {
                 self.rig.listed(queue).map(|it| (it.offset, ended(it.state, it.delivery_count)));
             let live: BTreeMap<_, _> =
                 live.filter(|(offset, count)| *offset < frontier || *count > 0).collect();
-            assert_eq!(live, self.stored.1, "Q8");
+            // The gap is stored, but not listed.
+            let mut stored = self.stored.1.clone();
+            stored.retain(|offset, _| *offset >= self.log_start || live.contains_key(offset));
+            assert_eq!(live, stored, "Q8");
             let described = queue.describe(PARTITION, self.rig.end);
             assert!(!self.kept.contains(&described.start_offset), "Q14: {described:?}");
             assert!(self.accepted.iter().all(|offset| self.is_stored_as_finished(*offset)), "Q2");

@@ -9,7 +9,7 @@ use tidemark_protocol::{
     messages::{QueueOutcome, QueuePage, RecordState, UnfinishedRecord},
     queue::{Acknowledgement, DELIVER_AT_HEADER},
 };
-use tidemark_queue::{Demand, Holder, Now, Queue, Settings, scan::Batches};
+use tidemark_queue::{Acquisition, Demand, Holder, Now, Queue, Settings, scan::Batches};
 
 pub(crate) const PARTITION: TopicPartition =
     TopicPartition { topic_id: TopicId::ZERO, partition: 0 };
@@ -23,6 +23,8 @@ pub(crate) struct Rig {
     pub(crate) queue: Queue,
     pub(crate) now: Now,
     pub(crate) end: Offset,
+    /// The deleted records that acquisitions have reported.
+    pub(crate) reported: u64,
     log: Vec<Batch>,
     frontier: Offset,
     pub(crate) pages: BTreeMap<u32, QueuePage>,
@@ -36,6 +38,7 @@ impl Rig {
             queue,
             now: Now::new(0, START_MS),
             end: 0,
+            reported: 0,
             log: Vec::new(),
             frontier: 0,
             pages: BTreeMap::new(),
@@ -122,7 +125,9 @@ impl Rig {
 
     /// The offsets with their delivery counts.
     pub(crate) fn acquire(&mut self, holder: Holder, count: u64) -> Vec<(Offset, u16)> {
-        let ranges = self.queue.acquire(self.now, Demand::new(holder, count, LOCK_MS)).ranges;
+        let Acquisition { ranges, deleted_records, .. } =
+            self.queue.acquire(self.now, Demand::new(holder, count, LOCK_MS));
+        self.reported += deleted_records;
         ranges
             .iter()
             .flat_map(|range| range.offsets().map(|at| (at, range.delivery_count)))

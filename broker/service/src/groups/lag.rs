@@ -8,7 +8,7 @@ use tidemark_coordinator::groups::{
     FetchOffsets, GroupDescription, GroupRequest, GroupResponse, signed_offset,
 };
 use tidemark_node::lag::{
-    finished_above_start, measure_committed, measure_here, untouched_partitions,
+    finished_above_start, measure_committed, measure_here, subtract_finished, untouched_partitions,
 };
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicId, TopicPartition,
@@ -47,7 +47,7 @@ pub async fn describe_lag(
         return Err(Failure::new(ErrorCode::TooLarge, message));
     }
     let mut measured = measure_committed(&broker, found.committed()).await.into_iter();
-    Ok(DescribeLagResponse { partitions: found.lags(&broker, &group, &mut measured) })
+    Ok(DescribeLagResponse { partitions: found.lags(&broker, &group, &mut measured).await })
 }
 
 /// Asks each leader once for many groups.
@@ -72,13 +72,18 @@ pub async fn summarize_groups(
         let found = join_all(asked).await;
         let committed: Vec<_> = found.iter().flatten().flat_map(Positions::committed).collect();
         let mut measured = measure_committed(&broker, committed.into_iter()).await.into_iter();
-        response.groups.extend(groups.iter().zip(found).map(|(group, found)| {
-            let mut found = found?;
-            let protocol = found.protocol.take();
-            let mut summary = GroupSummary::of(&found.lags(&broker, group, &mut measured), topic);
-            summary.protocol = protocol;
-            Ok(summary)
-        }));
+        for (group, found) in groups.iter().zip(found) {
+            response.groups.push(match found {
+                Ok(mut found) => {
+                    let protocol = found.protocol.take();
+                    let lags = found.lags(&broker, group, &mut measured).await;
+                    let mut summary = GroupSummary::of(&lags, topic);
+                    summary.protocol = protocol;
+                    Ok(summary)
+                }
+                Err(failure) => Err(failure),
+            });
+        }
     }
     Ok(response)
 }
@@ -97,25 +102,28 @@ impl Positions {
     }
 
     /// Takes one measurement for each of [`Self::committed`].
-    fn lags(
+    async fn lags(
         self,
         broker: &Broker,
         group: &str,
         measured: &mut impl Iterator<Item = Result<PartitionLag, Failure>>,
     ) -> Vec<GroupLag> {
         let now_ms = broker.clock.monotonic_ms();
-        let lags = self.known.into_iter().zip(measured).map(|((partition, known), mut lag)| {
+        let mut lags = Vec::with_capacity(self.known.len());
+        for ((partition, known), mut lag) in self.known.into_iter().zip(measured) {
             let Known { mut member, committed, finished } = known;
             if let (Some(finished), Ok(lag)) = (finished, &mut lag) {
+                subtract_finished(&broker.coordinators, group, partition, finished, lag).await;
                 // No partition of a share group belongs to one member.
-                (lag.records, member) = (lag.records.saturating_sub(finished), None);
+                member = None;
             }
             let drained_in_ms = committed.zip(lag.as_ref().ok()).and_then(|(committed, lag)| {
                 broker.lag.drained_in_ms(now_ms, group, partition, committed, lag)
             });
-            GroupLag { partition, member, committed, lag, drained_in_ms }
-        });
-        lags.chain((self.hidden > 0).then(|| hidden_partitions(self.hidden))).collect()
+            lags.push(GroupLag { partition, member, committed, lag, drained_in_ms });
+        }
+        lags.extend((self.hidden > 0).then(|| hidden_partitions(self.hidden)));
+        lags
     }
 }
 

@@ -11,7 +11,7 @@ use tidemark_node::queues::{
 use tidemark_partitions::{reads, view::unknown_partition};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicPartition,
-    messages::{AcquiredPartition, Operation, QueueFetchRequest, QueueFetchResponse},
+    messages::{AcquiredPartition, Operation, QueueFetchRequest, QueueFetchResponse, QueueGap},
     queue::lease,
 };
 use tidemark_queue::{Demand, Settings};
@@ -63,6 +63,8 @@ pub struct Fetched {
     pub failures: Vec<(TopicPartition, Failure)>,
     /// Partitions in which the group has no start.
     pub unstarted: BTreeSet<TopicPartition>,
+    /// No other fetch learns of them. Kafka's protocol has no field for them.
+    gaps: Vec<QueueGap>,
     is_ready: bool,
 }
 
@@ -101,8 +103,9 @@ impl Fetch<'_> {
                 break;
             }
             let now = Instant::now();
+            let is_due = now >= deadline || (self.is_sessionless && !fetched.gaps.is_empty());
             let (queues, wait, mut until) = match self.demand.records_max {
-                _ if now >= deadline => (idle.busy, Wait::CatchUp, began + self.catch_up),
+                _ if is_due => (idle.busy, Wait::CatchUp, began + self.catch_up),
                 0 => (idle.queues, Wait::Observe, deadline),
                 _ => (idle.queues, Wait::Acquire, deadline),
             };
@@ -149,6 +152,10 @@ impl Fetch<'_> {
                 }
             };
             let (readiness, acquired) = queue.acquire((demand.records_max > 0).then_some(demand));
+            if acquired.deleted_records > 0 {
+                let log_start_offset = queue.view.log_start_offset();
+                fetched.gaps.push(QueueGap::new(id, acquired.deleted_records, log_start_offset));
+            }
             match readiness {
                 Readiness::Unstarted => _ = fetched.unstarted.insert(id),
                 Readiness::Ready if demand.records_max == 0 => fetched.is_ready = true,
@@ -250,10 +257,7 @@ pub async fn fetch(
     (response.lease, response.lock_ms) = (holder, u32::try_from(lock_ms).unwrap_or(u32::MAX));
     response.needs_heartbeat = !fetched.unstarted.is_empty();
     response.metadata_index = broker.image().metadata_index();
-    if request.max_records > 0 {
-        let gap = |id: &TopicPartition| broker.queues.find(group, *id)?.take_gap();
-        response.gaps = partitions.iter().filter_map(gap).collect();
-    }
+    response.gaps = fetched.gaps;
     for Delivery { queue, ranges, batches, bytes, .. } in fetched.deliveries {
         let bytes = u32::try_from(bytes).expect("a response is far below 4 GiB");
         let mut acquired = AcquiredPartition::new(queue.view.id, ranges, bytes);

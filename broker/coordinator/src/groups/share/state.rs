@@ -64,6 +64,15 @@ impl ShareGroup {
         })
     }
 
+    /// The number of finished and kept records of a partition from an offset on.
+    pub fn finished_from(&self, id: TopicPartition, from: Offset) -> u64 {
+        let frontier = self.heads.get(&id).map_or(0, |head| head.frontier);
+        let ranges = self.pages_of(id, 0).flat_map(|(_, ranges)| ranges);
+        let outstanding = ranges.filter(|range| !range.is_kept());
+        let counts = outstanding.map(|range| range.end().saturating_sub(range.start.max(from)));
+        frontier.saturating_sub(from).saturating_sub(counts.sum())
+    }
+
     /// Whether some records are archiving, parked or kept.
     pub fn has_failed_records(&self) -> bool {
         self.heads.values().any(|head| head.records.archiving + head.records.parked > 0)

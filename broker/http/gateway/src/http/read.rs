@@ -17,8 +17,8 @@ use tidemark_protocol::{ErrorCode, quantity::parse_duration_ms};
 use super::{Outcome, ok, response};
 use crate::{
     ApiError, Call, Target,
-    messages::{FetchRequest, Partitions, ReceiveRequest, SubscribeRequest},
-    queue::Locked,
+    messages::{DeletedJobs, FetchRequest, Partitions, ReceiveRequest, SubscribeRequest},
+    queue::{Locked, Received},
     read::{Delivered, Event, Pace},
 };
 
@@ -47,6 +47,8 @@ struct RecordList<'a> {
 #[derive(Serialize)]
 struct JobList<'a> {
     jobs: Vec<Job<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    deleted: Vec<DeletedJobs>,
 }
 
 #[derive(Serialize)]
@@ -58,11 +60,11 @@ struct Job<'a> {
 }
 
 pub(super) async fn jobs(call: &Call, request: ReceiveRequest) -> Outcome {
-    let locked = Box::pin(call.receive(request)).await?;
+    let Received { locked, deleted } = Box::pin(call.receive(request)).await?;
     let jobs = locked.iter().map(|&Locked { ref record, ref receipt, delivery_count, lock_ms }| {
         Job { record: output(record), receipt, delivery_count, lock_ms }
     });
-    Ok(ok(&JobList { jobs: jobs.collect() }))
+    Ok(ok(&JobList { jobs: jobs.collect(), deleted }))
 }
 
 pub(super) async fn records(

@@ -62,7 +62,7 @@ fn the_messages_are_those_of_the_proto_file() {
             Empty Name Record Header ProduceRequest ProduceResponse RecordResult FetchRequest RecordList
             SubscribeRequest ConsumeRequest Event Partitions TopicPartition CommitRequest TopicList Topic
             Partition CreateTopicRequest AlterTopicRequest GroupList Group Member GroupOffset
-            SeekGroupRequest ReceiveRequest JobList Job AcknowledgeRequest
+            SeekGroupRequest ReceiveRequest JobList DeletedJobs Job AcknowledgeRequest
         );
     }
 }

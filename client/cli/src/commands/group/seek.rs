@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::{Offset, PartitionIndex, TopicPartition};
+use tidemark_protocol::{Offset, PartitionIndex, TopicPartition, quantity::counted};
 
 use super::{Change, changes, table_of_changes, user};
 use crate::{
@@ -108,14 +108,33 @@ pub(super) async fn run(session: &Session, args: SeekArgs) -> Result<Exit, CliEr
     };
     if !args.consent.dry_run {
         let table = output::plain_table(&table_of_changes(&report.changes));
-        let question =
-            Question::new(session, &admin, "Reset these offsets?").after(table.trim_end());
+        let question = Question::new(session, &admin, "Reset these offsets?")
+            .after(table.trim_end())
+            .after_all(kept_jobs_warning(&admin, &args.group, &offsets).await);
         args.consent.obtain(&question)?;
         let done = admin.seek_group(&args.group, &user(), offsets, false).await?;
         report.changes = changes(&admin, &done).await?;
     }
     session.output.print(&report)?;
     Ok(Exit::Success)
+}
+
+/// Names the kept jobs that the reset of a queue forgets. A consumer group has no queue to describe.
+async fn kept_jobs_warning(
+    admin: &Admin,
+    group: &str,
+    offsets: &[(TopicPartition, Offset)],
+) -> Option<String> {
+    let sought: BTreeSet<_> = offsets.iter().map(|(id, _)| *id).collect();
+    let partitions = admin.describe_queue(group).await.ok()?.partitions;
+    let affected = partitions.iter().filter(|one| sought.contains(&one.partition));
+    let kept: u64 = affected.map(|one| one.records.kept).sum();
+    (kept > 0).then(|| {
+        format!(
+            "The queue forgets {}, which `tidemark group redrive` then cannot requeue.",
+            counted(kept, "kept job")
+        )
+    })
 }
 
 /// The topics that are named, and those that match a pattern and have committed offsets.
