@@ -1,12 +1,20 @@
 //! A group's progress passes only records that were delivered, and its lag shows all the others.
 
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    io::Read as _,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    path::Path,
+    process::Child,
+    time::Duration,
+};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use tidemark_client::{GroupConfig, ProducerRecord, StartAt, TransactionalConfig};
+use tidemark_protocol::messages::CoordinatorKind;
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster},
+    cluster::{self, Cluster, ClusterConfig},
     isolation::isolated,
     process::program,
     wait::eventually,
@@ -65,6 +73,108 @@ fn only_records_that_have_left_standard_output_are_committed() -> Result<()> {
         ensure!(code == Some(0), "{code:?}: {said}");
         assert_eq!(fs::read_to_string(dir.path().join("rest"))?, numbers(1, 500));
         assert_eq!(cli.done(&["consume", "jobs", "-g", "whole", "-e"]).text(), "");
+        Ok(())
+    })
+}
+
+/// Starts `tidemark consume ARGUMENTS` as Node.js would, with a socket as its standard output.
+fn consume_into_socket(cli: &Cli, arguments: &[&str]) -> Result<(Child, UnixStream)> {
+    let (reader, writer) = UnixStream::pair()?;
+    let mut command = cli.command(&[&["consume"], arguments].concat());
+    Ok((command.stdout(OwnedFd::from(writer)).spawn()?, reader))
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn records_in_the_buffer_of_a_socket_are_delivered_again() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "jobs", &numbers(0, 500));
+        for (mode, group) in [("--group", "members"), ("--queue", "workers")] {
+            let arguments = ["jobs", mode, group, "-e"];
+            let (child, mut reader) = consume_into_socket(&cli, &arguments)?;
+            let mut taken = [0; 7];
+            reader.read_exact(&mut taken)?;
+            assert_eq!(&taken, b"0\n1\n2\n3");
+            drop(reader);
+            let failed = child.wait_with_output()?;
+            let said = String::from_utf8(failed.stderr)?;
+            ensure!(failed.status.code() == Some(1) && said.contains("closed"), "{mode}: {said}");
+
+            let (child, mut reader) = consume_into_socket(&cli, &arguments)?;
+            let mut rest = String::new();
+            reader.read_to_string(&mut rest)?;
+            ensure!(child.wait_with_output()?.status.success(), "{mode}");
+            assert_eq!(rest, numbers(3, 500), "{mode}");
+            assert_eq!(cli.done(&["consume", "jobs", mode, group, "-e"]).text(), "");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn following_an_idle_topic_ends_when_its_socket_is_closed() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "jobs", "0\n");
+        let (child, mut reader) = consume_into_socket(&cli, &["jobs"])?;
+        reader.read_exact(&mut [0; 2])?;
+        drop(reader);
+        assert_eq!(child.wait_with_output()?.status.code(), Some(0));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_read_to_the_end_gives_up_on_a_partition_without_a_leader() -> Result<()> {
+    cluster::with(config(3), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "jobs", "-p", "3", "-r", "1"]);
+        let readers =
+            [["--group", "old"], ["--queue", "known"], ["--group", "new"], ["--queue", "fresh"]];
+        for reader in &readers[..2] {
+            cli.done(&[&["consume", "jobs", "-e"], &reader[..]].concat());
+        }
+        for partition in ["0", "1", "2"] {
+            cli.done(&["produce", "jobs", "--partition", partition, "--value", partition]);
+        }
+        cluster.await_in_sync("__groups")?;
+        let metadata = cluster.metadata()?;
+        let topic = metadata.topics.iter().find(|it| it.name == "jobs").context("the topic")?;
+        let leader = topic.partitions[0].replicas[0];
+        cluster.terminate(leader)?;
+        for reader in readers {
+            cluster.await_coordinator(CoordinatorKind::Group, reader[1])?;
+            let read =
+                cli.run(&[&["consume", "jobs", "-e", "--timeout", "3s"], &reader[..]].concat());
+            read.exits(7).says(&["1 partition could not be read", "jobs/0"]);
+            let mut values: Vec<_> = read.text().lines().collect();
+            values.sort_unstable();
+            assert_eq!(values, ["1", "2"], "{reader:?}");
+        }
+        cluster.start_node(leader)?;
+        for reader in readers {
+            let read = cli.done(&[&["consume", "jobs", "-e"], &reader[..]].concat());
+            assert_eq!(read.text(), "0\n", "{reader:?}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_read_to_the_end_gives_up_on_a_group_without_a_coordinator() -> Result<()> {
+    let config = ClusterConfig::apart(1, 1);
+    cluster::with(config, |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "jobs", "0\n");
+        cli.done(&["consume", "jobs", "-g", "g", "-e"]);
+        let coordinator = cluster.await_coordinator(CoordinatorKind::Group, "g")?.broker;
+        cluster.terminate(coordinator)?;
+        let other = cluster.add_node()?;
+        let cli = Cli::new(cluster.broker(other)?);
+        cli.done(&["topic", "create", "readable", "-r", "1"]);
+        let read = cli.run(&["consume", "readable", "-g", "g", "-e", "--timeout", "2s"]);
+        read.exits_among(&[1, 5]).says(&["cannot reach the group's coordinator"]);
         Ok(())
     })
 }

@@ -8,6 +8,7 @@ mod group;
 mod idle;
 mod last;
 mod omissions;
+mod outages;
 mod outbox;
 mod print;
 mod queue;
@@ -82,9 +83,9 @@ Examples:
 /// -e stops before an open transaction, and says so. A read with an end names the partitions that it
 /// could not read, and exits with 7.
 ///
-/// With --group or --queue, a record counts as done once it has left standard output. A pipe gets one
-/// record at a time, and closing it is an error. Records that were deleted before the group read them
-/// are named, and the exit code is 7.
+/// With --group or --queue, a record counts as done once it has left standard output. A pipe or a
+/// Unix socket gets one record at a time, and closing it is an error. Records that were deleted before
+/// the group read them are named, and the exit code is 7.
 ///
 /// On a terminal, or with --decode, keys and values that name a schema in the registry are printed and
 /// searched as JSON.
@@ -253,7 +254,7 @@ async fn consume(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliEr
         printer.decode_with(args.decode.decoding(&client, printer.is_terminal()));
     }
     if let Some(group) = &args.group {
-        return Box::pin(group::run(&client, &args, group, range, printer)).await;
+        return Box::pin(group::run(session, &client, &args, group, range, printer)).await;
     }
     if let Some(group) = &args.queue.group {
         return Box::pin(queue::run(session, &client, &args, group, range, printer)).await;

@@ -16,6 +16,7 @@ use super::{
     ConsumeArgs, POLL_WAIT, Pace,
     idle::Idle,
     omissions::Omissions,
+    outages::Outages,
     outbox::{Delivery, Outbox},
     print::Printer,
     reader,
@@ -25,7 +26,7 @@ use crate::{
     format::{output, progress::Progress, quantity},
     pattern,
     position::{Point, Range},
-    session,
+    session::{self, Session},
     stop::Stop,
 };
 
@@ -46,12 +47,16 @@ struct Reading<'a> {
     /// Where the partitions ended when they were assigned.
     ends: Option<Places>,
     omissions: Omissions,
+    outages: Outages,
+    /// Whether the last poll has returned records.
+    has_received: bool,
     /// Offsets that were deleted before the group read them.
     missed: u64,
 }
 
 /// Reads as a member of the group until the command ends.
 pub(super) async fn run(
+    session: &Session,
     client: &Client,
     args: &ConsumeArgs,
     group: &str,
@@ -63,9 +68,9 @@ pub(super) async fn run(
     config.topics = args.topics.iter().filter(is_named).cloned().collect();
     config.pattern = pattern::regex(&args.topics);
     // A member may wait for future topics, but a person has more likely mistyped the name.
-    let (admin, mut topics) = (client.admin().with_isolation(args.isolation()), BTreeMap::new());
+    let (admin, mut topics) = (client.admin().with_isolation(args.isolation()), Vec::new());
     for topic in &pattern::expand(&admin, &args.topics).await? {
-        topics.insert(session::topic(&admin, topic).await?.id, topic.clone());
+        topics.push(session::topic(&admin, topic).await?);
     }
     if args.num == Some(0) {
         return Ok(Exit::Success);
@@ -74,10 +79,16 @@ pub(super) async fn run(
     let wait = |why: &str| output::note(format_args!("waiting: {why}"));
     let mut reading = Reading {
         args,
-        idle: Idle::new(admin.clone(), group, topics),
+        outages: Outages::new(client.admin(), &topics, session.timeout),
+        has_received: false,
+        idle: Idle::new(
+            admin.clone(),
+            group,
+            topics.into_iter().map(|it| (it.id, it.name)).collect(),
+        ),
         admin,
         member: client.group_consumer(config).on_rebalance(announce).on_waiting(wait),
-        outbox: Outbox::new(printer, args.num),
+        outbox: Outbox::new(printer, args.num)?,
         ends: None,
         omissions: Omissions::default(),
         missed: 0,
@@ -151,6 +162,7 @@ impl Reading<'_> {
             }
             records => records?,
         };
+        self.has_received = !records.is_empty();
         self.outbox.retain(|((topic, index), _)| self.member.position(topic, *index).is_some());
         self.outbox.extend(records.into_iter().map(|record: ConsumedRecord| {
             let place = ((Arc::clone(&record.topic), record.partition), record.offset);
@@ -189,8 +201,32 @@ impl Reading<'_> {
     /// Whether the command is to exit at the end, and has reached it.
     async fn is_done(&mut self) -> Result<bool, CliError> {
         let is_idle = self.idle.check(&self.member).await;
-        Ok(self.args.exit_at_end
-            && (self.is_at_end().await? || is_idle && self.idle.is_at_end().await?))
+        if !self.args.exit_at_end {
+            return Ok(false);
+        }
+        if let Some(outage) = self.idle.coordinator_outage() {
+            self.outages.check_coordinator(outage)?;
+        }
+        if self.ends.is_none() || self.is_caught_up() {
+            self.outages.probe().await;
+        }
+        if self.is_at_end().await?
+            || is_idle && self.outages.is_empty() && self.idle.is_at_end().await?
+        {
+            return Ok(true);
+        }
+        if self.is_caught_up() {
+            self.outages.check()?;
+        }
+        Ok(false)
+    }
+
+    /// Whether the partitions that can be read have no more records for now.
+    fn is_caught_up(&self) -> bool {
+        let has_no_more = |(topic, index): &Partition| {
+            self.member.lag(topic, *index) == Some(0) || self.outages.contains(topic, *index)
+        };
+        !self.has_received || self.member.assignment().iter().all(has_no_more)
     }
 
     /// Whether all records that existed when the partitions were assigned are printed.
@@ -201,7 +237,9 @@ impl Reading<'_> {
             return Ok(false);
         }
         if !self.ends.as_ref().is_some_and(|ends| ends.keys().eq(&assigned)) {
-            self.ends = self.look_up_ends(&assigned).await?;
+            let has_outage =
+                assigned.iter().any(|(topic, index)| self.outages.contains(topic, *index));
+            self.ends = if has_outage { None } else { self.look_up_ends(&assigned).await? };
         }
         let is_read = |((topic, index), end): (&Partition, &Offset)| {
             self.member.position(topic, *index).is_some_and(|position| position >= *end)

@@ -9,6 +9,7 @@ use std::{
 use tidemark_client::{Admin, AdminError, GroupConsumer, OffsetSpec};
 use tidemark_protocol::{Offset, TopicId, TopicPartition, messages::GroupLag};
 
+use super::outages::Outage;
 use crate::{exit::CliError, format::output};
 
 /// How long the member may wait for partitions before the reason is reported.
@@ -31,6 +32,7 @@ pub(super) struct Idle {
     /// Since when the member waits.
     since: Option<Instant>,
     reported: Option<Reason>,
+    coordinator_outage: Option<Outage>,
     /// Where each partition ended when it was first checked.
     ends: BTreeMap<TopicPartition, Offset>,
 }
@@ -39,14 +41,22 @@ impl Idle {
     /// `admin` has the member's isolation.
     pub(super) fn new(admin: Admin, group: &str, topics: BTreeMap<TopicId, String>) -> Self {
         let group = group.to_owned();
-        Self { admin, group, topics, since: None, reported: None, ends: BTreeMap::new() }
+        Self {
+            admin,
+            group,
+            topics,
+            since: None,
+            reported: None,
+            coordinator_outage: None,
+            ends: BTreeMap::new(),
+        }
     }
 
     /// Reports once what the member waits for. Returns whether it has nothing to read because other
     /// members have all partitions.
     pub(super) async fn check(&mut self, member: &GroupConsumer) -> bool {
         if !member.assignment().is_empty() && member.has_begun() {
-            (self.since, self.reported) = (None, None);
+            (self.since, self.reported, self.coordinator_outage) = (None, None, None);
             self.ends.clear();
             return false;
         }
@@ -75,9 +85,18 @@ impl Idle {
         reason == Reason::Others
     }
 
+    /// Set while the member waits for partitions, and the coordinator does not answer.
+    pub(super) fn coordinator_outage(&self) -> Option<&Outage> {
+        self.coordinator_outage.as_ref()
+    }
+
     /// A failure counts as no; the next poll asks again.
-    async fn others_read(&self, member: &GroupConsumer) -> bool {
-        self.admin.describe_group(&self.group).await.is_ok_and(|described| {
+    async fn others_read(&mut self, member: &GroupConsumer) -> bool {
+        let since = self.coordinator_outage.take().map_or_else(Instant::now, |outage| outage.since);
+        let described = self.admin.describe_group(&self.group).await;
+        let cause = described.as_ref().err().filter(|error| error.is_retriable()).cloned();
+        self.coordinator_outage = cause.map(|cause| Outage { since, cause });
+        described.is_ok_and(|described| {
             let mut others = described.members.iter().filter(|it| it.member != member.member_id());
             others.any(|other| !other.assigned.is_empty())
         })

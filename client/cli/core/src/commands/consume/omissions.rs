@@ -15,9 +15,9 @@ use crate::{
 };
 
 /// Long enough for a broker to restart, and for a slow bucket.
-const STALL_TIMEOUT_DEFAULT: Duration = Duration::from_mins(2);
+pub(super) const STALL_TIMEOUT_DEFAULT: Duration = Duration::from_mins(2);
 
-type Partition = (String, PartitionIndex);
+pub(super) type Partition = (String, PartitionIndex);
 
 #[derive(Debug, Default)]
 pub(super) struct Omissions {
@@ -123,7 +123,7 @@ impl Stall {
     }
 }
 
-fn unread_error(exit: Exit, lines: &[String]) -> CliError {
+pub(super) fn unread_error(exit: Exit, lines: &[String]) -> CliError {
     let partitions = quantity::counted(lines.len() as u64, "partition");
     let lines = lines.join("\n  ");
     CliError::new(

@@ -1,8 +1,8 @@
 //! Prints the records of a group or a queue, and tells which of them may be committed or accepted.
 //!
 //! Invariant: a record is reported as taken only when all its bytes have left standard output, and all
-//! records before it have too. A pipe holds one record at a time: most readers take all that it holds into
-//! a buffer, where the records would be lost if the reader failed.
+//! records before it have too. A pipe or a Unix socket holds one record at a time: most readers take all
+//! that it holds into a buffer, where the records would be lost if the reader failed.
 
 use std::{
     collections::VecDeque,
@@ -13,7 +13,7 @@ use tidemark_client::ConsumedRecord;
 
 use super::{
     print::Printer,
-    reader::{self, Written},
+    reader::{self, Channel, Written},
 };
 use crate::exit::CliError;
 
@@ -38,7 +38,7 @@ pub(super) enum Delivery {
 pub(super) struct Outbox<T> {
     printer: Printer,
     limit: Option<u64>,
-    is_pipe: bool,
+    channel: Option<Channel>,
     waiting: VecDeque<(ConsumedRecord, T)>,
     /// Printed, but not known to be taken.
     printed: Vec<T>,
@@ -46,9 +46,9 @@ pub(super) struct Outbox<T> {
 
 impl<T> Outbox<T> {
     /// It prints at most `limit` records.
-    pub(super) fn new(printer: Printer, limit: Option<u64>) -> Self {
-        let is_pipe = reader::is_pipe();
-        Self { printer, limit, is_pipe, waiting: VecDeque::new(), printed: Vec::new() }
+    pub(super) fn new(printer: Printer, limit: Option<u64>) -> Result<Self, CliError> {
+        let channel = Channel::of_stdout().map_err(|error| reader::unwatchable(&error))?;
+        Ok(Self { printer, limit, channel, waiting: VecDeque::new(), printed: Vec::new() })
     }
 
     pub(super) fn printer(&self) -> &Printer {
@@ -101,13 +101,13 @@ impl<T> Outbox<T> {
         }
     }
 
-    /// Prints one record for a pipe, and otherwise all. A record that cannot be printed keeps waiting.
+    /// Prints one record for a channel, and otherwise all. A record that cannot be printed keeps waiting.
     async fn print_some(&mut self) -> Result<(), CliError> {
         let before = self.printer.records();
         while let Some((record, _)) = self.waiting.front() {
             self.printer.print_record(record.clone(), None).await?;
             self.printed.extend(self.waiting.pop_front().map(|(_, receipt)| receipt));
-            if self.has_enough() || self.is_pipe && self.printer.records() > before {
+            if self.has_enough() || self.channel.is_some() && self.printer.records() > before {
                 break;
             }
         }
@@ -119,12 +119,12 @@ impl<T> Outbox<T> {
         if self.printer.reader_has_closed() {
             return Ok(Written::Abandoned);
         }
-        if !self.is_pipe || self.printed.is_empty() {
-            return Ok(Written::Taken);
+        match &self.channel {
+            Some(channel) if !self.printed.is_empty() => {
+                channel.wait_until_taken(TURN).map_err(|error| reader::unwatchable(&error))
+            }
+            _ => Ok(Written::Taken),
         }
-        reader::wait_until_taken(TURN).map_err(|error| {
-            CliError::error(format!("cannot watch the pipe on standard output: {error}"))
-        })
     }
 
     fn has_enough(&self) -> bool {

@@ -1,7 +1,11 @@
 //! Prints records to standard output, in large writes.
 
 use std::{
-    io::{self, IsTerminal as _, StdoutLock, Write as _},
+    io::{
+        self,
+        ErrorKind::{BrokenPipe, ConnectionReset},
+        IsTerminal as _, StdoutLock, Write as _,
+    },
     sync::Arc,
 };
 
@@ -270,7 +274,8 @@ impl Printer {
         self.bytes += self.buffer.len() as u64;
         self.buffer.clear();
         match written {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+            // A socket reports a reset if its reader closes it during the write.
+            Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => {
                 self.reader_has_closed = true;
             }
             Err(error) => {

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tidemark_client::{Admin, Client, DeletedJobs, Queue, QueueConfig, QueueOutcome, QueueRecord};
 use tidemark_protocol::{TopicId, messages::RecordCounts};
 
-use super::{ConsumeArgs, POLL_WAIT, Pace, print::Printer};
+use super::{ConsumeArgs, POLL_WAIT, Pace, outages::Outages, print::Printer};
 use crate::{
     exit::{CliError, Exit},
     format::{output, quantity},
@@ -55,6 +55,7 @@ struct Worker<'a> {
     admin: Admin,
     group: &'a str,
     topics: BTreeMap<TopicId, String>,
+    outages: Outages,
     queue: Queue,
     pace: Pace,
     /// Records that were received, or are being asked for.
@@ -76,7 +77,7 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let command = args.queue.exec.as_deref().map(|line| exec::Command::new(session, args, line));
     let command = command.transpose()?;
-    let worker = Worker::new(client, args, group, range).await?;
+    let worker = Worker::new(session, client, args, group, range).await?;
     let (member, mut stop) = (worker.queue.join().await?, Stop::new()?);
     let mut work = Box::pin(async {
         let Some(command) = &command else { return worker.print(printer).await };
@@ -105,6 +106,7 @@ pub(super) async fn run(
 
 impl<'a> Worker<'a> {
     async fn new(
+        session: &Session,
         client: &Client,
         args: &'a ConsumeArgs,
         group: &'a str,
@@ -122,10 +124,10 @@ impl<'a> Worker<'a> {
             }
         };
         let admin = client.admin();
-        let mut topics = BTreeMap::new();
+        let mut topics = Vec::new();
         let names = pattern::expand(&admin, &args.topics).await?;
         for name in &names {
-            topics.insert(session::topic(&admin, name).await?.id, name.clone());
+            topics.push(session::topic(&admin, name).await?);
         }
         client.check_advertised().await?;
         let mut config = QueueConfig::new(group, names);
@@ -133,9 +135,10 @@ impl<'a> Worker<'a> {
         let (queue, pace) = (client.queue(config), Pace::new(args.rate));
         Ok(Self {
             args,
+            outages: Outages::new(admin.clone(), &topics, session.timeout),
             admin,
             group,
-            topics,
+            topics: topics.into_iter().map(|topic| (topic.id, topic.name)).collect(),
             queue,
             pace,
             taken: 0.into(),
@@ -188,7 +191,11 @@ impl<'a> Worker<'a> {
             if is_drained {
                 return Ok(None);
             }
-            is_drained = self.args.exit_at_end && self.is_drained().await;
+            if self.args.exit_at_end {
+                self.outages.probe().await;
+                self.outages.check()?;
+                is_drained = self.outages.is_empty() && self.is_drained().await;
+            }
         }
     }
 

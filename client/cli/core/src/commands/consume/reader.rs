@@ -1,5 +1,5 @@
-//! The reader of a pipe on standard output: whether it has taken what was written, and whether it has
-//! closed its end.
+//! The reader of a pipe or a Unix socket on standard output: whether it has taken what was written, and
+//! whether it has closed its end.
 
 #[cfg_attr(target_os = "linux", path = "reader/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "reader/portable.rs")]
@@ -23,25 +23,48 @@ use crate::exit::CliError;
 /// Pause between two checks of a pipe that cannot signal that it is empty.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What has become of the bytes written to the pipe.
+/// What has become of the bytes written to standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Written {
     /// The reader has taken all of them.
     Taken,
-    /// Some are still in the pipe.
+    /// Some are still in the kernel's buffer.
     Waiting,
-    /// The reader has closed the pipe before it took all of them.
+    /// The reader has closed its end, and is not known to have taken all of them.
     Abandoned,
 }
 
-pub(super) fn is_pipe() -> bool {
-    fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo)
+/// A standard output that holds written bytes until another process takes them.
+#[derive(Debug)]
+pub(super) enum Channel {
+    Pipe,
+    /// Node.js and systemd give their children one in place of a pipe.
+    Socket(platform::Socket),
 }
 
-/// Blocks until the pipe is empty or closed, at most for `timeout`.
-pub(super) fn wait_until_taken(timeout: Duration) -> io::Result<Written> {
+impl Channel {
+    /// `None`: nothing can be known of a record beyond the success of its write.
+    pub(super) fn of_stdout() -> io::Result<Option<Self>> {
+        let stdout = io::stdout();
+        Ok(match FileType::from_raw_mode(fstat(&stdout)?.st_mode) {
+            FileType::Fifo => Some(Self::Pipe),
+            FileType::Socket => platform::Socket::watch(stdout.as_fd())?.map(Self::Socket),
+            _ => None,
+        })
+    }
+
+    /// Blocks until the channel is empty or closed, at most for `timeout`.
+    pub(super) fn wait_until_taken(&self, timeout: Duration) -> io::Result<Written> {
+        let deadline = Instant::now() + timeout;
+        match self {
+            Self::Pipe => wait_for_pipe(deadline),
+            Self::Socket(socket) => socket.wait_until_taken(deadline),
+        }
+    }
+}
+
+fn wait_for_pipe(deadline: Instant) -> io::Result<Written> {
     let stdout = io::stdout();
-    let deadline = Instant::now() + timeout;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let wait = Timespec::try_from(left).map_err(io::Error::other)?;
@@ -66,8 +89,8 @@ pub(super) fn wait_until_taken(timeout: Duration) -> io::Result<Written> {
     }
 }
 
-/// Returns when the other end of the pipe on standard output is closed. Never returns if standard
-/// output is no pipe.
+/// Returns when the other end of the pipe or socket on standard output is closed. Never returns if
+/// standard output is a file.
 ///
 /// A write would fail at that point, but a command that follows an idle topic never writes, and
 /// `tidemark consume orders | head -1` must exit when `head` does.
@@ -76,12 +99,21 @@ pub async fn closed() {
     // it. Nothing is written through this handle. A regular file cannot be watched and fails here.
     let watched =
         io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
-    if let Ok(watched) = watched
-        && watched.ready(Interest::ERROR).await.is_ok()
-    {
-        return;
+    if let Ok(watched) = watched {
+        // A socket that is closed without unread bytes reports a hang-up, and no error.
+        while let Ok(ready) = watched.ready(Interest::WRITABLE | Interest::ERROR).await {
+            if ready.is_error() || ready.is_write_closed() {
+                return;
+            }
+            // Forgets the readiness, so that the next turn waits for a change.
+            let _blocked = watched.try_io(|| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+        }
     }
     std::future::pending::<()>().await;
+}
+
+pub(super) fn unwatchable(error: &io::Error) -> CliError {
+    CliError::error(format!("cannot watch the reader of standard output: {error}"))
 }
 
 /// The error of a command that keeps a group's progress, when its reader has gone.

@@ -25,7 +25,7 @@ const RECEIVED_MAX: u32 = 1_000;
 
 impl Worker<'_> {
     pub(super) async fn print(&self, printer: Printer) -> Result<(), CliError> {
-        let mut outbox = Outbox::new(printer, None);
+        let mut outbox = Outbox::new(printer, None)?;
         let mut reader_closed = pin!(reader::closed());
         let mut count = RECEIVED_MAX;
         loop {

@@ -1,8 +1,28 @@
-//! The state of a pipe, seen from its writing end, on Linux.
+//! The state of a pipe or a Unix socket, seen from its writing end, on Linux.
 
-use std::{io, os::fd::BorrowedFd};
+use std::{
+    ffi::c_int,
+    io,
+    mem::MaybeUninit,
+    os::{
+        fd::{BorrowedFd, OwnedFd},
+        unix::net::UnixStream,
+    },
+    time::Instant,
+};
 
-use rustix::{io::ioctl_fionread, param::page_size, pipe::fcntl_setpipe_size};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, epoll, poll},
+    io::{Errno, ioctl_fionread, retry_on_intr},
+    ioctl::{Getter, Opcode, ioctl},
+    param::page_size,
+    pipe::fcntl_setpipe_size,
+};
+
+use super::Written;
+
+/// The value on x86-64 and ARM.
+const SIOCOUTQ: Opcode = 0x5411;
 
 pub(super) fn is_empty(pipe: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(ioctl_fionread(pipe)? == 0)
@@ -12,4 +32,66 @@ pub(super) fn is_empty(pipe: BorrowedFd<'_>) -> io::Result<bool> {
 /// while the pipe holds more.
 pub(super) fn make_writable_mean_empty(pipe: BorrowedFd<'_>) -> bool {
     fcntl_setpipe_size(pipe, page_size()).is_ok()
+}
+
+/// The writing end of a Unix socket.
+#[derive(Debug)]
+pub(in super::super) struct Socket {
+    stream: UnixStream,
+    /// Has an event whenever the kernel frees a buffer of the socket, and when the reader closes it.
+    changes: OwnedFd,
+}
+
+impl Socket {
+    /// `None` for a network socket, which cannot tell what its reader has taken.
+    pub(super) fn watch(socket: BorrowedFd<'_>) -> io::Result<Option<Self>> {
+        let stream = UnixStream::from(socket.try_clone_to_owned()?);
+        match stream.local_addr() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(None),
+            address => address?,
+        };
+        let changes = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let flags = epoll::EventFlags::OUT | epoll::EventFlags::ET;
+        epoll::add(&changes, &stream, epoll::EventData::new_u64(0), flags)?;
+        Ok(Some(Self { stream, changes }))
+    }
+
+    pub(super) fn wait_until_taken(&self, deadline: Instant) -> io::Result<Written> {
+        loop {
+            // A close frees the unread buffers too, but only after it has set the hang-up. So they were
+            // read if there is no hang-up after they are gone. The `ECONNRESET` of a close with unread
+            // bytes cannot replace that test: any process that shares the socket can clear it.
+            let is_empty = self.is_empty()?;
+            if self.has_hung_up()? {
+                return Ok(Written::Abandoned);
+            }
+            if is_empty {
+                return Ok(Written::Taken);
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Ok(Written::Waiting);
+            }
+            let wait = Timespec::try_from(left).map_err(io::Error::other)?;
+            match epoll::wait(&self.changes, &mut [MaybeUninit::uninit()], Some(&wait)) {
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// `SIOCOUTQ` is the memory of the buffers that have unread bytes, which is hundreds of bytes for each.
+    /// While the kernel announces that it has freed one, it still counts 1 for it.
+    #[expect(unsafe_code, reason = "`SIOCOUTQ` has no safe wrapper")]
+    fn is_empty(&self) -> io::Result<bool> {
+        // SAFETY: on a socket, this request only writes one `int`.
+        let memory = unsafe { ioctl(&self.stream, Getter::<SIOCOUTQ, c_int>::new()) }?;
+        Ok(memory <= 1)
+    }
+
+    fn has_hung_up(&self) -> io::Result<bool> {
+        let mut watched = [PollFd::new(&self.stream, PollFlags::empty())];
+        retry_on_intr(|| poll(&mut watched, Some(&Timespec::default())))?;
+        Ok(watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
+    }
 }
