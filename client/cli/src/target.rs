@@ -148,23 +148,35 @@ impl Destination {
                 None => Ok(None),
             };
         }
-        let environment = if let Given { source: Source::Flag(_), value: Trust::Ca(path) } =
-            &source.target.choice().trust
-        {
-            Environment { ca: Some(path.clone()), ..Environment::default() }
-        } else {
-            let Environment { security_dir, ca, .. } = Environment::read();
-            Environment { security_dir, ca, ..Environment::default() }
-        };
+        let of_source = &source.target.choice().trust;
+        let environment =
+            if let Given { source: Source::Flag(_), value: Trust::Ca(path) } = of_source {
+                Environment { ca: Some(path.clone()), ..Environment::default() }
+            } else {
+                let Environment { security_dir, ca, .. } = Environment::read();
+                Environment { security_dir, ca, ..Environment::default() }
+            };
         let session = choose(&flags, &environment, source.timeout, source.output)?.announce();
         let client = session.client().await.map_err(|error| {
-            error.context("cannot connect to the destination").with_hint(
-                "check its address; a secured destination needs --to-login, or a --to-profile \
-                 that has a login",
-            )
+            let hint = destination_hint(&session.target.choice().trust.source, of_source);
+            error.context("cannot connect to the destination").with_hint(hint)
         })?;
         Ok(Some(client))
     }
+}
+
+/// The cures for a destination whose certificates come from `trusted`.
+fn destination_hint(trusted: &Source, of_source: &Given<Trust>) -> String {
+    let secured = "a secured destination needs --to-login, or a --to-profile that has a login";
+    let inherited = match (trusted, of_source) {
+        (Source::Variable(_), Given { source: Source::Flag(flag), value: Trust::Ca(_) }) => flag,
+        (Source::Variable(name), _) => name,
+        _ => return format!("check its address; {secured}"),
+    };
+    format!(
+        "check its address; {inherited} applies to the destination too, so if that has no TLS, run \
+         without {inherited} and choose the source with --login; {secured}"
+    )
 }
 
 impl Flags {

@@ -152,3 +152,29 @@ fn clusters_that_share_a_ca_are_told_apart_and_a_copy_logs_in_to_both() -> Resul
     }
     Ok(())
 }
+
+#[test]
+fn a_login_and_a_security_dir_must_belong_to_one_cluster() -> Result<()> {
+    let (dir, other_dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let production = secured::config(&dir)?.start()?;
+    let _staging = secured::config(&other_dir)?.start()?;
+    let test = BrokerConfig::new(&dir.path().join("test-data"))?.start()?;
+    let login = prepare(&secured::administrator(&production, &dir), dir.path(), "production");
+    let plain_login = prepare(&Cli::new(&test), dir.path(), "test");
+    let [own, other] = [&dir, &other_dir].map(|it| it.path().join("secure").display().to_string());
+    let shell = Shell(dir.path());
+    for login in [&login, &plain_login] {
+        let mixed = shell.run(&format!("LOGIN={login} SECURITY_DIR={other} topic delete * --yes"));
+        mixed.exits(2).says(&["name different clusters", "unset TIDEMARK_SECURITY_DIR"]);
+    }
+    shell.reaches(&format!("LOGIN={login} SECURITY_DIR={own}"), "production");
+    shell.reaches(&format!("LOGIN={login} SECURITY_DIR={own}/missing"), "production");
+    shell.reaches(&format!("SECURITY_DIR={other} --login {login}"), "production");
+
+    // The directory also applies to the destination of a copy, and the hint names the way around it.
+    let copy = format!("topic copy production copied --to-brokers {}", test.address());
+    let failed = shell.run(&format!("BROKERS={} SECURITY_DIR={own} {copy}", production.address()));
+    failed.exits(1).says(&["run without TIDEMARK_SECURITY_DIR and choose the source with --login"]);
+    shell.run(&format!("--login {login} {copy}")).exits(0);
+    Ok(())
+}

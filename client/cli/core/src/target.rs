@@ -68,6 +68,8 @@ pub struct Choice {
     pub profile: Option<String>,
     /// Addresses from other sources, which must lead to the same cluster.
     pub others: Vec<Given<Addresses>>,
+    /// A security directory that has yielded to the login, and must belong to the same cluster.
+    pub unused_dir: Option<Given<PathBuf>>,
 }
 
 /// A [`Choice`] with the content of its login file.
@@ -111,7 +113,7 @@ impl Target {
 
     /// Whether [`Self::connect`] has other sources to compare with the target.
     pub fn is_in_doubt(&self) -> bool {
-        self.doubts().next().is_some()
+        self.doubts().next().is_some() || self.choice.unused_dir.is_some()
     }
 
     /// Connects, and checks that all sources name this cluster. The addresses of `config` are ignored.
@@ -123,6 +125,10 @@ impl Target {
         let client = dialer.dial(own, may_log_in).await.map_err(|error| self.explain(error))?;
         for other in self.doubts() {
             Box::pin(dialer.compare(&client.cluster_id(), other)).await?;
+        }
+        if let Some((dir, login)) = self.choice.unused_dir.as_ref().zip(self.choice.login.as_ref())
+        {
+            Box::pin(dialer.compare_dir(dir, &login.source)).await?;
         }
         if may_log_in {
             return Ok(client);
@@ -243,6 +249,26 @@ impl Dialer<'_> {
         };
         Err(CliError::usage(message).with_hint(cure(own, other)))
     }
+
+    /// Fails unless the target is a cluster of this security directory. A login without that CA proves
+    /// nothing, because a cluster can also accept plaintext, or show clients another CA's certificate.
+    async fn compare_dir(&self, dir: &Given<PathBuf>, login: &Source) -> Result<(), CliError> {
+        // A directory that this user cannot read names no cluster.
+        let Ok(security) = Security::administrator(&dir.value) else { return Ok(()) };
+        if share_a_ca(&security, &self.security) {
+            return Ok(());
+        }
+        let config =
+            ClientConfig { bootstrap: self.target.brokers().to_vec(), ..self.config.clone() };
+        let Err(error) = Client::connect_with(config, security).await else { return Ok(()) };
+        let dir = &dir.source;
+        let message = if is_tls_failure(&error) {
+            format!("{login} and {dir} name different clusters: their CAs differ")
+        } else {
+            format!("cannot tell whether {login} and {dir} name the same cluster: {error}")
+        };
+        Err(CliError::usage(message).with_hint(cure(login, dir)))
+    }
 }
 
 pub fn read_login(path: &Path) -> Result<LoginFile, CliError> {
@@ -273,6 +299,13 @@ fn is_tls_failure(error: &ConnectError) -> bool {
         }
         _ => false,
     }
+}
+
+/// During the rotation of a CA, one side trusts a certificate more than the other.
+fn share_a_ca(one: &Security, other: &Security) -> bool {
+    one.trusted_pem().zip(other.trusted_pem()).is_some_and(|(one, other)| {
+        one.split_inclusive("-----END CERTIFICATE-----\n").any(|it| other.contains(it))
+    })
 }
 
 fn is_subset(addresses: &[String], all: &[String]) -> bool {

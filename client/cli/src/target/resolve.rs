@@ -4,7 +4,7 @@
 //! of `TIDEMARK_PROFILE` or `profile use`.
 //!
 //! Invariant: unless a flag overrides it, a source that names a cluster either gives the addresses
-//! or is listed in [`Choice::others`].
+//! or is listed in [`Choice::others`] or [`Choice::unused_dir`].
 
 use std::path::PathBuf;
 
@@ -45,6 +45,10 @@ pub(super) fn resolve(
     };
     high.addresses = high.addresses.or_else(|| high.login.as_ref().map(addresses_of));
 
+    let has_yielded =
+        environment.login.is_some() && high.addresses.is_none() && high.trust.is_none();
+    let unused_dir = environment.security_dir.clone().filter(|_| has_yielded);
+
     let mut exported = Level::of_environment(environment);
     if low.login.as_ref().is_some_and(|kept| environment.login.as_ref() == Some(&kept.value)) {
         // The environment only repeats the profile's login, as that of a plugin does.
@@ -62,6 +66,7 @@ pub(super) fn resolve(
     Ok(Choice {
         addresses: named.next().unwrap_or_default(),
         others: named.collect(),
+        unused_dir: given(Source::Variable(SECURITY_DIR), unused_dir),
         login: login.filter(|_| !matches!(trust.value, Trust::Administrator(_))),
         trust,
         profile: name.map(str::to_owned),

@@ -7,13 +7,13 @@ const PROFILES: &str = "
     profiles.old = { brokers = ['old:1'] }
     profiles.kept = { brokers = ['kept:1'], login = 'kept.toml' }";
 
-/// What is set, and the sources of: the addresses; the trust; the login; the addresses to compare.
+/// What is set, and the sources of: the addresses; the trust; the login; the sources to compare.
 /// `$X` is the variable `TIDEMARK_X`, and `use` is the current profile.
 const TABLE: &[(&str, &str)] = &[
     ("", "-; -; -; "),
     ("$BROKERS $CA", "$BROKERS; $CA; -; "),
     ("$BROKERS $CA $SECURITY_DIR", "$BROKERS; $SECURITY_DIR; -; "),
-    ("$LOGIN $CA $SECURITY_DIR", "$LOGIN; $LOGIN; $LOGIN; "),
+    ("$LOGIN $CA $SECURITY_DIR", "$LOGIN; $LOGIN; $LOGIN; $SECURITY_DIR"),
     ("use=kept", "kept; kept; kept; "),
     ("use=old $PROFILE=kept", "kept; kept; kept; "),
     ("use=kept $PROFILE=none $BROKERS", "$BROKERS; -; -; "),
@@ -34,6 +34,7 @@ const TABLE: &[(&str, &str)] = &[
     ("$LOGIN $PROFILE=old", "old; $LOGIN; $LOGIN; $LOGIN"),
     ("$LOGIN use=kept", "kept; $LOGIN; $LOGIN; $LOGIN"),
     ("$LOGIN=kept.toml use=kept", "kept; kept; kept; "),
+    ("$LOGIN=kept.toml $SECURITY_DIR use=kept", "kept; kept; kept; $SECURITY_DIR"),
     ("$BROKERS use=kept", "$BROKERS; kept; kept; kept"),
     ("$BROKERS $LOGIN use=old", "$BROKERS; $LOGIN; $LOGIN; old $LOGIN"),
     ("$SECURITY_DIR use=kept", "kept; $SECURITY_DIR; -; "),
@@ -74,8 +75,14 @@ fn short(source: &Source) -> String {
 #[test]
 fn addresses_trust_and_login_are_resolved_together() {
     for (settings, expected) in TABLE {
-        let Choice { addresses, trust, login, others, .. } = resolved(settings).unwrap();
-        let others: Vec<_> = others.iter().map(|other| short(&other.source)).collect();
+        let Choice { addresses, trust, login, others, unused_dir, .. } =
+            resolved(settings).unwrap();
+        let others: Vec<_> = others
+            .iter()
+            .map(|other| &other.source)
+            .chain(unused_dir.iter().map(|dir| &dir.source))
+            .map(short)
+            .collect();
         let sources = [addresses.source, trust.source, login.unwrap_or_default().source];
         let found = format!("{}; {}", sources.map(|it| short(&it)).join("; "), others.join(" "));
         assert_eq!(found, *expected, "{settings}");
