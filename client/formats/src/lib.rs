@@ -3,6 +3,7 @@
 pub mod confluent;
 pub mod consent;
 pub mod csv;
+pub mod dependents;
 pub mod durations;
 pub mod json;
 pub mod listing;

@@ -135,3 +135,25 @@ fn a_fail_back_waits_for_the_promotion_and_lists_what_differs() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn the_confirmation_of_a_deletion_names_what_uses_the_topic() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        old.done(&["topic", "create", "orders", "unused"]);
+        produce(&old, "orders", 0..10);
+        old.done(&["consume", "orders", "--group", "billing", "-n", "5"]);
+        old.done(&["group", "alter", "mailer", "--dead-letters", "dead"]);
+        old.done(&["consume", "orders", "--queue", "mailer", "-n", "5"]);
+        let uses =
+            ["orders is read by 2 groups: `billing`, `mailer`", "dead takes the dead letters"];
+        old.run(&["topic", "delete", "orders", "dead"]).exits(4).says(&uses);
+        old.done(&["topic", "delete", "orders", "dead", "--dry-run"]).says(&uses);
+        old.done(&["topic", "delete", "unused", "--dry-run"]).says_nothing();
+
+        new.done(&["mirror", "start", "east", "--topics", "orders"]);
+        eventually("the copy", || Ok(status(&new)["topics"][0]["name"] == "orders"))?;
+        new.run(&["topic", "delete", "orders"]).exits(4).says(&["a copy that mirror `east`"]);
+        Ok(())
+    })
+}

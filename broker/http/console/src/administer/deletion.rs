@@ -4,7 +4,7 @@ use axum::{body::Bytes, extract::Query};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidemark_client::{AdminError, OffsetSpec};
-use tidemark_formats::topic_changes::late_backup;
+use tidemark_formats::{dependents::Dependents, topic_changes::late_backup};
 use tidemark_gateway::describe::known_offsets;
 
 use super::Loaded;
@@ -29,7 +29,8 @@ pub(crate) async fn loss(session: Session, Query(topic): Query<Loaded>) -> Outco
     let starts = known_offsets(&admin, &topic, OffsetSpec::Earliest).await?;
     let ends = known_offsets(&admin, &topic, OffsetSpec::Latest).await?;
     let counts = starts.into_iter().zip(ends).map(|(start, end)| Some(end?.saturating_sub(start?)));
-    let warnings = late_backup(&admin, &topic).await.into_iter().collect();
+    let mut warnings = Dependents::look_up(&admin).await.warnings(&topic).await;
+    warnings.extend(late_backup(&admin, &topic).await);
     respond(&Loss { partitions: topic.partitions.len(), records: counts.sum(), warnings })
 }
 

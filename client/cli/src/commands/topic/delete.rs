@@ -1,9 +1,11 @@
 //! `tidemark topic delete`: delete topics with all their records.
 
 use clap::Args;
+use futures_util::future::join_all;
 use serde::Serialize;
-use tidemark_formats::topic_changes::late_backup;
-use tidemark_protocol::TopicId;
+use tidemark_client::Admin;
+use tidemark_formats::{dependents::Dependents, topic_changes::late_backup};
+use tidemark_protocol::{TopicId, messages::TopicMetadata};
 
 use super::Described;
 use crate::{
@@ -17,9 +19,13 @@ use crate::{
     session::Session,
 };
 
+/// Most topics whose groups are looked up concurrently.
+const LOOKUPS_MAX: usize = 32;
+
 /// Permanently delete topics and all their records
 ///
-/// Shows what will be deleted and asks for confirmation. Without a terminal, --yes is required.
+/// Shows what will be deleted, and which groups, queues and mirrors use it, and asks for confirmation.
+/// Without a terminal, --yes is required.
 ///
 /// A cluster with a bucket keeps their backup for `bucket_keep_deleted`; see `tidemark topic restore`.
 /// The command warns if that backup is behind.
@@ -127,7 +133,7 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     } else {
         pattern::expand(&admin, &args.names).await?
     };
-    let mut errors = Vec::new();
+    let (mut errors, mut found) = (Vec::new(), Vec::new());
     let mut report = Deleted { dry_run: args.consent.dry_run, topics: Vec::new() };
     for name in &names {
         match super::described(&admin, name).await {
@@ -136,6 +142,7 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
                     output::note(format_args!("warning: {warning}"));
                 }
                 report.topics.push(DeletedTopic::new(&topic));
+                found.push(topic.description.topic);
             }
             Err(error) if args.if_exists && error.exit == Exit::NotFound => {}
             Err(error) => errors.push(error),
@@ -144,11 +151,15 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     if report.topics.is_empty() {
         return super::conclude(0, &errors);
     }
-    if !args.consent.dry_run {
+    let warnings = if args.consent.yes { Vec::new() } else { dependents(&admin, &found).await };
+    if args.consent.dry_run {
+        warnings.iter().for_each(output::note);
+    } else {
         let losses = report.topics.iter().map(|topic| format!("  {}", topic.loss()));
         let question = Question::new(session, &admin, "Delete?")
             .after("This permanently deletes:")
-            .after_all(losses);
+            .after_all(losses)
+            .after_all(warnings);
         args.consent.obtain(&question)?;
         for topic in &mut report.topics {
             match admin.delete_topic(&topic.name, Some(topic.id)).await {
@@ -163,4 +174,13 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     session.output.print(&report)?;
     let done = report.topics.iter().filter(|topic| topic.deleted || report.dry_run).count();
     super::conclude(done, &errors)
+}
+
+async fn dependents(admin: &Admin, topics: &[TopicMetadata]) -> Vec<String> {
+    let (dependents, mut warnings) = (Dependents::look_up(admin).await, Vec::new());
+    for topics in topics.chunks(LOOKUPS_MAX) {
+        let found = join_all(topics.iter().map(|topic| dependents.warnings(topic))).await;
+        warnings.extend(found.iter().flatten().map(|warning| format!("warning: {warning}")));
+    }
+    warnings
 }
