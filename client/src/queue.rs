@@ -190,7 +190,8 @@ impl Queue {
     }
 
     /// Locks and returns up to `max_records` records. It waits at most about `max_wait` for the first,
-    /// and returns none if there is none by then.
+    /// and returns none if there is none by then. It stops waiting when it learns of deleted jobs: see
+    /// [`Self::take_deleted_jobs`].
     ///
     /// It waits up to 3 s for a broker that does not respond, and the next calls leave that one out.
     ///

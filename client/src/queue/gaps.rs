@@ -6,6 +6,7 @@ use std::{
 };
 
 use tidemark_protocol::{Offset, PartitionIndex, messages::QueueGap};
+use tokio::sync::watch;
 
 use super::Queue;
 
@@ -25,7 +26,12 @@ type ByPartition = BTreeMap<(Arc<str>, PartitionIndex), DeletedJobs>;
 
 /// What leaders have reported, and the application has not taken yet.
 #[derive(Debug, Default)]
-pub(super) struct Gaps(Mutex<ByPartition>);
+pub(super) struct Gaps {
+    by_partition: Mutex<ByPartition>,
+    /// Whether one has arrived since a call last returned. A leader reports a gap only once, so no call
+    /// waits meanwhile. Older gaps end no wait, because an application need not take them.
+    has_news: watch::Sender<bool>,
+}
 
 impl Gaps {
     pub(super) fn add(&self, topic: &Arc<str>, gap: QueueGap) {
@@ -37,10 +43,24 @@ impl Gaps {
         let records = records.saturating_add(gaps.get(&key).map_or(0, |earlier| earlier.records));
         let topic = Arc::clone(topic);
         gaps.insert(key, DeletedJobs { topic, partition, records, log_start_offset });
+        self.has_news.send_replace(true);
+    }
+
+    pub(super) fn has_news(&self) -> bool {
+        *self.has_news.borrow()
+    }
+
+    /// Returns once there is news, whichever fetch has brought it.
+    pub(super) async fn news(&self) {
+        drop(self.has_news.subscribe().wait_for(|has_news| *has_news).await);
+    }
+
+    pub(super) fn clear_news(&self) {
+        self.has_news.send_replace(false);
     }
 
     fn lock(&self) -> MutexGuard<'_, ByPartition> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_partition.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

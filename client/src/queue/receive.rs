@@ -203,7 +203,7 @@ impl Shared {
             Call { max_records, has_response: false, last_error: None, fetches: Vec::new() };
         let fetched = self.collect(&mut call, deadline).await;
         call.fetches.into_iter().for_each(|fetch| self.abandon(fetch));
-        fetched
+        fetched.inspect(|_| self.gaps.clear_news())
     }
 
     async fn collect(self: &Arc<Self>, call: &mut Call, deadline: Instant) -> Fetched {
@@ -231,15 +231,19 @@ impl Shared {
                     sleep_until(deadline.min(Instant::now() + PAUSE)).await;
                 }
             }
-            if Instant::now() >= deadline {
+            if self.gaps.has_news() || Instant::now() >= deadline {
                 return self.conclude(call).await;
             }
         }
     }
 
-    /// Waits for the fetches that are in flight at the deadline, unless their brokers are silent.
+    /// Waits for the fetches that are in flight at the deadline, unless their brokers are silent or there
+    /// is a gap to report.
     async fn conclude(&self, call: &mut Call) -> Fetched {
         loop {
+            if self.gaps.has_news() {
+                return Ok(Vec::new());
+            }
             let is_awaited = |fetch: &Fetch| {
                 fetch.has_response()
                     || fetch.began.elapsed() < SLOW_FETCH
@@ -326,7 +330,7 @@ impl Shared {
         request
     }
 
-    /// Waits until some leader may have records, or a fetch in flight brings some.
+    /// Waits until some leader may have records, a fetch in flight brings some, or any fetch brings a gap.
     async fn wait(&self, routes: &Routes, call: &mut Call, deadline: Instant) -> Fetched {
         while Instant::now() < deadline {
             let mut watches = FuturesUnordered::new();
@@ -349,6 +353,7 @@ impl Shared {
                         return Ok(batches);
                     }
                 }
+                () = self.gaps.news() => break,
                 Some(()) = watches.next() => break,
                 () = sleep_until(deadline) => break,
                 () = sleep_until(Instant::now() + pause) => {

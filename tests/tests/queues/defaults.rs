@@ -150,6 +150,7 @@ fn a_gap_outlasts_a_restart_and_deleted_jobs_are_not_counted() -> Result<()> {
         assert_eq!(described(&cli, "keeper")["records"]["kept"], 2);
         let asked = cli.run(&words("group seek keeper jobs --to end"));
         asked.says(&["forgets 2 kept jobs", "nothing was changed"]);
+        cli.run(&words("group delete keeper")).says(&["1 offset and 2 kept jobs"]);
         for group in ["mailer", "web"] {
             // This opens the queue, and waits until its changes are stored.
             cli.run(&["group", "skip", group, "jobs/0/1", "--yes"]);
@@ -173,6 +174,24 @@ fn a_gap_outlasts_a_restart_and_deleted_jobs_are_not_counted() -> Result<()> {
             json!([{"partition": 0, "records": 2, "log_start_offset": 3}])
         );
         assert_eq!(reply["jobs"][0]["record"]["value"], "3");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_long_poll_ends_at_a_gap() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&words("topic create jobs -p 1"));
+        cli.pipe(&["produce", "jobs"], b"0\n1\n2\n").exits(0);
+        cli.done(&words("consume jobs --queue web -n 1"));
+        cli.done(&words("topic trim jobs --before end --yes"));
+        let (address, began) = (cluster.addresses(1)?.listen, Instant::now());
+        let body = r#"{"topic": "jobs", "wait_ms": 30000}"#;
+        let reply = http::post_json(address, "/v1/queues/web/receive", body)?;
+        assert!(began.elapsed().as_secs() < 20, "the gateway has held the gap back");
+        let deleted = json!([{"partition": 0, "records": 2, "log_start_offset": 3}]);
+        assert_eq!(serde_json::from_str::<Value>(&reply.body)?["deleted"], deleted);
         Ok(())
     })
 }

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use serde::Serialize;
+use tidemark_client::Admin;
+use tidemark_protocol::quantity::counted;
 
 use crate::{
     confirm::{Consent, Question},
@@ -101,8 +103,10 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         return crate::commands::topic::conclude(0, &errors);
     }
     if !args.consent.dry_run {
-        let losses =
-            report.groups.iter().map(|it| format!("  {}: {} offsets", it.name, it.offsets));
+        let mut losses = Vec::new();
+        for group in &report.groups {
+            losses.push(loss(&admin, group).await);
+        }
         let question = Question::new(session, &admin, "Delete?")
             .after("This permanently deletes:")
             .after_all(losses);
@@ -120,4 +124,14 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     session.output.print(&report)?;
     let done = report.groups.iter().filter(|group| group.deleted || report.dry_run).count();
     crate::commands::topic::conclude(done, &errors)
+}
+
+/// What is deleted with a group. A consumer group has no queue to describe.
+async fn loss(admin: &Admin, group: &DeletedGroup) -> String {
+    let line = format!("  {}: {}", group.name, counted(group.offsets as u64, "offset"));
+    let Ok(queue) = admin.describe_queue(&group.name).await else { return line };
+    match queue.partitions.iter().map(|one| one.records.kept).sum::<u64>() {
+        0 => line,
+        kept => format!("{line} and {}", counted(kept, "kept job")),
+    }
 }

@@ -101,6 +101,8 @@ pub(super) async fn run(
     // This kills the commands that still run.
     drop(work);
     member.leave().await;
+    // Those of requests that were cut short.
+    worker.report_gaps();
     worker.conclude(outcome?)
 }
 
@@ -168,7 +170,10 @@ impl<'a> Worker<'a> {
             self.pace.wait(before).await;
             // A last request finds a gap that has drained the queue since the one before.
             let wait = if is_drained { Duration::ZERO } else { POLL_WAIT };
-            let records = match self.queue.receive(wanted, wait).await {
+            let received = self.queue.receive(wanted, wait).await;
+            let missed_before = self.missed.get();
+            self.report_gaps();
+            let records = match received {
                 Err(error) if error.is_retriable() => {
                     if !std::mem::replace(&mut has_warned, true) {
                         output::note(format_args!("waiting: {error}"));
@@ -177,7 +182,6 @@ impl<'a> Worker<'a> {
                 }
                 received => received?,
             };
-            self.report_gaps();
             self.taken.set(self.taken.get() - u64::from(wanted) + records.len() as u64);
             if self.is_stopping.get() {
                 // If this fails, their locks expire.
@@ -188,7 +192,8 @@ impl<'a> Worker<'a> {
             if !records.is_empty() {
                 return Ok(Some(records));
             }
-            if is_drained {
+            // A gap cuts a request short, and a slower leader may have another.
+            if is_drained && self.missed.get() == missed_before {
                 return Ok(None);
             }
             if self.args.exit_at_end {
