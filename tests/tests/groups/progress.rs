@@ -112,6 +112,49 @@ fn records_in_the_buffer_of_a_socket_are_delivered_again() -> Result<()> {
     })
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_reader_that_shuts_down_its_socket_ends_the_command() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "jobs", "0\n");
+        for (mode, group) in [("--group", "members"), ("--queue", "workers")] {
+            // The command waits for its reader first, and then for more records.
+            for (length, left) in [(1, "0\n"), (2, "")] {
+                let group = format!("{group}{length}");
+                let (child, mut reader) = consume_into_socket(&cli, &["jobs", mode, &group])?;
+                reader.read_exact(&mut [0; 2][..length])?;
+                reader.shutdown(std::net::Shutdown::Read)?;
+                assert_eq!(child.wait_with_output()?.status.code(), Some(1), "{group}");
+                assert_eq!(cli.done(&["consume", "jobs", mode, &group, "-e"]).text(), left);
+            }
+        }
+        Ok(())
+    })
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_unwritable_standard_output_consumes_nothing() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "jobs", "0\n");
+        for reader in ["--group members", "--queue workers"] {
+            for redirection in [">&-", "1< /dev/null"] {
+                let rest = format!("jobs {reader} -e {redirection}");
+                let (code, said) = consume_in_shell(cluster, dir.path(), &rest)?;
+                ensure!(code == Some(1) && said.contains("not open for writing"), "{rest}: {said}");
+            }
+            let rest = format!("jobs {reader} -e 1<> read");
+            assert_eq!(consume_in_shell(cluster, dir.path(), &rest)?.0, Some(0));
+            assert_eq!(fs::read_to_string(dir.path().join("read"))?, "0\n");
+            fs::remove_file(dir.path().join("read"))?;
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn following_an_idle_topic_ends_when_its_socket_is_closed() -> Result<()> {
     cluster::with(config(1), |cluster| {

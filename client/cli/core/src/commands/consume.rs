@@ -46,7 +46,7 @@ use filter::{Filter, FilterArgs};
 use last::LAST_MAX;
 use omissions::Stall;
 use print::{Printed, Printer};
-pub use reader::closed as reader_closed;
+pub use reader::{check_stdout, closed as reader_closed};
 use rows::Rows;
 pub use slices::extents;
 pub(crate) use slices::{Ends, Slices};

@@ -22,6 +22,7 @@ use super::transfer::{
     source::Source,
 };
 use crate::{
+    commands::consume,
     exit::{CliError, Exit},
     format::{output, progress::Progress},
     session::{self, Session},
@@ -100,6 +101,7 @@ impl OpenExport {
     fn open(args: &ExportArgs, title: Title, origin: &str) -> Result<Self, CliError> {
         let unwritable = |error: io::Error| args.unwritable(&error);
         if args.is_stdout() {
+            consume::check_stdout().map_err(unwritable)?;
             begin(Box::new(io::stdout()), title).map_err(unwritable)
         } else if args.resumes() {
             resume(&args.file, &title, origin)

@@ -20,6 +20,7 @@ use tidemark_protocol::{
 use super::{
     decode::{Decoding, Shown},
     filter::Filter,
+    reader,
     rows::Rows,
     slices::Slice,
 };
@@ -63,7 +64,7 @@ pub(super) struct Printer {
     buffer: Vec<u8>,
     terminal: bool,
     reader_has_closed: bool,
-    /// A failed write. It has lost records, so no later flush may succeed.
+    /// Why records are lost on their way out. No later flush may succeed.
     failure: Option<CliError>,
     records: u64,
     bytes: u64,
@@ -85,7 +86,7 @@ impl Printer {
             decoding: None,
             buffer: Vec::with_capacity(BUFFER_BYTES),
             reader_has_closed: false,
-            failure: None,
+            failure: reader::check_stdout().err().map(|error| unwritable(&error)),
             records: 0,
             bytes: 0,
         }
@@ -278,13 +279,14 @@ impl Printer {
             Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => {
                 self.reader_has_closed = true;
             }
-            Err(error) => {
-                let message = format!("cannot write to standard output: {error}");
-                self.failure = Some(CliError::error(message));
-            }
+            Err(error) => self.failure = Some(unwritable(&error)),
             Ok(()) => {}
         }
     }
+}
+
+fn unwritable(error: &io::Error) -> CliError {
+    CliError::error(format!("cannot write to standard output: {error}"))
 }
 
 fn contents(record: ConsumedRecord) -> Record {

@@ -13,7 +13,7 @@ use std::{
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    fs::{FileType, fstat},
+    fs::{FileType, OFlags, fcntl_getfl, fstat},
     io::Errno,
 };
 use tokio::{io::Interest, net::unix::pipe};
@@ -89,6 +89,16 @@ fn wait_for_pipe(deadline: Instant) -> io::Result<Written> {
     }
 }
 
+/// Fails if standard output is not open for writing. [`io::Stdout`] reports such writes as successful.
+pub fn check_stdout() -> io::Result<()> {
+    let is_writable = fcntl_getfl(io::stdout())?.intersects(OFlags::WRONLY | OFlags::RDWR);
+    if is_writable && !platform::was_stdout_closed() {
+        Ok(())
+    } else {
+        Err(io::Error::other("it is not open for writing"))
+    }
+}
+
 /// Returns when the other end of the pipe or socket on standard output is closed. Never returns if
 /// standard output is a file.
 ///
@@ -106,7 +116,13 @@ pub async fn closed() {
                 return;
             }
             // Forgets the readiness, so that the next turn waits for a change.
-            let _blocked = watched.try_io(|| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+            let shut_down = watched.try_io(|| {
+                let is_shut_down = platform::is_shut_down(watched.as_fd());
+                if is_shut_down { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+            });
+            if shut_down.is_ok() {
+                return;
+            }
         }
     }
     std::future::pending::<()>().await;
@@ -121,5 +137,5 @@ pub(super) fn closed_error() -> CliError {
     CliError::error(
         "the pipe on standard output was closed; the group keeps the records that were not read from it",
     )
-    .with_hint("to take a fixed number of records, use -n instead of `| head`")
+    .with_hint("to take a fixed number of records, use -n instead of `| head`, and read to the end")
 }

@@ -5,16 +5,18 @@ use std::{
     io,
     mem::MaybeUninit,
     os::{
-        fd::{BorrowedFd, OwnedFd},
+        fd::{AsFd as _, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
+    sync::atomic::{AtomicBool, Ordering},
     time::Instant,
 };
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, epoll, poll},
-    io::{Errno, ioctl_fionread, retry_on_intr},
+    io::{Errno, fcntl_getfd, ioctl_fionread, retry_on_intr},
     ioctl::{Getter, Opcode, ioctl},
+    net::{SendFlags, SocketType, send, sockopt::socket_type},
     param::page_size,
     pipe::fcntl_setpipe_size,
 };
@@ -23,6 +25,31 @@ use super::Written;
 
 /// The value on x86-64 and ARM.
 const SIOCOUTQ: Opcode = 0x5411;
+
+static WAS_STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Before `main`, the runtime replaces a closed standard output with `/dev/null`, which then looks like one
+/// that the user has chosen. This runs earlier.
+// SAFETY: the section holds pointers to C functions, and this one needs nothing that the runtime sets up.
+#[expect(unsafe_code, reason = "nothing else runs before the runtime starts")]
+#[unsafe(link_section = ".init_array")]
+#[used]
+static INSPECT_STDOUT: extern "C" fn() = inspect_stdout;
+
+extern "C" fn inspect_stdout() {
+    WAS_STDOUT_CLOSED.store(fcntl_getfd(io::stdout()).is_err(), Ordering::Relaxed);
+}
+
+pub(super) fn was_stdout_closed() -> bool {
+    WAS_STDOUT_CLOSED.load(Ordering::Relaxed)
+}
+
+/// Whether the reader of a stream socket has shut down its receiving side. That wakes `epoll`, but only a
+/// write shows it. An empty one sends nothing on a stream.
+pub(super) fn is_shut_down(socket: BorrowedFd<'_>) -> bool {
+    socket_type(socket) == Ok(SocketType::STREAM)
+        && send(socket, &[], SendFlags::DONTWAIT | SendFlags::NOSIGNAL) == Err(Errno::PIPE)
+}
 
 pub(super) fn is_empty(pipe: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(ioctl_fionread(pipe)? == 0)
@@ -60,13 +87,17 @@ impl Socket {
         loop {
             // A close frees the unread buffers too, but only after it has set the hang-up. So they were
             // read if there is no hang-up after they are gone. The `ECONNRESET` of a close with unread
-            // bytes cannot replace that test: any process that shares the socket can clear it.
+            // bytes cannot replace that test: a read by any process that shares the socket clears it.
+            let is_shut_down = is_shut_down(self.stream.as_fd());
             let is_empty = self.is_empty()?;
             if self.has_hung_up()? {
                 return Ok(Written::Abandoned);
             }
             if is_empty {
                 return Ok(Written::Taken);
+            }
+            if is_shut_down {
+                return Ok(Written::Abandoned);
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {

@@ -14,6 +14,16 @@ pub(super) fn make_writable_mean_empty(_pipe: BorrowedFd<'_>) -> bool {
     false
 }
 
+/// Unknown: the runtime has replaced a closed standard output with `/dev/null`.
+pub(super) fn was_stdout_closed() -> bool {
+    false
+}
+
+/// Unknown until the next write.
+pub(super) fn is_shut_down(_socket: BorrowedFd<'_>) -> bool {
+    false
+}
+
 /// No socket can be watched: written bytes go straight to the buffer of its other end.
 #[derive(Debug)]
 pub(in super::super) enum Socket {}
