@@ -274,3 +274,22 @@ fn a_copy_fits_the_size_limits_of_its_source() -> Result<()> {
     assert_eq!(retention_bytes("larger"), Some("unlimited".into()));
     Ok(())
 }
+
+#[test]
+fn a_chosen_retention_does_not_empty_a_copy() -> Result<()> {
+    let Bench { cli, .. } = &bench()?;
+    cli.done(&["topic", "create", "t", "--set", "retention_ms=unlimited"]);
+    let old = br#"{"value":"old","timestamp_ms":1700000000000}"#;
+    cli.pipe(&["produce", "t", "--json"], old).exits(0);
+    for (copy, setting, limit) in [
+        ("aged", "retention_ms=1d", "1d"),
+        ("dotted", "retention.ms=86400000", "1d"),
+        ("small", "retention_bytes=1", "1 B"),
+    ] {
+        let note =
+            format!("retention of {limit} would delete some records, so {copy} has unlimited");
+        cli.done(&["topic", "copy", "t", copy, "--set", setting]).says(&[&note]);
+    }
+    cli.run(&["topic", "copy", "t", "aged"]).exits(4).says(&["a finished copy cannot be updated"]);
+    Ok(())
+}

@@ -88,7 +88,7 @@ pub(in crate::commands::topic) struct Filler {
     is_new: bool,
     saved: Instant,
     unsaved_bytes: u64,
-    /// Of the records of all runs. The origin's retention might delete them at once.
+    /// Of the records of all runs. The topic's retention might delete them at once.
     oldest_ms: Option<TimestampMs>,
     pub(in crate::commands::topic) records: u64,
     pub(in crate::commands::topic) bytes: u64,
@@ -202,9 +202,9 @@ impl Filler {
         let taken = || {
             CliError::new(
                 Exit::Conflict,
-                format!("topic `{topic}` already exists and is not a copy of this source"),
+                format!("topic `{topic}` already exists and is not an unfinished copy of this source"),
             )
-            .with_hint("choose another name, or delete that topic first")
+            .with_hint("a finished copy cannot be updated; choose another name, or delete that topic first")
         };
         if known.partitions.len() != count {
             return Err(taken());
@@ -415,26 +415,23 @@ impl Filler {
         self.save().await?;
         let described = self.admin.describe_topic(&self.plan.topic).await?;
         let mut set = self.plan.settings.clone();
-        set.retain(|name, _| is_postponed(name));
-        set.extend(self.plan.chosen.clone());
+        let chosen = &self.plan.chosen;
+        set.retain(|name, _| is_postponed(name) && !chosen.keys().any(|it| is_same(it, name)));
+        set.extend(chosen.clone());
         let mut unset: Vec<String> = UNLIMITED.map(str::to_owned).into();
-        unset.retain(|name| !set.contains_key(name));
-        // What the topic would have with these settings.
+        unset.retain(|name| !set.keys().any(|it| is_same(it, name)));
+        // What the topic would have with these settings. The broker resolves units and Kafka's names.
+        let preview = TopicChanges { set: set.clone(), unset: unset.clone(), validate_only: true };
+        let mut resolved = self.admin.alter_topic(&self.plan.topic, preview).await?.settings;
         let mut settings = described.settings;
         for it in &mut settings {
-            if let Some(value) = set.get(&it.name) {
-                it.value.clone_from(value);
-            } else if unset.contains(&it.name) {
-                it.value.clone_from(&it.default);
-            }
+            it.value = resolved.remove(&it.name).unwrap_or_else(|| it.default.clone());
         }
         let exceeded = [self.exceeded_age(&settings), self.exceeded_size(&settings).await?];
         for (name, excess) in UNLIMITED.into_iter().zip(exceeded) {
-            let Some(excess) = excess.filter(|_| !self.plan.chosen.contains_key(name)) else {
-                continue;
-            };
+            let Some(excess) = excess else { continue };
             let topic = &self.plan.topic;
-            set.remove(name);
+            set.retain(|it, _| !is_same(it, name));
             unset.retain(|it| it != name);
             output::note(format_args!(
                 "note: {excess}, so {topic} has unlimited retention\n  hint: `tidemark topic alter \
@@ -452,7 +449,7 @@ impl Filler {
         let age_ms = u128::try_from(session::now_ms().saturating_sub(self.oldest_ms?)).ok()?;
         let limit = quantity::period(retention);
         (age_ms > retention.as_millis())
-            .then(|| format!("some records are older than the source's retention of {limit}"))
+            .then(|| format!("a retention of {limit} would delete some records"))
     }
 
     /// The same for `retention_bytes`. A copy can be larger than its source, because it has other
@@ -467,7 +464,7 @@ impl Filler {
         for log in self.admin.describe_replicas(&partitions).await? {
             if log?.size_bytes > limit {
                 let limit = quantity::bytes(limit);
-                return Ok(Some(format!("some records exceed the source's retention of {limit}")));
+                return Ok(Some(format!("a retention of {limit} would delete some records")));
             }
         }
         Ok(None)
@@ -495,6 +492,11 @@ fn new_topic(plan: &Plan) -> NewTopic {
     topic.replication_factor = plan.replication_factor;
     topic.settings = settings;
     topic
+}
+
+/// Whether two names mean one setting. Kafka's have dots.
+fn is_same(one: &str, other: &str) -> bool {
+    one.replace('.', "_") == other.replace('.', "_")
 }
 
 pub(super) fn is_postponed(setting: &str) -> bool {
