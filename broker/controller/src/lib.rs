@@ -81,5 +81,7 @@ pub use recovery::{Survival, is_recovery_between};
 pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
 pub use tiering::ChangeTiering;
-pub use topic_defaults::{ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings};
+pub use topic_defaults::{
+    ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, PinnedSettings,
+};
 pub use upgrade::{Countdown, RaiseLevel, UPGRADE_DELAY, UpgradeSchedule};

@@ -6,6 +6,8 @@
 mod positional;
 mod pseudo_topic;
 
+use std::collections::BTreeSet;
+
 use tidemark_protocol::{
     is_internal_topic,
     messagepack::{self, MessageError},
@@ -88,14 +90,16 @@ pub(crate) fn given_after_change(
 
 /// Release 0.1.0 did not record whether an owner had set `min_insync_replicas`. A value above the
 /// majority counts as set, so it becomes the topic's own before a default in `next` would replace it.
+/// So does one that the override of a dormant value would change.
 pub(crate) fn raised_minimums(image: &Image, next: &TopicDefaults) -> Vec<Record> {
     let name = MIN_INSYNC_REPLICAS;
     if image.topic_defaults.get(name).is_some() || next.get(name).is_none() {
         return Vec::new();
     }
+    let kept: BTreeSet<_> = image.minimums_to_keep(next).iter().map(|topic| topic.id).collect();
     let raised = image.topics().filter(|topic| {
         let majority = settings::min_insync_replicas_for(topic.replication_factor().into());
-        usize::from(topic.config.min_insync_replicas) > majority
+        (usize::from(topic.config.min_insync_replicas) > majority || kept.contains(&topic.id))
             && !topic.given.contains_key(name)
             && !is_internal_topic(&topic.name)
     });

@@ -6,6 +6,7 @@
 
 mod configured;
 mod decide;
+mod dormant;
 mod risk;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,7 @@ use tidemark_protocol::{
     messages::{SettingValue, TopicSettings},
 };
 
-pub use self::{decide::ChangeTopicDefaults, risk::DataRisk};
+pub use self::{decide::ChangeTopicDefaults, dormant::PinnedSettings, risk::DataRisk};
 use crate::{
     image::{Image, Topic, topic_defaults::TopicDefaults},
     mirror::is_mirrored_setting,

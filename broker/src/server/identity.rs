@@ -1,6 +1,6 @@
 //! The cluster that the data directory belongs to: read from it, or determined at the first start.
 
-use std::{io, process, sync::Arc};
+use std::{fs, io, path::Path, process, sync::Arc};
 
 use tidemark_cluster::controller::voter;
 use tidemark_controller::{AccessChange, RaftQuorum, Record};
@@ -11,8 +11,8 @@ use tidemark_runtime::{
     health::Health,
     tasks::Shutdown,
 };
-use tidemark_security::tls::Tls;
-use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir};
+use tidemark_security::tls::{Tls, UNSECURED_FILE};
+use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir, OpenError};
 use tokio::net::TcpListener;
 
 use super::ServerError;
@@ -21,18 +21,37 @@ use crate::server::{
     new_cluster,
 };
 
+const HOLDER_FILE: &str = "LOCK.holder";
+
 /// A locked directory, which may not belong to a cluster yet.
 pub(super) struct Claimed {
     dir: LockedDataDir<Disk>,
     identity: DataDirIdentity,
 }
 
+/// Takes the lock, which every process does that uses the directory.
+///
+/// Release 0.5.0 does not maintain the file `unsecured`, so the file says nothing once that release has run. It
+/// describes itself as the holder with only its process id, and later releases add to that.
+pub(super) fn take_lock(disk: Disk, root: &Path) -> Result<LockedDataDir<Disk>, OpenError> {
+    let is_old = |holder: String| {
+        holder.trim().strip_prefix("process ").is_some_and(|id| id.parse::<u32>().is_ok())
+    };
+    // The lock replaces the holder, so this comes first.
+    if fs::read_to_string(root.join(HOLDER_FILE)).is_ok_and(is_old)
+        && let Err(error) = fs::remove_file(root.join(UNSECURED_FILE))
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot remove the outdated file `{UNSECURED_FILE}`");
+    }
+    LockedDataDir::lock(disk, root, &format!("process {} of tidemarkd", process::id()))
+}
+
 /// Locks the directory for this process.
 pub(super) async fn lock(disk: Disk, config: &NodeConfig) -> Result<Claimed, ServerError> {
     let (root, node_id) = (config.data_dir.clone(), config.node_id);
     let lock = move || {
-        let holder = format!("process {}", process::id());
-        let dir = LockedDataDir::lock(disk, &root, &holder)?;
+        let dir = take_lock(disk, &root)?;
         new_cluster::refuse_unfinished(&dir)?;
         new_cluster::record_start(&dir)?;
         let identity = dir.claim(DataDirIdentity {

@@ -1,7 +1,7 @@
 //! The offline commands `tidemarkd --recover-quorum` and `--rejoin`. See
 //! `docs/operations/problems/controllers-lost.md`.
 
-use std::{fmt::Write as _, process, sync::Arc, time::Duration};
+use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
@@ -21,7 +21,7 @@ use tidemark_security::tls::Tls;
 use tidemark_storage::{DataDirIdentity, LockedDataDir};
 use tokio::sync::watch;
 
-use super::{ServerError, new_cluster};
+use super::{ServerError, identity, new_cluster};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most partitions that one line of the report lists.
@@ -40,7 +40,7 @@ pub(super) fn lock_stopped(config: &NodeConfig) -> anyhow::Result<LockedDataDir<
     if !["format", "topics"].iter().any(|name| root.join(name).exists()) {
         bail!("{} is not a data directory; pass this node's settings", root.display());
     }
-    LockedDataDir::lock(Disk::default(), root, &format!("process {}", process::id()))
+    identity::take_lock(Disk::default(), root)
         .context("cannot lock the data directory; stop the node first")
 }
 

@@ -130,6 +130,31 @@ fn health_judges_records_by_their_real_location() -> Result<()> {
 }
 
 #[test]
+fn health_follows_links_to_a_topic_and_to_a_partition() -> Result<()> {
+    for linked in ["topics/salaries", "topics/salaries/0"] {
+        let dir = open_directory()?;
+        let [data, volume] = ["data", "volume"].map(|name| dir.path().join(name));
+        let config = BrokerConfig::new(&data)?;
+        let broker = config.start()?;
+        let cli = Cli::new(&broker);
+        cli.done(&["topic", "create", "salaries", "-p", "1"]);
+        cli.done(&["produce", "salaries", "--value", "100"]);
+        broker.stop()?;
+        fs::rename(data.join(linked), &volume)?;
+        symlink(&volume, data.join(linked))?;
+        for path in tree(&volume)? {
+            set_mode(&path, if path.is_dir() { 0o755 } else { 0o644 })?;
+        }
+        let broker = config.start()?;
+        let cure =
+            format!("records in it; run `chmod o= {}`", fs::canonicalize(&volume)?.display());
+        await_health(&cli, false, &cure)?;
+        broker.stop()?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_readable_password_stops_only_new_mirrors() -> Result<()> {
     let dir = open_directory()?;
     let east = BrokerConfig::new(&dir.path().join("east"))?.start()?;

@@ -75,8 +75,8 @@ fn a_cluster_with_topics_needs_a_choice() -> Result<()> {
 fn a_transition_that_nobody_chose_starts_but_fails_health() -> Result<()> {
     let dir = tempfile::tempdir()?;
     run_unsecured(&dir, &["salaries"])?;
-    // Release 0.5.0 did not write this file.
-    fs::remove_file(dir.path().join("data/unsecured"))?;
+    // Release 0.5.0 has run since, perhaps with `security_dir`. It leaves the file `unsecured` as it is.
+    fs::write(dir.path().join("data/LOCK.holder"), "process 7\n")?;
     let broker = config(&dir)?.start()?;
     Cli::new(&broker).done(&["produce", "salaries", "--value", "100"]);
     let admin = administrator(&broker, &dir);

@@ -89,7 +89,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             // Messages from older controllers are dropped, so the majority that has made this one
             // active supports the level.
             let mut records = image.decide_raise(FeatureLevel::MINIMUM);
-            records.extend(image.defaults_of_raise(self.leader?).map(Record::TopicDefaultsChanged));
+            records.extend(image.defaults_of_raise().map(Record::TopicDefaultsChanged));
             return Some(records);
         }
         let next_level = self.levels.supported;

@@ -10,19 +10,19 @@ const SPAN_MS_MAX: u64 = 36_500 * 24 * 60 * 60 * 1000;
 const INT_MAX: u64 = i32::MAX as u64;
 const LONG_MAX: u64 = i64::MAX as u64;
 /// No bound in practice, as Kafka writes it.
-pub(super) const LONGEST: &str = "9223372036854775807";
+pub(crate) const LONGEST: &str = "9223372036854775807";
 
 /// The only setting whose default depends on the number of replicas.
 pub const MIN_INSYNC_REPLICAS: &str = "min_insync_replicas";
 pub const LEADER_RACKS: &str = "leader_racks";
 pub(super) const SEGMENT_BYTES: &str = "segment_bytes";
-pub(super) const MAX_BATCH_BYTES: &str = "max_batch_bytes";
+pub(crate) const MAX_BATCH_BYTES: &str = "max_batch_bytes";
 pub(super) const CLEANUP_POLICY: &str = "cleanup_policy";
 pub(super) const RETENTION_MS: &str = "retention_ms";
 pub(super) const RETENTION_BYTES: &str = "retention_bytes";
-pub(super) const TIMESTAMP_TYPE: &str = "message_timestamp_type";
-pub(super) const TIMESTAMP_BEFORE_MAX_MS: &str = "message_timestamp_before_max_ms";
-pub(super) const TIMESTAMP_AFTER_MAX_MS: &str = "message_timestamp_after_max_ms";
+pub(crate) const TIMESTAMP_TYPE: &str = "message_timestamp_type";
+pub(crate) const TIMESTAMP_BEFORE_MAX_MS: &str = "message_timestamp_before_max_ms";
+pub(crate) const TIMESTAMP_AFTER_MAX_MS: &str = "message_timestamp_after_max_ms";
 /// Kafka's former name for the two before.
 pub(super) const TIMESTAMP_DIFFERENCE_MAX_MS: &str = "message.timestamp.difference.max.ms";
 pub(super) const MAX_COMPACTION_LAG_MS: &str = "max_compaction_lag_ms";
@@ -33,7 +33,7 @@ pub(super) const REMOTE_STORAGE: &str = "remote.storage.enable";
 pub(super) const LOCAL_RETENTION_MS: &str = "local.retention.ms";
 pub(super) const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 /// A value of [`TIMESTAMP_TYPE`].
-pub(super) const LOG_APPEND_TIME: &str = "LogAppendTime";
+pub(crate) const LOG_APPEND_TIME: &str = "LogAppendTime";
 
 /// One topic setting: its names, its documentation and the values that it takes.
 #[derive(Clone, Copy, Debug)]

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{BrokerId, messages::TopicSettings};
 
-use super::DataRisk;
+use super::{DataRisk, dormant::restricts_more};
 use crate::{
     image::{Image, topic_defaults::TopicDefaults},
-    settings::{self, TopicConfig},
+    settings::{self, MIN_INSYNC_REPLICAS, TopicConfig},
 };
 
 /// Most brokers that a warning lists for one value.
@@ -52,7 +52,8 @@ impl TopicDefaults {
     fn is_retained(&self, name: &str) -> bool {
         let [configured, copied] =
             [&self.configured, &self.copied].map(|it| it.get(name).map(String::as_str));
-        deletes_more(name, configured, copied)
+        let is_withheld = self.override_of(name).is_some_and(|it| Some(it) != configured);
+        !is_withheld && deletes_more(name, configured, copied)
     }
 
     /// One sentence for each value of a setting that an override withholds.
@@ -64,15 +65,20 @@ impl TopicDefaults {
             } else {
                 format!("--set {name}={value}")
             };
+            let harm = if deletes_more(name, Some(current), Some(value)) {
+                "delete records"
+            } else {
+                "refuse or change writes"
+            };
             format!(
                 "{name}={value} in `topic_defaults` of brokers {:?} is withheld, because it can \
-                 delete records, and {current} stays in effect; correct it there, or confirm it with \
+                 {harm}, and {current} stays in effect; correct it there, or confirm it with \
                  `tidemark cluster defaults {confirmation}`, which lists the topics first",
                 first_named(brokers)
             )
         };
         let values = votes.iter().filter_map(|(value, brokers)| Some(((*value)?, brokers)));
-        let withheld = values.filter(|(value, _)| deletes_more(name, Some(current), Some(value)));
+        let withheld = values.filter(|(value, _)| is_worse(name, Some(current), Some(value)));
         withheld.map(|(value, brokers)| warning(value, brokers)).collect()
     }
 
@@ -92,7 +98,11 @@ impl TopicDefaults {
                 "the brokers' `topic_defaults` differ in {name} ({votes}), {outcome}"
             ));
         }
-        let differ_in_risk = |a, b| deletes_more(name, a, b) || deletes_more(name, b, a);
+        let differ_in_risk = |a: Option<&str>, b: Option<&str>| {
+            is_worse(name, a, b)
+                || deletes_more(name, b, a)
+                || name == MIN_INSYNC_REPLICAS && a != b
+        };
         match *votes.keys().next()? {
             Some(value) if is_dynamic && differ_in_risk(Some(current), Some(value.as_str())) => {
                 Some(format!(
@@ -161,6 +171,11 @@ pub(super) fn deletes_more(name: &str, before: Option<&str>, after: Option<&str>
         TopicConfig::new(&settings::understood(&given), &given).expect("stored values are valid")
     };
     before != after && !DataRisk::between(&config(before), &config(after)).is_empty()
+}
+
+/// Whether a change of a default deletes or restricts more.
+pub(super) fn is_worse(name: &str, before: Option<&str>, after: Option<&str>) -> bool {
+    deletes_more(name, before, after) || restricts_more(name, before, after)
 }
 
 fn describe_vote(value: Option<&String>, brokers: &[BrokerId]) -> String {

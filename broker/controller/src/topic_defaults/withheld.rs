@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! 1. An override is stored no later than the first broker's value that needs it. While a controller of
-//!    0.5.0 may be active, a broker stores it before it publishes. A controller that is no broker cannot count
-//!    on one during the raise, and stores the overrides with it.
+//!    0.5.0 may be active, a broker stores it before it publishes. The raise from a level at which the files had
+//!    no effect stores the overrides in its own entry, because every node may be rolled back after it.
 //! 2. An override ends once no broker's value deletes more, so it never shortens a retention that the operator
 //!    has corrected.
 //! 3. The withheld value does not become the configured one, so the removal of an override confirms nothing.
@@ -17,17 +17,18 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{BrokerId, NodeId, is_internal_topic, messages::TopicSettings};
+use tidemark_protocol::{BrokerId, is_internal_topic, messages::TopicSettings};
 
-use super::configured::deletes_more;
+use super::configured::{deletes_more, is_worse};
 use crate::{
     feature_level::FeatureLevel,
     image::{Image, topic_defaults::TopicDefaults},
     old_data,
+    settings::{LONGEST, MIN_INSYNC_REPLICAS, TIMESTAMP_AFTER_MAX_MS},
 };
 
 /// The settings for which some value deletes more than the built-in one.
-const RISKY_SETTINGS: [&str; 6] = [
+pub(super) const RISKY_SETTINGS: [&str; 6] = [
     "retention_ms",
     "retention_bytes",
     "cleanup_policy",
@@ -44,18 +45,19 @@ impl TopicDefaults {
 
     /// The dynamic default, if it has the form of an override. Release 0.5.0 would drop a mark.
     pub(super) fn override_of(&self, name: &str) -> Option<&str> {
-        let value = Some(self.dynamic.get(name)?.as_str());
-        let unconfigured = self.copied.get(name).map(String::as_str).or(built_in(name));
+        // No value repeats the built-in minimum, so its override counts as an ordinary dynamic default.
+        let value = Some(self.dynamic.get(name).filter(|_| name != MIN_INSYNC_REPLICAS)?.as_str());
+        let unconfigured = self.copied.get(name).map(String::as_str).or(neutral_value(name));
         // A controller of 0.5.0 may have made the withheld value the configured one.
-        let is_override = value == self.underlying(name).or(built_in(name))
-            || value == unconfigured && deletes_more(name, value, self.underlying(name));
+        let is_override = value == self.underlying(name).or(neutral_value(name))
+            || value == unconfigured && is_worse(name, value, self.underlying(name));
         value.filter(|_| is_override)
     }
 
-    /// Whether a broker has a value that deletes more than `value`.
+    /// Whether a broker has a value that is worse than `value`.
     fn has_riskier_vote(&self, name: &str, value: &str) -> bool {
         let mut votes = self.by_broker.values().filter_map(|it| it.get(name));
-        votes.any(|vote| deletes_more(name, Some(value), Some(vote)))
+        votes.any(|vote| is_worse(name, Some(value), Some(vote)))
     }
 
     /// The values of one broker that would delete more than those in effect, if the others agreed.
@@ -73,11 +75,13 @@ impl TopicDefaults {
         self.by_broker.values().any(|configured| !self.riskier_values(configured).is_empty())
     }
 
-    /// Takes back the values in `agreed` that an override withholds.
+    /// Takes back the values in `agreed` that an override withholds. One that a controller of 0.5.0 has let
+    /// through is replaced, or the removal of the override would apply a value that no broker has.
     pub(super) fn hold_back(&self, agreed: &mut Self) {
         for name in self.dynamic.keys() {
             if let Some(value) = self.override_of(name)
-                && deletes_more(name, Some(value), agreed.underlying(name))
+                && is_worse(name, Some(value), agreed.underlying(name))
+                && !is_worse(name, Some(value), self.underlying(name))
             {
                 match self.configured.get(name) {
                     Some(before) => agreed.configured.insert(name.clone(), before.clone()),
@@ -89,14 +93,13 @@ impl TopicDefaults {
 }
 
 impl Image {
-    /// The defaults that `controller` must store with the raise to the minimum level, if any. It does not
-    /// know the brokers' configuration, so it overrides every risky setting.
-    pub(crate) fn defaults_of_raise(&self, controller: NodeId) -> Option<TopicDefaults> {
+    /// The defaults to store with the raise to the minimum level, if any. The metadata does not have the
+    /// brokers' configuration yet, so they override every risky setting.
+    pub(crate) fn defaults_of_raise(&self) -> Option<TopicDefaults> {
         let is_needed = !old_data::has_topic_defaults(self.feature_level)
-            && self.broker(controller).is_none()
             && self.topics().any(|topic| !is_internal_topic(&topic.name));
         let overriding = |name: &str| {
-            let value = built_in(name).expect("each risky setting has a default");
+            let value = neutral_value(name).expect("each risky setting has a default");
             (name.to_owned(), value.to_owned())
         };
         let dynamic = RISKY_SETTINGS.map(overriding).into();
@@ -140,10 +143,10 @@ impl Image {
             }
         }
         let overriding = |name: String| {
-            let value = defaults.underlying(&name).or(built_in(&name))?.to_owned();
+            let value = defaults.underlying(&name).or(neutral_value(&name))?.to_owned();
             Some((name, value))
         };
-        names.into_iter().filter_map(overriding).collect()
+        names.into_iter().filter_map(overriding).chain(self.dormant_overrides(defaults)).collect()
     }
 
     /// Whether an agreement on `values` puts records at risk that `defaults` keep.
@@ -168,10 +171,10 @@ impl Image {
             // The overrides of the raise precede the brokers' values.
             let was_withholding = before.override_of(name).is_some()
                 && (before.has_riskier_vote(name, value)
-                    || deletes_more(name, Some(value), before.underlying(name))
-                    || is_newly_agreed && self.founding_level.is_none());
+                    || is_worse(name, Some(value), before.underlying(name))
+                    || is_newly_agreed && self.began_without_defaults());
             let is_withholding = next.has_riskier_vote(name, value)
-                || deletes_more(name, Some(value), next.underlying(name));
+                || is_worse(name, Some(value), next.underlying(name));
             is_confirmation || was_withholding && !is_withholding
         };
         let mut dynamic = next.dynamic.clone();
@@ -180,6 +183,11 @@ impl Image {
     }
 }
 
-fn built_in(name: &str) -> Option<&'static str> {
+/// The value with which a default refuses and deletes no more than no default does.
+pub(super) fn neutral_value(name: &str) -> Option<&'static str> {
+    if name == TIMESTAMP_AFTER_MAX_MS {
+        // The built-in limit applies only to Kafka's clients, and one that is set applies to all.
+        return Some(LONGEST);
+    }
     TopicDefaults::find(name).ok().map(|setting| setting.default)
 }

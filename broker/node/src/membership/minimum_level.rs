@@ -2,14 +2,19 @@
 //!
 //! An active controller of this release raises the level by itself. One of 0.5.0 has to be asked. Only
 //! a registered broker asks, because the others cannot agree on `topic_defaults` without it.
+//!
+//! Invariant: no prefix of the metadata log lets a dormant value of `topic_defaults` delete records. A
+//! controller of 0.5.0 stores no override with the raise or before it. So the topics get the values in effect as
+//! their own first, and lose them once the overrides are stored.
 
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use tidemark_controller::{FeatureLevel, Image};
+use tidemark_controller::{FeatureLevel, Image, PinnedSettings};
+use tidemark_protocol::Failure;
 use tidemark_runtime::health::Reason;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
+use super::topic_defaults::{alter_topics, overrides, withhold};
 use crate::Node;
 
 const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
@@ -21,19 +26,35 @@ pub(crate) fn is_reached(image: &Image) -> bool {
 
 /// Returns once this broker's metadata has the minimum level. Call it after the registration.
 pub async fn reach(node: &Node) {
+    let image = node.image();
+    if is_reached(&image) {
+        return;
+    }
+    let overrides = overrides(node, &image);
+    let pinned = image.pinned_for_raise(&overrides);
+    repeat(node, || alter_topics(node, &pinned, PinnedSettings::pin)).await;
+    repeat(node, || raise(node)).await;
+    repeat(node, || withhold(node, &overrides)).await;
+    repeat(node, || alter_topics(node, &pinned, PinnedSettings::unpin)).await;
+}
+
+async fn raise(node: &Node) -> Result<(), Failure> {
+    if is_reached(&node.image()) {
+        return Ok(());
+    }
+    node.raise_level(FeatureLevel::MINIMUM, ATTEMPT_TIMEOUT_MS).await
+}
+
+/// Repeats a step until it succeeds. Health has the reason of the last failure.
+async fn repeat<F: Future<Output = Result<(), Failure>>>(node: &Node, step: impl Fn() -> F) {
     let mut logged = String::new();
-    while let Err(failure) = node.raise_level(FeatureLevel::MINIMUM, ATTEMPT_TIMEOUT_MS).await {
+    while let Err(failure) = step().await {
         let reason = format!("this broker stays fenced: {}", failure.message);
         if reason != logged {
             tracing::warn!("{reason}");
             logged.clone_from(&reason);
         }
         node.health.raise(Reason::Joining, reason);
-        let mut images = node.images.clone();
-        if let Ok(Err(_closed)) =
-            timeout(RETRY_PAUSE, images.wait_for(|it| is_reached(it)).map(|it| it.map(drop))).await
-        {
-            return;
-        }
+        sleep(RETRY_PAUSE).await;
     }
 }

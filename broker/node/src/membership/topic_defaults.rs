@@ -3,11 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use tidemark_controller::{
-    BrokerRun, ChangeTopicDefaults, DefaultSource, Image, Submission, TopicDefaults,
+    BrokerRun, ChangeTopicDefaults, Command, DefaultSource, Image, PinnedSettings, Submission,
+    TopicDefaults,
 };
 use tidemark_protocol::{
-    Failure,
+    ErrorCode, Failure,
     messages::{AuditChange, AuditEvent, AuditOutcome, TopicSettings},
 };
 use tidemark_runtime::{long_scan::long_scan, tasks::Shutdown};
@@ -26,6 +28,8 @@ const CONFLICT_PAUSE: Duration = Duration::from_secs(15);
 const FAILURES_TOLERATED: u32 = 5;
 /// How long a starting broker waits for its values to be published before it reports that it is ready.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// Changes of topics that are submitted at a time.
+const CHANGES_IN_FLIGHT: usize = 32;
 
 enum Outcome {
     Submitted,
@@ -84,7 +88,7 @@ async fn registered(node: &Node) -> Result<(BrokerRun, Arc<Image>), Failure> {
 
 async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> {
     let (run, before) = registered(node).await?;
-    withhold(node, &before).await?;
+    withhold(node, &overrides(node, &before)).await?;
     let configured = node.config.topic_defaults.clone();
     let change = ChangeTopicDefaults::Publish { run, configured };
     if long_scan(before.topic_count(), || before.has_defaults_change(&change)) {
@@ -97,14 +101,37 @@ async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> 
     Ok(Outcome::Submitted)
 }
 
-/// Overrides the values that would delete records. A controller of 0.5.0 would put them into effect.
-async fn withhold(node: &Node, image: &Image) -> Result<(), Failure> {
+/// The overrides that this broker's values need. A controller of 0.5.0 would put the values into effect.
+pub(super) fn overrides(node: &Node, image: &Image) -> TopicSettings {
     let find = || image.withholding_defaults(node.id, &node.config.topic_defaults);
-    let overrides = long_scan(image.topic_count(), find);
+    long_scan(image.topic_count(), find)
+}
+
+/// Submits one change for each topic that still exists.
+pub(super) async fn alter_topics(
+    node: &Node,
+    topics: &[PinnedSettings],
+    change: fn(&PinnedSettings) -> Command,
+) -> Result<(), Failure> {
+    for some in topics.chunks(CHANGES_IN_FLIGHT) {
+        let changes: Vec<_> =
+            some.iter().map(|it| node.control.command(change(it), ATTEMPT_TIMEOUT)).collect();
+        let mut failures = join_all(changes).await.into_iter().filter_map(Result::err);
+        if let Some(failure) = failures.find(|it| it.code != ErrorCode::UnknownTopicOrPartition) {
+            return Err(failure);
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn withhold(node: &Node, overrides: &TopicSettings) -> Result<(), Failure> {
     if overrides.is_empty() {
         return Ok(());
     }
-    let changes = overrides.into_iter().map(|(name, value)| (name, Some(value))).collect();
+    let minimums = node.image().pinned_minimums(overrides);
+    alter_topics(node, &minimums, PinnedSettings::pin).await?;
+    let changes =
+        overrides.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
     let change = ChangeTopicDefaults::Alter { changes, may_delete: false };
     let submission = Submission::ChangeTopicDefaults(change.clone());
     let is_done = |image: &Image| image.has_defaults_change(&change);

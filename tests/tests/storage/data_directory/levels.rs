@@ -144,6 +144,20 @@ fn the_raise_withholds_topic_defaults_that_would_delete_records() -> Result<()> 
     Ok(())
 }
 
+/// A rollback can follow the raise at once, and bring back any configuration.
+#[test]
+fn the_raise_itself_overrides_the_settings_that_can_delete_records() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = unpack(1, dir.path())?.start()?;
+    let shown = Cli::new(&broker).done(&["cluster", "defaults", "-o", "json"]).json();
+    let mut defaults = shown["defaults"].as_array().context("defaults")?.iter();
+    ensure!(
+        defaults.any(|it| it["name"] == "retention_ms" && it["source"] == "dynamic"),
+        "{shown}"
+    );
+    Ok(())
+}
+
 #[test]
 fn health_names_the_controller_for_which_a_new_cluster_waits() -> Result<()> {
     let dir = tempfile::tempdir()?;

@@ -79,7 +79,7 @@ impl<D: Disk> RaftQuorum<D> {
                 let content = entry::content(store.get(index).expect("it is in the log"))?;
                 image.apply(entry::metadata_index(index), &content.into_records())?;
             }
-            if let Some(defaults) = image.defaults_of_raise(me.node) {
+            if let Some(defaults) = image.defaults_of_raise() {
                 image.set_topic_defaults(defaults)?;
             }
             let image = image.clone().raised_to_minimum();

@@ -139,12 +139,11 @@ fn a_broker_overrides_every_risky_value_before_the_brokers_agree() {
 }
 
 #[test]
-fn a_controller_that_is_no_broker_overrides_every_risky_setting_with_the_raise() {
+fn the_raise_overrides_every_risky_setting() {
     let mut cluster = upgraded_cluster();
     let old = Image { feature_level: FeatureLevel::new(3).unwrap(), ..cluster.image.clone() };
-    assert_eq!(old.defaults_of_raise(1), None, "broker 1 knows the values");
-    assert_eq!(cluster.image.defaults_of_raise(9), None, "the values are in effect");
-    cluster.commit(vec![Record::TopicDefaultsChanged(old.defaults_of_raise(9).unwrap())]);
+    assert_eq!(cluster.image.defaults_of_raise(), None, "the values are in effect");
+    cluster.commit(vec![Record::TopicDefaultsChanged(old.defaults_of_raise().unwrap())]);
     for topic in old.topics() {
         assert_eq!(cluster.config(&topic.name), topic.config);
     }
@@ -190,4 +189,73 @@ fn a_broker_that_disagrees_changes_no_value_and_hides_no_later_one() {
     assert_eq!(cluster.config("orders").retention_ms, Some(10 * DAY_MS));
     cluster.publish(&[1, 2, 3], &[("retention_ms", "30d")]);
     assert_eq!(cluster.config("orders").retention_ms, Some(30 * DAY_MS));
+}
+
+#[test]
+fn a_dormant_value_that_disturbs_writes_waits_for_the_operator() {
+    for (name, value) in [
+        ("min_insync_replicas", "3"),
+        ("min_insync_replicas", "1"),
+        ("max_batch_bytes", "1024"),
+        ("message_timestamp_before_max_ms", "1000"),
+        ("message_timestamp_after_max_ms", "1000"),
+        ("message_timestamp_type", "LogAppendTime"),
+    ] {
+        for publish in [Cluster::publish, Cluster::publish_to_old_controller] {
+            let mut cluster = upgraded_cluster();
+            let before = cluster.config("orders");
+            publish(&mut cluster, &[1, 2, 3], &[(name, value)]);
+            let after = cluster.config("orders");
+            assert!(after.timestamp_after_max_ms.is_none_or(|it| it > DAY_MS), "{name}");
+            assert_eq!(TopicConfig { timestamp_after_max_ms: None, ..after }, before, "{name}");
+            assert_ne!(cluster.image.topic_defaults().get(name), Some(value));
+            assert!(cluster.warnings().contains(name), "{name}");
+            cluster.set(name, Some(value));
+            assert_eq!(cluster.warnings(), "");
+        }
+        let mut new = Cluster::new();
+        new.create("orders", &[]);
+        new.publish(&[1, 2, 3], &[(name, value)]);
+        assert_eq!(new.image.topic_defaults().get(name), Some(value), "an edit is no surprise");
+    }
+}
+
+#[test]
+fn the_override_of_a_dormant_minimum_changes_no_topic() {
+    let mut cluster = upgraded_cluster();
+    let pair = CreateTopic { replication_factor: 2, ..cluster.topic("pair", &[]) };
+    cluster.run(&Command::CreateTopic(pair));
+    let (run, configured) = (cluster.run_of(1), of(&[("min_insync_replicas", "3")]));
+    cluster.submit(&ChangeTopicDefaults::Publish { run, configured });
+    assert_eq!(["orders", "pair"].map(|it| cluster.config(it).min_insync_replicas), [2, 1]);
+}
+
+#[test]
+fn own_settings_protect_records_until_an_old_controller_has_the_overrides() {
+    for (name, value) in RISKY {
+        let mut cluster = upgraded_cluster();
+        let configured = TopicDefaults::canonical([(name, value)]).unwrap();
+        let overrides = cluster.image.withholding_defaults(1, &configured);
+        let pinned = cluster.image.pinned_for_raise(&overrides);
+        for topic in &pinned {
+            cluster.run(&topic.pin());
+        }
+        assert_eq!(at_risk_under_old_controller(&cluster.image, name, value), 0, "{name}");
+        for topic in &pinned {
+            cluster.run(&topic.unpin());
+        }
+        assert_ne!(at_risk_under_old_controller(&cluster.image, name, value), 0, "{name}");
+    }
+}
+
+#[test]
+fn a_correction_replaces_a_value_that_an_old_controller_has_let_through() {
+    let mut cluster = upgraded_cluster();
+    let dormant = [("retention_ms", "1h"), ("cleanup_policy", "compact")];
+    cluster.publish_to_old_controller(&[1, 2, 3], &dormant);
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "3d")]);
+    assert_eq!(cluster.image.topic_defaults().get("cleanup_policy"), None);
+    assert_eq!(cluster.days("orders"), Some(7));
+    cluster.set("retention_ms", None);
+    assert_eq!(cluster.days("orders"), Some(3));
 }

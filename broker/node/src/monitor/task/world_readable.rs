@@ -20,6 +20,13 @@ use tokio::time::sleep;
 use crate::Node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// While no records are exposed, links to topics and partitions are searched only in every such round, because
+/// that lists the directory of each topic.
+const ROUNDS_PER_DEEP_SEARCH: usize = 12;
+/// The depth of `topics/<topic>/<partition>`.
+const PARTITION_DEPTH: usize = 3;
+/// Most targets of links that are reported for one directory.
+const TARGETS_MAX: usize = 10;
 /// The permissions of users who are neither the owner nor in the group.
 const OTHERS: u32 = 0o007;
 const OTHERS_MAY_ENTER: u32 = 0o001;
@@ -46,11 +53,15 @@ pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
         if let Some(Err(error)) = node.tasks.blocking().run("world-readable", close).await {
             tracing::warn!(%error, "cannot close the data directory to other users");
         }
-        loop {
+        let mut has_open_records = false;
+        for round in (0..ROUNDS_PER_DEEP_SEARCH).cycle() {
             let searched = Arc::clone(&node);
+            let depth = if round == 0 || has_open_records { PARTITION_DEPTH } else { 1 };
             let found =
-                node.tasks.blocking().run("world-readable", move || search(&searched)).await;
-            node.monitor.evidence().world_readable = found.unwrap_or_default();
+                node.tasks.blocking().run("world-readable", move || search(&searched, depth)).await;
+            let found = found.unwrap_or_default();
+            has_open_records = found.iter().any(|it| matches!(it, Exposed::Records(_)));
+            node.monitor.evidence().world_readable = found;
             sleep(INTERVAL).await;
         }
     };
@@ -80,10 +91,10 @@ fn close_entries(root: &Path, bucket: Option<&Path>) -> io::Result<()> {
     outcome
 }
 
-fn search(node: &Node) -> Vec<Exposed> {
+fn search(node: &Node, depth: usize) -> Vec<Exposed> {
     let config = &node.config;
-    let directories = [&*config.data_dir].into_iter().chain(bucket_directory(node));
-    let mut found: Vec<_> = directories.flat_map(exposures).collect();
+    let mut found = exposures(&config.data_dir, depth);
+    found.extend(bucket_directory(node).into_iter().flat_map(|bucket| exposures(bucket, 1)));
     if let Some(dir) = &config.sources_dir {
         for (_, mirror) in node.image().mirrors() {
             // The mirror reports a source that cannot be read.
@@ -97,13 +108,28 @@ fn search(node: &Node) -> Vec<Exposed> {
 
 /// What others can read of the data directory or a bucket. A link's target has parents of its own, so the
 /// mode of `root` does not protect it.
-fn exposures(root: &Path) -> Vec<Exposed> {
-    let entries = fs::read_dir(root).into_iter().flatten().flatten();
-    let links = entries.filter(|entry| entry.file_type().is_ok_and(|it| it.is_symlink()));
-    let targets = links.filter_map(|link| fs::canonicalize(link.path()).ok());
-    let linked = targets.filter_map(|target| exposure(&target, |_| true));
+fn exposures(root: &Path, depth: usize) -> Vec<Exposed> {
+    let targets = links(root, depth).into_iter().filter_map(|link| fs::canonicalize(link).ok());
+    let mut linked: Vec<_> = targets.filter_map(|target| exposure(&target, |_| true)).collect();
+    linked.sort_by_key(|it| !matches!(it, Exposed::Records(_)));
+    linked.truncate(TARGETS_MAX);
     // The root itself has records only in subdirectories.
     exposure(root, Metadata::is_dir).into_iter().chain(linked).collect()
+}
+
+/// The links at most `depth` levels below `dir`, also behind other links. It needs no `stat` for an entry.
+fn links(dir: &Path, depth: usize) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let Ok(kind) = entry.file_type() else { continue };
+        if kind.is_symlink() {
+            found.push(entry.path());
+        }
+        if depth > 1 && !kind.is_file() {
+            found.extend(links(&entry.path(), depth - 1));
+        }
+    }
+    found
 }
 
 /// Those who use a directory report that it cannot be read.
