@@ -29,7 +29,7 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "benches/stock"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benches/harness"))
 from disk import Device, IoCgroup, io_cgroup  # noqa: E402
 from host import BenchmarkError, child, run_tool, tail, wait_until  # noqa: E402
 

@@ -7,13 +7,8 @@ use tidemark_tidy::repository::cargo;
 
 /// Benchmarks measure with the features of a release, and tidy must compile quickly in a fresh
 /// clone. `tidemark-contents` and `tidemark-test-features` have no tests.
-const EXEMPT: &[&str] = &[
-    "tidemark-benches",
-    "tidemark-stand-in",
-    "tidemark-tidy",
-    "tidemark-contents",
-    "tidemark-test-features",
-];
+const EXEMPT: &[&str] =
+    &["tidemark-benches", "tidemark-tidy", "tidemark-contents", "tidemark-test-features"];
 
 /// Cargo resolves the features of a package twice: for build scripts and procedural macros, and for
 /// all other code.
