@@ -28,7 +28,7 @@ const BORROWED_BYTES: usize = 2 * READ_BYTES_MAX;
 const LEFT_BYTES_MIN: usize = READ_BYTES_MAX + READ_BYTES_MAX / 2;
 /// A peer that sends this much in one burst gets a borrowed buffer.
 const BURST_BYTES_MIN: usize = 16 << 10;
-/// Maximum number of free buffers in a pool.
+/// Maximum number of buffers in a pool.
 const POOLED_MAX: usize = 16;
 /// Spare room in a small buffer, beyond the expected request.
 const SPARE_BYTES: usize = 8 << 10;
@@ -44,7 +44,7 @@ pub(super) fn read_bytes_max(received_bytes: usize) -> usize {
     }
 }
 
-/// The free large buffers, and the memory budget that all buffers come from. Clones share both.
+/// The large buffers that no connection has borrowed, and the memory budget that all buffers come from. Clones share both.
 #[derive(Clone, Debug)]
 pub struct BufferPool {
     free: Arc<Mutex<Vec<Buffer>>>,
@@ -64,12 +64,12 @@ impl BufferPool {
     }
 
     /// Returns a buffer for `frame_bytes`, if the budget allows. Standard-size buffers are reused
-    /// in LIFO order.
+    /// in LIFO order, once no request references them.
     fn take(&self, frame_bytes: usize) -> Option<Buffer> {
         let size = if frame_bytes > BORROWED_BYTES {
             // Leave room for a slightly longer request later.
             (frame_bytes + READ_BYTES_MAX).next_multiple_of(READ_BYTES_MAX)
-        } else if let Some(pooled) = self.buffers().pop() {
+        } else if let Some(pooled) = self.take_pooled() {
             return Some(pooled);
         } else {
             BORROWED_BYTES
@@ -78,11 +78,17 @@ impl BufferPool {
         Some(Buffer { bytes: BytesMut::with_capacity(size), lease: Some(lease) })
     }
 
-    /// Reclaims a buffer, unless it holds data, is still referenced by a request, or has a
-    /// nonstandard size. Returns whether it did.
+    fn take_pooled(&self) -> Option<Buffer> {
+        let mut buffers = self.buffers();
+        let index = buffers.iter_mut().rposition(|it| it.bytes.try_reclaim(BORROWED_BYTES))?;
+        Some(buffers.remove(index))
+    }
+
+    /// Takes a buffer back, unless it holds data or has a nonstandard size. Returns whether it did.
+    /// Requests that wait for a shard's thread may still reference it.
     fn put(&self, bytes: &mut BytesMut, lease: &mut Option<Lease>) -> bool {
         let has_size = lease.as_ref().is_some_and(|lease| lease.bytes() == BORROWED_BYTES);
-        if !(has_size && bytes.is_empty() && bytes.try_reclaim(BORROWED_BYTES)) {
+        if !(has_size && bytes.is_empty()) {
             return false;
         }
         let free = Buffer { bytes: std::mem::take(bytes), lease: lease.take() };
@@ -104,7 +110,7 @@ pub(super) struct ReadBuffer {
     pub(super) received: BytesMut,
     /// The lease of `received`.
     lease: Option<Lease>,
-    /// The previous large buffer, kept until the requests in it have been appended.
+    /// The previous oversized buffer, kept until the requests in it have been appended.
     earlier: Buffer,
     pool: BufferPool,
     /// The size of the next small buffer. 0 while the connection is idle.
@@ -199,7 +205,6 @@ impl ReadBuffer {
 
     /// Makes room for a full read, if the budget allows.
     fn borrow(&mut self) {
-        self.pool.put(&mut self.earlier.bytes, &mut self.earlier.lease);
         let received = &mut self.received;
         // `fit` makes room for a request that is longer than a read.
         let has_room = received.len() >= READ_BYTES_MAX
@@ -227,11 +232,12 @@ impl ReadBuffer {
 
     fn replace(&mut self, next: Buffer) {
         let mut bytes = std::mem::replace(&mut self.received, next.bytes);
-        let lease = std::mem::replace(&mut self.lease, next.lease);
+        let mut lease = std::mem::replace(&mut self.lease, next.lease);
         if lease.is_some() {
             bytes.clear();
-            self.pool.put(&mut self.earlier.bytes, &mut self.earlier.lease);
-            self.earlier = Buffer { bytes, lease };
+            if !self.pool.put(&mut bytes, &mut lease) {
+                self.earlier = Buffer { bytes, lease };
+            }
         }
     }
 
@@ -240,7 +246,9 @@ impl ReadBuffer {
         if !self.sends_much {
             return;
         }
-        if self.pool.put(&mut self.received, &mut self.lease) {
+        // A buffer that requests still reference keeps its place for the next ones.
+        let is_unused = self.received.try_reclaim(BORROWED_BYTES);
+        if is_unused && self.pool.put(&mut self.received, &mut self.lease) {
             self.earlier = Buffer::default();
         }
         if (1..BURST_BYTES_MIN).contains(&burst_bytes) {

@@ -112,6 +112,17 @@ fn two_buffers_take_turns_while_requests_hold_one() {
 }
 
 #[test]
+fn buffers_are_reused_after_requests_have_held_several() {
+    let pool = pool("1GiB");
+    let mut line = Line::busy(&pool);
+    let held: Vec<_> = (1..=4).map(|byte| line.request(&vec![byte; READ_BYTES_MAX])).collect();
+    assert!(held.iter().zip(1..).all(|(request, byte)| request[0] == byte));
+    drop(held);
+    line.wait();
+    assert_eq!(pool.buffers().len(), 4);
+}
+
+#[test]
 fn a_peer_that_sends_little_borrows_nothing() {
     let pool = pool("1GiB");
     let mut line = Line::busy(&pool);
