@@ -197,7 +197,7 @@ class Workload:
         """Writes enough small batches for three journal files of 1 MiB."""
         for _ in range(30):
             self.write(self.ledger.partitions("events")[:2], numbered("journaled", 10))
-            # At a higher rate the logs could count as busy, and bypass the journal.
+            # At a higher rate the commits could be large, and bypass the journal.
             time.sleep(0.1)
 
     def write_recent(self) -> None:

@@ -12,9 +12,11 @@ import shutil
 import signal
 import sys
 import tempfile
+import threading
 import time
 import traceback
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from local_cluster import Cluster, Failure, Node, enter_namespaces, freeze
@@ -24,11 +26,35 @@ from volumes import Volume
 CONTROL_ROUNDS = 4
 
 
+class Neighbor:
+    """An unrelated program that fsyncs its own file on each volume. Without it, one fsync of a broker can save all its other files too."""
+
+    def __init__(self, volumes: Sequence[Volume]) -> None:
+        # Held while a file is open, which would prevent the unmounting.
+        self.writing = threading.Lock()
+        self.has_ended = threading.Event()
+        self.thread = threading.Thread(target=self.write, args=[volumes], daemon=True)
+        self.thread.start()
+
+    def write(self, volumes: Sequence[Volume]) -> None:
+        while not self.has_ended.wait(0.005):
+            for volume in volumes:
+                # The power may be off.
+                with self.writing, suppress(OSError), (volume.mount_point / "neighbor").open("ab", buffering=0) as file:
+                    file.write(b"unrelated")
+                    os.fsync(file.fileno())
+
+    def stop(self) -> None:
+        self.has_ended.set()
+        self.thread.join()
+
+
 class Faults:
     """The ways in which the power fails. The pauses vary the timing, and wait for nothing."""
 
     def __init__(self, volumes: dict[Node, Volume], dice: random.Random) -> None:
         self.volumes, self.nodes, self.dice = volumes, list(volumes), dice
+        self.neighbor = Neighbor(list(volumes.values()))
 
     def shuffled(self, nodes: Sequence[Node]) -> list[Node]:
         return self.dice.sample(nodes, len(nodes))
@@ -42,8 +68,9 @@ class Faults:
             self.volumes[node].cut_power()
         for node in nodes:
             node.kill()
-        for node in nodes:
-            self.volumes[node].remount()
+        with self.neighbor.writing:
+            for node in nodes:
+                self.volumes[node].remount()
 
     def start(self, nodes: Sequence[Node], apart_s: float = 0) -> None:
         for node in self.shuffled(nodes):
@@ -107,6 +134,7 @@ def trial(arguments: argparse.Namespace, size: int, durability: str, rounds: Seq
     shutil.rmtree(logs, ignore_errors=True)
     with tempfile.TemporaryDirectory() as directory:
         cluster, volumes, load = Cluster(arguments.programs, Path(directory), logs, size), {}, None
+        faults = None
         try:
             for node in cluster.nodes:
                 volumes[node] = Volume(node.volume, arguments.file_system)
@@ -127,6 +155,8 @@ def trial(arguments: argparse.Namespace, size: int, durability: str, rounds: Seq
                     return problems
             return [f"the load had no {what}" for what, count in load.totals().items() if not count]
         finally:
+            if faults:
+                faults.neighbor.stop()
             if load:
                 load.close()
             for node, volume in volumes.items():

@@ -161,8 +161,8 @@ class Load:
             # Large batches bypass the journal.
             size = random.randint(130_000, 500_000) if random.random() < 0.02 else 200
             self.send("mixed", size, partition=random.randrange(PARTITIONS["mixed"]))
-            # In one second of four, this makes the logs busy, so they change between the journal and groups of fsyncs.
-            for index in range(8 if int(time.monotonic()) % 4 == 0 else 0):
+            # In one second of four, this makes commits large, so the logs change between the journal and their own fsyncs.
+            for index in range(16 if int(time.monotonic()) % 4 == 0 else 0):
                 self.send("mixed", 15_000, partition=index % PARTITIONS["mixed"])
         self.producer.poll(0)
         time.sleep(0.01)
