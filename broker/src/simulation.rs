@@ -26,6 +26,7 @@ use tidemark_controller::{
 use tidemark_node::balancer;
 pub use tidemark_partitions::shard::ReplicaSnapshot;
 use tidemark_partitions::{
+    committer::Committer,
     flusher::{Flush, FlushKind, Flusher, Work},
     shard::{ReplicaFingerprint, Shard},
 };
@@ -66,7 +67,7 @@ pub type FlushId = u64;
 
 #[derive(Debug)]
 enum DiskWork {
-    Flush(Work<Flush>),
+    Flush(Box<Work<Flush>>),
     Commit(CommitJob),
     Check(oneshot::Sender<()>),
 }
@@ -121,15 +122,14 @@ impl SimBroker {
     pub fn run(&mut self) -> Vec<Output> {
         for _ in 0..ROUNDS_MAX {
             self.executor.round();
-            // As a network thread does, which leaves what may block to the shard's own thread.
-            self.shards.iter_mut().for_each(Shard::combine);
+            self.combine();
             self.shards.retain_mut(Shard::wake);
             self.run_controller();
             let spawned = std::mem::take(&mut lock(&self.sandbox.state).spawned);
             for task in spawned {
                 self.executor.add(task);
             }
-            if self.executor.is_idle() || self.sandbox.disk.is_stopped() {
+            if self.sandbox.disk.is_stopped() || self.executor.is_idle() && !self.advance_commit() {
                 self.begin_flushes();
                 return std::mem::take(&mut lock(&self.sandbox.state).outputs);
             }
@@ -141,8 +141,8 @@ impl SimBroker {
     pub fn wake_in(&self) -> Option<Duration> {
         let controller = self.controller.iter().filter(|_| !self.is_controller_blocked);
         let all = self.shards.iter().map(Shard::wake_in).chain(controller.map(Runner::tick_in));
-        let pause =
-            self.flusher.due_at().map(|at| at.saturating_duration_since(self.broker.clock.now()));
+        let pause = self.idle_committer().and_then(Committer::due_at);
+        let pause = pause.map(|at| at.saturating_duration_since(self.broker.clock.now()));
         all.chain(pause).min()
     }
 
@@ -154,13 +154,16 @@ impl SimBroker {
         }
         match work {
             DiskWork::Flush(work) => {
-                if work.kind == FlushKind::Grouped {
-                    self.broker.tasks.report(Report::Happened("flushes of busy logs"));
+                if work.kind == FlushKind::Commit {
+                    self.broker.tasks.report(Report::Happened("fsyncs in large commits"));
                 }
-                self.flusher.run(work, clock, metrics);
+                self.flusher.run(*work, clock, metrics);
             }
             DiskWork::Commit(job) => {
-                self.flusher.committer().expect("it made the job").run(job, clock, metrics);
+                let committer = self.flusher.committer().expect("it made the job");
+                if !committer.write(job, clock, metrics) {
+                    committer.begin(clock.now());
+                }
                 self.broker.tasks.report(Report::Happened("journal commits"));
             }
             DiskWork::Check(done) => _ = done.send(()),
@@ -232,21 +235,47 @@ impl SimBroker {
         }
     }
 
+    /// Runs the shards as a network thread does.
+    fn combine(&mut self) {
+        let before = self.sandbox.disk.operations();
+        self.shards.iter_mut().for_each(Shard::combine);
+        let disk = &self.sandbox.disk;
+        assert_eq!(disk.operations(), before, "a combiner blocks: {:?}", disk.trace().last());
+    }
+
+    /// The committer, unless its thread is writing a frame.
+    fn idle_committer(&self) -> Option<&Committer> {
+        let is_writing = self.flushes.values().any(|(work, _)| matches!(work, DiskWork::Commit(_)));
+        self.flusher.committer().filter(|_| !is_writing)
+    }
+
+    /// Takes a step of the commit thread. Returns whether shards or tasks have work because of it.
+    fn advance_commit(&mut self) -> bool {
+        let Some(committer) = self.idle_committer() else { return false };
+        let now = self.broker.clock.now();
+        let Some(job) = committer.next_frame(now) else {
+            return committer.begin(now) || !self.executor.is_idle();
+        };
+        self.begin_disk_work(DiskWork::Commit(job));
+        false
+    }
+
     fn begin_flushes(&mut self) {
-        let flushes =
-            self.flusher.take_due(self.broker.clock.now()).into_iter().map(DiskWork::Flush);
-        let commit = self.flusher.committer().and_then(|it| it.journal().commit_job());
+        let flushes = self.flusher.take_due().into_iter().map(Box::new).map(DiskWork::Flush);
         let checks = std::mem::take(&mut lock(&self.sandbox.state).checks);
-        let checks = checks.into_iter().map(DiskWork::Check);
-        for flush in flushes.chain(commit.map(DiskWork::Commit)).chain(checks) {
-            let is_background =
-                matches!(&flush, DiskWork::Flush(it) if it.kind == FlushKind::Background);
-            let now_ms = self.broker.clock.monotonic_ms();
-            let wait = (!is_background).then(|| self.broker.monitor.disk_waits.begin(now_ms));
-            self.next_flush += 1;
-            self.flushes.insert(self.next_flush, (flush, wait));
-            self.sandbox.output(Output::Flush(self.next_flush));
+        for work in flushes.chain(checks.into_iter().map(DiskWork::Check)) {
+            self.begin_disk_work(work);
         }
+    }
+
+    fn begin_disk_work(&mut self, work: DiskWork) {
+        let is_background =
+            matches!(&work, DiskWork::Flush(it) if it.kind == FlushKind::Background);
+        let now_ms = self.broker.clock.monotonic_ms();
+        let wait = (!is_background).then(|| self.broker.monitor.disk_waits.begin(now_ms));
+        self.next_flush += 1;
+        self.flushes.insert(self.next_flush, (work, wait));
+        self.sandbox.output(Output::Flush(self.next_flush));
     }
 
     fn kill_tasks(&mut self) {
@@ -258,11 +287,6 @@ impl SimBroker {
 }
 
 impl SimBroker {
-    /// Sets from how many bytes per second a log bypasses the journal. With 0, the broker decides.
-    pub fn set_busy_rate(&mut self, bytes_per_second: u64) {
-        self.flusher.set_busy_rate(bytes_per_second);
-    }
-
     /// Blocks the controller until [`Self::flush_metadata`], as a write to a stalled disk does.
     pub fn block_controller(&mut self) {
         self.is_controller_blocked = true;

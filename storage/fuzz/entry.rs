@@ -66,9 +66,9 @@ pub fn journal(data: &[u8]) {
     log.finish_flush(synced);
     log.append(&[batch()], 0, 1).expect("the disk works");
     // The first attempt only shows that a file is needed.
-    log.write_to_journal(&journal, &mut Vec::new());
+    log.write_to_journal(&journal);
     journal.grow(&dir).expect("the disk works");
-    log.write_to_journal(&journal, &mut Vec::new());
+    log.write_to_journal(&journal);
     let committed = journal.commit_job().expect("it has an entry").run().expect("the disk works");
     drop((log, journal, dir));
 

@@ -147,8 +147,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// Writes into the page cache. Must not overlap bytes of a live slice or of a concurrent read.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()>;
 
-    /// Writes `parts` one behind the other, under the same condition as [`DiskFile::write_at`]. The rest of the file must be
-    /// unused: some of it may be overwritten with zeros.
+    /// Writes `parts` one behind the other, under the same condition as [`DiskFile::write_at`].
     fn append_at(&self, mut offset: u64, parts: &[&[u8]]) -> Result<()> {
         for part in parts {
             self.write_at(offset, part)?;

@@ -206,11 +206,13 @@ impl<D: Disk> Journal<D> {
         ENTRY_BYTES_MAX.min(files::first_file_bytes(self.shared.capacity_bytes) / 2)
     }
 
-    /// Queues an encoded entry, and returns the sequence number of its frame. `pin` is set if it is
-    /// empty, unless there are `pins_max` pins already. `None`: the entry was refused.
+    /// Has `encode` append an entry of `entry_bytes` to a frame, and returns the frame's sequence
+    /// number. `pin` is set if it is empty, unless there are `pins_max` pins already. `None`: the
+    /// entry was refused.
     pub(crate) fn append(
         &self,
-        entry: &[u8],
+        entry_bytes: usize,
+        encode: impl FnOnce(&mut Vec<u8>),
         pin: &mut Option<Pin<D>>,
         pins_max: usize,
     ) -> Option<u64> {
@@ -218,12 +220,12 @@ impl<D: Disk> Journal<D> {
         state.is_wanted = true;
         if state.is_closed
             || self.has_failed()
-            || state.queued_bytes + entry.len() > QUEUED_BYTES_MAX
+            || state.queued_bytes + entry_bytes > QUEUED_BYTES_MAX
             || (pin.is_none() && state.pin_count >= pins_max)
         {
             return None;
         }
-        let sequence = state.enqueue(entry)?;
+        let sequence = state.enqueue(entry_bytes, encode)?;
         if pin.is_none() {
             // Under the same lock as the entry, or the tail could pass it in between.
             *state.pins.entry(sequence).or_default() += 1;
@@ -247,18 +249,20 @@ impl<D: Disk> fmt::Debug for Journal<D> {
 
 impl<D: Disk> State<D> {
     /// Adds an entry to the last frame, or to a new one. `None`: no file has room.
-    fn enqueue(&mut self, entry: &[u8]) -> Option<u64> {
+    fn enqueue(&mut self, entry_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Option<u64> {
         let fits = |(frame, active): (&Frame<D>, &ActiveFile<D>)| {
-            let bytes = frame.bytes.len() + entry.len();
+            let bytes = frame.bytes.len() + entry_bytes;
             bytes <= FRAME_BYTES_MAX && frame.position + padded(bytes) <= active.file.bytes
         };
         if !self.queue.back().zip(self.active.back()).is_some_and(fits) {
-            self.begin_frame(padded(HEADER_BYTES + entry.len()))?;
+            self.begin_frame(padded(HEADER_BYTES + entry_bytes))?;
         }
         let frame = self.queue.back_mut().expect("a frame has room");
-        frame.bytes.extend_from_slice(entry);
+        let start = frame.bytes.len();
+        encode(&mut frame.bytes);
+        assert_eq!(frame.bytes.len() - start, entry_bytes, "an entry has its announced length");
         frame.entries += 1;
-        self.queued_bytes += entry.len();
+        self.queued_bytes += entry_bytes;
         let active = self.active.back_mut().expect("the frame is in the last file");
         active.end = frame.position + padded(frame.bytes.len());
         Some(frame.sequence)

@@ -1,19 +1,19 @@
-//! Group commit across partitions: the thread that writes the journal.
+//! The commit loop: group commit across all partitions.
 //!
-//! Shards queue entries in the journal and ask for a commit. The thread commits one frame at a time,
-//! without a timer: whatever arrives during one fsync forms the next frame. It then wakes each
-//! waiting shard once, however many of its partitions the frame covers.
+//! Shards report their backlog. When the [`rule`] begins a commit, they hand over their logs: as entries
+//! of a journal frame, which this thread writes, or as fsyncs of segments, which the
+//! [flush threads](crate::flusher) run meanwhile. A shard that is busy hands over late, and holds up
+//! nobody else.
 //!
-//! It leaves that to a task, the *relay*, while there is one. The shards' results then reach the
-//! connections with one cross-thread wake-up, and leave in one frame per peer.
+//! Each shard then runs once, however many of its partitions have become durable. A task, the *relay*,
+//! does that while there is one. The results then reach the connections with one cross-thread wake-up,
+//! and leave in one frame per peer.
+
+mod rule;
 
 use std::{
-    sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread::{self, ThreadId},
-    time::Duration,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use tidemark_runtime::{
@@ -24,17 +24,15 @@ use tidemark_runtime::{
 };
 use tokio::sync::Notify;
 
-use crate::{
-    bypass::{Bypass, Path, Sample},
-    flusher::{Completion, FlushedSender},
-};
+pub(crate) use self::rule::{Backlog, Scope};
+use self::rule::{Due, Rule};
+pub use self::rule::{Sizes, Terms};
+use crate::flusher::{Completion, ShardSender};
 
-/// Pause before a commit that found the file system full is tried again.
+/// Pause before a frame that found the file system full is tried again.
 const FULL_RETRY: Duration = Duration::from_millis(500);
-/// A commit that takes longer than this indicates a slow disk.
-const SLOW_COMMIT_MS: u64 = 20;
 
-/// Commits the journal for the shards. Cheap to clone.
+/// Makes the appends of all shards durable. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Committer {
     shared: Arc<Shared>,
@@ -43,69 +41,55 @@ pub struct Committer {
 #[derive(Debug)]
 struct Shared {
     journal: Journal,
-    bypass: Bypass,
+    sizes: Sizes,
     disk_watch: DiskWatch,
     state: Mutex<State>,
-    requested: Condvar,
-    maintenance: Notify,
+    /// Wakes the thread.
+    due: Condvar,
     /// Wakes the relay.
     decided: Notify,
-    has_relay: AtomicBool,
-    /// From when the running commit counts as slow, or `u64::MAX`.
-    slow_from_ms: AtomicU64,
+    maintenance: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// At most one for each shard.
-    waiters: Vec<Waiter>,
-    has_request: bool,
-    /// The thread sleeps. Waking it costs a system call.
-    is_idle: bool,
+    rule: Rule,
+    /// The shards that have logs to hand over.
+    backlogs: Vec<(ShardSender, Backlog)>,
+    /// The shards that wait for a frame, with its sequence number.
+    journaled: Vec<(ShardSender, u64)>,
+    /// The journal has entries that the thread has not looked for yet.
+    has_entries: bool,
+    /// The shards whose fsyncs have ended, while others of the commit have not.
+    synced: Vec<ShardSender>,
+    /// The shards that the relay has to run.
+    ready: Vec<ShardSender>,
+    /// When the thread wakes by itself. Waking it costs a system call.
+    alarm: Due,
+    has_relay: bool,
     is_closed: bool,
-    /// The threads that hold a [`Plug`].
-    plugged: Vec<ThreadId>,
 }
 
-/// While a thread holds it, that thread's requests do not wake the committer. So one frame takes the
-/// entries of all the shards that it runs meanwhile. The name is that of Linux's `blk_plug`.
-#[derive(Debug)]
-pub struct Plug<'a> {
-    committer: &'a Committer,
-    thread: ThreadId,
-}
+impl State {
+    fn backlog(&self) -> Backlog {
+        self.backlogs.iter().map(|(_, backlog)| *backlog).sum()
+    }
 
-impl Drop for Plug<'_> {
-    fn drop(&mut self) {
-        let mut state = self.committer.lock();
-        state.plugged.retain(|thread| *thread != self.thread);
-        self.committer.wake_thread(state);
+    fn due(&self) -> Due {
+        if self.has_entries { Due::Now } else { self.rule.due(self.backlog()) }
     }
 }
 
-/// A shard with entries in the frames `first..=last`.
-#[derive(Debug)]
-struct Waiter {
-    shard: FlushedSender,
-    first: u64,
-    last: u64,
+fn insert(shards: &mut Vec<ShardSender>, shard: ShardSender) {
+    if !shards.contains(&shard) {
+        shards.push(shard);
+    }
 }
 
 impl Committer {
-    pub fn new(journal: Journal, disk_watch: DiskWatch) -> Self {
-        let (state, requested, maintenance, decided, has_relay) = Default::default();
-        let slow_from_ms = AtomicU64::new(u64::MAX);
-        let shared = Shared {
-            journal,
-            bypass: Bypass::default(),
-            disk_watch,
-            state,
-            requested,
-            maintenance,
-            decided,
-            has_relay,
-            slow_from_ms,
-        };
+    pub fn new(journal: Journal, sizes: Sizes, disk_watch: DiskWatch) -> Self {
+        let (state, due, decided, maintenance) = Default::default();
+        let shared = Shared { journal, sizes, disk_watch, state, due, decided, maintenance };
         Self { shared: Arc::new(shared) }
     }
 
@@ -113,40 +97,52 @@ impl Committer {
         &self.shared.journal
     }
 
-    pub(crate) fn bypass(&self) -> &Bypass {
-        &self.shared.bypass
+    pub(crate) fn sizes(&self) -> &Sizes {
+        &self.shared.sizes
     }
 
-    /// Whether a commit is waiting for the disk, so that any other write may block too.
-    pub(crate) fn is_slow(&self, now_ms: u64) -> bool {
-        now_ms > self.shared.slow_from_ms.load(Ordering::Relaxed)
-    }
-
-    /// Has the frames `first..=last` committed. `shard` gets a [`Completion::Commit`] for each, or
-    /// when the journal fails. Never blocks.
-    pub fn request(&self, shard: &FlushedSender, first: u64, last: u64) {
+    /// Replaces what is known of a shard's backlog. [`Self::wake_if_due`] must follow.
+    pub(crate) fn report(&self, shard: &ShardSender, backlog: Backlog) {
         let mut state = self.lock();
-        match state.waiters.iter_mut().find(|waiter| waiter.shard.is_same(shard)) {
-            Some(waiter) => waiter.last = last,
-            None => state.waiters.push(Waiter { shard: shard.clone(), first, last }),
-        }
-        state.has_request = true;
-        if !state.plugged.contains(&thread::current().id()) {
-            self.wake_thread(state);
+        match state.backlogs.iter_mut().find(|(known, _)| known == shard) {
+            Some((_, known)) => *known = backlog,
+            None if backlog.logs > 0 => state.backlogs.push((shard.clone(), backlog)),
+            None => {}
         }
     }
 
-    pub fn plug(&self) -> Plug<'_> {
-        let thread = thread::current().id();
-        self.lock().plugged.push(thread);
-        Plug { committer: self, thread }
+    /// Has the frames up to `sequence` written. `shard` then gets a [`Completion::Frame`], also if the
+    /// journal fails. [`Self::wake_if_due`] must follow.
+    pub(crate) fn await_frame(&self, shard: &ShardSender, sequence: u64) {
+        let mut state = self.lock();
+        state.journaled.push((shard.clone(), sequence));
+        state.has_entries = true;
     }
 
-    fn wake_thread(&self, mut state: MutexGuard<'_, State>) {
-        if state.has_request && std::mem::take(&mut state.is_idle) {
+    /// Wakes the thread if it has to act sooner than it has planned. Whoever has run shards calls this
+    /// after unlocking them all, so that one commit takes their logs and finds none of them locked.
+    pub(crate) fn wake_if_due(&self) {
+        let mut state = self.lock();
+        if state.due() < state.alarm {
+            state.alarm = Due::Now;
             drop(state);
-            self.shared.requested.notify_one();
+            self.shared.due.notify_one();
         }
+    }
+
+    /// Counts an fsync as part of the commit.
+    pub(crate) fn fsync_began(&self, now: Instant) {
+        self.lock().rule.fsync_began(now);
+    }
+
+    /// Ends a part of the commit. Its outcome must be in the shard's queue.
+    pub(crate) fn fsync_ended(&self, shard: ShardSender, now: Instant) {
+        let mut state = self.lock();
+        insert(&mut state.synced, shard);
+        let backlog = state.backlog();
+        state.rule.fsync_ended(now, backlog);
+        self.announce(state);
+        self.wake_if_due();
     }
 
     /// Ends [`Self::maintenance_due`] if the journal could free or add a file.
@@ -160,119 +156,158 @@ impl Committer {
         self.shared.maintenance.notified().await;
     }
 
-    /// Wakes the shards after each commit, until `shutdown`. The thread does it before and after.
+    /// Runs the shards after each commit, until `shutdown`. Before and after, the thread that ends a
+    /// commit does.
     pub async fn relay(self, shutdown: Shutdown) {
-        self.shared.has_relay.store(true, Ordering::SeqCst);
+        self.lock().has_relay = true;
         let relaying = async {
             loop {
                 self.shared.decided.notified().await;
-                self.wake_shards();
+                self.run_ready_shards();
             }
         };
         shutdown.or_stop(relaying).await;
-        self.shared.has_relay.store(false, Ordering::SeqCst);
-        self.wake_shards();
+        self.lock().has_relay = false;
+        self.run_ready_shards();
     }
 
     /// The thread's work, until [`Self::close`].
-    pub fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
-        while self.wait_for_request() {
-            // A shard may have asked for a frame that was committed just before.
-            self.announce();
-            while let Some(job) = self.journal().commit_job() {
+    pub(crate) fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
+        while self.wait_until_due(clock) {
+            let handing_over = waits.begin(clock.monotonic_ms());
+            self.begin(clock.now());
+            drop(handing_over);
+            while let Some(job) = self.next_frame(clock.now()) {
                 let wait = waits.begin(clock.monotonic_ms());
-                let is_done = self.run(job, clock, metrics);
-                wait.end(is_done);
-                if !is_done && !self.pause() {
-                    return;
+                let is_decided = self.write(job, clock, metrics);
+                wait.end(is_decided);
+                if !is_decided {
+                    self.wait_for_space();
+                    break;
                 }
             }
         }
     }
 
-    /// Commits a frame and wakes the shards. Returns `false` if it must be tried again later.
-    pub fn run(&self, job: CommitJob, clock: &Clock, metrics: &Metrics) -> bool {
+    /// Begins a commit if one is due, and has the shards hand over their logs. Returns whether it did.
+    pub fn begin(&self, now: Instant) -> bool {
+        let (mut state, sizes) = (self.lock(), self.shared.sizes);
+        let backlog = state.backlog();
+        let Some(scope) = state.rule.begin(now, backlog, sizes) else { return false };
+        // Each shard reports again what the commit leaves behind.
+        let taken = state.backlogs.extract_if(.., |(_, backlog)| scope.takes(*backlog));
+        let shards: Vec<_> = taken.map(|(shard, _)| shard).collect();
+        drop(state);
+        let terms = Terms::new(scope, sizes, shards.len());
+        for shard in shards {
+            shard.hand_over(terms);
+        }
+        true
+    }
+
+    /// The next frame to write. `None` ends the journal's part of the commit. No earlier job may exist.
+    pub fn next_frame(&self, now: Instant) -> Option<CommitJob> {
+        self.lock().has_entries = false;
+        let job = self.journal().commit_job();
+        if job.is_none() {
+            self.frames_ended(now);
+        }
+        job
+    }
+
+    /// Writes and fsyncs a frame. Returns `false` if it must be tried again later.
+    pub fn write(&self, job: CommitJob, clock: &Clock, metrics: &Metrics) -> bool {
         let began = clock.now();
-        self.shared.slow_from_ms.store(clock.monotonic_ms() + SLOW_COMMIT_MS, Ordering::Relaxed);
-        let outcome = job.run();
-        self.shared.slow_from_ms.store(u64::MAX, Ordering::Relaxed);
-        match outcome {
-            Ok(done) => {
-                let took = clock.since(began);
-                metrics.disk().committed(took, done.bytes, done.entries);
-                self.bypass().record(
-                    Path::Journal,
-                    Sample { took, bytes: done.bytes },
-                    clock.monotonic_ms(),
-                );
-            }
+        match job.run() {
+            Ok(done) => metrics.disk().committed(clock.since(began), done.bytes, done.entries),
             Err(error) if self.journal().has_failed() => {
                 self.shared.disk_watch.fail(&format!("journal commit failed: {error}"));
             }
             Err(error) => {
                 tracing::debug!(%error, "no space for a journal commit");
                 self.shared.disk_watch.fill();
+                self.lock().has_entries = true;
+                // Later commits can still fsync segments.
+                self.frames_ended(clock.now());
                 return false;
             }
         }
-        self.announce();
+        self.announce(self.lock());
         self.check_space();
         true
     }
 
-    /// Lets the thread end.
-    pub fn close(&self) {
-        self.lock().is_closed = true;
-        self.shared.requested.notify_one();
+    /// When a pause ends for which logs wait.
+    #[cfg(feature = "simulation")]
+    pub fn due_at(&self) -> Option<Instant> {
+        if let Due::At(at) = self.lock().due() { Some(at) } else { None }
     }
 
-    /// Has the shards woken whose frames are committed or have failed.
-    fn announce(&self) {
-        let state = self.lock();
-        let is_due = state.waiters.iter().any(|waiter| self.is_decided(waiter.first));
-        // Under the lock: a relay that ends takes it afterwards, and so sees this commit.
-        let has_relay = self.shared.has_relay.load(Ordering::SeqCst);
+    /// Lets the thread end.
+    pub(crate) fn close(&self) {
+        self.lock().is_closed = true;
+        self.shared.due.notify_one();
+    }
+
+    fn frames_ended(&self, now: Instant) {
+        let mut state = self.lock();
+        let backlog = state.backlog();
+        state.rule.frames_ended(now, backlog);
+        self.announce(state);
+    }
+
+    /// Has the shards run whose frames are decided, and those of a large commit that has ended.
+    fn announce(&self, mut state: MutexGuard<'_, State>) {
+        let State { rule, journaled, synced, ready, has_relay, .. } = &mut *state;
+        let was_ready = ready.len();
+        let is_decided =
+            |sequence| self.journal().is_committed(sequence) || self.journal().has_failed();
+        for (shard, _) in journaled.extract_if(.., |(_, sequence)| is_decided(*sequence)) {
+            shard.queue(Completion::Frame);
+            insert(ready, shard);
+        }
+        if !rule.is_running() {
+            synced.drain(..).for_each(|shard| insert(ready, shard));
+        }
+        let (has_news, has_relay) = (ready.len() > was_ready, *has_relay);
         drop(state);
-        match (is_due, has_relay) {
+        match (has_news, has_relay) {
             (true, true) => self.shared.decided.notify_one(),
-            (true, false) => self.wake_shards(),
+            (true, false) => self.run_ready_shards(),
             (false, _) => {}
         }
     }
 
-    fn is_decided(&self, sequence: u64) -> bool {
-        self.journal().is_committed(sequence) || self.journal().has_failed()
-    }
-
-    fn wake_shards(&self) {
-        let mut woken = Vec::new();
-        self.lock().waiters.retain(|waiter| {
-            // The last first: a commit between the two looks must not remove a waiter unwoken.
-            let is_done = self.is_decided(waiter.last);
-            woken.extend(self.is_decided(waiter.first).then(|| waiter.shard.clone()));
-            !is_done
-        });
-        for shard in woken {
-            shard.send(Completion::Commit);
-        }
+    fn run_ready_shards(&self) {
+        let ready = std::mem::take(&mut self.lock().ready);
+        ready.iter().for_each(ShardSender::run);
+        self.wake_if_due();
     }
 
     /// Returns `false` when the committer is closed.
-    fn wait_for_request(&self) -> bool {
+    fn wait_until_due(&self, clock: &Clock) -> bool {
         let mut state = self.lock();
-        while !state.has_request && !state.is_closed {
-            state.is_idle = true;
-            state = self.shared.requested.wait(state).unwrap_or_else(PoisonError::into_inner);
+        while !state.is_closed {
+            let now = clock.now();
+            state.alarm = state.due();
+            state = match state.alarm {
+                Due::At(at) if now < at => {
+                    let waited = self.shared.due.wait_timeout(state, at - now);
+                    waited.unwrap_or_else(PoisonError::into_inner).0
+                }
+                Due::Never => self.shared.due.wait(state).unwrap_or_else(PoisonError::into_inner),
+                Due::Now | Due::At(_) => {
+                    state.alarm = Due::Now;
+                    return true;
+                }
+            };
         }
-        state.has_request = false;
-        !state.is_closed
+        false
     }
 
-    /// Returns `false` when the committer is closed.
-    fn pause(&self) -> bool {
+    fn wait_for_space(&self) {
         let is_open = |state: &mut State| !state.is_closed;
-        let waited = self.shared.requested.wait_timeout_while(self.lock(), FULL_RETRY, is_open);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
+        drop(self.shared.due.wait_timeout_while(self.lock(), FULL_RETRY, is_open));
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

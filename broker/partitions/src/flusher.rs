@@ -1,7 +1,7 @@
 //! Fsyncs the segments of all partitions, off the shards' threads.
 //!
-//! Small flushes go through the [`Committer`] instead. This module handles large flushes, those of
-//! busy logs, those that must also sync a directory or the leader epochs, and the periodic syncs that
+//! It runs the fsyncs of large [commits](crate::committer), and those that would hold up a commit: very
+//! large ones, those that must also sync a directory or the leader epochs, and the periodic ones that
 //! free the journal. [`schedule`] decides their order.
 //!
 //! A partition has at most one flush in progress; the next one covers whatever is appended
@@ -15,6 +15,7 @@ use std::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
+    time::Instant,
 };
 
 use tidemark_protocol::TopicPartition;
@@ -28,11 +29,10 @@ use tidemark_storage::{FlushError, FlushOutcome};
 use tokio::sync::{Notify, mpsc};
 
 pub use self::schedule::{FlushKind, Work};
-use self::schedule::{Schedule, Scheduled, THREADS};
+use self::schedule::{Schedule, THREADS};
 use crate::{
-    bypass::{BUSY_BYTES_PER_SECOND, Path},
-    committer::Committer,
-    shard::ShardExecutor,
+    committer::{Committer, Terms},
+    shard::{Shard, ShardExecutor},
 };
 
 /// A checkpoint is due after this many flushed bytes, which bounds the recovery scan.
@@ -54,7 +54,9 @@ impl PartialEq for LogToken {
 pub enum Completion {
     Flush(Flushed),
     /// The journal has committed a frame, or has failed.
-    Commit,
+    Frame,
+    /// A commit begins.
+    HandOver(Terms),
 }
 
 /// The outcome of a flush, for the partition's shard.
@@ -66,29 +68,41 @@ pub struct Flushed {
 }
 
 /// The channel for completions. It needs no bound of its own: each partition has at most one flush
-/// in progress, and the journal bounds its queue of frames.
+/// in progress, the journal bounds its queue of frames, and a commit asks only a shard that has run since
+/// the last one.
 #[derive(Clone, Debug)]
-pub struct FlushedSender {
+pub struct ShardSender {
     completions: mpsc::UnboundedSender<Completion>,
     executor: Arc<ShardExecutor>,
 }
 
-impl FlushedSender {
+impl ShardSender {
     pub(crate) fn new(executor: Arc<ShardExecutor>) -> (Self, mpsc::UnboundedReceiver<Completion>) {
         let (completions, receiver) = mpsc::unbounded_channel();
         (Self { completions, executor }, receiver)
     }
 
-    /// Whether both send to the same shard.
-    pub(super) fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.executor, &other.executor)
+    /// Queues the completion for the shard's next pass.
+    pub(crate) fn queue(&self, completion: Completion) {
+        // The shard may have ended.
+        drop(self.completions.send(completion));
     }
 
-    /// Delivers the completion and runs the shard, if it still exists.
-    pub(super) fn send(&self, completion: Completion) {
-        if self.completions.send(completion).is_ok() {
-            self.executor.try_combine();
-        }
+    /// Has the shard make a pass, if possible on this thread.
+    pub(crate) fn run(&self) {
+        self.executor.try_combine();
+    }
+
+    /// Has the shard hand over its logs, if possible on this thread, which may then block on files.
+    pub(crate) fn hand_over(&self, terms: Terms) {
+        self.queue(Completion::HandOver(terms));
+        self.executor.try_combine_with(Shard::combine_for_commit);
+    }
+}
+
+impl PartialEq for ShardSender {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.executor, &other.executor)
     }
 }
 
@@ -98,25 +112,7 @@ pub struct Flush {
     pub partition: TopicPartition,
     pub log: LogToken,
     pub job: FlushJob,
-    /// How many appends of a busy log it covers.
-    pub appends: u64,
-    /// Whether it also writes records that the journal has made durable, which takes longer.
-    pub(crate) frees_journal: bool,
-    pub done: FlushedSender,
-}
-
-impl Scheduled for Flush {
-    fn bytes(&self) -> u64 {
-        self.job.bytes()
-    }
-
-    fn appends(&self) -> u64 {
-        self.appends
-    }
-
-    fn is_typical(&self) -> bool {
-        !self.frees_journal
-    }
+    pub done: ShardSender,
 }
 
 /// The flush threads' queue. It holds at most one flush per partition, because a shard submits the
@@ -133,9 +129,6 @@ struct Queue {
     state: Mutex<State>,
     arrived: Condvar,
     progress: Progress,
-    /// Replaces [`Flusher::busy_rate`] unless it is 0, because a simulation writes little.
-    #[cfg(feature = "simulation")]
-    busy_rate: AtomicU64,
 }
 
 /// The data that became durable since the last checkpoint.
@@ -173,15 +166,6 @@ impl Flusher {
         self.committer.as_ref()
     }
 
-    /// From how many bytes per second a log is [busy](crate::bypass).
-    pub(crate) fn busy_rate(&self) -> u64 {
-        #[cfg(feature = "simulation")]
-        if let rate @ 1.. = self.queue.busy_rate.load(Ordering::Relaxed) {
-            return rate;
-        }
-        self.committer().map_or(BUSY_BYTES_PER_SECOND, |it| it.bypass().busy_rate())
-    }
-
     /// Starts the flush threads and the committer thread. The simulator has no threads: it dequeues
     /// the flushes and runs them itself.
     pub fn start_threads(
@@ -201,22 +185,37 @@ impl Flusher {
         if let Some(committer) = self.committer.clone() {
             let (clock, metrics) = (clock.clone(), metrics.clone());
             let waits = waits.clone();
-            tasks.spawn_thread("journal", move || committer.serve(&clock, &metrics, &waits))?;
+            tasks.spawn_thread("commit", move || committer.serve(&clock, &metrics, &waits))?;
         }
         Ok(())
     }
 
-    /// Queues a flush. Never blocks.
-    pub fn submit(&self, kind: FlushKind, flush: Flush) {
-        let needs_thread = self.queue.lock().schedule.submit(kind, flush);
-        if needs_thread {
-            self.queue.arrived.notify_one();
+    /// Queues a flush, and returns its kind. One that would hold up a commit runs outside it. Never blocks.
+    pub(crate) fn submit(&self, mut kind: FlushKind, flush: Flush, now: Instant) -> FlushKind {
+        if kind == FlushKind::Commit {
+            let committer = self.committer().expect("it has begun the commit");
+            if flush.job.is_one_fsync() && flush.job.bytes() <= committer.sizes().log_max {
+                committer.fsync_began(now);
+            } else {
+                kind = FlushKind::Urgent;
+            }
         }
+        self.queue.lock().schedule.submit(kind, flush);
+        self.queue.arrived.notify_one();
+        kind
     }
 
-    /// Takes back the flush of this log, if it has not begun.
-    pub(crate) fn withdraw(&self, kind: FlushKind, log: &LogToken) -> Option<Flush> {
-        self.queue.lock().schedule.withdraw(kind, |flush| flush.log == *log)
+    /// Takes back the background flush of this log. Returns `false` if it has begun.
+    pub(crate) fn withdraw(&self, log: &LogToken) -> bool {
+        let withdrawn = self.queue.lock().schedule.withdraw(|flush| flush.log == *log);
+        withdrawn.is_some()
+    }
+
+    /// See [`Committer::wake_if_due`].
+    pub(crate) fn wake_committer(&self) {
+        if let Some(committer) = self.committer() {
+            committer.wake_if_due();
+        }
     }
 
     /// Waits until enough was flushed for a checkpoint.
@@ -247,7 +246,7 @@ impl Flusher {
     }
 
     fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
-        while let Some(work) = self.queue.next(clock) {
+        while let Some(work) = self.queue.next() {
             // A background flush may be large enough to take long on a working disk.
             let is_awaited = work.kind != FlushKind::Background;
             let wait = is_awaited.then(|| waits.begin(clock.monotonic_ms()));
@@ -258,22 +257,22 @@ impl Flusher {
         }
     }
 
-    /// Runs flushes and reports their outcomes. The device gets the writes of all before the first
-    /// fsync, so that it works on them in parallel.
+    /// Runs a flush and reports its outcome.
     pub fn run(&self, work: Work<Flush>, clock: &Clock, metrics: &Metrics) {
-        work.flushes.iter().skip(1).for_each(|flush| flush.job.begin_write_back());
-        for Flush { partition, log, job, done, .. } in work.flushes {
-            let (began, bytes) = (clock.now(), job.bytes());
-            let outcome = job.run();
-            if outcome.is_ok() {
-                metrics.disk().flushed(clock.since(began), bytes, 1);
-                self.queue.progress.add(bytes);
-            }
-            done.send(Completion::Flush(Flushed { partition, log, outcome }));
+        let Flush { partition, log, job, done } = work.flush;
+        let (began, bytes) = (clock.now(), job.bytes());
+        let outcome = job.run();
+        if outcome.is_ok() {
+            metrics.disk().flushed(clock.since(began), bytes, 1);
+            self.queue.progress.add(bytes);
         }
-        let group = self.queue.lock().schedule.end(work.kind, clock.now());
-        if let (Some(group), Some(committer)) = (group, self.committer()) {
-            committer.bypass().record(Path::Segments, group, clock.monotonic_ms());
+        self.queue.lock().schedule.end(work.kind);
+        done.queue(Completion::Flush(Flushed { partition, log, outcome }));
+        if work.kind == FlushKind::Commit {
+            self.committer().expect("it has begun the commit").fsync_ended(done, clock.now());
+        } else {
+            done.run();
+            self.wake_committer();
         }
     }
 }
@@ -281,56 +280,42 @@ impl Flusher {
 /// What a simulation does in place of the threads.
 #[cfg(feature = "simulation")]
 impl Flusher {
-    pub fn set_busy_rate(&self, bytes_per_second: u64) {
-        self.queue.busy_rate.store(bytes_per_second, Ordering::Relaxed);
-    }
-
-    /// Takes the work that threads would begin now.
-    pub fn take_due(&self, now: std::time::Instant) -> Vec<Work<Flush>> {
+    /// Takes the flushes that threads would begin now.
+    pub fn take_due(&self) -> Vec<Work<Flush>> {
         let mut state = self.queue.lock();
-        std::iter::from_fn(|| state.schedule.begin(now)).collect()
+        std::iter::from_fn(|| state.schedule.begin()).collect()
     }
 
-    /// When more may be due, although nothing has happened.
-    pub fn due_at(&self) -> Option<std::time::Instant> {
-        self.queue.lock().schedule.paused_until()
-    }
-
-    /// Runs what is due, or will be after the pause. Returns whether there was anything.
-    #[cfg(feature = "simulation")]
+    /// Runs the flushes and frames that wait, or else begins the next commit without a pause. Returns
+    /// whether there was anything to do.
     pub fn run_waiting(&self, clock: &Clock, metrics: &Metrics) -> bool {
-        let due = self.take_due(self.due_at().unwrap_or_else(|| clock.now()));
-        let has_work = !due.is_empty();
-        for work in due {
+        let mut has_worked = false;
+        for work in self.take_due() {
             self.run(work, clock, metrics);
+            has_worked = true;
         }
-        has_work
+        let Some(committer) = self.committer() else { return has_worked };
+        if let Some(job) = committer.next_frame(clock.now()) {
+            return committer.write(job, clock, metrics);
+        }
+        has_worked || committer.begin(committer.due_at().unwrap_or_else(|| clock.now()))
     }
 }
 
 impl Queue {
     /// Waits for work. Returns `None` once the queue is closed and empty.
-    fn next(&self, clock: &Clock) -> Option<Work<Flush>> {
+    fn next(&self) -> Option<Work<Flush>> {
         let mut state = self.lock();
         loop {
-            let now = clock.now();
-            let work = state.schedule.begin(now);
-            if work.is_some() || state.closed && state.schedule.is_empty() {
-                // A thread that ends wakes the next, which may have seen flushes waiting.
-                let wakes_another = work.is_none() || state.schedule.needs_thread();
-                drop(state);
-                if wakes_another {
-                    self.arrived.notify_one();
-                }
-                return work;
+            if let Some(work) = state.schedule.begin() {
+                return Some(work);
             }
-            state = match state.schedule.paused_until() {
-                Some(until) => {
-                    let waited = self.arrived.wait_timeout(state, until - now);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-                None => self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
-            };
+            if state.closed && state.schedule.is_empty() {
+                // The other threads may have seen flushes waiting.
+                self.arrived.notify_all();
+                return None;
+            }
+            state = self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 

@@ -1,10 +1,9 @@
 //! The partitions of this broker: their logs, the shards that own them, and the views for readers.
 //!
 //! Only a [`shard`] changes its partitions. It publishes a [`view`] of each, which any task can read
-//! without involving the shard. [`committer`] and [`flusher`] make appended records durable on other
-//! threads, through the journal or through an fsync of the segment.
+//! without involving the shard. The [`committer`] makes appended records durable on other threads,
+//! through the journal or through the [`flusher`]'s fsyncs of segments.
 
-pub(crate) mod bypass;
 pub mod candidacy;
 pub mod case_guard;
 pub mod committer;

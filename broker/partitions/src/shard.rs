@@ -1,13 +1,13 @@
 //! A shard owns some of the partitions. Only it changes them, and only one thread runs it at a time.
 //!
 //! Commands arrive through a bounded mailbox, the outcomes of flushes through a second channel.
-//! Each wake handles everything that has arrived and then begins the flushes, so that one flush
-//! covers all of it. It never waits for a socket. Truncations, deletions and whatever else syncs
-//! files run on the shard's own thread.
+//! Each pass handles everything that has arrived, and then queues the logs for the next commit. It
+//! never waits for a socket. Whatever touches a file is left to the shard's own thread; see [`executor`].
 
 mod candidacy;
 mod closing;
 mod command;
+mod commit;
 mod effects;
 mod executor;
 mod flush_times;
@@ -19,11 +19,13 @@ mod maintenance;
 mod markers;
 mod mirror;
 mod partition;
+mod pass;
 mod pause;
 mod port;
 mod produce;
 mod repair;
 mod replicate;
+mod reply;
 #[cfg(feature = "simulation")]
 mod snapshot;
 mod start;
@@ -33,7 +35,7 @@ mod verification;
 mod write_behind;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -70,16 +72,17 @@ pub use self::{
     produce::{AppendRequest, Batches, ProduceOutcome},
     repair::RepairCommand,
     replicate::{Assigned, FollowerPosition},
+    reply::{Outcomes, Replies, Reply},
     start::Trim,
     tiering::{Import, OffloadedProducers},
     verification::{Verification, Verified},
 };
 use self::{
-    closing::Closing, journaling::Journaling, partition::Partition, pause::Paused,
-    produce::Awaiting, replicate::Incoming, write_behind::CachedPartitions,
+    closing::Closing, commit::CommitQueue, journaling::Journaling, partition::Partition,
+    pause::Paused, produce::Awaiting, replicate::Incoming, write_behind::CachedPartitions,
 };
 use crate::{
-    flusher::{Completion, FlushKind, Flushed, FlushedSender, Flusher},
+    flusher::{Completion, Flushed, Flusher, ShardSender},
     producers::Producers,
     view::{PartitionView, unknown_partition},
 };
@@ -139,7 +142,7 @@ pub struct ShardConfig {
 #[derive(Debug)]
 struct ShardContext {
     clock: Clock,
-    /// Whether the shard's own thread is running it. A combiner must not wait for an fsync.
+    /// Whether the shard's own thread is running it. A combiner must not touch a file.
     may_block: bool,
     /// When this wake began, or last wrote a producer's batches. The requests of a group share this reading of the clock.
     now: Instant,
@@ -149,7 +152,7 @@ struct ShardContext {
     metrics: Metrics,
     disk_watch: DiskWatch,
     flusher: Flusher,
-    flushed: FlushedSender,
+    sender: ShardSender,
     journaling: Journaling,
     cached: CachedPartitions,
     port: Arc<dyn ReplicaPort>,
@@ -163,7 +166,7 @@ struct ShardContext {
     awaiting: HashMap<Token, Awaiting, FixedState>,
     next_token: Token,
     effects: Vec<tidemark_replication::Effect>,
-    /// Partitions to flush at the end of this wake. May contain duplicates.
+    /// Partitions to queue for a commit at the end of this pass. May contain duplicates.
     flush_soon: Vec<TopicPartition>,
     /// Partitions with unflushed records that no request waits for.
     flush_later: Vec<TopicPartition>,
@@ -181,9 +184,12 @@ type OwnedPartitions = HashMap<TopicPartition, Partition, FixedState>;
 pub struct Shard {
     config: ShardConfig,
     mailbox: mpsc::Receiver<Command>,
-    /// A command that a combiner has left to the shard's thread. It precedes those in the mailbox.
-    deferred: Option<Command>,
-    flushes: mpsc::UnboundedReceiver<Completion>,
+    /// Commands that have left the mailbox, mostly for the shard's own thread. They precede the others.
+    deferred: VecDeque<Command>,
+    completions: mpsc::UnboundedReceiver<Completion>,
+    /// Outcomes that a combiner has left to the shard's own thread.
+    deferred_flushes: Vec<Flushed>,
+    commit: CommitQueue,
     executor: Arc<ShardExecutor>,
     partitions: OwnedPartitions,
     context: ShardContext,
@@ -209,9 +215,9 @@ impl Shard {
         flusher: Flusher,
         port: Arc<dyn ReplicaPort>,
     ) -> (Self, ShardHandle) {
-        let (sender, mailbox) = mpsc::channel(config.queue_max);
+        let (commands, mailbox) = mpsc::channel(config.queue_max);
         let executor = Arc::<ShardExecutor>::default();
-        let (flushed, flushes) = FlushedSender::new(Arc::clone(&executor));
+        let (sender, completions) = ShardSender::new(Arc::clone(&executor));
         let now = clock.now();
         let next_background_flush = now + config.flush_interval;
         let context = ShardContext {
@@ -223,7 +229,7 @@ impl Shard {
             metrics,
             disk_watch,
             flusher,
-            flushed,
+            sender,
             journaling: Journaling::default(),
             cached: CachedPartitions::default(),
             port,
@@ -240,18 +246,17 @@ impl Shard {
         };
         let handle = ShardHandle {
             index: config.index,
-            mailbox: sender,
+            mailbox: commands,
             executor: Arc::clone(&executor),
-            outputs: Arc::new(handle::Outputs {
-                committer: context.flusher.committer().cloned(),
-                port: Arc::clone(&context.port),
-            }),
+            outputs: Arc::new(context.outputs()),
         };
         let shard = Self {
             config,
             mailbox,
-            deferred: None,
-            flushes,
+            deferred: VecDeque::new(),
+            completions,
+            deferred_flushes: Vec::new(),
+            commit: CommitQueue::default(),
             executor,
             partitions: OwnedPartitions::default(),
             context,
@@ -261,68 +266,6 @@ impl Shard {
             paused: None,
         };
         (shard, handle)
-    }
-
-    /// Handles what has arrived and the expired timers, on the shard's own thread. Returns whether
-    /// the shard continues.
-    pub fn wake(&mut self) -> bool {
-        self.context.may_block = true;
-        self.context.read_clock();
-        self.handle_arrived();
-        if self.closing.is_some() {
-            return !self.end_if_flushed();
-        }
-        self.fire_timers();
-        self.begin_flushes();
-        true
-    }
-
-    /// Handles what has arrived, on any thread, up to the first command that may block. Timers and
-    /// closing may block too, and are left to [`Self::wake`]. So is everything while the disk is slow.
-    pub fn combine(&mut self) {
-        self.context.read_clock();
-        let is_slow =
-            self.context.flusher.committer().is_some_and(|it| it.is_slow(self.context.now_ms));
-        if self.closing.is_none() && !is_slow {
-            self.context.may_block = false;
-            self.handle_arrived();
-            self.begin_flushes();
-        }
-    }
-
-    fn handle_arrived(&mut self) {
-        for _ in 0..COMMANDS_PER_WAKE_MAX {
-            match self.flushes.try_recv() {
-                Ok(Completion::Flush(flushed)) => self.flushed(flushed),
-                Ok(Completion::Commit) => self.journal_committed(),
-                Err(_none) => break,
-            }
-        }
-        let (mut handled, mut behind) = (0, self.deferred.take());
-        // A group leaves room for the command behind it, so none is left over.
-        while handled < COMMANDS_PER_WAKE_MAX {
-            let Some(command) = behind.take().or_else(|| self.mailbox.try_recv().ok()) else {
-                break;
-            };
-            handled += 1;
-            match command {
-                // A closing shard drops commands. The end of the reply channel tells the caller.
-                _ if self.closing.is_some() => {}
-                command if self.paused.is_some() && command.waits_in_pause() => self.hold(command),
-                Command::Produce(first) => {
-                    let group;
-                    (group, behind) = self.take_group(first, COMMANDS_PER_WAKE_MAX - handled);
-                    handled += group.len() - 1;
-                    self.produce_group(group);
-                }
-                command if !self.context.may_block && self.may_block(&command) => {
-                    self.deferred = Some(command);
-                    break;
-                }
-                command => self.handle(command),
-            }
-        }
-        assert!(behind.is_none(), "a command that was taken from the mailbox is carried out");
     }
 
     /// How long the shard can sleep if nothing arrives.
@@ -460,6 +403,9 @@ impl Shard {
             // A flush of an earlier log of this partition says nothing about this one.
             return;
         }
+        if !self.context.may_block && partition.log.has_obsolete_marker() {
+            return self.deferred_flushes.push(flushed);
+        }
         let succeeded = flushed.outcome.is_ok();
         partition.flushed(flushed.outcome, &mut self.context);
         if let Some(closing) = &mut self.closing {
@@ -530,16 +476,6 @@ impl Shard {
         }
     }
 
-    fn begin_flushes(&mut self) {
-        for id in std::mem::take(&mut self.context.flush_soon) {
-            if let Some(partition) = self.partitions.get_mut(&id) {
-                partition.begin_flush(FlushKind::Urgent, &mut self.context);
-            }
-        }
-        self.commit_journal();
-        self.write_behind();
-    }
-
     fn checkpoints(&mut self, ids: &[TopicPartition]) -> CheckpointBatch {
         let mut batch = CheckpointBatch::default();
         for id in ids {
@@ -554,6 +490,10 @@ impl Shard {
 }
 
 impl ShardContext {
+    fn outputs(&self) -> handle::Outputs {
+        handle::Outputs { flusher: self.flusher.clone(), port: Arc::clone(&self.port) }
+    }
+
     fn read_clock(&mut self) {
         self.now = self.clock.now();
         self.now_ms = self.clock.monotonic_ms_at(self.now);

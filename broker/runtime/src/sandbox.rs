@@ -79,6 +79,8 @@ pub struct Limits {
     pub upgrade_delay_ms: u64,
     /// Most bytes of entries in one answer to a node that follows the metadata.
     pub metadata_bytes_max: usize,
+    /// Scales the thresholds of the commit rule down, so that a log with fewer bytes is quiet.
+    pub quiet_log_bytes: Option<u64>,
     pub groups: GroupConfig,
     pub transactions: TransactionConfig,
 }

@@ -12,7 +12,7 @@ use tidemark_cluster::presence::leaders_decided;
 use tidemark_controller::{Image, settings::SchemaRules};
 use tidemark_partitions::{
     refusals::{Received, Refusals, TopicHash},
-    shard::{self, Batches, Command, ProduceOutcome, ShardBatch},
+    shard::{self, Batches, Command, Outcomes, ProduceOutcome, Replies, Reply, ShardBatch},
     view::{PartitionView, unknown_partition},
 };
 use tidemark_protocol::{
@@ -128,7 +128,7 @@ type Admitted = (Arc<PartitionView>, Batches, Option<SchemaRules>);
 
 enum Submitted {
     Refused(BatchRejection),
-    Queued { outcome: oneshot::Receiver<ProduceOutcome>, append_time_ms: Option<TimestampMs> },
+    Queued { append_time_ms: Option<TimestampMs> },
 }
 
 /// A request that is queued in its shards' mailboxes. The shards start when its outcomes are
@@ -137,6 +137,7 @@ enum Submitted {
 pub struct Producing {
     partitions: PerPartition<(TopicPartition, Submitted)>,
     work: ShardBatch,
+    replies: oneshot::Receiver<Outcomes>,
 }
 
 /// Submits the batches to their shards, in call order. Waits only for room in the shards'
@@ -162,6 +163,7 @@ pub async fn begin(
     let producer = Producer { transactional_id: transactional_id.as_ref(), protocol };
     let mut begun = PerPartition::with_capacity(produce.partition_data.len());
     let mut work = ShardBatch::default();
+    let (request_replies, replies) = Replies::new(produce.partition_data.len());
     let request_bytes = produce.partition_data.iter().map(|data| data.batches.len()).sum();
     let mut expansion = Expansion::inline(&broker.memory, request_bytes);
     for (data, led) in produce.partition_data.iter().zip(led) {
@@ -187,7 +189,6 @@ pub async fn begin(
                 continue;
             }
         };
-        let (reply, outcome) = oneshot::channel();
         let is_part = |batch: &Batch| batch.header.is_transactional();
         let transactional_id = transactional_id.clone().filter(|_| batches.iter().any(is_part));
         let first = batches.first().map(|batch| &batch.header);
@@ -207,15 +208,15 @@ pub async fn begin(
             deadline_ms,
             protocol,
             queued_at,
-            reply,
+            reply: Reply::Part { request: Arc::clone(&request_replies), index: begun.len() },
         };
         let queued = match work.add(&view.shard, Command::Produce(request)).await {
-            Ok(()) => Submitted::Queued { outcome, append_time_ms },
+            Ok(()) => Submitted::Queued { append_time_ms },
             Err(failure) => data.refuse(failure.into(), broker, refusals),
         };
         begun.push((id, queued));
     }
-    Producing { partitions: begun, work }
+    Producing { partitions: begun, work, replies }
 }
 
 /// Waits for a pending leadership change to this broker, which a client may have learned of from
@@ -238,17 +239,17 @@ impl Producing {
     /// Awaits the outcomes, in partition order. Borrows `self`, so that the request's future does
     /// not store a second copy of it.
     pub async fn outcomes(&mut self) -> PerPartition<Outcome> {
-        // Start all shards before waiting for any.
+        // This starts the shards.
         drop(std::mem::take(&mut self.work));
+        let replies = (&mut self.replies).await.expect("`Replies` sends when it is dropped");
         let mut outcomes = PerPartition::with_capacity(self.partitions.len());
-        for (partition, one) in self.partitions.drain(..) {
+        for ((partition, one), reply) in self.partitions.drain(..).zip(replies) {
             let (result, refused_records, append_time_ms) = match one {
                 Submitted::Refused(BatchRejection { failure, records }) => {
                     (Err(failure), records, None)
                 }
-                Submitted::Queued { outcome, append_time_ms } => {
-                    let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
-                    (result, Vec::new(), append_time_ms)
+                Submitted::Queued { append_time_ms } => {
+                    (reply.unwrap_or_else(|| Err(unknown())), Vec::new(), append_time_ms)
                 }
             };
             outcomes.push(Outcome { partition, result, refused_records, append_time_ms });

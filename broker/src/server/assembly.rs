@@ -21,7 +21,7 @@ use tidemark_node::{
 };
 use tidemark_partitions::{
     case_guard::CaseGuard,
-    committer::Committer,
+    committer::{Committer, Sizes},
     flusher::Flusher,
     log_dirs::LogDirs,
     orphans::OrphanedLogs,
@@ -99,7 +99,7 @@ impl Server {
         let plane = ControlPlane::open(&data_dir, &config, &environment, &disk_watch)?;
 
         let Environment { clock, metrics, tasks, shard_queue_max: queue_max, .. } = environment;
-        let flusher = flusher(&data_dir, &config, &disk_watch, tasks.random_seed());
+        let flusher = flusher(&data_dir, &config, &disk_watch, &tasks);
         let (sessions, streams) = (Arc::<Sessions>::default(), Arc::<Streams>::default());
         let (port, isr_changes, verifications) =
             ReplicaNetwork::new(Arc::clone(&sessions), Arc::clone(&streams));
@@ -222,10 +222,18 @@ fn recover(
 }
 
 /// It uses the journal, unless that is switched off.
-fn flusher(data_dir: &DataDir<Disk>, config: &NodeConfig, watch: &DiskWatch, seed: u64) -> Flusher {
+fn flusher(
+    data_dir: &DataDir<Disk>,
+    config: &NodeConfig,
+    watch: &DiskWatch,
+    tasks: &Tasks,
+) -> Flusher {
     let journal_bytes = journal::capacity_bytes(config, data_dir);
-    let journal = Journal::new(data_dir, journal_bytes, seed);
-    Flusher::new((journal_bytes > 0).then(|| Committer::new(journal, watch.clone())))
+    let journal = Journal::new(data_dir, journal_bytes, tasks.random_seed());
+    let quiet_log_bytes =
+        tasks.sandbox.as_ref().and_then(|sandbox| sandbox.limits().quiet_log_bytes);
+    let sizes = quiet_log_bytes.map_or(Sizes::DEFAULT, Sizes::small);
+    Flusher::new((journal_bytes > 0).then(|| Committer::new(journal, sizes, watch.clone())))
 }
 
 /// Builds the broker on top of a node, and the tasks of its coordinators.

@@ -10,7 +10,7 @@ use std::{
 
 use tidemark_controller::{FeatureLevel, IncarnationId, Record};
 use tidemark_partitions::{
-    shard::{AppendRequest, Command},
+    shard::{AppendRequest, Command, Reply},
     testing::metadata::{EPOCHS, FIRST, ID, OLD, SECOND, history, image},
 };
 use tidemark_protocol::{
@@ -100,7 +100,7 @@ impl Process {
             deadline_ms: 1000,
             protocol: Protocol::Native,
             queued_at: self.sim.broker.clock.now(),
-            reply,
+            reply: Reply::Alone(reply),
         };
         self.sim.broker.shards[0].send_now(Command::Produce(request));
         finish(&mut self.sim, outcome).unwrap().unwrap();

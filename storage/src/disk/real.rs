@@ -9,7 +9,6 @@
 //!
 //! It does not retry, does not cache, and never deletes a file by itself.
 
-mod append;
 mod deleted;
 mod mapped;
 #[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "real/linux.rs")]
@@ -35,10 +34,11 @@ use std::{
 
 use bytes::Bytes;
 use rustix::io::Errno;
+use smallvec::SmallVec;
 
 pub(super) use self::platform::UNREADABLE_CODES;
 pub use self::probe::Capabilities;
-use self::{append::Padding, deleted::DeletedFiles, mapped::Mapping};
+use self::{deleted::DeletedFiles, mapped::Mapping};
 use super::{DirEntry, Disk, DiskError, DiskFile, FileSlice, Operation, Result, Space};
 
 /// The piece with which a range is overwritten with zeros.
@@ -97,7 +97,6 @@ impl RealDisk {
             poisoned: Mutex::new(false),
             needs_mincore: AtomicBool::new(false),
             growing: Mutex::default(),
-            padding: Padding::default(),
         })
     }
 }
@@ -295,7 +294,6 @@ pub struct MappedFile {
     needs_mincore: AtomicBool,
     /// See [`allocate`].
     growing: Mutex<()>,
-    padding: Padding,
 }
 
 impl MappedFile {
@@ -338,8 +336,7 @@ impl DiskFile for MappedFile {
     fn append_at(&self, offset: u64, parts: &[&[u8]]) -> Result<()> {
         let range = offset..offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
         self.mapping.check(range.clone());
-        let zeros_end = self.padding.append(&range).min(self.len());
-        append::write(&self.file, range, parts, zeros_end).map_err(self.failed(Operation::Write))
+        write_vectored(&self.file, range, parts).map_err(self.failed(Operation::Write))
     }
 
     fn zero(&self, range: Range<u64>) -> Result<()> {
@@ -404,7 +401,6 @@ impl DiskFile for MappedFile {
         if *poisoned {
             return Err(DiskError::Poisoned { path: self.path.to_path_buf() });
         }
-        self.padding.begin_sync();
         // Use fdatasync and not msync of the range. Both write the dirty pages, but only fdatasync
         // is specified to cover the metadata that is needed to read them back: the file size, and
         // the conversion of the extents that fallocate marked as unwritten. It also reports all
@@ -449,6 +445,21 @@ impl DiskFile for MappedFile {
         }
         is_resident
     }
+}
+
+/// Writes `parts`, which fill `range`.
+fn write_vectored(file: &File, range: Range<u64>, parts: &[&[u8]]) -> io::Result<()> {
+    let mut slices: SmallVec<[_; 4]> = parts.iter().map(|part| io::IoSlice::new(part)).collect();
+    let (mut rest, mut offset) = (&mut slices[..], range.start);
+    while offset < range.end {
+        let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, rest, offset))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        io::IoSlice::advance_slices(&mut rest, written);
+        offset += written as u64;
+    }
+    Ok(())
 }
 
 /// `MADV_POPULATE_*` exists since Linux 5.14. Older kernels refuse it as an invalid argument.

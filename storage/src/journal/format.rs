@@ -84,11 +84,14 @@ pub(crate) struct EntryHeader<'a> {
 }
 
 impl EntryHeader<'_> {
-    /// Encodes the header of an entry with `batch_bytes` of batches. `None`: the topic name is not
-    /// a valid directory name, or a length is too large.
-    pub(crate) fn encode(&self, batch_bytes: usize, out: &mut Vec<u8>) -> Option<()> {
-        let name_bytes = u8::try_from(self.topic.len()).ok().filter(|_| is_name(self.topic))?;
-        let batch_bytes = u32::try_from(batch_bytes).ok()?;
+    /// The length of the encoded header. `None`: the topic name is not a valid directory name.
+    pub(crate) fn encoded_bytes(&self) -> Option<usize> {
+        let is_valid = is_name(self.topic) && u8::try_from(self.topic.len()).is_ok();
+        is_valid.then_some(ENTRY_FIXED_BYTES + self.topic.len())
+    }
+
+    /// Encodes the header of an entry with `batch_bytes` of batches.
+    pub(crate) fn encode(&self, batch_bytes: usize, out: &mut Vec<u8>) {
         out.put_slice(&self.log.partition.topic_id.0);
         out.put_u32(self.log.partition.partition);
         out.put_u64(self.log.incarnation);
@@ -96,10 +99,9 @@ impl EntryHeader<'_> {
         out.put_u64(self.segment_base);
         out.put_u64(self.position);
         out.put_u64(self.end_offset);
-        out.put_u32(batch_bytes);
-        out.put_u8(name_bytes);
+        out.put_u32(u32::try_from(batch_bytes).expect("an entry is small"));
+        out.put_u8(u8::try_from(self.topic.len()).expect("`encoded_bytes` has checked the name"));
         out.put_slice(self.topic.as_bytes());
-        Some(())
     }
 }
 
@@ -165,7 +167,7 @@ mod tests {
 
     fn entry() -> Vec<u8> {
         let mut bytes = Vec::new();
-        header("orders").encode(5, &mut bytes).unwrap();
+        header("orders").encode(5, &mut bytes);
         [&bytes, &b"batch"[..]].concat()
     }
 
@@ -190,7 +192,7 @@ mod tests {
     #[test]
     fn a_name_that_leaves_the_topics_directory_is_refused() {
         for name in ["../../", "a/b/cd", "ab\0cde"] {
-            assert_eq!(header(name).encode(5, &mut Vec::new()), None);
+            assert_eq!(header(name).encoded_bytes(), None);
             let mut bytes = entry();
             bytes[ENTRY_FIXED_BYTES..][..6].copy_from_slice(name.as_bytes());
             assert_eq!(Entry::parse(&mut &bytes[..]), None, "{name:?}");

@@ -101,9 +101,10 @@ impl<D: Disk> FlushJob<D> {
         self.parts.iter().map(|part| part.range.end - part.range.start).sum()
     }
 
-    /// Hands the batches to the device without waiting for it, so that several jobs overlap on one thread.
-    pub fn begin_write_back(&self) {
-        self.parts.iter().for_each(|part| part.file.file.begin_write_back(part.range.clone()));
+    /// Whether it fsyncs a single segment, and no directory, index or other file.
+    pub fn is_one_fsync(&self) -> bool {
+        let is_one_segment = matches!(self.parts[..], [FlushPart { index: None, .. }]);
+        is_one_segment && self.meta.is_none() && self.epochs.is_none() && !self.sync_names
     }
 
     /// Blocks until everything is on stable storage. After any error but [`FlushError::Full`] and

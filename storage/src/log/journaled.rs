@@ -91,12 +91,12 @@ fn release<D: Disk>(pin: &mut Option<Pin<D>>) {
 }
 
 impl<D: Disk> Log<D> {
-    /// Copies the batches that no sync or earlier entry covers into the journal. It does not wait
-    /// for the disk, and may be called while a flush job or earlier entries are in flight.
-    /// `buffer` is scratch space.
+    /// Copies the batches that no sync or earlier entry covers into the journal. It reads those
+    /// that are not cached from the segment. It may be called while a flush job or earlier entries
+    /// are in flight.
     ///
     /// The log's directory must be the one that [`crate::DataDir::log_dir`] names.
-    pub fn write_to_journal(&mut self, journal: &Journal<D>, buffer: &mut Vec<u8>) -> Journaled {
+    pub fn write_to_journal(&mut self, journal: &Journal<D>) -> Journaled {
         let ([dirty], Some(tail)) = (&self.dirty[..], &self.tail) else {
             return Journaled::Bypassed;
         };
@@ -127,20 +127,25 @@ impl<D: Disk> Log<D> {
             position: start,
             end_offset,
         };
-        buffer.clear();
-        let bytes = usize::try_from(end - start).expect("an entry is small");
-        let encoded = header.encode(bytes, buffer);
-        if encoded.and_then(|()| read_back(&dirty.file.file, start..written, buffer)).is_none() {
+        let (Some(header_bytes), Some(from_segment)) =
+            (header.encoded_bytes(), read_back(&dirty.file.file, start..written))
+        else {
             return Journaled::Bypassed;
-        }
-        self.shared.cache.copy_last(end - start.max(written), buffer);
+        };
+        let bytes = usize::try_from(end - start).expect("an entry is small");
+        let encode = |frame: &mut Vec<u8>| {
+            header.encode(bytes, frame);
+            frame.extend_from_slice(&from_segment);
+            self.shared.cache.copy_last(end - start.max(written), frame);
+        };
         let files = &self.shared.files;
         // A log that has pins keeps its file open.
         let pins_max = if self.entries.older.is_some() { usize::MAX } else { files.pinned_max() };
         if self.entries.newer.is_none() {
             files.retire_incarnation(self.meta.incarnation);
         }
-        let Some(sequence) = journal.append(buffer, &mut self.entries.newer, pins_max) else {
+        let pin = &mut self.entries.newer;
+        let Some(sequence) = journal.append(header_bytes + bytes, encode, pin, pins_max) else {
             return Journaled::NoRoom;
         };
         self.entries.end = Some((segment_base, end));
@@ -212,17 +217,16 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Appends the batches in a range of `file`, which may be empty or reversed, to `buffer`. `None`:
+/// Reads the batches in a range of `file`, which may be empty or reversed. `None`:
 /// they cannot be read, or are not the intact batches that were written. After a failed write-back
 /// the page cache may have lost them, and only an fsync of the segment reports that.
-fn read_back(file: &impl DiskFile, range: Range<u64>, buffer: &mut Vec<u8>) -> Option<()> {
+fn read_back(file: &impl DiskFile, range: Range<u64>) -> Option<Vec<u8>> {
     if range.is_empty() {
-        return Some(());
+        return Some(Vec::new());
     }
-    let start = buffer.len();
-    buffer.resize(start + usize::try_from(range.end - range.start).ok()?, 0);
-    file.read_at(range.start, &mut buffer[start..]).ok()?;
-    let mut rest = &buffer[start..];
+    let mut batches = vec![0; usize::try_from(range.end - range.start).ok()?];
+    file.read_at(range.start, &mut batches).ok()?;
+    let mut rest = &batches[..];
     while !rest.is_empty() {
         let parsed = BatchHeader::parse(rest).ok()?;
         let batch;
@@ -231,5 +235,5 @@ fn read_back(file: &impl DiskFile, range: Range<u64>, buffer: &mut Vec<u8>) -> O
             return None;
         }
     }
-    Some(())
+    Some(batches)
 }

@@ -156,7 +156,6 @@ fn write_segment<D: Disk>(disk: &D, dir: &Path, entries: &[Entry<'_>]) -> Result
     // A power loss may have undone the file's growth.
     file.grow(end)?;
     for entry in entries {
-        // Not `append_at`, whose padding would erase later batches that bypassed the journal.
         file.write_at(entry.header.position, entry.batches).map_err(|error| {
             // A write to part of an unreadable page fails, and so would every later attempt.
             let read = file.populate_read(entry.header.position..entry.end_position());

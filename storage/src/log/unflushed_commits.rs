@@ -32,6 +32,11 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
+    /// Whether [`Self::finish_flush`] may have to delete the marker, which touches the disk.
+    pub fn has_obsolete_marker(&self) -> bool {
+        self.unflushed_commits.is_marked && !self.unflushed_commits.are_allowed
+    }
+
     /// Creates the marker if it is needed. The directory must exist.
     pub(super) fn mark_unflushed_commits(&mut self) -> Result<(), DiskError> {
         let state = &mut self.unflushed_commits;

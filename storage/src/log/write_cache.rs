@@ -22,7 +22,7 @@ use tidemark_protocol::{
 };
 
 pub use self::memory::WriteCacheMemory;
-use super::{Log, append::PlacedBatch};
+use super::{DirtyRange, Log, append::PlacedBatch};
 use crate::{
     disk::{Disk, DiskError, DiskFile, FileSlice},
     error::AppendError,
@@ -200,6 +200,23 @@ impl<D: Disk> Log<D> {
         })
     }
 
+    /// Whether these batches can be appended with [`WritePolicy::Behind`] without touching a file.
+    pub fn has_cache_room<'a>(&self, batches: impl IntoIterator<Item = &'a Batch>) -> bool {
+        let (mut count, mut bytes, mut next_offset) = (0, 0, self.log_end_offset());
+        for batch in batches {
+            count += 1;
+            bytes += batch.bytes().len() as u64;
+            next_offset += u64::from(batch.header.last_offset_delta) + 1;
+        }
+        let cached_bytes = self.cached_bytes() + bytes;
+        let is_allocated =
+            |dirty: &DirtyRange<D>| dirty.segment.end() + cached_bytes <= dirty.file.file.len();
+        self.may_cache(bytes, next_offset)
+            && cached_bytes <= CACHED_BYTES_MAX
+            && self.dirty.last().is_some_and(is_allocated)
+            && self.shared.files.write_cache.has_ample_room(bytes, count)
+    }
+
     /// Adds batches of `bytes` in total to the cache. Returns `false` if they have to be written now.
     pub(super) fn cache(
         &mut self,
@@ -207,7 +224,7 @@ impl<D: Disk> Log<D> {
         bytes: u64,
         next_offset: Offset,
     ) -> Result<bool, AppendError> {
-        if bytes > CACHED_APPEND_BYTES_MAX || !self.may_cache(bytes, next_offset) {
+        if !self.may_cache(bytes, next_offset) {
             return Ok(false);
         }
         if self.cached_bytes() + bytes > CACHED_BYTES_MAX {
@@ -237,6 +254,7 @@ impl<D: Disk> Log<D> {
         let has_unsynced_bytes =
             Arc::ptr_eq(&dirty.segment, &tail.segment) && dirty.from < tail.at.position;
         has_unsynced_bytes
+            && bytes <= CACHED_APPEND_BYTES_MAX
             && self.flushing.strong_count() == 0
             && !tail.rolled
             && self.fits(tail, self.cached_bytes() + bytes, next_offset)

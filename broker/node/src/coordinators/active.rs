@@ -12,7 +12,7 @@ use std::{
 
 use tidemark_coordinator::{Now, Record, Token, decision};
 use tidemark_partitions::{
-    shard::{AppendRequest, ProduceOutcome},
+    shard::{self, AppendRequest, ProduceOutcome},
     view::PartitionView,
 };
 use tidemark_protocol::{
@@ -66,7 +66,7 @@ impl Draft {
             deadline_ms: u64::MAX,
             protocol: Protocol::Native,
             queued_at,
-            reply,
+            reply: shard::Reply::Alone(reply),
         }
     }
 }

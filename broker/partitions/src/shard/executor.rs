@@ -2,8 +2,11 @@
 //!
 //! Appending a batch costs less than two context switches. A submitter therefore tries the shard's
 //! lock, and if it succeeds it is the *combiner*: it executes all queued commands, up to the first
-//! one that may block on the disk. The shard's own thread executes that command and all timers, and
-//! takes over for a while when appends are slow. Several shards share that thread.
+//! one that may touch a file. The shard's own thread executes that command and all timers. Several
+//! shards share that thread.
+//!
+//! Invariant: [`Shard::combine`] touches no file. Network threads call it, and they must keep serving
+//! heartbeats and health checks while the disk hangs. The simulator checks this in every pass.
 
 #[cfg(test)]
 mod model;
@@ -20,11 +23,11 @@ mod sync {
     };
 }
 
-use std::{sync::Arc, time::Instant};
+use std::{slice, sync::Arc, time::Instant};
 
 use tidemark_runtime::clock::Clock;
 
-use super::{Command, Shard};
+use super::{AppendRequest, Command, Shard};
 
 /// The number of shards per thread. More shards make contention between network threads rarer. Under contention, the
 /// combiner copies batches from another core's cache, and their connection needs a second buffer.
@@ -34,21 +37,21 @@ pub(crate) type ShardExecutor = protocol::Executor<Shard>;
 pub(crate) type PendingWork = protocol::PendingWork<Shard>;
 
 impl Command {
-    /// Whether a combiner may execute the command. The others open, fsync or delete files, or touch
-    /// every partition. Some `LeaderAnswer`s block too, but only the shard can tell which.
+    /// Whether a combiner may execute the command. The others touch files, or every partition. Some
+    /// appends touch a file too, but only the shard can tell which.
     pub(super) fn is_combinable(&self) -> bool {
         match self {
             Self::Produce(_)
-            | Self::Verified(_)
-            | Self::WriteMarker(_)
-            | Self::Mirror(_)
             | Self::FollowerPosition(_)
             | Self::LeaderAnswer(_)
             | Self::IsrAnswered { .. }
             | Self::Barrier { .. }
             | Self::Resume { .. }
             | Self::EpochEnd { .. } => true,
-            Self::Adopt { .. }
+            Self::Verified(_)
+            | Self::WriteMarker(_)
+            | Self::Mirror(_)
+            | Self::Adopt { .. }
             | Self::Assign { .. }
             | Self::FollowerLost { .. }
             | Self::LeaderConnected { .. }
@@ -76,23 +79,29 @@ impl Command {
 }
 
 impl Shard {
-    /// Whether only the shard's own thread may handle the command.
-    pub(super) fn may_block(&self, command: &Command) -> bool {
+    /// Whether the current thread has to leave the command to the shard's own.
+    pub(super) fn must_defer(&self, command: &Command) -> bool {
         match command {
+            _ if self.context.may_block => false,
+            Command::Produce(request) => self.appends_may_block(slice::from_ref(request)),
             Command::LeaderAnswer(answer) => {
                 let partition = self.partitions.get(&answer.partition());
-                partition.is_some_and(|partition| answer.may_block(partition))
+                partition.is_some_and(|partition| answer.may_block(partition, &self.context))
             }
             command => !command.is_combinable(),
         }
     }
+
+    /// Whether requests for one partition, with the same acks, may touch a file.
+    pub(super) fn appends_may_block(&self, group: &[AppendRequest]) -> bool {
+        self.partitions.get(&group[0].partition).is_some_and(|partition| {
+            let policy = partition.write_policy(group[0].acks, &self.context);
+            !partition.stays_in_memory(policy, group.iter().flat_map(|one| &one.batches))
+        })
+    }
 }
 
 impl protocol::Work for Shard {
-    fn now(&self) -> Instant {
-        self.context.clock.now()
-    }
-
     fn combine(&mut self) {
         Self::combine(self);
     }
@@ -102,7 +111,10 @@ impl protocol::Work for Shard {
     }
 
     fn has_more(&self) -> bool {
-        self.deferred.is_some() || !self.mailbox.is_empty() || !self.flushes.is_empty()
+        let has_deferred = !self.deferred.is_empty()
+            || !self.deferred_flushes.is_empty()
+            || self.commit.terms.is_some() && self.closing.is_none();
+        has_deferred || !self.mailbox.is_empty() || !self.completions.is_empty()
     }
 
     fn wake_at(&self) -> Instant {
@@ -110,10 +122,11 @@ impl protocol::Work for Shard {
     }
 }
 
-/// Runs `shards` on the current thread until all of them are closed.
+/// Runs shards of one broker on the current thread until all of them are closed.
 pub fn serve(shards: Vec<Shard>, clock: &Clock) {
+    let Some(outputs) = shards.first().map(|shard| shard.context.outputs()) else { return };
     let shards = shards.into_iter().map(|shard| (Arc::clone(&shard.executor), shard));
-    protocol::serve(shards.collect(), || clock.now());
+    protocol::serve(shards.collect(), || clock.now(), || outputs.plug());
 }
 
 #[cfg(test)]

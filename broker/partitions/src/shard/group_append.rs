@@ -24,37 +24,38 @@ impl AppendRequest {
 }
 
 impl Shard {
-    /// Groups `first` with up to `more_max` compatible requests from the front of the mailbox. Also
-    /// returns the next command, if it was dequeued but did not fit.
+    /// Groups `first` with up to `more_max` compatible requests that follow it.
     pub(super) fn take_group(
         &mut self,
         first: AppendRequest,
         more_max: usize,
-    ) -> (Vec<AppendRequest>, Option<Command>) {
-        let Some(partition) = self.partitions.get(&first.partition) else {
-            return (vec![first], None);
-        };
+    ) -> Vec<AppendRequest> {
+        let Some(partition) = self.partitions.get(&first.partition) else { return vec![first] };
         // A group must not exceed the log's size limit where its requests would not, nor overfill a
         // segment.
         let config = partition.log.config();
         let bytes_max = BYTES_MAX.min(config.max_batch_bytes).min(config.segment_bytes);
         let requests_max = REQUESTS_MAX.min(1 + more_max);
-        let (mut bytes, mut behind) = (first.bytes(), None);
-        let mut group = Vec::with_capacity(requests_max.min(1 + self.mailbox.len()));
+        let (mut bytes, waiting) = (first.bytes(), self.deferred.len() + self.mailbox.len());
+        let mut group = Vec::with_capacity(requests_max.min(1 + waiting));
         group.push(first);
-        while group.len() < requests_max && behind.is_none() {
-            match self.mailbox.try_recv() {
-                Ok(Command::Produce(next))
+        while group.len() < requests_max
+            && let Some(command) = self.next_command()
+        {
+            match command {
+                Command::Produce(next)
                     if next.is_like(&group[0]) && bytes + next.bytes() <= bytes_max =>
                 {
                     bytes += next.bytes();
                     group.push(next);
                 }
-                Ok(other) => behind = Some(other),
-                Err(_empty) => break,
+                other => {
+                    self.deferred.push_front(other);
+                    break;
+                }
             }
         }
-        (group, behind)
+        group
     }
 
     pub(super) fn produce_group(&mut self, mut group: Vec<AppendRequest>) {

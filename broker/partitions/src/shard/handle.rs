@@ -7,7 +7,7 @@ use tidemark_protocol::{ErrorCode, Failure, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Command, PendingWork, ReplicaPort, ShardExecutor};
-use crate::committer::Committer;
+use crate::flusher::Flusher;
 
 /// Sends commands to a shard. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -22,8 +22,26 @@ pub struct ShardHandle {
 /// Where the shards' results go.
 #[derive(Debug)]
 pub(super) struct Outputs {
-    pub(super) committer: Option<Committer>,
+    pub(super) flusher: Flusher,
     pub(super) port: Arc<dyn ReplicaPort>,
+}
+
+impl Outputs {
+    pub(super) fn plug(&self) -> Plug<'_> {
+        self.port.plug();
+        Plug(self)
+    }
+}
+
+/// A thread holds it while it runs shards. Their results wake nobody until it is dropped, so one commit
+/// and one push on each stream take them all. The name is that of Linux's `blk_plug`.
+pub(super) struct Plug<'a>(&'a Outputs);
+
+impl Drop for Plug<'_> {
+    fn drop(&mut self) {
+        self.0.flusher.wake_committer();
+        self.0.port.unplug();
+    }
 }
 
 impl ShardHandle {
@@ -32,6 +50,7 @@ impl ShardHandle {
         let is_combinable = command.is_combinable();
         self.put(command).await?;
         if is_combinable {
+            let _plug = self.outputs.plug();
             self.executor.try_combine();
         } else {
             self.executor.wake_thread();
@@ -65,12 +84,12 @@ impl ShardHandle {
 }
 
 /// The commands of one request or frame. Each shard executes its share in one pass, when the batch is
-/// dropped, and one commit of the journal and one push on each stream cover them all.
+/// dropped, and one commit and one push on each stream cover them all.
 #[derive(Debug, Default)]
 pub struct ShardBatch {
     /// One for each shard, with its index.
     pending: SmallVec<[(usize, PendingWork); 1]>,
-    /// Known once there are several shards.
+    /// Known from the first command on.
     outputs: Option<Arc<Outputs>>,
 }
 
@@ -84,9 +103,7 @@ impl ShardBatch {
             return Ok(());
         }
         self.pending.push((shard.index, shard.executor.combine_later()));
-        if self.pending.len() == 2 {
-            self.outputs = Some(Arc::clone(&shard.outputs));
-        }
+        self.outputs.get_or_insert_with(|| Arc::clone(&shard.outputs));
         Ok(())
     }
 }
@@ -94,10 +111,9 @@ impl ShardBatch {
 impl Drop for ShardBatch {
     fn drop(&mut self) {
         let Some(outputs) = &self.outputs else { return };
-        let _plug = outputs.committer.as_ref().map(Committer::plug);
-        outputs.port.plug();
+        let _plug = outputs.plug();
+        self.pending.iter().for_each(|(_, work)| work.combine());
         self.pending.clear();
-        outputs.port.unplug();
     }
 }
 

@@ -16,7 +16,7 @@ use tidemark_protocol::TopicPartition;
 use tidemark_runtime::disk::Journal;
 use tidemark_storage::{JournalReceipt, Journaled};
 
-use super::{Shard, ShardContext, partition::Partition};
+use super::{Shard, ShardContext, commit::Appended, partition::Partition};
 use crate::flusher::{FlushKind, LogToken};
 
 /// The longest cycle. Linux writes back older dirty pages by itself, in bursts.
@@ -34,11 +34,10 @@ const UNSYNCED_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct Journaling {
     /// Entries that wait for their commit, in order. The journal bounds their number.
     receipts: VecDeque<(TopicPartition, LogToken, JournalReceipt)>,
-    /// The first frame for which the committer has not been asked yet.
+    /// The last frame with entries of this pass.
     unrequested: Option<u64>,
     /// When each log with entries is to be synced, in steps.
     syncs: BinaryHeap<Reverse<(u64, TopicPartition)>>,
-    buffer: Vec<u8>,
 }
 
 impl Journaling {
@@ -70,9 +69,10 @@ impl Partition {
         let Some(committer) = context.flusher.committer() else { return false };
         let bytes = self.log.uncovered_bytes();
         let journaling = &mut context.journaling;
-        match self.log.write_to_journal(committer.journal(), &mut journaling.buffer) {
+        match self.log.write_to_journal(committer.journal()) {
             Journaled::Queued(receipt) => {
-                journaling.unrequested.get_or_insert(receipt.sequence());
+                journaling.unrequested = Some(receipt.sequence());
+                self.appended = Appended::default();
                 journaling.receipts.push_back((self.view.id, self.token.clone(), receipt));
                 self.schedule_sync(context);
                 self.journaled_bytes += bytes;
@@ -104,15 +104,18 @@ impl Partition {
 }
 
 impl Shard {
-    /// Asks for one commit of all entries of this wake, and begins the syncs that are due.
-    pub(super) fn commit_journal(&mut self) {
-        let ShardContext { flusher, journaling, flushed, now_ms, .. } = &mut self.context;
-        let Some(committer) = flusher.committer() else { return };
-        if let (Some(first), Some((.., last))) =
-            (journaling.unrequested.take(), journaling.receipts.back())
-        {
-            committer.request(flushed, first, last.sequence());
+    /// Has the entries of this pass written.
+    pub(super) fn request_frames(&mut self) {
+        let ShardContext { flusher, journaling, sender, .. } = &mut self.context;
+        if let Some((committer, last)) = flusher.committer().zip(journaling.unrequested.take()) {
+            committer.await_frame(sender, last);
         }
+    }
+
+    /// Begins the syncs that are due in the cycle.
+    pub(super) fn sync_journaled(&mut self) {
+        let ShardContext { flusher, journaling, now_ms, .. } = &self.context;
+        let Some(committer) = flusher.committer() else { return };
         if journaling.syncs.is_empty() {
             return;
         }

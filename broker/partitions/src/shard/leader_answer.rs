@@ -10,7 +10,7 @@ use tidemark_runtime::disk::Log;
 use tidemark_storage::disk::FileSlice;
 use tidemark_tiering::boundary::Start;
 
-use super::partition::Partition;
+use super::{ShardContext, partition::Partition};
 use crate::loss_reports::decode_end;
 
 /// A leader's answer for one partition.
@@ -73,10 +73,14 @@ impl LeaderAnswer {
         self.push.partition
     }
 
-    /// Whether it may make the follower do more to its log than append: truncate, start over, record
-    /// removals or a doubt, or delete segments. Each of these waits for an fsync.
-    pub(super) fn may_block(&self, partition: &Partition) -> bool {
-        let log = &partition.log;
+    /// Whether it may make the follower touch a file: to write batches, truncate, start over, record
+    /// removals or a doubt, or delete segments.
+    pub(super) fn may_block(&self, partition: &Partition, context: &ShardContext) -> bool {
+        let (log, policy) = (&partition.log, partition.replicated_write_policy(context));
+        let writes = |batches: &Vec<Batch>| {
+            cut_batch(log, batches).is_some()
+                || !batches.is_empty() && !partition.stays_in_memory(policy, batches)
+        };
         let ReplicaPush { refusal, removals_end, log_start_offset, .. } = self.push;
         match refusal {
             Some(ReplicaRefusal::Diverging { .. } | ReplicaRefusal::OutOfRange { .. }) => true,
@@ -85,7 +89,7 @@ impl LeaderAnswer {
                 removals_end > log.log_end_offset()
                     || log_start_offset > log.log_start_offset()
                     || partition.lacks_deletion(self.start())
-                    || self.batches.as_ref().is_ok_and(|it| cut_batch(log, it).is_some())
+                    || self.batches.as_ref().is_ok_and(writes)
             }
         }
     }

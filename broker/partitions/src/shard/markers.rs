@@ -106,7 +106,7 @@ impl Partition {
             self.producers_wrote(|producers| {
                 producers.appended(batches, appended.base_offset);
             });
-            self.dirtied(context);
+            self.grew(appended.bytes, context);
             self.examine_transactions(epoch);
             appended.base_offset..appended.next_offset
         };

@@ -12,10 +12,11 @@ use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig,
 use tidemark_tiering::boundary::Boundary;
 
 use super::{
-    ShardContext, effects, flush_times::FlushTimes, port::Urgency, verification::Unverified,
+    ShardContext, commit::Appended, effects, flush_times::FlushTimes, port::Urgency,
+    verification::Unverified,
 };
 use crate::{
-    bypass::WriteRate,
+    committer::Backlog,
     flusher::{Flush, FlushKind, LogToken},
     producers::Producers,
     view::PartitionView,
@@ -34,15 +35,15 @@ pub(super) struct Partition {
     /// Identifies this log. Its flushes carry the token.
     pub(super) token: LogToken,
     /// The fsync of the segments that is in progress.
-    sync: Option<FlushKind>,
+    pub(super) sync: Option<FlushKind>,
     /// A request waits until everything below this offset is flushed.
     pub(super) flush_wanted: Offset,
     /// Whether the partition is in the shard's `flush_later`.
     flush_later: bool,
     pub(super) flush_times: FlushTimes,
-    pub(super) rate: WriteRate,
-    /// The appends since the last sync was submitted, while the log was busy.
-    busy_appends: u64,
+    pub(super) appended: Appended,
+    /// What the log adds to its shard's backlog, while it waits for a commit.
+    pub(super) backlog: Option<Backlog>,
     /// The bytes that went to the journal since the last sync began.
     pub(super) journaled_bytes: u64,
     /// Whether a sync that frees the log's journal entries is scheduled.
@@ -90,8 +91,8 @@ impl Partition {
             flush_wanted: 0,
             flush_later: false,
             flush_times: FlushTimes::default(),
-            rate: WriteRate::default(),
-            busy_appends: 0,
+            appended: Appended::default(),
+            backlog: None,
             journaled_bytes: 0,
             is_sync_scheduled: false,
             write_due_ms: None,
@@ -181,15 +182,14 @@ impl Partition {
         self.producers.summary_job(&self.log, committed, may_be_early)
     }
 
-    /// Like [`Self::dirtied`], for batches that count towards the log's rate.
+    /// Notes an append, which no flush covers yet.
     pub(super) fn grew(&mut self, bytes: u64, context: &mut ShardContext) {
-        self.rate.add(bytes, context.flusher.busy_rate(), context.now_ms);
-        self.busy_appends += u64::from(self.rate.is_busy());
+        self.appended.appends += 1;
+        self.appended.bytes += bytes;
         self.dirtied(context);
     }
 
-    /// Marks appended data that no flush covers yet.
-    pub(super) fn dirtied(&mut self, context: &mut ShardContext) {
+    fn dirtied(&mut self, context: &mut ShardContext) {
         self.schedule_write(context);
         if !self.flush_later {
             self.flush_later = true;
@@ -199,8 +199,8 @@ impl Partition {
 
     pub(super) fn flush_in_background(&mut self, context: &mut ShardContext) {
         self.flush_later = false;
-        if self.sync.is_some() {
-            // The flush in progress may have begun before the last append.
+        if self.sync.is_some() || self.backlog.is_some() {
+            // That flush may have begun before the last append, or may begin before the next.
             self.dirtied(context);
         } else {
             self.begin_flush(FlushKind::Background, context);
@@ -211,36 +211,29 @@ impl Partition {
     pub(super) fn begin_flush(&mut self, kind: FlushKind, context: &mut ShardContext) {
         // An entry now would repeat the bytes that bypass the journal in that sync.
         let is_bypassing = self.sync.is_some_and(|current| current != FlushKind::Background);
-        if self.rate.is_busy() && kind == FlushKind::Urgent {
-            self.begin_sync(FlushKind::Grouped, context);
-        } else if self.rate.is_busy() || is_bypassing || !self.write_to_journal(context) {
+        if is_bypassing || !self.write_to_journal(context) {
             self.begin_sync(kind, context);
         }
     }
 
-    /// Submits a sync of the segments. If a request waits, it replaces one that has not begun, which
-    /// covers less. Otherwise the end of the one in progress begins the next flush.
+    /// Submits a sync of the segments. If a request waits, it replaces a background sync that has not
+    /// begun, which covers less. Otherwise the end of the one in progress begins the next flush.
     pub(super) fn begin_sync(&mut self, kind: FlushKind, context: &mut ShardContext) {
         if let Some(current) = self.sync {
             if kind == FlushKind::Background {
                 return;
             }
-            let Some(withdrawn) = context.flusher.withdraw(current, &self.token) else {
+            if current != FlushKind::Background || !context.flusher.withdraw(&self.token) {
                 self.sync = Some(FlushKind::Urgent);
                 return;
-            };
-            self.busy_appends += withdrawn.appends;
+            }
         }
-        let job = self.log.flush_job();
-        self.sync = job.is_some().then_some(kind);
-        if let Some(job) = job {
+        self.sync = self.log.flush_job().map(|job| {
             self.journaled_bytes = 0;
-            let (partition, log) = (self.view.id, self.token.clone());
-            let (frees_journal, done) = (self.log.pins_journal(), context.flushed.clone());
-            let appends = std::mem::take(&mut self.busy_appends);
-            let flush = Flush { partition, log, job, appends, frees_journal, done };
-            context.flusher.submit(kind, flush);
-        }
+            self.appended = Appended::default();
+            let (partition, log, done) = (self.view.id, self.token.clone(), context.sender.clone());
+            context.flusher.submit(kind, Flush { partition, log, job, done }, context.now)
+        });
     }
 
     /// Begins a sync if any record is unsynced and none is in progress. Returns whether one is in

@@ -74,7 +74,11 @@ impl Shard {
     }
 
     pub(super) fn end_pause(&mut self) {
-        for command in self.paused.take().into_iter().flat_map(|it| it.held) {
+        let mut held = self.paused.take().map(|it| it.held).unwrap_or_default().into_iter();
+        while let Some(command) = held.next() {
+            if self.must_defer(&command) {
+                return self.defer(std::iter::once(command).chain(held));
+            }
             self.handle(command);
         }
     }

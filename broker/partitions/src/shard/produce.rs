@@ -18,7 +18,7 @@ use tidemark_runtime::{
 use tidemark_storage::{AppendError, WritePolicy};
 use tokio::sync::oneshot;
 
-use super::{Shard, ShardContext, partition::Partition};
+use super::{Reply, Shard, ShardContext, partition::Partition};
 use crate::{
     producers::Admitted,
     refusals::Received,
@@ -58,7 +58,7 @@ pub struct AppendRequest {
     pub protocol: Protocol,
     pub queued_at: Instant,
     /// With [`Acks::None`], the outcome is sent right after the append.
-    pub reply: oneshot::Sender<ProduceOutcome>,
+    pub reply: Reply,
 }
 
 impl AppendRequest {
@@ -70,8 +70,7 @@ impl AppendRequest {
     pub(super) fn refuse(self, failure: Failure, context: &ShardContext) {
         let records = self.batches.iter().map(|batch| u64::from(batch.header.record_count));
         context.metrics.requests().records_rejected(failure.code, records.sum());
-        // The connection may have closed.
-        drop(self.reply.send(Err(failed(self.received, failure, context))));
+        self.reply.send(Err(failed(self.received, failure, context)));
     }
 }
 
@@ -85,7 +84,7 @@ fn failed(received: Option<Received>, failure: Failure, context: &ShardContext) 
 /// A request that waits for acknowledgements.
 #[derive(Debug)]
 pub(super) struct Awaiting {
-    reply: oneshot::Sender<ProduceOutcome>,
+    reply: Reply,
     appended_at: Instant,
     /// A batch whose outcome is unknown may be truncated, and is then sent again.
     received: Option<Received>,
@@ -93,7 +92,7 @@ pub(super) struct Awaiting {
 
 impl Awaiting {
     pub(super) fn new(reply: oneshot::Sender<ProduceOutcome>, appended_at: Instant) -> Self {
-        Self { reply, appended_at, received: None }
+        Self { reply: Reply::Alone(reply), appended_at, received: None }
     }
 
     pub(super) fn answer(
@@ -125,8 +124,7 @@ impl Awaiting {
             }
             Err(code) => Err(failed(self.received, partition.in_doubt(code), context)),
         };
-        // The connection may have closed.
-        drop(self.reply.send(outcome));
+        self.reply.send(outcome);
     }
 }
 
@@ -248,7 +246,7 @@ impl Partition {
             self.view.set_acknowledged(offsets.end);
         }
         if produce.acks == Acks::None {
-            drop(produce.reply.send(Ok(unacknowledged(self, &offsets))));
+            produce.reply.send(Ok(unacknowledged(self, &offsets)));
         } else {
             let AppendRequest { reply, received, .. } = produce;
             context.awaiting.insert(token, Awaiting { reply, appended_at: context.now, received });

@@ -356,7 +356,7 @@ impl Partition {
     /// more during the flush, which is worth a frame only where much data arrives.
     pub(super) fn urgency_after_append(&self) -> Urgency {
         let is_flushed_next = self.replica.config().durability == StorageDurability::Disk;
-        let is_small = self.log.uncovered_bytes() < SMALL_APPEND_BYTES && !self.rate.is_busy();
+        let is_small = self.log.uncovered_bytes() < SMALL_APPEND_BYTES;
         if is_flushed_next && is_small { Urgency::Deferred } else { Urgency::Now }
     }
 

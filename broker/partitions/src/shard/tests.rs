@@ -2,6 +2,7 @@
 //! check the bytes.
 
 mod blocking;
+mod commit;
 mod follower_reads;
 mod lag;
 mod log_ends;

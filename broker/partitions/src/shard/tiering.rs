@@ -120,9 +120,9 @@ impl Partition {
     ) -> Result<(), Failure> {
         self.may_write(self.disk_state(context), Acks::All, Some(import.leader_epoch), context)?;
         let appended = self.log.append_as_follower(&import.batches, context.wall_ms);
-        appended.map_err(|error| self.not_appended(&error, context))?;
+        let appended = appended.map_err(|error| self.not_appended(&error, context))?;
         self.producers_wrote(|producers| producers.replay(|it| it.followed(&import.batches)));
-        self.dirtied(context);
+        self.grew(appended.bytes, context);
         Ok(())
     }
 

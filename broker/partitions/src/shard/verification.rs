@@ -68,7 +68,7 @@ impl Unverified {
         if waiting.len() >= WAITING_MAX {
             let message = "too many produce requests are waiting for transaction verification; nothing was \
                  appended";
-            drop(produce.reply.send(Err(Failure::new(ErrorCode::Overloaded, message))));
+            produce.reply.send(Err(Failure::new(ErrorCode::Overloaded, message)));
             return None;
         }
         let sequence = first_sequence(&produce);

@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use tidemark_protocol::{TopicPartition, messages::Acks};
+use tidemark_protocol::{TopicPartition, batch::Batch, messages::Acks};
 use tidemark_replication::StorageDurability;
 use tidemark_storage::WritePolicy;
 
@@ -42,8 +42,17 @@ impl Partition {
     /// waits for their flush.
     pub(super) fn replicated_write_policy(&self, context: &ShardContext) -> WritePolicy {
         let is_flushed_first = self.replica.config().durability == StorageDurability::Disk;
-        let is_journaled = context.flusher.committer().is_some() && !self.rate.is_busy();
+        let is_journaled = context.flusher.committer().is_some();
         if is_flushed_first && is_journaled { WritePolicy::Behind } else { WritePolicy::Through }
+    }
+
+    /// Whether the batches can be appended without touching a file.
+    pub(super) fn stays_in_memory<'a>(
+        &self,
+        policy: WritePolicy,
+        batches: impl IntoIterator<Item = &'a Batch>,
+    ) -> bool {
+        policy == WritePolicy::Behind && self.log.has_cache_room(batches)
     }
 
     /// Schedules the write of the batches that an append has left in the cache.

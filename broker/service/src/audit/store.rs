@@ -173,7 +173,7 @@ async fn append(broker: &Broker, events: &[AuditEvent]) -> Result<u64, Failure> 
         deadline_ms: broker.clock.monotonic_ms() + u64::from(TIMEOUT_MS),
         protocol: Protocol::Native,
         queued_at: broker.clock.now(),
-        reply,
+        reply: shard::Reply::Alone(reply),
     };
     view.shard.send(shard::Command::Produce(request)).await?;
     let stopping = |_| Failure::new(ErrorCode::NotReady, "the broker is stopping");

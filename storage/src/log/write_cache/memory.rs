@@ -41,6 +41,12 @@ impl WriteCacheMemory {
         self.used_bytes() > self.limit_bytes / 2
     }
 
+    /// Whether [`Self::buffer_for_append`] will succeed, even if other threads append first.
+    pub(super) fn has_ample_room(&self, bytes: u64, batches: usize) -> bool {
+        let used_bytes = self.used_bytes() + batches * BATCH_OVERHEAD_BYTES;
+        used_bytes as u64 + bytes <= self.limit_bytes as u64 / 2
+    }
+
     /// Appends leave a quarter of the limit to reads.
     pub(super) fn buffer_for_append(
         self: &Arc<Self>,

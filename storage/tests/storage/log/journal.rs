@@ -40,7 +40,7 @@ fn fill(node: &mut Node) {
         node.maintain().unwrap();
     }
     node.append(0, (0, 2), 10).unwrap();
-    assert_eq!(node.logs[0].write_to_journal(&node.journal, &mut Vec::new()), Journaled::NoRoom);
+    assert_eq!(node.logs[0].write_to_journal(&node.journal), Journaled::NoRoom);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_frame_that_is_written_in_pieces_is_replayed_whole() {
     });
     for number in 1..=20 {
         node.append(0, (0, number), 8_000).unwrap();
-        let outcome = node.logs[0].write_to_journal(&node.journal, &mut Vec::new());
+        let outcome = node.logs[0].write_to_journal(&node.journal);
         assert!(matches!(outcome, Journaled::Queued(_)), "{outcome:?}");
     }
     assert!(node.journal.commit_job().unwrap().run().unwrap().bytes > 512 << 10);
@@ -109,7 +109,7 @@ fn a_failed_commit_is_final() {
     let disk = SimDisk::new(1);
     let mut node = Node::warm(&disk, 1);
     node.append(0, (0, 1), 10).unwrap();
-    let written = node.logs[0].write_to_journal(&node.journal, &mut Vec::new());
+    let written = node.logs[0].write_to_journal(&node.journal);
     let Journaled::Queued(receipt) = written else { panic!("{written:?}") };
     disk.set_faults(Faults { failing_syncs: 1, ..Faults::default() });
     node.journal.commit_job().unwrap().run().unwrap_err();
@@ -260,7 +260,7 @@ fn batches_that_the_page_cache_has_lost_are_not_journaled() {
     node.append(0, (0, 1), 10).unwrap();
     let segment = node.log_dir(0).join(format!("{:020}.log", 0));
     disk.bit_rot(&segment, node.logs[0].size_bytes() - 5, 0);
-    assert_eq!(node.logs[0].write_to_journal(&node.journal, &mut Vec::new()), Journaled::Bypassed);
+    assert_eq!(node.logs[0].write_to_journal(&node.journal), Journaled::Bypassed);
 }
 
 #[test]

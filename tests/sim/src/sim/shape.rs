@@ -89,8 +89,8 @@ pub struct Shape {
     /// The size limit of one partition's records in a push to a follower.
     pub push_bytes: usize,
     pub fetch_bytes: usize,
-    /// From how many bytes per second a log bypasses the journal. With 0 none does.
-    pub busy_rate: u64,
+    /// Scales the thresholds of the commit rule down. With `None`, hardly any commit is large.
+    pub quiet_log_bytes: Option<u64>,
     pub snapshot_every: u64,
     pub faults: Vec<FaultClass>,
     /// The longest time between two faults.
@@ -194,7 +194,7 @@ impl Shape {
             session_timeout_ms: random.between(300, 2_000),
             push_bytes: usize::try_from(random.between(100, 8_000)).expect("the number is small"),
             fetch_bytes: usize::try_from(random.between(100, 8_000)).expect("the number is small"),
-            busy_rate: 0,
+            quiet_log_bytes: None,
             snapshot_every: random.between(3, 100),
             faults,
             fault_pause_us: random.between(500 * MS, 8 * SECOND),
@@ -228,7 +228,7 @@ impl Shape {
         }
         shape.draw_extras(&mut apart);
         shape.draw_changes(&mut apart);
-        shape.busy_rate = *apart.pick(&[0, 0, 0, 500, 3_000, 10_000]);
+        shape.quiet_log_bytes = *apart.pick(&[None, None, None, Some(40), Some(150), Some(400)]);
         shape
     }
 

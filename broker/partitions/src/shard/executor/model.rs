@@ -17,7 +17,7 @@ use loom::{
     thread,
 };
 
-use self::protocol::{Executor, SLOW_PASS, Work, serve};
+use self::protocol::{Executor, Work, serve};
 
 /// The most preemptions in one execution. Each further one makes the check about ten times as long.
 const PREEMPTIONS_MAX: usize = 2;
@@ -66,7 +66,7 @@ mod sync {
 /// The kinds of command, which differ in how they are submitted and executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// A combiner executes it, like a transaction marker.
+    /// A combiner executes it, like a follower's position.
     Combinable,
     /// Its submitter combines later, as for a produce request.
     Enqueued,
@@ -74,8 +74,8 @@ enum Kind {
     FoundBlocking,
     /// Its submitter wakes the shard's thread, as for retention.
     Blocking,
-    /// It makes the pass slow, like an append to a slow disk.
-    Stalling,
+    /// It is enqueued and found to block, like a large batch. Its submitter wakes the shard's thread after the pass.
+    EnqueuedAndBlocking,
     /// It completes when its timer fires, like a produce request with a deadline.
     Timed,
 }
@@ -95,7 +95,6 @@ struct Shard {
     timers: usize,
     done: mpsc::Sender<()>,
     start: Instant,
-    stalled: Duration,
 }
 
 impl Shard {
@@ -103,23 +102,17 @@ impl Shard {
         for (kind, sent) in self.kinds.iter_mut().zip(&self.mailbox.sent) {
             match kind.take_if(|_| sent.load(Ordering::Acquire)) {
                 None => {}
-                Some(Kind::FoundBlocking | Kind::Blocking) => self.deferred += 1,
+                Some(Kind::FoundBlocking | Kind::EnqueuedAndBlocking | Kind::Blocking) => {
+                    self.deferred += 1;
+                }
                 Some(Kind::Timed) => self.timers += 1,
                 Some(Kind::Combinable | Kind::Enqueued) => self.done.send(()).unwrap(),
-                Some(Kind::Stalling) => {
-                    self.stalled += 2 * SLOW_PASS;
-                    self.done.send(()).unwrap();
-                }
             }
         }
     }
 }
 
 impl Work for Shard {
-    fn now(&self) -> Instant {
-        self.start + self.stalled
-    }
-
     fn combine(&mut self) {
         self.take_commands();
     }
@@ -145,8 +138,9 @@ fn send(executor: &Arc<Executor<Shard>>, slot: &AtomicBool, kind: Kind) {
     slot.store(true, Ordering::Release);
     match kind {
         Kind::Enqueued => drop(executor.combine_later()),
+        Kind::EnqueuedAndBlocking => executor.combine_later().combine(),
         Kind::Blocking => executor.wake_thread(),
-        Kind::Combinable | Kind::FoundBlocking | Kind::Stalling | Kind::Timed => {
+        Kind::Combinable | Kind::FoundBlocking | Kind::Timed => {
             executor.try_combine();
         }
     }
@@ -169,10 +163,9 @@ fn check(kinds: [Kind; 2]) {
             timers: 0,
             done,
             start,
-            stalled: Duration::ZERO,
         };
         let shards = vec![(Arc::clone(&executor), shard)];
-        let own = thread::spawn(move || serve(shards, || start));
+        let own = thread::spawn(move || serve(shards, || start, || ()));
         let (other_executor, other_mailbox) = (Arc::clone(&executor), Arc::clone(&mailbox));
         let other = thread::spawn(move || send(&other_executor, &other_mailbox.sent[1], kinds[1]));
         send(&executor, &mailbox.sent[0], kinds[0]);
@@ -206,8 +199,8 @@ fn a_command_that_a_combiner_deferred_completes() {
 }
 
 #[test]
-fn a_command_completes_while_the_disk_is_slow() {
-    check([Kind::Stalling, Kind::Combinable]);
+fn an_enqueued_command_that_a_combiner_deferred_completes() {
+    check([Kind::EnqueuedAndBlocking, Kind::Combinable]);
 }
 
 #[test]

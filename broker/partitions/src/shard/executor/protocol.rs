@@ -6,22 +6,16 @@
 use std::{
     fmt,
     sync::{Arc, OnceLock, TryLockError, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use super::sync::{AtomicBool, Mutex, MutexGuard, Thread, current, fence, park_timeout};
 
 /// The most passes that a combiner makes over the queue before it hands over to the shard's thread.
 const PASSES_MAX: usize = 3;
-/// A combining pass that takes longer than this indicates a slow disk.
-pub(super) const SLOW_PASS: Duration = Duration::from_millis(20);
-/// After a slow pass, only the shard's own thread runs the shard for this long.
-const COMBINING_PAUSE: Duration = Duration::from_secs(1);
 
 /// The operations that the protocol performs on a shard, always under the shard's lock.
 pub(crate) trait Work {
-    fn now(&self) -> Instant;
-
     /// Handles queued work up to the first item that may block. Any thread may call it.
     fn combine(&mut self);
 
@@ -51,8 +45,6 @@ pub(super) struct Attached<W> {
     shard: W,
     /// When the shard's thread next runs the shard, unless it is woken earlier.
     thread_wakes_at: Instant,
-    /// Until this time, submitters wake the shard's thread instead of combining.
-    combining_paused_until: Option<Instant>,
 }
 
 /// A flag that any thread may set. The thread that clears it sees everything that the others did
@@ -97,11 +89,20 @@ impl<W: Work> fmt::Debug for PendingWork<W> {
     }
 }
 
+impl<W: Work> PendingWork<W> {
+    /// Runs the shard now, but leaves waking its thread to the drop. A thread that has several shards is
+    /// then woken once.
+    pub(crate) fn combine(&self) {
+        if self.0.is_work_published() {
+            self.0.combine(W::combine);
+        }
+    }
+}
+
 impl<W: Work> Drop for PendingWork<W> {
     fn drop(&mut self) {
-        if self.0.is_work_published() {
-            self.0.try_combine();
-        }
+        self.combine();
+        self.0.unpark_if_requested();
     }
 }
 
@@ -114,54 +115,60 @@ impl<W: Work> Executor<W> {
     /// Executes the queued commands as the combiner. If another thread holds the lock, this returns at once, because that
     /// thread checks for new work after it unlocks. Work that may block goes to the shard's thread.
     pub(crate) fn try_combine(&self) {
+        self.try_combine_with(W::combine);
+    }
+
+    /// Like [`Self::try_combine`], for a thread whose `pass` can do more than [`Work::combine`].
+    pub(crate) fn try_combine_with(&self, pass: fn(&mut W)) {
+        self.combine(pass);
+        self.unpark_if_requested();
+    }
+
+    /// [`Self::unpark_if_requested`] must follow.
+    fn combine(&self, pass: fn(&mut W)) {
         self.publish();
         for _ in 0..PASSES_MAX {
             let mut guard = match self.shard.try_lock() {
                 Ok(guard) => guard,
                 Err(TryLockError::WouldBlock) => return,
                 // The shard's thread will find the poisoned lock too, and panic.
-                Err(TryLockError::Poisoned(_)) => return self.wake_thread(),
+                Err(TryLockError::Poisoned(_)) => break,
             };
             let Some(attached) = &mut *guard else { return };
-            let began = attached.shard.now();
-            if attached.combining_paused_until.is_some_and(|until| began < until) {
-                drop(guard);
-                return self.wake_thread();
-            }
-            attached.combining_paused_until = None;
             self.has_work.take();
-            attached.shard.combine();
-            let ended = attached.shard.now();
-            if ended.duration_since(began) > SLOW_PASS {
-                attached.combining_paused_until = Some(ended + COMBINING_PAUSE);
-            }
+            pass(&mut attached.shard);
             let has_earlier_timer = attached.shard.wake_at() < attached.thread_wakes_at;
             let has_more = attached.shard.has_more();
             drop(guard);
             if has_earlier_timer || has_more {
-                return self.wake_thread();
+                break;
             }
             if !self.is_work_published() {
                 return;
             }
         }
-        self.wake_thread();
+        self.wake_requested.set();
     }
 
     /// Hands the queued commands to the shard's own thread.
     pub(crate) fn wake_thread(&self) {
         self.publish();
         self.wake_requested.set();
-        if let Some(thread) = self.thread.get() {
+        self.unpark_if_requested();
+    }
+
+    fn unpark_if_requested(&self) {
+        if self.wake_requested.is_set()
+            && let Some(thread) = self.thread.get()
+        {
             thread.unpark();
         }
     }
 
     /// Makes the current thread the shard's own thread.
-    fn attach(&self, shard: W) {
+    fn attach(&self, shard: W, now: Instant) {
         assert!(self.thread.set(current()).is_ok(), "a shard has one thread");
-        let thread_wakes_at = shard.now();
-        *self.lock() = Some(Attached { shard, thread_wakes_at, combining_paused_until: None });
+        *self.lock() = Some(Attached { shard, thread_wakes_at: now });
     }
 
     /// Makes one pass, with blocking work and timers. Returns when the next is due, or `None` if the shard has closed.
@@ -203,17 +210,23 @@ impl<W: Work> Executor<W> {
     }
 }
 
-/// Runs `shards` on the current thread until all are closed. It locks a shard only for a wake-up or a timer.
-pub(crate) fn serve<W: Work>(shards: Vec<(Arc<Executor<W>>, W)>, now: impl Fn() -> Instant) {
+/// Runs `shards` on the current thread until all are closed. It locks a shard only for a wake-up or a timer,
+/// and holds a guard from `plug` during each round over the shards.
+pub(crate) fn serve<W: Work, G>(
+    shards: Vec<(Arc<Executor<W>>, W)>,
+    now: impl Fn() -> Instant,
+    plug: impl Fn() -> G,
+) {
     let mut executors = Vec::with_capacity(shards.len());
     for (executor, shard) in shards {
-        executor.attach(shard);
+        executor.attach(shard, now());
         executors.push((executor, now()));
     }
     while let Some(next) = executors.iter().map(|(_, wakes_at)| *wakes_at).min() {
         if !executors.iter().any(|(executor, _)| executor.wake_requested.is_set()) {
             park_timeout(next.saturating_duration_since(now()));
         }
+        let _plug = plug();
         executors.retain_mut(|(executor, wakes_at)| {
             if !executor.wake_requested.take() && now() < *wakes_at {
                 return true;

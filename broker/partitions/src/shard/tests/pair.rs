@@ -29,14 +29,14 @@ use tidemark_runtime::{
     metrics::{Metrics, Protocol, ScrapeDetail},
 };
 use tidemark_storage::{
-    Checkpoint, Disk as _, LogIdentity, ReadOutcome, Residency,
+    Checkpoint, Disk as _, LogIdentity, ReadOutcome, Residency, WriteCacheMemory,
     disk::{Faults, FileSlice, SimDisk},
 };
 use tokio::sync::oneshot;
 
 use super::super::{
     Adoption, AppendRequest, Assigned, Command, FollowerPosition, LeaderAnswer, ProduceOutcome,
-    Shard, ShardConfig, ShardHandle, Trim, Verification, log_config, store_summaries,
+    Reply, Shard, ShardConfig, ShardHandle, Trim, Verification, log_config, store_summaries,
 };
 use super::log_ends::LogEnds;
 use crate::{
@@ -55,6 +55,9 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// When records are written.
 const WALL_MS: i64 = 1_700_000_000_000;
 
+type MakeFlusher = fn(&SimDisk, &DiskWatch) -> Flusher;
+const NO_JOURNAL: MakeFlusher = |_, _| Flusher::default();
+
 /// One broker.
 pub(super) struct Node {
     pub(super) disk: SimDisk,
@@ -63,10 +66,10 @@ pub(super) struct Node {
     me: ReplicaId,
     shard: Shard,
     handle: ShardHandle,
-    flusher: Flusher,
+    pub(super) flusher: Flusher,
     disk_watch: DiskWatch,
-    metrics: Metrics,
-    clock: Clock,
+    pub(super) metrics: Metrics,
+    pub(super) clock: Clock,
 }
 
 /// Both, and time.
@@ -99,6 +102,7 @@ pub(super) fn batch(records: u32, seed: u8) -> Bytes {
 
 fn open_log(disk: &SimDisk, checkpoint: Option<Checkpoint>) -> Log {
     let files = SegmentFiles::new(Disk::from(disk.clone()), 16);
+    let files = files.with_write_cache(WriteCacheMemory::new(1 << 20));
     let identity = LogIdentity { partition: ID };
     let config = log_config(&TopicConfig::default());
     let (log, recovery) =
@@ -114,12 +118,13 @@ impl Node {
         checkpoint: Option<Checkpoint>,
         broker_epoch: u64,
         hands: &Arc<ManualClock>,
+        flusher: MakeFlusher,
     ) -> Self {
         let clock = Clock::with_hands(Arc::clone(hands));
         let health = Health::starting();
         let metrics = Metrics::new(clock.clone(), health.clone());
         let disk_watch = DiskWatch::new("/data".into(), 0, health);
-        let (flusher, port) = (Flusher::default(), Arc::<Kept>::default());
+        let (flusher, port) = (flusher(&disk, &disk_watch), Arc::<Kept>::default());
         let config =
             ShardConfig { index: 0, queue_max: 1000, flush_interval: Duration::from_secs(1) };
         let (shard, handle) = Shard::new(
@@ -178,13 +183,12 @@ impl Node {
         self.shard.wake();
     }
 
-    /// Takes the turn of a network thread, which must not sync anything.
+    /// Takes the turn of a network thread, which must not touch a file.
     pub(super) fn combine(&mut self) {
         let before = self.disk.operations();
         self.shard.combine();
-        let count = usize::try_from(self.disk.operations() - before).unwrap();
-        let done: Vec<_> = self.disk.trace().into_iter().rev().take(count).collect();
-        assert!(!done.iter().any(|line| line.contains("sync")), "a combiner blocks: {done:#?}");
+        let last = self.disk.trace().pop();
+        assert_eq!(self.disk.operations(), before, "a combiner blocks: {last:?}");
     }
 
     /// Does everything there is to do, flushes included.
@@ -229,7 +233,7 @@ impl Node {
     /// The partition leaves and comes back, empty, and only then a flush is run that was asked for before.
     pub(super) fn come_back_before_a_flush(&mut self) {
         self.shard.wake();
-        let flushes = self.flusher.take_due(self.clock.now());
+        let flushes = self.flusher.take_due();
         assert!(!flushes.is_empty(), "nothing is to be flushed");
         self.take_log().delete().expect("the disk works");
         let log = open_log(&self.disk, None);
@@ -269,6 +273,10 @@ impl Node {
 
 impl Pair {
     pub(super) fn new() -> Self {
+        Self::with_flushers(NO_JOURNAL)
+    }
+
+    pub(super) fn with_flushers(flusher: MakeFlusher) -> Self {
         let hands = Arc::<ManualClock>::default();
         hands.set(0, WALL_MS);
         let node = |id: u32| {
@@ -278,7 +286,7 @@ impl Pair {
             }
             disk.sync_dir(Path::new("/")).unwrap();
             disk.sync_dir(Path::new("/data")).unwrap();
-            Node::start(id, disk, None, 10, &hands)
+            Node::start(id, disk, None, 10, &hands, flusher)
         };
         Self {
             nodes: vec![node(1), node(2)],
@@ -369,7 +377,7 @@ impl Pair {
             deadline_ms: u64::MAX,
             protocol: Protocol::Native,
             queued_at: self[node].clock.now(),
-            reply,
+            reply: Reply::Alone(reply),
         };
         (produce, outcome)
     }
@@ -429,7 +437,8 @@ impl Pair {
         let node = &self[id];
         let (disk, broker_epoch) = (node.disk.clone(), node.me.broker_epoch + 1);
         disk.power_loss();
-        self[id] = Node::start(id, disk, checkpoint, broker_epoch, &Arc::clone(&self.hands));
+        self[id] =
+            Node::start(id, disk, checkpoint, broker_epoch, &Arc::clone(&self.hands), NO_JOURNAL);
     }
 
     /// A bit of its first segment rots, in front of what its checkpoint says is durable, and the machine starts again.

@@ -102,10 +102,7 @@ impl Node {
             flush(&mut node.logs[partition]).unwrap();
         }
         node.append(0, (0, 0), 10).unwrap();
-        assert_eq!(
-            node.logs[0].write_to_journal(&node.journal, &mut Vec::new()),
-            Journaled::NoRoom
-        );
+        assert_eq!(node.logs[0].write_to_journal(&node.journal), Journaled::NoRoom);
         flush(&mut node.logs[0]).unwrap();
         node.maintain().unwrap();
         node
@@ -143,7 +140,7 @@ impl Node {
         let mut receipts = Vec::new();
         for partition in partitions {
             self.append(partition, (0, number), 10).unwrap();
-            match self.logs[partition].write_to_journal(&self.journal, &mut Vec::new()) {
+            match self.logs[partition].write_to_journal(&self.journal) {
                 Journaled::Queued(receipt) => receipts.push((partition, receipt)),
                 other => panic!("{other:?}"),
             }

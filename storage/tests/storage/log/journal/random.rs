@@ -250,7 +250,7 @@ impl World {
 
 impl Process {
     fn flush(&mut self, partition: usize) -> Result<(), Stopped> {
-        match self.node.logs[partition].write_to_journal(&self.node.journal, &mut Vec::new()) {
+        match self.node.logs[partition].write_to_journal(&self.node.journal) {
             Journaled::Queued(receipt) => self.receipts.push_back((partition, receipt)),
             Journaled::Covered => {}
             Journaled::NoRoom | Journaled::Bypassed => {

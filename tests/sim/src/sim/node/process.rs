@@ -131,7 +131,6 @@ impl Process {
             i64::try_from(EPOCH_MS + now_ms).expect("the time fits in an i64") + self.wall_skew_ms;
         self.broker.set_time(now_ms - self.started_ms, wall_ms, io.core.now_us());
         self.broker.set_push_bytes_max(io.shape.push_bytes);
-        self.broker.set_busy_rate(io.shape.busy_rate);
         io.disk.set_time(wall_ms.unsigned_abs());
         match input {
             Input::Delivery(delivery) => {

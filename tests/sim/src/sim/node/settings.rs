@@ -86,6 +86,7 @@ pub(super) fn limits(shape: &Shape, seed: u64) -> Limits {
         upgrade_delay_ms: shape.levels.upgrade_delay_ms,
         snapshot_every_bytes,
         metadata_bytes_max: 4 << 10,
+        quiet_log_bytes: shape.quiet_log_bytes,
         groups,
         transactions,
     }

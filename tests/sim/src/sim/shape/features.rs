@@ -67,7 +67,7 @@ fn features(seed: u64) -> BTreeSet<String> {
         ("three-nodes", shape.nodes.len() == 3),
         ("few-faults", classes.len() <= FEW_CLASSES),
         ("frequent-faults", shape.has_frequent_faults()),
-        ("busy-logs", shape.busy_rate > 0),
+        ("large-commits", shape.quiet_log_bytes.is_some()),
         ("damage", shape.survives_damage),
         ("bucket", shape.bucket.is_some()),
         ("another-store", shape.bucket.is_some_and(|it| it.has_strays)),
