@@ -25,6 +25,16 @@ pub(super) struct CommitQueue {
     pub(super) terms: Option<Terms>,
 }
 
+impl CommitQueue {
+    /// A busy shard can be asked again before it has handed over. A commit of only the quiet logs
+    /// must not replace one of all.
+    pub(super) fn begin(&mut self, terms: Terms) {
+        if self.terms.is_none() || terms.scope != Scope::Quiet {
+            self.terms = Some(terms);
+        }
+    }
+}
+
 /// What a log has taken since its last journal entry or fsync began.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Appended {

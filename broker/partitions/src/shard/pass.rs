@@ -71,7 +71,7 @@ impl Shard {
             match self.completions.try_recv() {
                 Ok(Completion::Flush(flushed)) => self.flushed(flushed),
                 Ok(Completion::Frame) => self.journal_committed(),
-                Ok(Completion::HandOver(terms)) => self.commit.terms = Some(terms),
+                Ok(Completion::HandOver(terms)) => self.commit.begin(terms),
                 Err(_none) => break,
             }
         }
