@@ -68,7 +68,7 @@ class ClientProcess:
         self.tell(*words)
         return self.reply()
 
-    def times(self, count: int) -> "array[int]":
+    def times(self, count: int) -> array[int]:
         return array("q", self.read(8 * count))
 
     def read(self, size: int) -> bytes:

@@ -37,7 +37,7 @@ class Device:
     sysfs: Path
 
     @staticmethod
-    def holding(directory: Path) -> "Device | None":
+    def holding(directory: Path) -> Device | None:
         """None for filesystems that name no block device, such as tmpfs, overlayfs and Btrfs."""
         number = directory.stat().st_dev
         sysfs = Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve()

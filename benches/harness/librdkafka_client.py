@@ -24,7 +24,7 @@ def fail(error: object) -> NoReturn:
     os._exit(1)
 
 
-def reply(number: int, *times: "array[int]") -> None:
+def reply(number: int, *times: array[int]) -> None:
     sys.stdout.buffer.writelines([b"%d\n" % number, *(each.tobytes() for each in times)])
     sys.stdout.buffer.flush()
 

@@ -45,7 +45,7 @@ publish_jar() {
 }
 
 MAVEN_OPTS="$brief ${MAVEN_OPTS-}" mvn --quiet --batch-mode --file "$here/pom.xml" \
-  org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath "-Dmdep.outputFile=$stage/classpath"
+  org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath "-Dmdep.outputFile=$stage/classpath"
 cp -R "$here/src/main/resources" "$stage/classes"
 # Spring's classes name annotations that are not among its dependencies, which `classfile` would report.
 javac "-J$brief" --release 17 -encoding UTF-8 -g -parameters -proc:none -Xlint:all,-classfile -Xdoclint:all,-missing -Werror \

@@ -13,6 +13,6 @@ fn a_client_written_from_the_document_alone_creates_produces_and_consumes() -> R
     let output = python("scenario.py", &[])?
         .arg(broker.address())
         .output()
-        .context("this suite needs python3, 3.11 or later")?;
+        .context("this suite needs python3, 3.14 or later")?;
     check_script(&output).with_context(|| format!("broker log:\n{}", broker.log()))
 }

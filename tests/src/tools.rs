@@ -66,7 +66,7 @@ fn needs(tool: &str) -> String {
 /// Builds the command for a script in `tests/python`. First installs these `PyPI` packages, each
 /// given as `name==version`, and their dependencies.
 pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
-    on_path("python3").with_context(|| needs("Python 3.11 or later"))?;
+    on_path("python3").with_context(|| needs("Python 3.14 or later"))?;
     let mut command = Command::new("python3");
     // It would turn the script's assertions off.
     command.env_remove("PYTHONOPTIMIZE");
@@ -139,7 +139,7 @@ fn maven(pom: &Path, mut sources: Vec<PathBuf>, goals: &[&str]) -> Result<PathBu
             define("mdep.outputFile", &into.join("classpath")),
         ]))
     });
-    built.with_context(|| needs("Java 17, Maven and access to Maven Central"))
+    built.with_context(|| needs("Java 25, Maven and access to Maven Central"))
 }
 
 /// Checks that a script or scenario exited successfully and printed `ok` as its last line.

@@ -48,7 +48,7 @@ async fn kafkas_clients_connect_with_tls() -> Result<()> {
     client.admin().change_access(open).await?;
     let other = dir.path().join("other").display().to_string();
     Cli::new(&broker).done(&["cluster", "secure", &other]);
-    let clients = ["confluent-kafka==2.16.2", "kafka-python==3.0.12", "aiokafka==0.14.0"];
+    let clients = ["confluent-kafka==2.16.2", "kafka-python==3.0.13", "aiokafka==0.15.0"];
     let mut script = python("kafka/tls.py", &clients)?;
     let port = broker.address().rsplit(':').next().context("host:port")?.to_owned();
     let secret = dir.path().join("secure/cluster.pem").display().to_string();

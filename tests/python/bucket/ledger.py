@@ -24,7 +24,7 @@ class Record(NamedTuple):
     value: bytes | None
 
     @staticmethod
-    def of(message: Any) -> "Record":
+    def of(message: Any) -> Record:
         return Record(message.offset(), message.timestamp()[1], message.key(), message.value())
 
 

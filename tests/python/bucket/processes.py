@@ -11,7 +11,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 if not __debug__:
     raise SystemExit("the checks are assertions, which -O and PYTHONOPTIMIZE turn off")
@@ -22,7 +21,6 @@ LOG_LINES_SHOWN = 25
 PR_SET_PDEATHSIG = 1
 PRCTL = ctypes.CDLL(None).prctl
 
-T = TypeVar("T")
 _reserved: list[socket.socket] = []
 
 
@@ -67,7 +65,7 @@ def running(command: Sequence[str | Path], log: Path, variables: Mapping[str, st
             process.kill()
 
 
-def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = PATIENCE_S) -> T:
+def wait_until[T](what: str, condition: Callable[[], T | None], timeout_s: float = PATIENCE_S) -> T:
     """Returns the first true value."""
     deadline = time.monotonic() + timeout_s
     while not (value := condition()):

@@ -46,7 +46,7 @@ class Site:
         return done.stdout.decode() if code == 0 else both
 
     @contextlib.contextmanager
-    def cluster(self, name: str, nodes: int = 1, lag: str = "1s", is_secured: bool = False, **flags: str) -> Iterator["Cluster"]:
+    def cluster(self, name: str, nodes: int = 1, lag: str = "1s", is_secured: bool = False, **flags: str) -> Iterator[Cluster]:
         with contextlib.ExitStack() as stack:
             cluster = Cluster(self, name, nodes, lag, is_secured, stack)
             cluster.flags = {name.replace("_", "-"): value for name, value in flags.items()}

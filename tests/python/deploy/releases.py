@@ -20,7 +20,7 @@ class Release:
         run("kubectl", "create", "namespace", namespace)
         run("kubectl", "label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
 
-    def __enter__(self) -> "Release":
+    def __enter__(self) -> Release:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -38,7 +38,7 @@ def enter_namespaces() -> None:
 
 
 class Node:
-    def __init__(self, cluster: "Cluster", number: int) -> None:
+    def __init__(self, cluster: Cluster, number: int) -> None:
         self.cluster, self.number = cluster, number
         self.port = cluster.base_port + number
         self.address = f"{HOST}:{self.port}"
@@ -122,7 +122,7 @@ class Cluster:
             "error_cb": lambda _: None,
         }
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -27,7 +27,10 @@ CONTROL_ROUNDS = 4
 
 
 class Neighbor:
-    """An unrelated program that fsyncs its own file on each volume. Without it, one fsync of a broker can save all its other files too."""
+    """An unrelated program that fsyncs its own file on each volume.
+
+    Without it, one fsync of a broker can save all its other files too.
+    """
 
     def __init__(self, volumes: Sequence[Volume]) -> None:
         # Held while a file is open, which would prevent the unmounting.

@@ -32,7 +32,7 @@ class Site:
     previous: Path | None = None
 
     @contextlib.contextmanager
-    def nodes(self, name: str, count: int = 1, is_secured: bool = False, **flags: str) -> Iterator["Nodes"]:
+    def nodes(self, name: str, count: int = 1, is_secured: bool = False, **flags: str) -> Iterator[Nodes]:
         with contextlib.ExitStack() as stack:
             nodes = Nodes(self, name, count, is_secured, flags, stack)
             nodes.start(*nodes.ports)

@@ -19,7 +19,7 @@ class Command:
     output: list[str] = field(default_factory=list)
 
     @staticmethod
-    def parse(line: str) -> "Command":
+    def parse(line: str) -> Command:
         words, stdin = shlex.split(line), ""
         if words[0] == "echo":
             _, text, pipe, *words = words
@@ -41,7 +41,7 @@ class Page:
     commands: dict[str, list[Command]]
 
     @staticmethod
-    def read(path: Path) -> "Page":
+    def read(path: Path) -> Page:
         """Every code block must be a console session or name its file, so that none goes untested."""
         page = Page({}, {})
         for section in path.read_text().split("\n## "):

@@ -41,7 +41,7 @@ class Record(NamedTuple):
     value: bytes | None
 
     @staticmethod
-    def of(it: Any) -> "Record":
+    def of(it: Any) -> Record:
         return Record(it.partition(), it.offset(), it.timestamp(), it.key(), it.headers(), it.value())
 
 

@@ -1,6 +1,5 @@
 //! `judge`: the conformance tool. Sends the same requests to Apache Kafka and to Tidemark, and
 //! reports the differences.
-#![expect(clippy::print_stdout, reason = "the differences are this program's output")]
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
@@ -28,7 +27,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Start Kafka, run the cases against it, and record its responses. Needs Java 17 and Maven.
+    /// Start Kafka, run the cases against it, and record its responses. Needs Java 25 and Maven.
     Renew {
         /// Only run the cases of APIs whose name contains this text.
         #[arg(default_value = "")]
@@ -43,7 +42,7 @@ enum Verb {
         #[arg(long)]
         all: bool,
     },
-    /// Start Kafka, run its command-line tools, and record their output. Needs Java 17 and Maven.
+    /// Start Kafka, run its command-line tools, and record their output. Needs Java 25 and Maven.
     Tools,
     /// Extract the message schemas from Kafka's jar. Run this after changing the Kafka version.
     Messages,

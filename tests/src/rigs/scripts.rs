@@ -13,16 +13,15 @@ use crate::{
 /// The current clients, and their compression libraries.
 pub const PRESENT: &[&str] = &[
     "confluent-kafka==2.16.2",
-    "kafka-python==3.0.12",
-    "aiokafka==0.14.0",
+    "kafka-python==3.0.13",
+    "aiokafka==0.15.0",
     "lz4==4.4.5",
     "zstandard==0.26.0",
     "python-snappy==0.7.3",
 ];
 const BUCKET_PACKAGES: &[&str] =
-    &["confluent-kafka==2.16.2", "moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"];
+    &["confluent-kafka==2.16.2", "moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.1.0"];
 
-#[expect(clippy::print_stdout, reason = "the measured recovery point and restore time")]
 pub fn run_bucket_suite(store: &str, scenario: &str, options: &[&str]) -> Result<()> {
     let broker = program("tidemarkd");
     let mut suite = python("bucket/suite.py", BUCKET_PACKAGES)?;
