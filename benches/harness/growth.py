@@ -168,7 +168,7 @@ def probe(port: int, longest: ctypes.c_double) -> None:
 def probing(port: int) -> Iterator[ctypes.c_double]:
     """Yields the longest time in seconds that another client has waited, which the caller may reset."""
     longest = multiprocessing.RawValue(ctypes.c_double, 0)
-    prober = multiprocessing.Process(target=probe, args=(port, longest), daemon=True)
+    prober = multiprocessing.get_context("fork").Process(target=probe, args=(port, longest), daemon=True)
     prober.start()
     try:
         wait_until(lambda: longest.value > 0, "the first probe")

@@ -58,7 +58,7 @@ class Project:
     def build_python(self) -> None:
         if not (TOOLS / "python").exists():
             self.tool(sys.executable, "-m", "venv", TOOLS / "python")
-        self.tool("pip", "install", "--only-binary=:all:", "--requirement", "requirements.txt", "ruff==0.17.8")
+        self.tool("pip", "install", "--only-binary=:all:", "--requirement", "requirements.txt", "ruff==0.17.9")
         self.tool("pip", "install", "--force-reinstall", "--no-deps", ROOT / "deploy/python")
         self.tool("ruff", "check", "--no-cache", "--select", "E,F,B,I,UP", "--line-length", "130")
 
@@ -69,7 +69,8 @@ class Project:
 
     def build_nodejs(self) -> None:
         # The lock file still determines the versions of the guide's dependencies.
-        self.tool("npm", "install", "--ignore-scripts", "--no-audit", "--install-links", "eslint@9.39.1", ROOT / "deploy/npm")
+        linter = ["eslint@10.17.0", "@eslint/js@10.0.1"]
+        self.tool("npm", "install", "--ignore-scripts", "--no-audit", "--install-links", *linter, ROOT / "deploy/npm")
         shutil.copy(Path(__file__).with_name("eslint.config.cjs"), self.directory)
         self.tool("node_modules/.bin/eslint", *self.page.files)
 

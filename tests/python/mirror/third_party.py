@@ -51,4 +51,5 @@ def kafka_python() -> list[str]:
     if not package.exists():
         install = ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--target", str(package)]
         subprocess.run([sys.executable, *install, "kafka-python==2.0.2"], check=True)
-    return ["env", f"PYTHONPATH={package}", sys.executable, "-B", str(Path(__file__).with_name("kafka_python_reader.py"))]
+    # This version cannot be imported from Python 3.12 on, so it runs on Debian's.
+    return ["env", f"PYTHONPATH={package}", "/usr/bin/python3", "-B", str(Path(__file__).with_name("kafka_python_reader.py"))]

@@ -20,7 +20,7 @@ PROJECTS = REPOSITORY / "tests/java/packages"
 # Each release of Spring Boot, with the dependency that configures Kafka's clients in it.
 SPRING_BOOT = {
     "3.5.16": ["-Dkafka.group=org.springframework.kafka", "-Dkafka.artifact=spring-kafka"],
-    "4.2.0": ["-Dkafka.group=org.springframework.boot", "-Dkafka.artifact=spring-boot-starter-kafka"],
+    "4.2.1": ["-Dkafka.group=org.springframework.boot", "-Dkafka.artifact=spring-boot-starter-kafka"],
 }
 # The first two save CPU time. Without the last, a killed JVM leaves a file of its own.
 JVM_OPTIONS = "-XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData"

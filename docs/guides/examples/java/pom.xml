@@ -6,13 +6,14 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>4.2.0</version>
+    <version>4.2.1</version>
     <relativePath/>
   </parent>
   <groupId>shop</groupId>
   <artifactId>shop</artifactId>
   <version>1</version>
   <properties>
+    <java.version>25</java.version>
     <tidemark.version>0.5.0</tidemark.version>
   </properties>
 
