@@ -105,10 +105,13 @@ fn run(config: NodeConfig, stop_with_stdin: bool, address_file: Option<&Path>) -
     let is_watched = io::stderr().is_terminal() && config.is_default("log_level");
     let level = if is_watched { LogLevel::Warn } else { config.log_level };
     let filter = filter.or_else(|| config.is_temporary.then(|| dev_cluster::log_filter(level)));
-    if let Err(error) = logging::start(level, config.log_format, filter.as_deref()) {
-        complain(&error.to_string());
-        return ExitCode::from(EXIT_USAGE);
-    }
+    let log = match logging::start(level, config.log_format, filter.as_deref()) {
+        Ok(log) => log,
+        Err(error) => {
+            complain(&error.to_string());
+            return ExitCode::from(EXIT_USAGE);
+        }
+    };
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -126,6 +129,8 @@ fn run(config: NodeConfig, stop_with_stdin: bool, address_file: Option<&Path>) -
         }
         Err(error) => Err(error).context("cannot start the network threads"),
     };
+    // The reason for a failure comes after the last line of the log.
+    drop(log);
     exit_code(outcome)
 }
 
@@ -271,7 +276,7 @@ fn banner(config: &NodeConfig, state: &HealthState, is_new: bool) -> Banner {
         is_new,
         pid: process::id(),
         client: banner::client_command_for(config.security_dir.as_deref()),
-        client_options: state.data_address.map(banner::client_options).unwrap_or_default(),
+        client_options: state.data_address.map_or_default(banner::client_options),
     }
 }
 

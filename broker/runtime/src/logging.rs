@@ -1,10 +1,26 @@
 //! Logging to standard error, as text or JSON. Nothing is logged to standard output.
+//!
+//! A thread of its own writes the lines, because standard error can be a file on a hung disk, or a
+//! full pipe.
 
-use std::io::{self, IsTerminal};
+mod queue;
+
+use std::{
+    io::{self, IsTerminal},
+    sync::Arc,
+    time::Duration,
+};
 
 use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
 
-use crate::config::value::{Kind, LogFormat, LogLevel};
+use self::queue::Queue;
+use crate::{
+    config::value::{Kind, LogFormat, LogLevel},
+    tasks::{Shutdown, Tasks},
+};
+
+/// How long the end of the process waits for a log that blocks.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -13,18 +29,35 @@ pub enum LoggingError {
     Filter(#[from] tracing_subscriber::filter::ParseError),
     #[error("logging is already initialized")]
     Twice(#[from] tracing_subscriber::util::TryInitError),
+    #[error("cannot start the thread that writes the log: {0}")]
+    Thread(#[from] io::Error),
+}
+
+/// The running log. Dropping it waits briefly until the queued lines are written.
+#[derive(Debug)]
+#[must_use]
+pub struct Log(Arc<Queue>);
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        self.0.drain(DRAIN_TIMEOUT);
+    }
 }
 
 /// Sends events of `level` and above to standard error. `filter`, the content of `TIDEMARK_LOG`,
 /// overrides the level. Call it once per process, because tracing keeps its subscriber globally.
-pub fn start(level: LogLevel, format: LogFormat, filter: Option<&str>) -> Result<(), LoggingError> {
+pub fn start(
+    level: LogLevel,
+    format: LogFormat,
+    filter: Option<&str>,
+) -> Result<Log, LoggingError> {
     let level = LogLevel::render(&level);
     // The level does not apply to audit events, but a filter can name their target.
     let filter = EnvFilter::try_new(format!("audit=info,{}", filter.unwrap_or(&level)))?;
-    // A line that cannot be written is lost. Reporting that on standard error, which is what
-    // failed, would panic the logging thread.
+    let queue = Arc::new(Queue::default());
+    // An internal error would be written to standard error by the thread that logs.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);
-    let builder = builder.with_env_filter(filter).with_writer(io::stderr);
+    let builder = builder.with_env_filter(filter).with_writer(Arc::clone(&queue));
     match format {
         LogFormat::Text if io::stderr().is_terminal() => {
             // An operator who reads along knows the program and the date.
@@ -33,5 +66,13 @@ pub fn start(level: LogLevel, format: LogFormat, filter: Option<&str>) -> Result
         LogFormat::Text => builder.compact().with_ansi(false).finish().try_init()?,
         LogFormat::Json => builder.json().flatten_event(true).finish().try_init()?,
     }
-    Ok(())
+    let log = Log(Arc::clone(&queue));
+    let report = |dropped| tracing::error!(dropped, "the log's reader was too slow for some lines");
+    // Not awaited: the thread writes until the process ends.
+    Tasks::new(Shutdown::new()).spawn_thread("log", move || {
+        loop {
+            queue.write_next(&mut io::stderr(), report);
+        }
+    })?;
+    Ok(log)
 }

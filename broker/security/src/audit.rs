@@ -11,7 +11,7 @@ mod queue;
 use std::{
     io,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use tidemark_controller::access::ANONYMOUS;
@@ -19,11 +19,11 @@ use tidemark_protocol::{
     NodeId, Offset,
     messages::{AuditActor, AuditEvent, AuditOutcome},
 };
-use tidemark_runtime::{clock::Clock, metrics::Metrics, tasks::Tasks};
+use tidemark_runtime::{clock::Clock, metrics::Metrics};
 use tokio::sync::{Notify, watch};
 
 pub use self::action::Action;
-use self::{lines::Lines, queue::Queue};
+use self::queue::Queue;
 use crate::access::{Caller, Identity};
 
 /// The message of a log line, unless the event has its own.
@@ -35,8 +35,6 @@ pub struct AuditLog {
     clock: Clock,
     metrics: Metrics,
     queue: Mutex<Queue>,
-    lines: Arc<Lines>,
-    is_simulated: bool,
     /// Wakes the writer.
     pub recorded: Notify,
     pub progress: watch::Sender<Progress>,
@@ -60,7 +58,6 @@ impl AuditLog {
         retention_bytes: Option<u64>,
         clock: &Clock,
         metrics: &Metrics,
-        tasks: &Tasks,
     ) -> Self {
         Self {
             node,
@@ -71,8 +68,6 @@ impl AuditLog {
                 clock.started_wall_ms(),
                 retention_bytes.map(budget),
             )),
-            lines: Arc::default(),
-            is_simulated: tasks.sandbox.is_some(),
             recorded: Notify::new(),
             progress: watch::Sender::default(),
         }
@@ -174,7 +169,6 @@ impl AuditLog {
             self.complete(batch.len(), None);
             pending.extend(batch);
         }
-        self.lines.write_all();
         pending
     }
 
@@ -190,7 +184,7 @@ impl AuditLog {
         let last = events.len().saturating_sub(1);
         for (at, event) in events.into_iter().enumerate() {
             let is_own = at == last && event.count == 1 && event.action != AuditEvent::GAP;
-            self.lines.add(event, message.filter(|_| is_own).unwrap_or(MESSAGE), self.is_simulated);
+            lines::write(&event, message.filter(|_| is_own).unwrap_or(MESSAGE));
             self.recorded.notify_one();
         }
     }

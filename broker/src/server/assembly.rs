@@ -247,8 +247,7 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
     };
     let retention_bytes =
         store::is_enabled(&node.config).then_some(node.config.audit_retention_bytes);
-    let audit_log =
-        Arc::new(AuditLog::new(node.id, retention_bytes, &node.clock, &node.metrics, &node.tasks));
+    let audit_log = Arc::new(AuditLog::new(node.id, retention_bytes, &node.clock, &node.metrics));
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks, Arc::clone(&audit_log));
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
     let (slots, read_buffers) =

@@ -4,11 +4,12 @@ mod broker;
 mod exposition;
 
 use std::{
-    io::Read,
+    io::{Read, Write},
     net::{TcpListener, TcpStream},
     os::{
+        fd::OwnedFd,
         linux::net::SocketAddrExt as _,
-        unix::net::{SocketAddr, UnixDatagram},
+        unix::net::{SocketAddr, UnixDatagram, UnixStream},
     },
     path::Path,
     process::{Output, Stdio},
@@ -92,6 +93,21 @@ fn it_goes_on_when_nobody_reads_its_log_any_more() {
     let mut broker = Broker::start(command);
     drop(broker.child.stderr.take());
     // Says so in its log before it does anything.
+    broker.signal(Signal::TERM);
+    assert_eq!(broker.exit_code(), Some(0));
+}
+
+#[test]
+fn it_serves_and_stops_while_writes_to_its_log_block() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_unread, mut log) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write(b"full").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+    let mut command = tidemarkd(&dir.path().join("data"));
+    command.stderr(OwnedFd::from(log));
+    let broker = Broker::start(command);
+    assert!(broker.get("/health/live").starts_with("HTTP/1.1 200"));
     broker.signal(Signal::TERM);
     assert_eq!(broker.exit_code(), Some(0));
 }

@@ -276,7 +276,7 @@ fn shorten(event: &mut AuditEvent) {
     }
 }
 
-pub(super) fn size(event: &AuditEvent) -> usize {
+fn size(event: &AuditEvent) -> usize {
     let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     let changes = event.changes.iter();
     let changes =
