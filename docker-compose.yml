@@ -21,7 +21,7 @@ x-broker: &broker
     context: .
     dockerfile: deploy/Dockerfile
     args:
-      BUILDER: ${BUILDER:-rust:1.95-bookworm}
+      BUILDER: ${BUILDER:-rust:1.100-bookworm}
       TIDEMARK_COMMIT: ${TIDEMARK_COMMIT:-}
   restart: unless-stopped
   # Longer than `shutdown_timeout`, so that a graceful shutdown can transfer leadership and close the logs.

@@ -9,7 +9,7 @@
 #   sudo deploy/base-images.sh
 #   docker build --file deploy/Dockerfile --build-arg BUILDER=debian:bookworm-slim --tag tidemark:0.5.0 .
 
-ARG BUILDER=rust:1.95-bookworm
+ARG BUILDER=rust:1.100-bookworm
 
 FROM ${BUILDER} AS build
 WORKDIR /source

@@ -17,7 +17,7 @@ jobs:
     timeout-minutes: 180
     # The installation test creates namespaces and mounts.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
@@ -29,9 +29,17 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update -qq
-          apt-get install -qq --no-install-recommends binutils-aarch64-linux-gnu debhelper default-jdk-headless iproute2 libc6-arm64-cross \
-            maven npm procps python3-pip python3-venv qemu-user socat systemd-standalone-sysusers
+          apt-get install -qq --no-install-recommends binutils-aarch64-linux-gnu debhelper iproute2 libc6-arm64-cross \
+            procps qemu-user socat systemd-standalone-sysusers
           rustup toolchain install
+      - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3.2.1
+        with:
+          init-shell: none
+          generate-run-shell: false
+      - name: Install Python, Java, Maven and Node.js
+        run: |
+          .ci/toolchains --install /opt/toolchains
+          echo /opt/toolchains/bin >> "$GITHUB_PATH"
       - run: deploy/packages.sh x86_64 aarch64
       - run: python3 -B tests/python/deploy/installation.py target/packages files debian archive container
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0

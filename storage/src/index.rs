@@ -173,7 +173,7 @@ impl SparseIndex {
 
     pub(crate) fn to_vec(&self) -> Vec<IndexEntry> {
         let all = |slots: Arc<Slots>| (0..slots.len()).map(|index| slots.get(index)).collect();
-        self.slots.load_full().map(all).unwrap_or_default()
+        self.slots.load_full().map_or_default(all)
     }
 }
 

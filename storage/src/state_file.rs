@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_list_may_fill_its_file() {
         let long = vec![0_u64; 1_100_000];
-        assert!(decode(Kind::Index, &encode(Kind::Index, &long)) == Ok(long));
+        assert_eq!(decode(Kind::Index, &encode(Kind::Index, &long)), Ok(long));
     }
 
     #[test]

@@ -554,11 +554,10 @@ impl Cluster {
 
     /// Saves the logs of all nodes in the build directory, and prints their location and their last
     /// lines.
-    #[expect(clippy::print_stderr, reason = "a failed test shows the logs")]
     fn show_logs(&self) {
         let kept = failure_dir();
         for (id, node) in &self.nodes {
-            let log = node.log.lock().map(|log| log.clone()).unwrap_or_default();
+            let log = node.log.lock().map_or_default(|log| log.clone());
             let file = kept.as_ref().map(|kept| kept.join(format!("node-{id}.log")));
             let written = file.is_ok_and(|file| fs::write(file, &log).is_ok());
             let saved = kept.as_ref().ok().filter(|_| written);

@@ -151,9 +151,9 @@ impl Faults {
         let anybody = *self.random.pick(&cluster.ids());
         let Ok(metadata) = cluster.metadata() else { return anybody };
         let topic = view::find(&metadata, &self.topic);
-        let leaders: Vec<NodeId> = topic
-            .map(|topic| topic.partitions.iter().filter_map(|partition| partition.leader).collect())
-            .unwrap_or_default();
+        let leaders: Vec<NodeId> = topic.map_or_default(|topic| {
+            topic.partitions.iter().filter_map(|partition| partition.leader).collect()
+        });
         match self.random.between(0, 3) {
             0 if !leaders.is_empty() => *self.random.pick(&leaders),
             1 => metadata.controller_id.unwrap_or(anybody),

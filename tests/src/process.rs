@@ -32,11 +32,9 @@ const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 pub fn programs_dir() -> PathBuf {
     let test = env::current_exe().expect("this is a program");
     let dir = test.parent().expect("in a folder");
-    match dir.parent() {
-        // Cargo puts test executables in `deps`, one level below the programs.
-        Some(profile) if dir.ends_with("deps") => profile.to_owned(),
-        _ => dir.to_owned(),
-    }
+    // Cargo puts a test executable in `build/PACKAGE/HASH/out`, below the programs.
+    let build = dir.ancestors().nth(3).filter(|it| dir.ends_with("out") && it.ends_with("build"));
+    build.and_then(Path::parent).unwrap_or(dir).to_owned()
 }
 
 /// Creates a directory in the build directory for the logs and other evidence of a failure.
@@ -406,7 +404,6 @@ impl Drop for Broker {
         // Errors are ignored, because the process may have exited already.
         let _killed = self.child.kill();
         let _reaped = self.child.wait();
-        #[expect(clippy::print_stderr, reason = "a failed test shows the logs")]
         if self.shows_log && thread::panicking() {
             eprintln!("broker log:\n{}", self.log());
         }

@@ -29,7 +29,7 @@ fn with_two_records(dir: &Path) -> Result<(Broker, Cli)> {
     let broker = BrokerConfig::new(dir)?.start()?;
     let cli = Cli::new(&broker);
     cli.done(&["topic", "create", "orders", "--partitions", "1"]);
-    for letter in [b'a', b'b'] {
+    for letter in *b"ab" {
         cli.pipe(&["produce", "orders", "--compression", "none"], &vec![letter; 40_000]).exits(0);
     }
     Ok((broker, cli))

@@ -99,7 +99,7 @@ fn a_look_up_accepts_another_version_of_an_import_only_if_it_declares_the_same()
             Vec::from_iter(import.map(
                 |(name, version)| json!({ "name": name, "subject": name, "version": version }),
             ));
-        let import = import.map(|(name, _)| format!("import \"{name}\";")).unwrap_or_default();
+        let import = import.map_or_default(|(name, _)| format!("import \"{name}\";"));
         let schema = format!("syntax = \"proto3\"; {import} {text}");
         let body = json!({ "schemaType": "PROTOBUF", "schema": schema, "references": references });
         Ok::<_, anyhow::Error>(

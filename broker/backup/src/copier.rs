@@ -270,7 +270,7 @@ impl Copier {
             }
             tracing::warn!(partition = %self.view.name(), %error, "replacing a corrupt manifest");
         }
-        let manifest = document.map(|(manifest, _)| manifest).unwrap_or_default();
+        let manifest = document.map_or_default(|(manifest, _)| manifest);
         if manifest.end < needed {
             let message = format!(
                 "the records below offset {needed} are only in the bucket, but {dir} ends at {}; \

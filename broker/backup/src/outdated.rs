@@ -22,7 +22,7 @@ pub(super) async fn check(Context { node, handle }: Context<'_>) -> Result<(), B
         loaded => loaded?.document,
     };
     let is_ahead = catalog.is_some_and(|(catalog, _)| catalog.metadata_index > stored_index);
-    let url = node.config.bucket_url.as_ref().map(ToString::to_string).unwrap_or_default();
+    let url = node.config.bucket_url.as_ref().map_or_default(ToString::to_string);
     let (disk, path) = (handle.disk.clone(), handle.data_dir.join(FILE));
     let was_ahead = move || {
         let is_marked =

@@ -66,7 +66,7 @@ fn is_alone(context: Context<'_>) -> bool {
 
 /// Another URL or another cluster id begins another backup.
 fn content(Context { node, .. }: Context<'_>) -> String {
-    let url = node.config.bucket_url.as_ref().map(ToString::to_string).unwrap_or_default();
+    let url = node.config.bucket_url.as_ref().map_or_default(ToString::to_string);
     with_checksum(&format!("{} {}", node.cluster_id, url.trim_end_matches('/')))
 }
 

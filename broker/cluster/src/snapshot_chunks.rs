@@ -115,7 +115,7 @@ mod tests {
         for index in [7, 7, 8, 8, 8] {
             assert!(fetch(&mut chunks, index).is_none());
         }
-        assert!(fetch(&mut chunks, 8) == Some(snapshot(8)));
+        assert_eq!(fetch(&mut chunks, 8), Some(snapshot(8)));
         assert_eq!(chunks.request(&REQUEST).snapshot_position, Some(0));
     }
 
@@ -123,7 +123,7 @@ mod tests {
     fn a_request_without_a_position_gets_the_whole_snapshot() {
         let (response, payload) = sent(7, None);
         let whole = SnapshotChunks::default().add(response, payload);
-        assert!(whole == Ok(Some(snapshot(7))));
+        assert_eq!(whole, Ok(Some(snapshot(7))));
     }
 
     #[test]

@@ -155,7 +155,7 @@ impl TopicDefaults {
     ) {
         for Setting { name, default, .. } in settings {
             // The built-in minimum depends on the replication factor, and has no value to compare.
-            let built_in = Some(*default).filter(|_| *name != MIN_INSYNC_REPLICAS);
+            let built_in = (*name != MIN_INSYNC_REPLICAS).then_some(*default);
             let Some(there) = given.get(*name).map(String::as_str).or(built_in) else { continue };
             if self.get(name).or(built_in) != Some(there) {
                 given.insert((*name).to_owned(), there.to_owned());

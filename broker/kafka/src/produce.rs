@@ -100,7 +100,7 @@ fn read<'r>(
     broker: &Guarded,
     image: &Image,
     request: &'r Request,
-) -> (Terms<'r>, SmallVec<[ProducedTopic; 1]>, PerPartition<PartitionData>) {
+) -> (Terms<'r>, SmallVec<ProducedTopic, 1>, PerPartition<PartitionData>) {
     let (mut topics, mut partition_data, mut current) =
         (SmallVec::new(), PerPartition::new(), None);
     let terms = request.read_produce(|entry| match entry {

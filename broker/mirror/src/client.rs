@@ -180,8 +180,7 @@ impl Client {
         if self.known().is_none_or(|known| known.expires_at.elapsed() >= age_max) {
             let (cluster, address, _) = self.ask_metadata(Metadata::BROKERS).await?;
             let (origin, cluster) = (self.origin.clone(), Arc::new(cluster));
-            let (accepted, seen) =
-                self.known().map(|it| (it.accepted, it.seen)).unwrap_or_default();
+            let (accepted, seen) = self.known().map_or_default(|it| (it.accepted, it.seen));
             let expires_at = Instant::now();
             *lock(&self.known) =
                 Some(Known { origin, cluster, accepted, seen, address, expires_at });
@@ -191,11 +190,11 @@ impl Client {
 
     /// The addresses of the brokers that this node has seen listed, now or earlier.
     pub(super) fn seen_addresses(&self) -> Vec<(String, u16)> {
-        self.known().map(|known| known.seen.values().cloned().collect()).unwrap_or_default()
+        self.known().map_or_default(|known| known.seen.values().cloned().collect())
     }
 
     fn share(&self, address: (String, u16)) {
-        let mut seen = self.known().map(|known| known.seen).unwrap_or_default();
+        let mut seen = self.known().map_or_default(|known| known.seen);
         Arc::make_mut(&mut seen).extend(self.cluster.brokers.clone());
         *lock(&self.known) = Some(Known {
             origin: self.origin.clone(),

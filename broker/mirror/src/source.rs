@@ -70,7 +70,7 @@ pub(super) async fn refusal(node: &Node, name: &str) -> Option<String> {
 /// The weaker settings of a source, and the weaknesses that this broker has seen in its certificates.
 pub(super) async fn warnings(node: &Node, name: &str) -> Vec<String> {
     // A file that cannot be read is reported by the attempt to connect.
-    Source::read(node, name).await.map(|source| source.warnings()).unwrap_or_default()
+    Source::read(node, name).await.map_or_default(|source| source.warnings())
 }
 
 /// The commands that grant the rights which the source has denied to this client.

@@ -200,7 +200,7 @@ async fn complete_promotions(mirrors: &Mirrors, name: &str) -> Infallible {
             let promoting: Vec<_> =
                 topics.filter(|(_, it)| it.phase == MirrorPhase::Promoting).collect();
             if promoting.is_empty() && images.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
             let progress = if promoting.is_empty() {
                 BTreeMap::new()

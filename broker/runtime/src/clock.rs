@@ -92,7 +92,7 @@ impl Clock {
         let next = |last_ms| if is_just_ahead(last_ms, now_ms) { last_ms } else { now_ms };
         let order = Ordering::Relaxed;
         let (Ok(last_ms) | Err(last_ms)) =
-            self.last_event_ms.fetch_update(order, order, |it| Some(next(it)));
+            self.last_event_ms.try_update(order, order, |it| Some(next(it)));
         next(last_ms)
     }
 

@@ -205,7 +205,7 @@ impl Metrics {
     /// The samples of a group's lag, or else of the traffic. An embedded broker keeps none.
     pub fn history(&self, group: Option<&str>) -> DescribeHistoryResponse {
         let history = self.inner.history.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        history.map(|history| history(group)).unwrap_or_default()
+        history.map_or_default(|history| history(group))
     }
 
     fn sources(&self) -> Vec<Arc<dyn ScrapeSource>> {

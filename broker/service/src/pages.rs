@@ -166,7 +166,7 @@ mod tests {
             found.extend(partitions(&page));
             cursors.push((from.topic, from.partition > 0));
         }
-        assert!(found == partitions(&all));
+        assert_eq!(found, partitions(&all));
         assert_eq!(cursors, [(String::new(), false), ("b".into(), true), ("c".into(), true)]);
     }
 }

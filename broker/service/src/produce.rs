@@ -37,7 +37,7 @@ const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One value per partition of a request. Small requests have a single partition, which needs no
 /// allocation.
-pub type PerPartition<T> = SmallVec<[T; 1]>;
+pub type PerPartition<T> = SmallVec<T, 1>;
 
 /// A produce request of either protocol.
 #[derive(Debug)]

@@ -113,8 +113,8 @@ fn each_part(
 fn named_schemas(
     batches: &[Batch],
     rules: SchemaRules,
-) -> Result<SmallVec<[Named; 2]>, BatchRejection> {
-    let mut named = SmallVec::<[Named; 2]>::new();
+) -> Result<SmallVec<Named, 2>, BatchRejection> {
+    let mut named = SmallVec::<Named, 2>::new();
     each_part(batches, rules, |index, part, bytes, header| {
         let key = schema_key(bytes, header)
             .ok_or("it names no schema; use a serializer of the schema registry")?;

@@ -105,7 +105,7 @@ async fn running(
             return None;
         }
         let metadata = peer.ask(&MetadataRequest::NO_TOPICS, RESPONSE_TIMEOUT).await;
-        let brokers = metadata.map(|(metadata, _)| metadata.brokers).unwrap_or_default();
+        let brokers = metadata.map_or_default(|(metadata, _)| metadata.brokers);
         Some(Running { node: described.id, version: described.version, brokers })
     };
     let asked = nodes.iter().map(|(node, address)| timeout(RESPONSE_TIMEOUT, ask(*node, address)));

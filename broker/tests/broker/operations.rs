@@ -23,8 +23,7 @@ fn the_settings_table_is_the_list_of_settings() {
             "" => "unset".to_owned(),
             default => format!("`{default}`"),
         };
-        let bounds =
-            setting.bounds.map(|(low, high)| format!("{low} to {high}")).unwrap_or_default();
+        let bounds = setting.bounds.map_or_default(|(low, high)| format!("{low} to {high}"));
         format!("| `{}` | {default} | {bounds} | {} |", setting.name, setting.doc_text())
     });
     let head = "| Setting | Default | Bounds | Meaning |\n|---|---|---|---|";

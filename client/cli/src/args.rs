@@ -307,7 +307,7 @@ impl Report for VersionReport {
             "tidemark {}, protocol {} to {}",
             self.version, self.protocol_version_min, self.protocol_version_max
         );
-        let commit = self.commit.map(|commit| format!(", commit {commit}")).unwrap_or_default();
+        let commit = self.commit.map_or_default(|commit| format!(", commit {commit}"));
         page.line(&(line + &commit), output::Tone::Plain);
     }
 
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn every_example_in_the_help_parses() {
         fn visit(command: &clap::Command, examples: &mut Vec<String>) {
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = command.get_after_help().map_or_default(ToString::to_string);
             let lines =
                 help.lines().filter(|line| line.starts_with("  ") && line.contains("tidemark "));
             examples

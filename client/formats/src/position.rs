@@ -234,7 +234,7 @@ pub fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
     } else if let Ok(date) = text.parse::<jiff::civil::DateTime>()
         && text.len() != "2026-02-14T10".len()
     {
-        date.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp().as_millisecond()
+        date.to_zoned_datetime(jiff::tz::TimeZone::UTC).ok()?.timestamp().as_millisecond()
     } else {
         return None;
     };

@@ -427,7 +427,7 @@ impl CatalogWriter {
     /// Reads the newest intact catalog, which is empty if there is none.
     pub async fn load(bucket: &Bucket, cluster_id: &str) -> Result<Self, BucketError> {
         let Intact { document, number, .. } = Catalog::load_intact(bucket, cluster_id).await?;
-        let catalog = document.map(|(catalog, _)| catalog).unwrap_or_default();
+        let catalog = document.map_or_default(|(catalog, _)| catalog);
         let dir = layout::catalog(cluster_id);
         Ok(Self { bucket: bucket.clone(), chain: Chain::new(dir.clone(), number), dir, catalog })
     }

@@ -120,7 +120,7 @@ impl CutWriter {
     pub async fn take_over(bucket: &Bucket, cluster_id: &str) -> Result<Self, BucketError> {
         let (Intact { document, number, .. }, dir) =
             (Cut::load(bucket, cluster_id).await?, layout::cuts(cluster_id));
-        let cut = document.map(|(cut, _)| cut).unwrap_or_default();
+        let cut = document.map_or_default(|(cut, _)| cut);
         let (chain, first) = (Chain::new(dir.clone(), number), cut.clone());
         let mut writer = Self { bucket: bucket.clone(), dir, chain, cut, id: String::new() };
         writer.commit(first).await?;

@@ -76,7 +76,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         let name = layout::numbered(&layout::manifests(dir), wanted.number_min);
         damage.get_or_insert(BucketError::missing(&name));
     }
-    let state = document.map(|(manifest, _)| manifest).unwrap_or_default();
+    let state = document.map_or_default(|(manifest, _)| manifest);
     let mut plan = Plan {
         // A partition of which nothing is left cannot hold back the others.
         complete_ms: damage.as_ref().and(Some(state.complete_ms)).filter(|_| state.number > 0),

@@ -449,7 +449,7 @@ impl DiskFile for MappedFile {
 
 /// Writes `parts`, which fill `range`.
 fn write_vectored(file: &File, range: Range<u64>, parts: &[&[u8]]) -> io::Result<()> {
-    let mut slices: SmallVec<[_; 4]> = parts.iter().map(|part| io::IoSlice::new(part)).collect();
+    let mut slices: SmallVec<_, 4> = parts.iter().map(|part| io::IoSlice::new(part)).collect();
     let (mut rest, mut offset) = (&mut slices[..], range.start);
     while offset < range.end {
         let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, rest, offset))?;

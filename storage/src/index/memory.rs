@@ -169,8 +169,7 @@ impl LoadedIndex {
     fn evict_if_idle(&self) -> bool {
         let Some(entries) = self.entries.load_full() else { return true };
         let is_pinned = Arc::strong_count(&entries) > 2;
-        if is_pinned || self.chances.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1)).is_ok()
-        {
+        if is_pinned || self.chances.try_update(Relaxed, Relaxed, |it| it.checked_sub(1)).is_ok() {
             return false;
         }
         self.replace(None);

@@ -39,7 +39,7 @@ const UNSYNCED_BYTES_PER_ZERO: u64 = 8;
 static ZEROS: &[u8] = &[0; 64 << 10];
 
 /// One value per batch of an append. Most appends have one batch, and do not allocate.
-type PerBatch<T> = SmallVec<[T; 2]>;
+type PerBatch<T> = SmallVec<T, 2>;
 
 impl<D: Disk> Log<D> {
     /// Appends batches as the leader, assigning them the next offsets and `leader_epoch`. Appends
@@ -404,7 +404,7 @@ fn copy<D: Disk>(
     let payloads = placed.iter().map(|placed| &placed.batch.bytes()[BatchHeader::BYTES..]);
     let parts = headers.iter().zip(payloads).flat_map(|(header, payload)| [header, payload]);
     let parts = parts.chain((!padding.is_empty()).then_some(padding));
-    file.file.append_at(start, &parts.collect::<SmallVec<[_; 4]>>())
+    file.file.append_at(start, &parts.collect::<SmallVec<_, 4>>())
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! It reports its actions on standard output, one per line: `member`, `commit`, `abort`, `anew` (it
 //! starts a new session after an error, which follows on the line), and `fenced`. When its standard
 //! input closes, it leaves the group and exits. It does not verify its own output.
-#![expect(clippy::print_stdout, reason = "the parent process reads this output")]
 
 use std::{
     collections::BTreeMap,

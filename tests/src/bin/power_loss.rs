@@ -4,7 +4,6 @@
 //! Not part of `cargo test`: it needs root and loop devices, and takes minutes. Each node's data is
 //! on an ext4 file system in an image file; [`tidemark_tests::image`] explains how power loss is
 //! modelled. The history checker verifies the result.
-#![expect(clippy::print_stdout, reason = "this program prints a report")]
 
 use std::{
     thread,

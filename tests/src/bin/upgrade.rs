@@ -5,7 +5,6 @@
 //! Not part of `cargo test`: it needs the previous release's binary. After each node, the
 //! mixed-version cluster runs for a while with injected faults. The history checker verifies what
 //! the native clients observed, and `upgrade.py` does so for librdkafka.
-#![expect(clippy::print_stdout, reason = "this program prints a report")]
 
 use std::{
     io::{BufRead as _, BufReader},

@@ -1,5 +1,4 @@
 //! Random faults under load, on either kind of network.
-#![expect(clippy::print_stdout, reason = "figures for --nocapture")]
 
 use std::cell::RefCell;
 

@@ -1,5 +1,4 @@
 //! Faults of a single node, which test the harness itself on either kind of network.
-#![expect(clippy::print_stdout, reason = "figures for --nocapture")]
 
 use anyhow::Result;
 use tidemark_client::NewTopic;

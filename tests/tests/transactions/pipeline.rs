@@ -104,7 +104,7 @@ fn read_process_write_is_exactly_once_whoever_is_killed() -> Result<()> {
             commits: reports.commits.load(Ordering::Acquire),
             aborts: reports.aborts.load(Ordering::Acquire),
             fenced: reports.fenced.load(Ordering::Acquire),
-            errors: reports.errors.lock().map(|it| it.len()).unwrap_or_default(),
+            errors: reports.errors.lock().map_or_default(|it| it.len()),
         };
         tell(&figures);
         compare(&source, &target).with_context(|| format!("seed {seed}"))?;
@@ -158,13 +158,12 @@ impl fmt::Display for Figures {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "for --nocapture")]
 fn tell(figures: &Figures) {
     println!("{figures}");
 }
 
 fn errors(fleet: &Fleet) -> String {
-    let errors = fleet.reports().errors.lock().map(|errors| errors.clone()).unwrap_or_default();
+    let errors = fleet.reports().errors.lock().map_or_default(|errors| errors.clone());
     let last = errors.iter().rev().take(10).cloned().collect::<Vec<_>>();
     format!("the last errors of workers: {last:#?}")
 }

@@ -170,5 +170,5 @@ pub(super) async fn restored(
 ) -> Result<Manifest, Failure> {
     let dir = layout::partition(&restore.broker.cluster_id, id);
     let newest = restore.bucket.intact_manifest(&dir).await?.document;
-    Ok(newest.map(|(manifest, _)| manifest).unwrap_or_default())
+    Ok(newest.map_or_default(|(manifest, _)| manifest))
 }

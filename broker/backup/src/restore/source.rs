@@ -146,7 +146,7 @@ fn cluster_of(node: &Node, source: &str) -> Result<Option<String>, Failure> {
         _ => Err(invalid(format!(
             "{url} is not in this cluster's bucket, {}; a restore moves no data, so start the \
              cluster with the backup's `bucket_url`, or copy the objects first",
-            own.map(ToString::to_string).unwrap_or_default()
+            own.map_or_default(ToString::to_string)
         ))),
     }
 }

@@ -107,7 +107,7 @@ impl<'a> PlannedLoad<'a> {
 
     pub(super) fn leader_racks(&self, topic: TopicId) -> LeaderRacks<'a> {
         let topic = self.image.topic_by_id(topic);
-        topic.map(|topic| self.image.leader_racks(topic)).unwrap_or_default()
+        topic.map_or_default(|topic| self.image.leader_racks(topic))
     }
 
     /// Chooses the candidate that gets a replica next to those on `others`: by racks first, then by

@@ -204,7 +204,7 @@ impl State {
 
     /// A share group's pages that belong to a past generation, or to no partition.
     pub(super) fn stale_pages(&self, group: &str) -> Vec<(TopicPartition, u32)> {
-        self.shares.get(group).map(ShareGroup::stale_pages).unwrap_or_default()
+        self.shares.get(group).map_or_default(ShareGroup::stale_pages)
     }
 
     pub fn producer(&self, producer_id: ProducerId) -> Option<&ProducerFence> {

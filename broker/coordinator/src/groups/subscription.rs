@@ -86,7 +86,7 @@ pub(super) fn subscribed_among(
     let ids: BTreeSet<_> = partitions.iter().map(|it| it.topic_id).collect();
     let candidates = ids.into_iter().filter_map(|id| topics.get(id));
     let readable = candidates.filter(|topic| topics.may_read(member.reader(), &topic.name));
-    let mut kept = member.regex.as_ref().map(|it| matching(it, readable)).unwrap_or_default();
+    let mut kept = member.regex.as_ref().map_or_default(|it| matching(it, readable));
     kept.extend(member.topics.iter().filter_map(|name| Some(topics.by_name(name)?.id)));
     partitions.iter().filter(|it| kept.contains(&it.topic_id)).copied().collect()
 }

@@ -34,7 +34,7 @@ impl RegistryState {
                 return Err(Failure::new(ErrorCode::SchemaReferenced, message));
             }
             let left = VersionValue::own(value.id, true);
-            changes.push(Change::Version(key.0, *version, Some(left).filter(|_| !permanent)));
+            changes.push(Change::Version(key.0, *version, (!permanent).then_some(left)));
             response.versions.push(SchemaVersion::new("", *version, value.id, true));
         }
         if !permanent {

@@ -59,7 +59,7 @@ impl Endpoint {
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.checks.as_ref().map(Tls::warnings).unwrap_or_default();
+        let mut warnings = self.checks.as_ref().map_or_default(Tls::warnings);
         let is_exposed =
             |url: &Url| url.scheme() == "http" && !url.host_str().is_some_and(is_loopback);
         if self.urls.iter().any(is_exposed) {

@@ -148,7 +148,7 @@ fn is_security(key: &str) -> bool {
 /// A line that was meant to continue the one before could be a secret, so only plain keys are shown.
 fn describe(key: &str, line: Option<usize>) -> String {
     let is_plain = key.len() < 80 && key.bytes().all(|it| it.is_ascii_alphabetic() || it == b'.');
-    let line = line.map(|line| format!(" in line {line}")).unwrap_or_default();
+    let line = line.map_or_default(|line| format!(" in line {line}"));
     if is_plain { format!("`{key}`{line}") } else { format!("a setting{line}") }
 }
 

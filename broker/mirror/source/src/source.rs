@@ -173,7 +173,7 @@ impl Source {
 
     /// The weaker settings of the file, and the weaknesses of the certificates seen so far.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.tls.as_ref().map(Tls::warnings).unwrap_or_default();
+        let mut warnings = self.tls.as_ref().map_or_default(Tls::warnings);
         if self.tls.is_none() {
             let exposed = if self.password().is_some_and(|it| it.scram.is_none()) {
                 Some("the password (PLAIN) and the records")

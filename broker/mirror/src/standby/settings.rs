@@ -59,8 +59,8 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         // The workers of such a group run here, whatever becomes of the group at the source.
         for one in queue_store::export_all(round.mirrors).await? {
             if one.topics.iter().any(|(id, _)| image.mirrored(*id).is_none()) {
-                let ours = image.group_settings(&one.group).map(visible).unwrap_or_default();
-                let theirs = memory.groups.get(&one.group).map(visible).unwrap_or_default();
+                let ours = image.group_settings(&one.group).map_or_default(visible);
+                let theirs = memory.groups.get(&one.group).map_or_default(visible);
                 let dropped = changes.extract_if(.., |it| it.group == one.group).count();
                 kept.extend((dropped > 0 && ours != theirs).then(|| quote(&one.group)));
             }

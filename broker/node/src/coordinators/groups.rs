@@ -350,7 +350,7 @@ impl CarryOut for GroupCoordinator {
 pub fn assigned(image: &Image, protocol_type: &str, assignment: &[u8]) -> BTreeSet<TopicPartition> {
     let is_readable = protocol_type == CONSUMER && !assignment.is_empty();
     let read = is_readable.then(|| decode_assignment(Bytes::copy_from_slice(assignment))).flatten();
-    let topics = read.map(|read| read.assigned_partitions).unwrap_or_default();
+    let topics = read.map_or_default(|read| read.assigned_partitions);
     let known = topics
         .into_iter()
         .filter_map(|of| Some((image.topic(image.real_name(&of.topic))?.id, of.partitions)));

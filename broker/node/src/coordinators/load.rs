@@ -142,7 +142,7 @@ fn replay<C: Coordinator>(
         if record.offset < from {
             continue;
         }
-        let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
+        let key = record.key.map_or_default(|key| key.to_vec());
         let value = record.value.map(|value| value.to_vec());
         let replayed = Record { key, value };
         if !replayed.is_opening() {

@@ -33,7 +33,7 @@ pub(super) async fn read(
     if read.bytes.is_empty() && offsets.end < Offset::MAX {
         read = read_below(queue, offsets.start..Offset::MAX, 1, isolation).await?;
     }
-    let aborted = read.stable.map(|stable| stable.aborted).unwrap_or_default();
+    let aborted = read.stable.map_or_default(|stable| stable.aborted);
     let batches =
         Batches::new(read.bytes.bytes().clone(), read.bytes.batch_headers().collect(), aborted);
     Ok((read.bytes, batches))

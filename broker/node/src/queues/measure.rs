@@ -68,7 +68,7 @@ async fn one(
         drop(timeout(OPENING_TIMEOUT, queue.committed(Ticket::default())).await);
     }
     let queue = queue.or_else(|| queues.find(group, view.id));
-    let (current, trouble) = queue.as_ref().map(|queue| queue.describe()).unwrap_or_default();
+    let (current, trouble) = queue.as_ref().map_or_default(|queue| queue.describe());
     let mut described = if let Some(current) = current {
         current
     } else {

@@ -57,7 +57,7 @@ impl Queues {
         let mut gauges = BTreeMap::<Labels, (RecordCounts, BTreeMap<String, u64>)>::new();
         for queue in self.all() {
             let (described, trouble) = queue.describe();
-            let (records, stall) = described.map(|it| (it.records, it.stall)).unwrap_or_default();
+            let (records, stall) = described.map_or_default(|it| (it.records, it.stall));
             if let Some(stall) = trouble.or(stall) {
                 *gauges
                     .entry(labels(&gauges, &queue))

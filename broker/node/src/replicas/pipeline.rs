@@ -41,7 +41,7 @@ pub(super) struct Pipeline {
     /// The fetch that was due last.
     last: Option<Fetch>,
     /// Where each push ends, from the one that answers `last` on.
-    ends: SmallVec<[Offset; 2]>,
+    ends: SmallVec<Offset, 2>,
 }
 
 impl Pipeline {

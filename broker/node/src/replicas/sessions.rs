@@ -47,7 +47,7 @@ struct Follower {
 #[derive(Debug)]
 struct Plug {
     thread: ThreadId,
-    sessions: SmallVec<[Arc<Session>; 4]>,
+    sessions: SmallVec<Arc<Session>, 4>,
 }
 
 impl Follower {

@@ -155,7 +155,7 @@ impl FetchSet {
 
     /// Queues the partitions that have changed since they were last read.
     pub fn enqueue_changed(&mut self) {
-        for slot in self.waiter.as_ref().map(|waiter| waiter.take()).unwrap_or_default() {
+        for slot in self.waiter.as_ref().map_or_default(|waiter| waiter.take()) {
             self.enqueue(slot);
         }
     }

@@ -11,7 +11,7 @@ const FLUSHES_MAX: usize = 32;
 
 /// The flushed offsets above the high watermark, in ascending order, and when they were reached.
 #[derive(Debug, Default)]
-pub(super) struct FlushTimes(SmallVec<[(Offset, Instant); 1]>);
+pub(super) struct FlushTimes(SmallVec<(Offset, Instant), 1>);
 
 impl FlushTimes {
     pub(super) fn flushed(&mut self, end: Offset, high_watermark: Offset, now: Instant) {

@@ -88,7 +88,7 @@ impl ShardHandle {
 #[derive(Debug, Default)]
 pub struct ShardBatch {
     /// One for each shard, with its index.
-    pending: SmallVec<[(usize, PendingWork); 1]>,
+    pending: SmallVec<(usize, PendingWork), 1>,
     /// Known from the first command on.
     outputs: Option<Arc<Outputs>>,
 }

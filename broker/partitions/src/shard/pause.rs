@@ -74,7 +74,7 @@ impl Shard {
     }
 
     pub(super) fn end_pause(&mut self) {
-        let mut held = self.paused.take().map(|it| it.held).unwrap_or_default().into_iter();
+        let mut held = self.paused.take().map_or_default(|it| it.held).into_iter();
         while let Some(command) = held.next() {
             if self.must_defer(&command) {
                 return self.defer(std::iter::once(command).chain(held));

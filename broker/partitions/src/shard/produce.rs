@@ -30,7 +30,7 @@ use crate::{
 pub type ProduceOutcome = Result<ProduceReceipt, Failure>;
 
 /// A request's batches for one partition. Kafka clients send only one.
-pub type Batches = SmallVec<[Batch; 1]>;
+pub type Batches = SmallVec<Batch, 1>;
 
 /// Validated batches for one partition, and the channel for the outcome.
 #[derive(Debug)]

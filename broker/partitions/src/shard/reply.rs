@@ -4,13 +4,13 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::ProduceOutcome;
 
 /// One for each partition of a request. `None`: its [`Reply`] was never made, or was dropped.
-pub type Outcomes = SmallVec<[Option<ProduceOutcome>; 1]>;
+pub type Outcomes = SmallVec<Option<ProduceOutcome>, 1>;
 
 /// Where the outcome of one partition goes.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub struct Replies {
 impl Replies {
     pub fn new(partitions: usize) -> (Arc<Self>, oneshot::Receiver<Outcomes>) {
         let (sender, receiver) = oneshot::channel();
-        let outcomes = Mutex::new(smallvec![None; partitions]);
+        let outcomes = Mutex::new(smallvec::from_elem(None, partitions));
         (Arc::new(Self { outcomes, sender: Some(sender) }), receiver)
     }
 }

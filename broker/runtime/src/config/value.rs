@@ -351,7 +351,7 @@ impl Kind for OptionalBucket {
     }
 
     fn render(value: &Self::Value) -> String {
-        value.as_ref().map(ToString::to_string).unwrap_or_default()
+        value.as_ref().map_or_default(ToString::to_string)
     }
 }
 
@@ -441,7 +441,7 @@ impl Kind for OptionalDirPath {
     }
 
     fn render(value: &Option<PathBuf>) -> String {
-        value.as_ref().map(DirPath::render).unwrap_or_default()
+        value.as_ref().map_or_default(DirPath::render)
     }
 }
 

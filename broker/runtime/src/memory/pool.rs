@@ -107,7 +107,7 @@ impl Pool {
         let fits =
             |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.capacity_bytes());
         let is_taken =
-            self.waiting() == 0 && self.0.used_bytes.fetch_update(SeqCst, SeqCst, fits).is_ok();
+            self.waiting() == 0 && self.0.used_bytes.try_update(SeqCst, SeqCst, fits).is_ok();
         is_taken.then(|| Lease { pool: self.clone(), bytes })
     }
 
@@ -141,7 +141,7 @@ impl Pool {
             let fits = |used: usize| {
                 used.checked_add(bytes).filter(|sum| used == 0 || *sum <= self.capacity_bytes())
             };
-            if self.0.used_bytes.fetch_update(SeqCst, SeqCst, fits).is_err() {
+            if self.0.used_bytes.try_update(SeqCst, SeqCst, fits).is_err() {
                 break;
             }
             granted.push((head.remove().1, Lease { pool: self.clone(), bytes }));

@@ -19,8 +19,6 @@ pub fn of_authorization(header: &[u8]) -> (Sasl, Vec<u8>) {
     let colon = login.iter().position(|byte| *byte == b':');
     (
         Sasl::Plain,
-        colon
-            .map(|at| [&b"\0"[..], &login[..at], b"\0", &login[at + 1..]].concat())
-            .unwrap_or_default(),
+        colon.map_or_default(|at| [&b"\0"[..], &login[..at], b"\0", &login[at + 1..]].concat()),
     )
 }

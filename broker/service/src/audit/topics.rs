@@ -43,7 +43,7 @@ pub fn alter(broker: &Guarded, request: &AlterTopicRequest) -> Attempt {
     let mut attempt = broker.audit(Action::TopicConfigure, &request.name);
     let image = broker.image();
     let topic = image.topic(&request.name);
-    let before = topic.map(|topic| in_force(topic)).unwrap_or_default();
+    let before = topic.map_or_default(|topic| in_force(topic));
     for (name, value) in &settings::changes(&request.set, &request.unset).unwrap_or_default() {
         // Kafka's `AlterConfigs` unsets every setting that it does not name.
         if value.is_some() || topic.is_some_and(|topic| topic.given.contains_key(name)) {

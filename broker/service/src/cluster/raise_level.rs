@@ -82,7 +82,7 @@ pub(crate) fn schedule_note(image: &Image, now_ms: TimestampMs) -> Option<String
         "as soon as every node is up".to_owned()
     } else {
         let at = jiff::Timestamp::from_millisecond(rises_at_ms(image, now_ms)?).ok()?;
-        format!("on {} (UTC)", at.to_zoned(jiff::tz::TimeZone::UTC).date())
+        format!("on {} (UTC)", at.to_zoned_datetime(jiff::tz::TimeZone::UTC).date())
     };
     Some(format!(
         "the feature level rises from {level} to {} {when}, which ends the possibility of a \

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use tidemark_node::queues::letters;
 use tidemark_partitions::refusals::{Refusals, TopicHash};
 use tidemark_protocol::{
@@ -55,12 +55,12 @@ async fn produce(
             keeps_epoch: false,
             orders_retries: false,
             received_at: broker.clock.now(),
-            partition_data: smallvec![PartitionData {
+            partition_data: SmallVec::from([PartitionData {
                 partition,
                 topic,
                 leader_epoch: None,
-                batches
-            }],
+                batches,
+            }]),
         };
         let refusals = Refusals::new(Protocol::Native);
         let mut producing = produce::begin(&broker, image, request, &refusals).await;

@@ -133,7 +133,7 @@ async fn the_newest_records_are_verified_after_eviction() {
 
     assert_eq!(fetch(&mut client, partition, 1).await, Some(ErrorCode::CorruptData));
     assert!(broker.metric("tidemark_checksum_failures_total") > 0.0);
-    assert!(client.read_all(partition, 2).await == [value(2)]);
+    assert_eq!(client.read_all(partition, 2).await, [value(2)]);
     broker.stop().await;
 }
 

@@ -177,7 +177,7 @@ impl Cluster {
         let listed = if number == 0 { bucket.list(&dir).await? } else { Vec::new() };
         let numbers = (number, topic.expected_manifest(&self.cut, partition));
         let damage = damage.or_else(|| verify::lost_manifest(&dir, numbers, &listed));
-        let mut manifest = document.map(|(manifest, _)| manifest).unwrap_or_default();
+        let mut manifest = document.map_or_default(|(manifest, _)| manifest);
         for (_, start) in self.cut.trims(TopicPartition { topic_id: topic.id, partition }) {
             manifest.start = manifest.start.max(*start).min(manifest.end);
         }

@@ -99,11 +99,7 @@ impl Report for Listed {
                 it.name.clone(),
                 it.profile.brokers.join(","),
                 format!("{:?}", it.profile.mark).to_lowercase(),
-                it.profile
-                    .login
-                    .as_ref()
-                    .map(|path| path.display().to_string())
-                    .unwrap_or_default(),
+                it.profile.login.as_ref().map_or_default(|path| path.display().to_string()),
             ]);
         }
         page.table(&rows);

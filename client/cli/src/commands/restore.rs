@@ -309,7 +309,7 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
     }
     let mut planned: Vec<BackupTopic> = Vec::new();
     let (catalog_ms, latest_cut_ms) = loop {
-        let after = planned.last().map(|last| last.name.clone()).unwrap_or_default();
+        let after = planned.last().map_or_default(|last| last.name.clone());
         let page = restore.step(RestoreStep::Plan { after }).await?;
         if page.topics.is_empty() {
             break (page.catalog_ms, page.cut_ms);

@@ -279,5 +279,5 @@ impl Remote {
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn cause(error: reqwest::Error) -> String {
     let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-    chain.last().map(ToString::to_string).unwrap_or_default()
+    chain.last().map_or_default(ToString::to_string)
 }

@@ -232,7 +232,7 @@ impl Cluster {
     async fn observer(&self) -> Result<Observer> {
         let active = self.nodes.iter().filter(|node| node.is_active());
         let addresses = active.map(|node| node.config.address.clone()).collect();
-        let security = self.secrets.as_ref().map(|it| it.administrator.clone()).unwrap_or_default();
+        let security = self.secrets.as_ref().map_or_default(|it| it.administrator.clone());
         Observer::connect(addresses, security).await
     }
 

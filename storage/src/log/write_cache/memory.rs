@@ -64,7 +64,7 @@ impl WriteCacheMemory {
     fn buffer(self: &Arc<Self>, bytes: usize, overhead: usize, used_max: usize) -> Option<Buffer> {
         let counted_bytes = bytes + overhead;
         let add = |used: usize| Some(used + counted_bytes).filter(|used| *used <= used_max);
-        self.used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.used_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Buffer { bytes: Vec::with_capacity(bytes), counted_bytes, memory: Arc::clone(self) })
     }
 }

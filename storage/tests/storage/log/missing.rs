@@ -195,7 +195,7 @@ fn no_earlier_version_of_a_state_file_undoes_a_trim() {
             place.disk.overwrite(&path, &earlier);
             let (files, policy) =
                 (SegmentFiles::new(place.disk.clone(), 2), RebuildPolicy::new(false, true));
-            let checkpoint = Some(&checkpoint).filter(|_| has_checkpoint);
+            let checkpoint = has_checkpoint.then_some(&checkpoint);
             let (log, _) =
                 Log::open_rebuilding(&files, &place.dir, identity, checkpoint, policy).unwrap();
             let undeleted: Vec<_> = (log.log_start_offset()..3).collect();

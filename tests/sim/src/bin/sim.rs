@@ -189,7 +189,6 @@ fn main() -> ExitCode {
     conclude(&args, &options, &total, began.elapsed())
 }
 
-#[expect(clippy::print_stderr, reason = "progress goes to standard error")]
 fn say_over(line: &str) {
     eprint!("\r{line}\x1b[K");
     std::io::stderr().flush().ok();
@@ -200,7 +199,6 @@ fn hours(us: u64) -> f64 {
     us as f64 / 3.6e9
 }
 
-#[expect(clippy::print_stdout, reason = "the report is this program's output")]
 fn conclude(args: &Args, options: &Options, total: &Total, took: Duration) -> ExitCode {
     say_over("");
     if total.seeds == 0 {
@@ -266,7 +264,6 @@ fn summary(total: &Total, took: Duration) -> String {
 }
 
 /// Succeeds if every mutant is detected, and every seed that has run is clean without a mutant.
-#[expect(clippy::print_stdout, reason = "the results are this program's output")]
 fn test_mutants(args: &Args, named: &[String]) -> anyhow::Result<ExitCode> {
     let mut tested = mutants::table();
     if let Some(unknown) = named.iter().find(|name| tested.iter().all(|it| it.name != **name)) {

@@ -94,7 +94,7 @@ impl FullHistory {
                 if at >= self.end {
                     continue;
                 }
-                let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
+                let key = record.key.map_or_default(|key| key.to_vec());
                 let record = Record { key, value: record.value.map(|value| value.to_vec()) };
                 require(self.records.get(&at) == Some(&hash(&record)), "S24", || {
                     format!("{partition} has a record at {at} that differs from the committed one")

@@ -180,7 +180,7 @@ impl Scan {
         let whole = self.whole.entry(partition).or_default();
         whole.ends_at(batch.header.next_offset());
         for record in records {
-            let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
+            let key = record.key.map_or_default(|key| key.to_vec());
             let value = record.value.map(|value| value.to_vec());
             whole.take(record.offset, &Record { key, value }, Kind::Users, self.now_us);
         }
@@ -196,7 +196,7 @@ impl Scan {
         let whole = self.whole.entry(partition).or_default();
         whole.ends_at(batch.header.next_offset());
         for record in records {
-            let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
+            let key = record.key.map_or_default(|key| key.to_vec());
             let value = record.value.map(|value| value.to_vec());
             let (at, record) = (record.offset, Record { key, value });
             whole.take(at, &record, Kind::Groups, self.now_us);
@@ -261,7 +261,7 @@ impl Scan {
             violation("S22", format!("{partition}: records do not decode: {error}"))
         })?;
         for record in records {
-            let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
+            let key = record.key.map_or_default(|key| key.to_vec());
             let value = record.value.map(|value| value.to_vec());
             let (at, record) = (record.offset, Record { key, value });
             let whole = self.whole.entry(partition).or_default();

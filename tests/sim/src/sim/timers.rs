@@ -83,7 +83,7 @@ impl Timers {
             let expired = poll_fn(|context| {
                 let is_there = until.as_mut().poll(context).is_ready();
                 let mut woken = woken.lock();
-                let processes = woken.take().map(|(processes, _)| processes).unwrap_or_default();
+                let processes = woken.take().map_or_default(|(processes, _)| processes);
                 if is_there || !processes.is_empty() {
                     return Poll::Ready(processes);
                 }

@@ -110,7 +110,6 @@ impl Trace {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "`--trace` prints the trace")]
 fn print_line(line: &str) {
     println!("{line}");
 }

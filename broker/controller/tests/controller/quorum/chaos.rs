@@ -292,7 +292,7 @@ fn is_settled(cluster: &Cluster, voter: VoterId, is_in: bool) -> bool {
 /// The voters, as far as the leader knows.
 fn members(cluster: &Cluster) -> impl Iterator<Item = NodeId> + use<> {
     let leader = cluster.leader();
-    let voters = leader.map(|leader| cluster.voters(leader)).unwrap_or_default();
+    let voters = leader.map_or_default(|leader| cluster.voters(leader));
     voters.into_iter().map(|voter| voter.node)
 }
 

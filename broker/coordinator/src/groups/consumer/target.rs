@@ -65,7 +65,7 @@ impl ConsumerMembership<'_> {
             return;
         }
         let soft = self.context.soft_state.get_mut(name);
-        let mut matches = soft.map(|soft| std::mem::take(&mut soft.matches)).unwrap_or_default();
+        let mut matches = soft.map_or_default(|soft| std::mem::take(&mut soft.matches));
         let resolved = resolve(&group.members, &self.context.topics, &mut matches);
         let topics = subscribed_topics(&resolved, &self.context.topics);
         let partitions: usize = topics.partitions.values().map(|count| *count as usize).sum();

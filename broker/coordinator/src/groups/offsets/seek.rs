@@ -85,7 +85,7 @@ impl OffsetManager<'_> {
         if !dry_run {
             self.apply_seek(now, group, &seek, |partition| {
                 let before = undone.changes.iter().find(|one| one.partition == *partition);
-                before.map(|one| one.before_metadata.clone()).unwrap_or_default()
+                before.map_or_default(|one| one.before_metadata.clone())
             });
         }
         Ok(seek)
@@ -191,7 +191,7 @@ impl OffsetManager<'_> {
     /// memory is short.
     fn write_seek(&mut self, group: &str, seek: &Seek) {
         let seeks = self.context.state.group(group).map(|group| &group.seeks);
-        let ids: Vec<u64> = seeks.map(|seeks| seeks.keys().copied().collect()).unwrap_or_default();
+        let ids: Vec<u64> = seeks.map_or_default(|seeks| seeks.keys().copied().collect());
         let id = ids.last().map_or(1, |last| last + 1);
         let kept =
             if self.context.has_memory(seek.bytes()) { SEEKS_KEPT } else { ids.len().max(1) };

@@ -121,7 +121,7 @@ impl StreamsMembership<'_> {
             Failure::new(ErrorCode::UnknownGroup, format!("there is no Streams group {name:?}"))
         })?;
         let ready = configure(group.topology(), &self.context.topics);
-        let counts = ready.map(|ready| ready.internal).unwrap_or_default();
+        let counts = ready.map_or_default(|ready| ready.internal);
         let subtopologies = group.topology().subtopologies.iter();
         let mut subtopologies: Vec<_> = subtopologies.map(|one| described(one, &counts)).collect();
         subtopologies.sort_by(|left, right| left.id.cmp(&right.id));

@@ -164,7 +164,7 @@ fn a_mirror_replaces_progress_until_a_worker_uses_it() {
 
 fn redriven(world: &mut World, group: &str) -> OffsetSet {
     let mut all = decide(world, |shares| Ok(shares.group(group)?.redriven_letters())).unwrap();
-    all.pop().map(|(_, letters)| letters).unwrap_or_default()
+    all.pop().map_or_default(|(_, letters)| letters)
 }
 
 proptest! {
@@ -193,7 +193,7 @@ proptest! {
         let exported = decide(&mut world, |it| Ok(it.group(GROUP)?.export(GROUP))).unwrap();
         let saved = SavedQueue {
             redriven: exported.topics[0].1.last().unwrap().redriven,
-            redriven_later: exported.redriven_later.first().map(|it| it.1.clone()).unwrap_or_default(),
+            redriven_later: exported.redriven_later.first().map_or_default(|it| it.1.clone()),
             ..SavedQueue::default()
         };
         // An older client relies on this offset, and must skip no pending letter.

@@ -188,7 +188,7 @@ fn heartbeat(words: &Words<'_>) -> Heartbeat {
     };
     let names = |names: Vec<&str>| names.into_iter().map(str::to_owned).collect();
     let subscription = (words.has("topics") || words.has("regex")).then(|| Subscription {
-        topics: words.list("topics").map(names).unwrap_or_default(),
+        topics: words.list("topics").map_or_default(names),
         regex: words.text("regex"),
     });
     Heartbeat {

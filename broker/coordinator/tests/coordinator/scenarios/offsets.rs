@@ -136,6 +136,6 @@ fn describe_seek(seek: &Seek) -> String {
             format!("{} {} -> {}", show(&one.partition), offset(one.before), offset(one.after))
         })
         .collect();
-    let undo = seek.undo_of.map(|id| format!(", undoing {id}")).unwrap_or_default();
+    let undo = seek.undo_of.map_or_default(|id| format!(", undoing {id}"));
     format!("{} by {}{undo}", changes.join(", "), seek.by)
 }

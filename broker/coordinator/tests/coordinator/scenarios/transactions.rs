@@ -54,7 +54,7 @@ impl Transactions {
             let state = coordinator.state();
             let written = state.iter().map(|(id, transaction)| {
                 let next = transaction.next_producer_id;
-                let next = next.map(|id| format!(", then {id}/0")).unwrap_or_default();
+                let next = next.map_or_default(|id| format!(", then {id}/0"));
                 format!(
                     "{id} is {} as {}/{}{next}: {}",
                     transaction.state.name(),

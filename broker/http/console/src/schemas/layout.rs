@@ -97,7 +97,7 @@ mod tests {
     fn other_text_and_json_that_would_grow_too_much_are_unchanged() {
         let deep = format!("{}{}1{}", "[".repeat(100), "1,".repeat(50_000), "]".repeat(100));
         for text in ["message A {\n  int32 a = 1;\n}\n", "]}", "", &deep] {
-            assert!(indented(text) == text);
+            assert_eq!(indented(text), text);
         }
     }
 

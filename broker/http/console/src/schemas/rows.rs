@@ -74,7 +74,7 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
 
 /// The texts of a schema, by title.
 fn texts(definition: &SchemaDefinition) -> [(&'static str, String); 3] {
-    let optional = |json: &Option<String>| json.as_deref().map(indented).unwrap_or_default();
+    let optional = |json: &Option<String>| json.as_deref().map_or_default(indented);
     [
         ("Schema", indented(&definition.text)),
         ("Metadata", optional(&definition.metadata)),

@@ -172,7 +172,7 @@ async fn write(
     let key_schema_id = schema_id(call, topic, Part::Key, key_schema).await?;
     let value_schema_id = schema_id(call, topic, Part::Value, value_schema).await?;
     if let Format::Schema(schema_type) = format {
-        let choice = |id: Option<u32>| id.map(|id| id.to_string()).unwrap_or_default();
+        let choice = |id: Option<u32>| id.map_or_default(|id| id.to_string());
         (write.key_schema, write.schema) = (choice(key_schema_id), choice(value_schema_id));
         write.standard = Some(schema_type);
     }
@@ -301,7 +301,7 @@ fn parse_schema(
 fn parse_record(json: &RawValue, format: Format) -> Result<InputRecord, String> {
     let Record { key, value, partition, headers, timestamp } =
         serde_json::from_str(json.get()).map_err(|error| explain(&error))?;
-    let headers = headers.map(|Bounded(headers)| headers).unwrap_or_default();
+    let headers = headers.map_or_default(|Bounded(headers)| headers);
     if headers.len() > RECORD_HEADERS_MAX {
         return Err(format!("a record can have at most {RECORD_HEADERS_MAX} headers"));
     }

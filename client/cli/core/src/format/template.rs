@@ -273,10 +273,10 @@ fn decimal(number: impl std::fmt::Display, out: &mut Vec<u8>) {
     write!(out, "{number}").expect("writing into memory cannot fail");
 }
 
-fn at(timestamp_ms: TimestampMs, zone: &TimeZone) -> jiff::Zoned {
+fn at(timestamp_ms: TimestampMs, zone: &TimeZone) -> jiff::ZonedDateTime {
     jiff::Timestamp::from_millisecond(timestamp_ms.max(0))
         .unwrap_or_default()
-        .to_zoned(zone.clone())
+        .to_zoned_datetime(zone.clone())
 }
 
 #[cfg(test)]

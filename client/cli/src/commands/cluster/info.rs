@@ -204,7 +204,7 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
 }
 
 async fn dedicated_controllers(admin: &Admin, metadata: &MetadataResponse) -> Vec<Controller> {
-    let voters = admin.describe_quorum().await.map(|quorum| quorum.members).unwrap_or_default();
+    let voters = admin.describe_quorum().await.map_or_default(|quorum| quorum.members);
     let is_broker = |node| metadata.brokers.iter().any(|broker| broker.id == node);
     let dedicated = voters.into_iter().filter(|voter| !is_broker(voter.id.node));
     join_all(dedicated.map(async |voter| {

@@ -193,7 +193,7 @@ pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliE
 
 /// Looks at the topics that the group reads already, as far as the user may see them.
 async fn require_retention(admin: &Admin, group: &str, delay: Duration) -> Result<(), CliError> {
-    let partitions = admin.describe_queue(group).await.map(|it| it.partitions).unwrap_or_default();
+    let partitions = admin.describe_queue(group).await.map_or_default(|it| it.partitions);
     let ids: BTreeSet<_> = partitions.iter().map(|it| it.partition.topic_id).collect();
     for topic in admin.topic_names(ids).await.unwrap_or_default().values() {
         delay::require_retention(admin, topic, delay).await?;

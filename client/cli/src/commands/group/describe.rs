@@ -214,7 +214,7 @@ async fn add_tasks(admin: &Admin, described: &mut Described) -> Result<(), CliEr
 
 /// A share group has its settings before its first worker creates it.
 async fn with_settings(admin: &Admin, group: &str, error: CliError) -> CliError {
-    let given = admin.visible_queue_settings(group).await.map(|it| it.given).unwrap_or_default();
+    let given = admin.visible_queue_settings(group).await.map_or_default(|it| it.given);
     if given.is_empty() {
         return error;
     }

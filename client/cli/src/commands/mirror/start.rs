@@ -195,7 +195,7 @@ pub(super) async fn start(
     if !yes && io::stdin().is_terminal() {
         let mirrors = admin.describe_mirrors().await.map_err(explain)?;
         let known = mirrors.iter().find(|it| it.name == mirror.name);
-        let dropped = known.map(|it| it.config.dropped_by(&config)).unwrap_or_default();
+        let dropped = known.map_or_default(|it| it.config.dropped_by(&config));
         let consent = Consent { yes, dry_run: false };
         if !dropped.is_empty() {
             output::note("`tidemark mirror alter` changes only the options that are given");

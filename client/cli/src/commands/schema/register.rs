@@ -114,7 +114,7 @@ fn type_of(file: &Path, text: &str) -> Option<SchemaType> {
         "avsc" | "avro" => Some(SchemaType::Avro),
         "proto" => Some(SchemaType::Protobuf),
         "json" => {
-            let top = serde_json::from_str::<Top>(text).map(|top| top.r#type).unwrap_or_default();
+            let top = serde_json::from_str::<Top>(text).map_or_default(|top| top.r#type);
             let is_avro = ["record", "enum", "fixed"].contains(&top.as_str());
             Some(if is_avro { SchemaType::Avro } else { SchemaType::Json })
         }

@@ -24,7 +24,7 @@ impl World {
             output.map(|it| it.offsets.end)
         };
         let consistent = backup.restored_cut.clone();
-        let committing = consistent.as_ref().map(|it| it.committing.clone()).unwrap_or_default();
+        let committing = consistent.as_ref().map_or_default(|it| it.committing.clone());
         let (mut difference, mut offsets) =
             (None, backup.tiers.group_offsets(&self.model, &ends, &committing));
         let committed = offsets.iter().filter(|(_, offset)| offset.is_some());

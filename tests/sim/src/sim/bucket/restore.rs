@@ -303,7 +303,7 @@ impl World {
             })?;
             match fetched {
                 Ok((found, bytes)) => {
-                    let aborted = found.stable.map(|it| it.aborted).unwrap_or_default();
+                    let aborted = found.stable.map_or_default(|it| it.aborted);
                     let read = delivered(&bytes, &aborted, &(offset..offsets.end));
                     let (some, next) = read.map_err(RunError::Safety)?;
                     records.extend(some);

@@ -227,7 +227,7 @@ impl Producer {
             build(&values, number, false, io.core)
         };
         let topic = self.caller.topics.iter().find(|topic| topic.id == partition.topic_id);
-        let name = topic.map(|topic| topic.name.as_str()).unwrap_or_default();
+        let name = topic.map_or_default(|topic| topic.name.as_str());
         let survives = self.survives.get(name).copied().unwrap_or(false);
         let send = Send {
             values,

@@ -203,7 +203,7 @@ impl Pair {
                 Ok(fetched) => fetched,
                 Err(failure) => return Ok(Err(failure)),
             };
-            let aborted = found.stable.map(|it| it.aborted).unwrap_or_default();
+            let aborted = found.stable.map_or_default(|it| it.aborted);
             let (some, next) =
                 delivered(&bytes, &aborted, &(offset..end)).map_err(RunError::Safety)?;
             records.extend(some);

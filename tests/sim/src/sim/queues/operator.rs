@@ -211,7 +211,7 @@ impl Run<'_> {
         let response =
             at_coordinator(self.pair, Side::East, |pair, node| pair.call_slow_at(node, &request))?;
         let Ok(mut response) = response else { return Ok(()) };
-        let stored = response.redriven.pop().map(|(_, stored)| stored).unwrap_or_default();
+        let stored = response.redriven.pop().map_or_default(|(_, stored)| stored);
         *confirmed = confirmed.union(&letters);
         let is_right = stored.union(confirmed) == stored && tried.union(&stored) == *tried;
         self.pair.core.figures.check("redriven letters");

@@ -110,7 +110,7 @@ impl World {
     fn give_up(&mut self, key: (NodeId, TopicPartition), kept: Range<Offset>) -> Scripted {
         let (id, partition) = key;
         // The quarantine may include records that were committed after the oracles had stopped.
-        let before_offset = Some(kept.start).filter(|_| !kept.is_empty());
+        let before_offset = (!kept.is_empty()).then_some(kept.start);
         let partitions = vec![DeleteRecordsPartition { partition, before_offset }];
         let request =
             DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions, keeps_offloaded: false };

@@ -44,7 +44,7 @@ impl Reporter {
             return None;
         }
         let error = CliError::from(error);
-        let hint = error.hint.map(|hint| format!("\n  hint: {hint}")).unwrap_or_default();
+        let hint = error.hint.map_or_default(|hint| format!("\n  hint: {hint}"));
         let waited = quantity::duration(waited);
         Some(format!("retrying for {waited}: {}{hint}", error.message))
     }

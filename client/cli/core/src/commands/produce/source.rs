@@ -224,7 +224,7 @@ impl Reader<'_> {
         if self.pass == Pass::Check || self.passed == 0 {
             return error;
         }
-        let cure = error.hint.as_ref().map(|cure| format!("{cure}; ")).unwrap_or_default();
+        let cure = error.hint.as_ref().map_or_default(|cure| format!("{cure}; "));
         let passed = quantity::counted(self.passed, "record");
         error.with_hint(format!("{cure}{passed} passed, so resume with --skip {}", self.passed))
     }

@@ -217,8 +217,7 @@ pub(in crate::commands::topic) async fn register(
 fn renamed(entries: &[Entry], renaming: Renaming<'_>) -> Vec<Entry> {
     let by_key: BTreeMap<_, _> = entries.iter().map(|entry| (entry.key(), entry)).collect();
     let used: Vec<_> = by_key.keys().cloned().collect();
-    let references =
-        |key: &VersionKey| by_key.get(key).map(|it| it.references()).unwrap_or_default();
+    let references = |key: &VersionKey| by_key.get(key).map_or_default(|it| it.references());
     let imports = transfer::imports(&used, renaming, references).into_iter();
     let renamed = imports.filter_map(|import| {
         let mut entry = Entry::clone(by_key.get(&import.source)?);
