@@ -14,6 +14,9 @@ use anyhow::{Context, Result, ensure};
 
 use crate::process::programs_dir;
 
+/// Old clients that have no wheel for Python 3.14.
+const NEED_DEBIAN_PYTHON: &[&str] = &["confluent-kafka==2.6.0", "confluent-kafka==2.6.1"];
+
 /// A program from a Debian package.
 #[derive(Debug)]
 pub struct Program {
@@ -60,14 +63,16 @@ fn on_path(program: &str) -> Option<PathBuf> {
 
 /// The message of a test that lacks a tool.
 fn needs(tool: &str) -> String {
-    format!("this test needs {tool}, which `.ci/interop` installs")
+    format!("this test needs {tool}, which `.ci/interop` installs or checks")
 }
 
 /// Builds the command for a script in `tests/python`. First installs these `PyPI` packages, each
 /// given as `name==version`, and their dependencies.
 pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
-    on_path("python3").with_context(|| needs("Python 3.14 or later"))?;
-    let mut command = Command::new("python3");
+    let is_old = packages.iter().any(|package| NEED_DEBIAN_PYTHON.contains(package));
+    let python = if is_old { "/usr/bin/python3" } else { "python3" };
+    on_path(python).with_context(|| needs(python))?;
+    let mut command = Command::new(python);
     // It would turn the script's assertions off.
     command.env_remove("PYTHONOPTIMIZE");
     // `-B` keeps Python from writing bytecode files next to the source.
@@ -75,7 +80,7 @@ pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
     if !packages.is_empty() {
         let installed = cached_dir("pip", &packages.join("+"), |into| {
             let install = ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--target"];
-            run(Command::new("python3").args(install).arg(into).args(packages))
+            run(Command::new(python).args(install).arg(into).args(packages))
         });
         command.env("PYTHONPATH", installed.with_context(|| needs("pip and access to PyPI"))?);
     }
