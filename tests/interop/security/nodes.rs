@@ -251,7 +251,7 @@ fn replace(cluster: &Cluster, file: &Path, secret: &str, times: usize) -> Result
     fs::rename(&written, file)?;
     for id in cluster.ids() {
         let notices = || {
-            let log = cluster.broker(id).map(Broker::log).unwrap_or_default();
+            let log = cluster.broker(id).map_or_default(Broker::log);
             log.matches("reloaded the security files; new connections use them").count()
         };
         eventually("the node reads its secret again", || Ok(notices() >= times))?;
