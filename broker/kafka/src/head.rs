@@ -2,10 +2,7 @@
 //! whether the response may be large.
 
 use tidemark_connection::Inspection;
-use tidemark_protocol::{
-    kafka::{messages::ApiKey, streams},
-    messages::STATE_API_KEY,
-};
+use tidemark_protocol::{kafka::messages::ApiKey, messages::STATE_API_KEY};
 use tidemark_service::throttle::reserve_produce;
 
 use crate::KafkaHandler;
@@ -43,15 +40,14 @@ pub(super) fn inspect(handler: &mut KafkaHandler, head: &[u8], frame_bytes: usiz
             | ApiKey::DescribeGroups
             | ApiKey::ConsumerGroupDescribe
             | ApiKey::ShareGroupDescribe
+            | ApiKey::StreamsGroupDescribe
             | ApiKey::DescribeShareGroupOffsets
             | ApiKey::OffsetFetch
             | ApiKey::ListTransactions
             | ApiKey::DescribeTransactions
             | ApiKey::DescribeProducers,
         ) => Inspection::LargeResponse,
-        Err(()) if [STATE_API_KEY, streams::Api::StreamsGroupDescribe as i16].contains(&key) => {
-            Inspection::LargeResponse
-        }
+        Err(()) if key == STATE_API_KEY => Inspection::LargeResponse,
         _ => Inspection::Plain,
     }
 }

@@ -15,6 +15,7 @@ use tidemark_protocol::{
     kafka::messages::{
         AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, EndTxnRequest, EndTxnResponse,
         ProducerId, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+        txn_offset_commit_request::TxnOffsetCommitRequestTopic,
         txn_offset_commit_response::{
             TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
         },
@@ -27,7 +28,6 @@ use tidemark_service::{
     groups::kafka_committer,
     transactions::{end, join::join_with_offsets, offsets::commit_offsets_in_transaction},
 };
-use uuid::Uuid;
 
 use crate::{
     Context, TIMEOUT_MS, code_by_id,
@@ -82,15 +82,12 @@ pub(super) async fn commit_offsets(
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
     let is_by_id = context.version >= COMMIT_WITH_TOPIC_IDS;
-    let topic_id = |name: &str| {
-        if !is_by_id {
-            return context.topic_id(name);
-        }
-        TopicId(name.parse::<Uuid>().unwrap_or_default().into_bytes())
+    let topic_id = |topic: &TxnOffsetCommitRequestTopic| {
+        if is_by_id { TopicId(topic.topic_id.into_bytes()) } else { context.topic_id(&topic.name) }
     };
     let mut commits = Vec::new();
     for topic in &request.topics {
-        let id = topic_id(&topic.name);
+        let id = topic_id(topic);
         commits.extend(topic.partitions.iter().map(|one| {
             let partition = partition(id, one.partition_index);
             let metadata = one.committed_metadata.as_deref();
@@ -103,7 +100,7 @@ pub(super) async fn commit_offsets(
         transactional_id: request.transactional_id.to_string(),
         producer: identity(request.producer_id, request.producer_epoch),
         group: request.group_id.to_string(),
-        member: member(&request.member_id, request.generation_id, instance),
+        member: member(&request.member_id, request.generation_id_or_member_epoch, instance),
         offsets: commits,
         timeout_ms: TIMEOUT_MS,
     };
@@ -120,7 +117,7 @@ pub(super) async fn commit_offsets(
     let mut codes =
         outcomes.into_iter().map(|outcome| code(&context, ApiKey::TxnOffsetCommit, outcome));
     let topics = request.topics.into_iter().map(|topic| {
-        let id = topic_id(&topic.name);
+        let id = topic_id(&topic);
         let answers = topic.partitions.iter().zip(codes.by_ref()).map(|(one, code)| {
             let code = unless_new(&context, partition(id, one.partition_index), code);
             let code = if is_by_id { code_by_id(&context.broker.image(), id, code) } else { code };
@@ -129,7 +126,10 @@ pub(super) async fn commit_offsets(
                 .with_error_code(code)
         });
         let answers = answers.collect();
-        TxnOffsetCommitResponseTopic::default().with_name(topic.name).with_partitions(answers)
+        TxnOffsetCommitResponseTopic::default()
+            .with_name(topic.name)
+            .with_topic_id(topic.topic_id)
+            .with_partitions(answers)
     });
     TxnOffsetCommitResponse::default().with_topics(topics.collect())
 }

@@ -202,12 +202,7 @@ impl Api {
     #[cfg(any(test, feature = "kafka-examples"))]
     pub fn known(&self, version: i16) -> i16 {
         let known = self.key.valid_versions();
-        let max = match self.key {
-            // It claims one more.
-            ApiKey::OffsetCommit | ApiKey::OffsetFetch => 9,
-            _ => known.max,
-        };
-        version.clamp(known.min, max)
+        version.clamp(known.min, known.max)
     }
 
     /// The body of a request with something in every field: `abc` in strings, two elements in

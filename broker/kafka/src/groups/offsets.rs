@@ -29,7 +29,7 @@ use crate::{Context, TIMEOUT_MS, code_by_id, distinct, reply::refused};
 const FETCH_WITH_ERROR: i16 = 2;
 const FETCH_WITH_LEADER_EPOCH: i16 = 5;
 const FETCH_WITH_GROUPS: i16 = 8;
-/// The first version of both that names topics by id. Here the id is a text in place of the name.
+/// The first version of both that names topics by id.
 const WITH_TOPIC_IDS: i16 = 10;
 /// No offset is committed, or no epoch is known.
 const NONE: i32 = -1;
@@ -42,7 +42,7 @@ pub(crate) async fn commit_offsets(
     let member = member(&request.member_id, epoch, request.group_instance_id.as_deref());
     let mut commits = Vec::new();
     for topic in &request.topics {
-        let id = named(&context, &topic.name);
+        let id = resolve(&context, &topic.name, topic.topic_id);
         commits.extend(topic.partitions.iter().map(|one| {
             let partition = crate::partition(id, one.partition_index);
             let metadata = one.committed_metadata.as_deref();
@@ -69,14 +69,15 @@ pub(crate) async fn commit_offsets(
         let mut codes = outcomes.into_iter().map(code);
         let topics = request.topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().zip(codes.by_ref()).map(|(one, code)| {
-                let code = told(&context, &topic.name, one.partition_index, code);
+                let id = resolve(&context, &topic.name, topic.topic_id);
+                let code = told(&context, id, one.partition_index, code);
                 OffsetCommitResponsePartition::default()
                     .with_partition_index(one.partition_index)
                     .with_error_code(code)
             });
             let partitions = partitions.collect();
             OffsetCommitResponseTopic::default()
-                .with_topic_id(id_in(context.version, &topic.name))
+                .with_topic_id(topic.topic_id)
                 .with_name(topic.name.clone())
                 .with_partitions(partitions)
         });
@@ -85,22 +86,13 @@ pub(crate) async fn commit_offsets(
     answer.boxed()
 }
 
-/// The topic that a request calls `name`.
-fn named(context: &Context, name: &TopicName) -> TopicId {
-    if context.version < WITH_TOPIC_IDS {
-        return context.topic_id(name);
-    }
-    TopicId(id_in(context.version, name).into_bytes())
+/// The topic that a request means. Its version has either the name or the id.
+fn resolve(context: &Context, name: &TopicName, id: Uuid) -> TopicId {
+    if context.version < WITH_TOPIC_IDS { context.topic_id(name) } else { TopicId(id.into_bytes()) }
 }
 
-/// The id that stands in place of a topic's name; nil in versions with names.
-fn id_in(version: i16, name: &TopicName) -> Uuid {
-    if version < WITH_TOPIC_IDS { Uuid::nil() } else { name.parse().unwrap_or_default() }
-}
-
-/// The code for a partition of the topic that the request calls `name`.
-fn told(context: &Context, name: &TopicName, index: i32, code: i16) -> i16 {
-    let id = named(context, name);
+/// The code for a partition in the response to a commit.
+fn told(context: &Context, id: TopicId, index: i32, code: i16) -> i16 {
     let code = unless_new(context, crate::partition(id, index), code);
     if context.version < WITH_TOPIC_IDS {
         return code;
@@ -143,11 +135,18 @@ pub(crate) fn member(member: &str, epoch: i32, instance: Option<&str>) -> Option
     })
 }
 
+/// A topic in `OffsetFetch`. Each version has only one of the two fields on the wire.
+#[derive(Clone)]
+struct Topic {
+    name: TopicName,
+    id: Uuid,
+}
+
 /// The offsets of one group, by topic.
-type Found = Vec<(TopicName, Vec<messages::FetchedOffset>)>;
+type Found = Vec<(Topic, Vec<messages::FetchedOffset>)>;
 
 /// The partitions that a request asks for; `None`: all.
-type Asked = Option<Vec<(TopicName, Vec<i32>)>>;
+type Asked = Option<Vec<(Topic, Vec<i32>)>>;
 
 pub(crate) async fn fetch_offsets(
     context: Context,
@@ -156,7 +155,10 @@ pub(crate) async fn fetch_offsets(
     let stable = request.require_stable;
     if context.version < FETCH_WITH_GROUPS {
         let asked: Asked = request.topics.map(|topics| {
-            topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
+            let topics = topics.into_iter();
+            topics
+                .map(|it| (Topic { name: it.name, id: Uuid::nil() }, it.partition_indexes))
+                .collect()
         });
         return match fetch_group(&context, &request.group_id, None, asked.clone(), stable).await {
             Ok(found) => show_one(&context, found),
@@ -166,7 +168,10 @@ pub(crate) async fn fetch_offsets(
     let mut groups = Vec::new();
     for group in distinct(request.groups, |group| group.group_id.0.clone()) {
         let asked: Asked = group.topics.map(|topics| {
-            topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
+            let topics = topics.into_iter();
+            topics
+                .map(|it| (Topic { name: it.name, id: it.topic_id }, it.partition_indexes))
+                .collect()
         });
         let member =
             member(group.member_id.as_deref().unwrap_or_default(), group.member_epoch, None);
@@ -176,16 +181,16 @@ pub(crate) async fn fetch_offsets(
         let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id);
         groups.push(match found {
             Ok(found) => {
-                let topics = found.into_iter().map(|(name, offsets)| {
+                let topics = found.into_iter().map(|(Topic { name, id }, offsets)| {
                     let mut shown: Vec<_> =
                         offsets.into_iter().map(|one| show(&context, one)).collect();
-                    if context.version >= WITH_TOPIC_IDS && !is_there(&context, &name) {
+                    if context.version >= WITH_TOPIC_IDS && !is_there(&context, id) {
                         for one in &mut shown {
                             one.error_code = ResponseError::UnknownTopicId.code();
                         }
                     }
                     OffsetFetchResponseTopics::default()
-                        .with_topic_id(id_in(context.version, &name))
+                        .with_topic_id(id)
                         .with_name(name)
                         .with_partitions(shown)
                 });
@@ -199,8 +204,8 @@ pub(crate) async fn fetch_offsets(
     OffsetFetchResponse::default().with_groups(groups)
 }
 
-fn is_there(context: &Context, name: &TopicName) -> bool {
-    context.broker.image().topic_by_id(named(context, name)).is_some()
+fn is_there(context: &Context, id: Uuid) -> bool {
+    context.broker.image().topic_by_id(TopicId(id.into_bytes())).is_some()
 }
 
 async fn fetch_group(
@@ -211,8 +216,8 @@ async fn fetch_group(
     require_stable: bool,
 ) -> Result<Found, Failure> {
     let ids = || {
-        let partitions = |(name, indexes): &(TopicName, Vec<i32>)| {
-            let id = named(context, name);
+        let partitions = |(topic, indexes): &(Topic, Vec<i32>)| {
+            let id = resolve(context, &topic.name, topic.id);
             indexes.iter().map(move |index| crate::partition(id, *index)).collect::<Vec<_>>()
         };
         asked
@@ -239,7 +244,7 @@ async fn fetch_group(
         let mut found = found.into_iter();
         let topics = asked.into_iter();
         return Ok(topics
-            .map(|(name, indexes)| (name, found.by_ref().take(indexes.len()).collect()))
+            .map(|(topic, indexes)| (topic, found.by_ref().take(indexes.len()).collect()))
             .collect());
     }
     let mut by_topic: BTreeMap<TopicId, Vec<messages::FetchedOffset>> = BTreeMap::new();
@@ -249,10 +254,8 @@ async fn fetch_group(
     let image = context.broker.image();
     // The offsets of a deleted topic are deleted, too.
     let named = by_topic.into_iter().filter_map(|(id, offsets)| {
-        let name = image.topic_by_id(id)?.name.to_string();
-        let by_id = context.version >= WITH_TOPIC_IDS;
-        let name = if by_id { Uuid::from_bytes(id.0).to_string() } else { name };
-        Some((TopicName(StrBytes::from_string(name)), offsets))
+        let name = TopicName(StrBytes::from_string(image.topic_by_id(id)?.name.to_string()));
+        Some((Topic { name, id: Uuid::from_bytes(id.0) }, offsets))
     });
     Ok(named.collect())
 }
@@ -279,7 +282,7 @@ fn show(context: &Context, found: messages::FetchedOffset) -> OffsetFetchRespons
 
 /// The response for the older versions, which ask for one group.
 fn show_one(context: &Context, found: Found) -> OffsetFetchResponse {
-    let topics = found.into_iter().map(|(name, offsets)| {
+    let topics = found.into_iter().map(|(Topic { name, .. }, offsets)| {
         let shown = offsets.into_iter().map(|one| older(context.version, show(context, one)));
         OffsetFetchResponseTopic::default().with_name(name).with_partitions(shown.collect())
     });
@@ -300,14 +303,14 @@ fn older(version: i16, shown: OffsetFetchResponsePartitions) -> OffsetFetchRespo
 /// Version 1 has errors for partitions only.
 fn refuse_one(
     context: &Context,
-    asked: Vec<(TopicName, Vec<i32>)>,
+    asked: Vec<(Topic, Vec<i32>)>,
     failure: &Failure,
 ) -> OffsetFetchResponse {
     let code = refused(context, ApiKey::OffsetFetch, failure);
     if context.version >= FETCH_WITH_ERROR {
         return OffsetFetchResponse::default().with_error_code(code);
     }
-    let topics = asked.into_iter().map(|(name, indexes)| {
+    let topics = asked.into_iter().map(|(Topic { name, .. }, indexes)| {
         let failed = indexes.into_iter().map(|index| {
             OffsetFetchResponsePartition::default()
                 .with_partition_index(index)

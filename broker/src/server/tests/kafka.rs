@@ -338,7 +338,7 @@ async fn members_join_commit_and_leave_in_every_version() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let topic = broker.connect().await.create_topic(TOPIC, 1).await;
-    let id = text(&uuid::Uuid::from_bytes(topic.topic_id.0).to_string());
+    let id = uuid::Uuid::from_bytes(topic.topic_id.0);
     let mut client = Kafka::connect(broker.address).await;
     for version in 0..=10 {
         let group = text(&format!("group-{version}"));
@@ -377,10 +377,8 @@ async fn members_join_commit_and_leave_in_every_version() {
         // The oldest commits name no member.
         let alone = JoinGroupResponse::default().with_generation_id(-1);
         match version {
-            0 => offsets(&mut client, version, &text(TOPIC), &text("nobody"), &alone).await,
-            // Topics are named by their ids.
-            10 => offsets(&mut client, version, &id, &group, &joined).await,
-            _ => offsets(&mut client, version, &text(TOPIC), &group, &joined).await,
+            0 => offsets(&mut client, version, id, &text("nobody"), &alone).await,
+            _ => offsets(&mut client, version, id, &group, &joined).await,
         }
 
         let mut leave = LeaveGroupRequest::default().with_group_id(group.into());
@@ -420,10 +418,11 @@ async fn join(client: &mut Kafka, version: i16, group: &StrBytes) -> JoinGroupRe
     }
 }
 
+/// Version 10 names the topic by its id, and the others by its name.
 async fn offsets(
     client: &mut Kafka,
     version: i16,
-    topic: &StrBytes,
+    topic_id: uuid::Uuid,
     group: &StrBytes,
     joined: &JoinGroupResponse,
 ) {
@@ -431,7 +430,8 @@ async fn offsets(
         .with_committed_offset(7)
         .with_committed_metadata(Some(text("so far")));
     let commit = OffsetCommitRequestTopic::default()
-        .with_name(topic.clone().into())
+        .with_name(text(TOPIC).into())
+        .with_topic_id(topic_id)
         .with_partitions(vec![commit]);
     let commit = OffsetCommitRequest::default()
         .with_group_id(group.clone().into())
@@ -441,11 +441,13 @@ async fn offsets(
     let committed: OffsetCommitResponse = client.call(ApiKey::OffsetCommit, version, &commit).await;
     assert_eq!(committed.topics[0].partitions[0].error_code, 0, "{committed:?}");
 
-    let name = || topic.clone().into();
+    let name = || text(TOPIC).into();
     let mut fetch = OffsetFetchRequest::default();
     if version >= 8 {
-        let topic =
-            OffsetFetchRequestTopics::default().with_name(name()).with_partition_indexes(vec![0]);
+        let topic = OffsetFetchRequestTopics::default()
+            .with_name(name())
+            .with_topic_id(topic_id)
+            .with_partition_indexes(vec![0]);
         let of_group = OffsetFetchRequestGroup::default().with_group_id(group.clone().into());
         fetch = fetch.with_groups(vec![of_group.with_topics(Some(vec![topic]))]);
     } else {
