@@ -31,7 +31,7 @@ pub fn kafka(data: &[u8]) {
     }
 }
 
-/// Requests whose oldest or newest versions are rewritten first.
+/// Requests whose oldest versions are rewritten first.
 fn read_request(data: &[u8]) {
     let mut frame = BytesMut::new();
     frame.put_u32(u32::try_from(data.len()).expect("fuzz inputs are small"));
@@ -53,9 +53,7 @@ fn read_request(data: &[u8]) {
         ApiKey::DescribeTopicPartitions => {
             |request| request.decode::<DescribeTopicPartitionsRequest>().is_ok()
         }
-        ApiKey::ShareFetch => {
-            |request| request.limits_records() | request.decode::<ShareFetchRequest>().is_ok()
-        }
+        ApiKey::ShareFetch => |request| request.decode::<ShareFetchRequest>().is_ok(),
         ApiKey::ShareAcknowledge => read_acknowledgements,
         _ => return,
     };

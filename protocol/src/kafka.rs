@@ -2,7 +2,7 @@
 //!
 //! The message types come from the `kafka-protocol` crate. This module adds framing, headers,
 //! validation of every length before allocation ([`layout`]), zero-copy fetch responses
-//! ([`fetch`]), a fast path for [`produce`], and the versions that the crate does not support:
+//! ([`fetch`]), a fast path for [`produce`], and the old versions that the crate has removed:
 //! `rewrite` for their messages, and [`message_set`] for their records. The APIs of Streams groups are
 //! entirely in [`streams`].
 
@@ -81,16 +81,15 @@ impl Request {
         {
             return Ok(message);
         }
-        // An unknown version, or a text that is not UTF-8.
+        // A removed version, or a text that is not UTF-8.
         let malformed = |reason| RequestError::Malformed { api: api.key, version, reason };
         let body = api.request_in(version, known, &body);
         let mut body = body.map_err(|error| malformed(error.to_string()))?;
         M::decode(&mut body, known).map_err(|error| malformed(error.to_string()))
     }
-}
 
-impl Request {
     /// The name of the client's software, from version 3 of `ApiVersions` on (KIP-511).
+    /// That request is read in place, because it gets an answer even if [`Self::decode`] would fail.
     pub fn client_software(&self) -> Option<&str> {
         let has_name =
             self.api.key == ApiKey::ApiVersions && self.version >= VERSIONS_WITH_SOFTWARE;
@@ -99,7 +98,7 @@ impl Request {
     }
 
     /// The cluster and the node that the client takes this one for, from version 5 of `ApiVersions`
-    /// on (KIP-1242). `kafka-protocol` does not read it.
+    /// on (KIP-1242).
     pub fn meant_node(&self) -> Option<(&str, i32)> {
         let has_node = self.api.key == ApiKey::ApiVersions && self.version >= VERSIONS_WITH_NODE;
         let mut cursor = layout::Cursor::new(&self.body, self.version, true);
@@ -110,9 +109,9 @@ impl Request {
     }
 }
 
-/// The version next to this one that `kafka-protocol` has of a message.
+/// `version`, or the oldest that `kafka-protocol` has of a message if it has removed that one.
 fn nearest<M: Message>(version: i16) -> i16 {
-    version.clamp(M::VERSIONS.min, M::VERSIONS.max)
+    version.max(M::VERSIONS.min)
 }
 
 /// Cuts one request off the front of `buffer`. `None` when more bytes are needed, for some of which `buffer` has room: a

@@ -231,7 +231,7 @@ impl KafkaHandler {
             ApiKey::ShareFetch | ApiKey::ShareAcknowledge => share::fetch::begin(self, request),
             ApiKey::ShareGroupHeartbeat => self.answer(request, share::groups::heartbeat),
             ApiKey::ShareGroupDescribe => self.answer(request, share::groups::describe),
-            ApiKey::DescribeShareGroupOffsets => share::offsets::describe(self, request),
+            ApiKey::DescribeShareGroupOffsets => self.answer(request, share::offsets::describe),
             ApiKey::AlterShareGroupOffsets => self.answer(request, share::offsets::alter),
             ApiKey::DeleteShareGroupOffsets => self.answer(request, share::offsets::delete),
             other => self.closing(format!("{other:?} is advertised but has no handler")),

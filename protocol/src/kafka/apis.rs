@@ -33,7 +33,7 @@ macro_rules! apis {
 /// In the order of their keys. The [`mod@layout`] module explains the notation.
 pub const APIS: &[Api] = apis! {
     Produce 0-13 {transactional_id: Nullable @3+, acks: i16, timeout_ms: i32,
-        topic_data: {name: Topic @0-12, partition_data: {index: i32, records: Bytes}}}
+        topic_data: {name: String @0-12, topic_id: Uuid @13+, partition_data: {index: i32, records: Bytes}}}
     Fetch 0-18 {replica_id: i32 @0-14, max_wait_ms: i32, min_bytes: i32, max_bytes: i32 @3+, isolation_level: i8 @4+,
         session_id: i32 @7+, session_epoch: i32 @7+,
         topics: {topic: String @0-12, topic_id: Uuid @13+,
@@ -48,12 +48,12 @@ pub const APIS: &[Api] = apis! {
         include_cluster_authorized_operations: bool @8-10, include_topic_authorized_operations: bool @8+}
     OffsetCommit 0-10 {group_id: String, generation_id_or_member_epoch: i32 @1+, member_id: String @1+,
         group_instance_id: Nullable @7+, retention_time_ms: i64 @2-4,
-        topics: {name: Topic @0-9,
+        topics: {name: String @0-9, topic_id: Uuid @10+,
             partitions: {partition_index: i32, committed_offset: i64, commit_timestamp: i64 @1-1,
                 committed_leader_epoch: i32 @6+, committed_metadata: Nullable}}}
     OffsetFetch 0-10 {group_id: String @0-7, topics: {name: String, partition_indexes: [i32]} @0-7,
         groups: {group_id: String, member_id: String @9+, member_epoch: i32 @9+,
-            topics: {name: Topic @0-9, partition_indexes: [i32]}} @8+,
+            topics: {name: String @0-9, topic_id: Uuid @10+, partition_indexes: [i32]}} @8+,
         require_stable: bool @7+}
     FindCoordinator 0-6 {key: String @0-3, key_type: i8 @1+, coordinator_keys: [String] @4+}
     JoinGroup 0-9 {group_id: String, session_timeout_ms: i32, rebalance_timeout_ms: i32 @1+, member_id: String,
@@ -86,7 +86,7 @@ pub const APIS: &[Api] = apis! {
             topics: {name: String, partition_indexes: [i32]}, coordinator_epoch: i32, transaction_version: i8 @2+}}
     TxnOffsetCommit 0-6 {transactional_id: String, group_id: String, producer_id: i64, producer_epoch: i16,
         generation_id_or_member_epoch: i32 @3+, member_id: String @3+, group_instance_id: String @3+,
-        topics: {name: Topic @0-5,
+        topics: {name: String @0-5, topic_id: Uuid @6+,
             partitions: {partition_index: i32, committed_offset: i64, committed_leader_epoch: i32 @2+,
                 committed_metadata: String}}}
     DescribeAcls 0-3 {resource_type_filter: i8, resource_name_filter: Nullable, pattern_type_filter: i8 @1+,
@@ -198,11 +198,10 @@ impl Api {
         Ok(rewrite(layout, self.is_flexible(from), from, to, body)?.freeze())
     }
 
-    /// The version next to this one in which `kafka-protocol` reads and writes the API.
+    /// `version`, or the oldest in which `kafka-protocol` has the API if it has removed that one.
     #[cfg(any(test, feature = "kafka-examples"))]
     pub fn known(&self, version: i16) -> i16 {
-        let known = self.key.valid_versions();
-        version.clamp(known.min, known.max)
+        version.max(self.key.valid_versions().min)
     }
 
     /// The body of a request with something in every field: `abc` in strings, two elements in

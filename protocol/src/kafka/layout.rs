@@ -1,17 +1,16 @@
 //! Request layouts, used to validate lengths before decoding.
 //!
-//! The decoders of `kafka-protocol` allocate according to an array's declared count. A count of two
-//! billion would abort the process, so every count is first checked against the remaining bytes.
+//! The decoders of `kafka-protocol` reserve room for an array's declared count if that many bytes
+//! remain, and a decoded element can be a hundred times as large as a byte. So every element is first
+//! shown to be there, and their total is limited. An error names the field.
 //!
 //! A layout lists a message's fields, with the names and versions of Kafka's message definitions:
 //!
 //! | In `layout!` | Field |
 //! |---|---|
 //! | `i32`, `bool`, `Uuid` | a value of that size |
-//! | `9` | that many bytes |
 //! | `String` | a nullable string |
 //! | `Nullable` | the same, but in versions that lack it, it defaults to null instead of empty |
-//! | `Topic @0-9` | a topic: its name in these versions, its id in others |
 //! | `Bytes` | nullable bytes |
 //! | `[i32]` | an array of such values |
 //! | `{name: String, count: i32}` | an array of structures |
@@ -21,8 +20,6 @@
 //! In flexible versions (KIP-482), lengths are varints and structures end with tagged fields.
 
 use std::ops::RangeInclusive;
-
-use super::rewrite::ID_BYTES;
 
 /// Most elements that a request may have in all its arrays together: a few hundred MB once decoded.
 const ELEMENTS_MAX: usize = 1 << 20;
@@ -38,8 +35,6 @@ pub enum LayoutError {
     Elements,
     #[error("a string of {0} bytes is too long after conversion to UTF-8")]
     Text(usize),
-    #[error("expected a topic id")]
-    TopicId,
     #[error("the response of version {0} has no layout")]
     Response(i16),
 }
@@ -59,7 +54,6 @@ pub(super) enum Kind {
     Fixed(usize),
     String,
     Nullable,
-    Topic,
     Bytes,
     /// An array whose elements have no tagged fields.
     Values(&'static Kind),
@@ -81,12 +75,10 @@ macro_rules! layout {
     (@versions $min:literal, $max:literal) => { $min..=$max };
     (@kind String) => { Kind::String };
     (@kind Nullable) => { Kind::Nullable };
-    (@kind Topic) => { Kind::Topic };
     (@kind Bytes) => { Kind::Bytes };
     (@kind [$kind:tt]) => { Kind::Values(&layout!(@kind $kind)) };
     (@kind {$($fields:tt)*}) => { Kind::Structures(layout!($($fields)*)) };
     (@kind ($($fields:tt)*)) => { Kind::Structure(layout!($($fields)*)) };
-    (@kind $bytes:literal) => { Kind::Fixed($bytes) };
     (@kind $value:ty) => { Kind::Fixed(size_of::<$value>()) };
 }
 pub(super) use layout;
@@ -155,12 +147,9 @@ impl<'a> Cursor<'a> {
 
     fn structure(&mut self, layout: Layout) -> Result<(), LayoutError> {
         for Field { name, kind, versions } in layout {
-            let skipped = match kind {
-                _ if versions.contains(&self.version) => self.field(*kind),
-                Kind::Topic => self.skip(ID_BYTES),
-                _ => continue,
-            };
-            skipped.inspect_err(|_| self.failed_path.insert(0, name))?;
+            if versions.contains(&self.version) {
+                self.field(*kind).inspect_err(|_| self.failed_path.insert(0, name))?;
+            }
         }
         self.end_structure()
     }
@@ -172,7 +161,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn field(&mut self, kind: Kind) -> Result<(), LayoutError> {
         match kind {
             Kind::Fixed(bytes) => self.skip(bytes),
-            Kind::String | Kind::Nullable | Kind::Topic => self.string().map(drop),
+            Kind::String | Kind::Nullable => self.string().map(drop),
             Kind::Bytes => self.bytes().map(drop),
             Kind::Values(element) => self.array(|cursor| cursor.field(*element)),
             Kind::Structures(inner) => self.array(|cursor| cursor.structure(inner)),
@@ -327,8 +316,6 @@ impl Example {
         for Field { kind, versions, .. } in layout {
             if versions.contains(&self.version) {
                 self.field(*kind);
-            } else if matches!(kind, Kind::Topic) {
-                self.field(Kind::Fixed(ID_BYTES));
             }
         }
         if self.is_flexible {
@@ -339,7 +326,7 @@ impl Example {
     fn field(&mut self, kind: Kind) {
         match kind {
             Kind::Fixed(bytes) => self.out.extend(vec![self.byte; bytes]),
-            Kind::String | Kind::Nullable | Kind::Topic => {
+            Kind::String | Kind::Nullable => {
                 self.length(3, 2);
                 self.out.extend(b"abc");
             }

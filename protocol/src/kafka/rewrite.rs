@@ -1,33 +1,27 @@
-//! Rewrites messages in versions that `kafka-protocol` does not support.
+//! Rewrites messages in the old versions that `kafka-protocol` does not support.
 //!
 //! Kafka 4 and the crate have removed the oldest versions (KIP-896), but clients that do not
-//! negotiate versions still send them. For some APIs the crate also lacks the newest. Such a
-//! request is rewritten to the nearest version that the crate supports, using the layout that
-//! validates it, and the response is rewritten back to the requested version. A field that exists
-//! in only one of the two versions is dropped or given a neutral value.
+//! negotiate versions still send them. Such a request is rewritten to the oldest version that the
+//! crate supports, using the layout that validates it, and the response is rewritten back to the
+//! requested version. A field that exists in only one of the two versions is dropped or given a
+//! neutral value.
 //!
 //! Strings may contain arbitrary bytes. Like Kafka's own decoder, this module replaces invalid
 //! UTF-8.
 
-use std::str;
-
 use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::ApiKey;
-use uuid::Uuid;
 
 use super::{
     layout::{Cursor, Field, Kind, Layout, LayoutError, layout},
     writer::{STRING_BYTES_MAX, Writer},
 };
 
-/// Length of a topic's id.
-pub(super) const ID_BYTES: usize = 16;
-
 macro_rules! responses {
     ($($key:ident {$($fields:tt)*})*) => { &[$((ApiKey::$key, layout!($($fields)*))),*] };
 }
 
-/// The layouts of responses in versions that the crate does not write, from there to the nearest
+/// The layouts of responses in versions that the crate does not write, from there to the oldest
 /// that it does.
 const RESPONSES: &[(ApiKey, Layout)] = responses! {
     Produce {responses: {name: String,
@@ -43,24 +37,13 @@ const RESPONSES: &[(ApiKey, Layout)] = responses! {
         topics: {name: String,
             partitions: {partition_index: i32, error_code: i16, timestamp_high: i32 @1+, timestamp_low: i32, offset: i64,
                 leader_epoch: i32 @4+}}}
-    OffsetCommit {throttle_time_ms: i32 @3+, topics: {name: Topic @0-9, partitions: {partition_index: i32, error_code: i16}}}
-    OffsetFetch {throttle_time_ms: i32 @3+,
-        topics: {name: String,
-            partitions: {partition_index: i32, committed_offset: i64, committed_leader_epoch: i32 @5+, metadata: Nullable,
-                error_code: i16}} @0-7,
-        error_code: i16 @2-7,
-        groups: {group_id: String,
-            topics: {name: Topic @0-9,
-                partitions: {partition_index: i32, committed_offset: i64, committed_leader_epoch: i32, metadata: Nullable,
-                    error_code: i16}},
-            error_code: i16} @8+}
-    ApiVersions {error_code: i16, api_keys: {api_key: i16, min_version: i16, max_version: i16}, throttle_time_ms: i32 @1+}
+    OffsetCommit {topics: {name: String, partitions: {partition_index: i32, error_code: i16}}}
+    OffsetFetch {topics: {name: String,
+            partitions: {partition_index: i32, committed_offset: i64, metadata: Nullable, error_code: i16}}}
     CreateTopics {throttle_time_ms: i32 @2+, topics: {name: String, error_code: i16, error_message: Nullable @1+}}
     DeleteTopics {throttle_time_ms: i32 @1+, responses: {name: String, error_code: i16}}
     OffsetForLeaderEpoch {throttle_time_ms: i32 @2+,
         topics: {topic: String, partitions: {error_code: i16, partition: i32, leader_epoch: i32 @1+, end_offset: i64}}}
-    WriteTxnMarkers {markers: {producer_id: i64, topics: {name: String, partitions: {partition_index: i32, error_code: i16}}}}
-    TxnOffsetCommit {throttle_time_ms: i32, topics: {name: Topic @0-5, partitions: {partition_index: i32, error_code: i16}}}
     DescribeAcls {throttle_time_ms: i32, error_code: i16, error_message: Nullable,
         resources: {resource_type: i8, resource_name: String, pattern_type: i8 @1+,
             acls: {principal: String, host: String, operation: i8, permission_type: i8}}}
@@ -83,29 +66,10 @@ const RESPONSES: &[(ApiKey, Layout)] = responses! {
         results: {error_code: i16, error_message: Nullable, resource_type: i8, resource_name: String,
             configs: {name: String, value: Nullable, read_only: bool, config_source: i8, is_sensitive: bool,
                 synonyms: {name: String, value: Nullable, source: i8} @1+}}}
-    DescribeLogDirs {throttle_time_ms: i32, error_code: i16 @3+,
+    DescribeLogDirs {throttle_time_ms: i32,
         results: {error_code: i16, log_dir: String,
             topics: {name: String,
-                partitions: {partition_index: i32, partition_size: i64, offset_lag: i64, is_future_key: bool}},
-            total_bytes: i64 @4+, usable_bytes: i64 @4+, is_cordoned: bool @5+}}
-    DeleteGroups {throttle_time_ms: i32, results: {group_id: String, error_code: i16, error_message: Nullable @3+}}
-    // The broker writes these itself. The 9 bytes are a leader with its epoch and no tagged fields.
-    ShareFetch {throttle_time_ms: i32, error_code: i16, error_message: Nullable, acquisition_lock_timeout_ms: i32,
-        responses: {topic_id: Uuid,
-            partitions: {partition_index: i32, error_code: i16, error_message: Nullable, acknowledge_error_code: i16,
-                acknowledge_error_message: Nullable, current_leader: 9, records: Bytes,
-                acquired_records: {first_offset: i64, last_offset: i64, delivery_count: i16}}},
-        node_endpoints: {node_id: i32, host: String, port: i32, rack: Nullable}}
-    ShareAcknowledge {throttle_time_ms: i32, error_code: i16, error_message: Nullable, acquisition_lock_timeout_ms: i32 @2+,
-        responses: {topic_id: Uuid,
-            partitions: {partition_index: i32, error_code: i16, error_message: Nullable, current_leader: 9}},
-        node_endpoints: {node_id: i32, host: String, port: i32, rack: Nullable}}
-    DescribeShareGroupOffsets {throttle_time_ms: i32,
-        groups: {group_id: String,
-            topics: {topic_name: String, topic_id: Uuid,
-                partitions: {partition_index: i32, start_offset: i64, leader_epoch: i32, lag: i64 @1+, error_code: i16,
-                    error_message: Nullable}},
-            error_code: i16, error_message: Nullable}}
+                partitions: {partition_index: i32, partition_size: i64, offset_lag: i64, is_future_key: bool}}}}
 };
 
 /// The layout of an API's responses, if it has versions that the crate does not write.
@@ -141,12 +105,11 @@ impl<'a> Rewriter<'a> {
         for &Field { kind, ref versions, .. } in layout {
             let is_read = versions.contains(&self.cursor.version());
             let is_written = versions.contains(&self.to);
-            match kind {
-                Kind::Topic => self.topic(is_read, is_written)?,
-                _ if is_read && is_written => self.copy(kind)?,
-                _ if is_read => drop(self.skipped(|cursor| cursor.field(kind))?),
-                _ if is_written => self.insert(kind),
-                _ => {}
+            match (is_read, is_written) {
+                (true, true) => self.copy(kind)?,
+                (true, false) => self.cursor.field(kind)?,
+                (false, true) => self.insert(kind),
+                (false, false) => {}
             }
         }
         if self.cursor.is_flexible() {
@@ -174,7 +137,7 @@ impl<'a> Rewriter<'a> {
             }
             Kind::Values(element) => self.array(|rewriter| rewriter.copy(*element)),
             Kind::Structures(inner) => self.array(|rewriter| rewriter.structure(inner)),
-            Kind::Fixed(_) | Kind::Bytes | Kind::Topic | Kind::Structure(_) => {
+            Kind::Fixed(_) | Kind::Bytes | Kind::Structure(_) => {
                 let bytes = self.skipped(|cursor| cursor.field(kind))?;
                 self.writer.out.put_slice(bytes);
                 Ok(())
@@ -195,31 +158,12 @@ impl<'a> Rewriter<'a> {
         (0..count).try_for_each(|_| element(self))
     }
 
-    /// A topic's name in some versions is its id in others. Decoders that know names only get the
-    /// id as a text.
-    fn topic(&mut self, reads_name: bool, writes_name: bool) -> Result<(), LayoutError> {
-        match (reads_name, writes_name) {
-            (true, true) => self.copy(Kind::String),
-            (false, false) => self.copy(Kind::Fixed(ID_BYTES)),
-            (false, true) => {
-                let id = Uuid::from_bytes(self.cursor.take()?);
-                self.string(Some(&id.to_string()))
-            }
-            (true, false) => {
-                let text = self.cursor.string()?.and_then(|text| str::from_utf8(text).ok());
-                let id = text.and_then(|text| text.parse::<Uuid>().ok());
-                self.writer.out.put_slice(id.ok_or(LayoutError::TopicId)?.as_bytes());
-                Ok(())
-            }
-        }
-    }
-
     /// A value that means nothing: -1, `false`, no text, no elements.
     fn insert(&mut self, kind: Kind) {
         match kind {
             Kind::Fixed(bytes @ (4 | 8)) => self.writer.out.put_bytes(0xff, bytes),
             Kind::Fixed(bytes) => self.writer.out.put_bytes(0, bytes),
-            Kind::Nullable | Kind::Topic => self.writer.nullable_string(None),
+            Kind::Nullable => self.writer.nullable_string(None),
             Kind::String => self.writer.string(""),
             Kind::Structure(_) => self.writer.out.put_u8(0xff),
             Kind::Bytes | Kind::Values(_) | Kind::Structures(_) => self.writer.count(0),
@@ -290,5 +234,13 @@ mod tests {
             let fetch: OffsetFetchRequest = read(9, version, body);
             assert_eq!(fetch.group_id.as_str(), "caf\u{fffd}", "version {version}");
         }
+    }
+
+    #[test]
+    fn a_topic_id_survives_the_repair_of_a_text() {
+        let body = [b"\x02\x05caf\xe9\0\xff\xff\xff\xff\x02", &[0xe9; 16][..], b"\x01\0\0\0\0"];
+        let fetch: OffsetFetchRequest = read(9, 10, &body.concat());
+        assert_eq!(fetch.groups[0].group_id.as_str(), "caf\u{fffd}");
+        assert_eq!(fetch.groups[0].topics.as_ref().unwrap()[0].topic_id.as_bytes(), &[0xe9; 16]);
     }
 }

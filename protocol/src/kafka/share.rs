@@ -1,14 +1,10 @@
-//! The parts of the share group APIs (KIP-932) that `kafka-protocol` lacks: the fields of their newest
-//! versions, a `ShareFetch` response that does not copy records, and the reading of acknowledgements.
+//! What the share group APIs (KIP-932) need besides the messages of `kafka-protocol`: a `ShareFetch`
+//! response that does not copy records, and the reading of acknowledgements.
 
 use bytes::{BufMut, Bytes};
-use kafka_protocol::messages::{ApiKey, DescribeShareGroupOffsetsResponse};
+use kafka_protocol::messages::ApiKey;
 
-use super::{
-    Request,
-    layout::Cursor,
-    writer::{Endpoint, Writer},
-};
+use super::writer::{Endpoint, Writer};
 use crate::{
     ErrorCode, Failure, Offset, TopicPartition,
     messages::{AcquiredRange, QueueOutcome},
@@ -17,26 +13,6 @@ use crate::{
 
 /// The first version of `ShareFetch` and `ShareAcknowledge` with renewals and acquire modes.
 const WITH_RENEWALS: i16 = 2;
-/// The first version of `DescribeShareGroupOffsets` with the lag (KIP-1226).
-const WITH_LAG: i16 = 1;
-/// `ShareAcquireMode`: `MaxRecords` is a strict limit (KIP-1206).
-const RECORD_LIMIT: u8 = 1;
-/// The session epoch, the wait, and four limits.
-const FETCH_NUMBERS_BYTES: usize = 24;
-
-impl Request {
-    /// Whether this is a `ShareFetch` in `record_limit` mode.
-    pub fn limits_records(&self) -> bool {
-        let mode = || {
-            let mut cursor = Cursor::new(&self.body, self.version, true);
-            let (_group, _member) = (cursor.string().ok()?, cursor.string().ok()?);
-            cursor.rest().get(FETCH_NUMBERS_BYTES).copied()
-        };
-        self.api.key == ApiKey::ShareFetch
-            && self.version >= WITH_RENEWALS
-            && mode() == Some(RECORD_LIMIT)
-    }
-}
 
 /// Reads the acknowledgement batches of one partition: first offset, last offset and types. The result
 /// is never longer than the lists of types, whatever the offsets claim.
@@ -174,46 +150,6 @@ fn write_records(writer: &mut Writer, partition: &SharePartition, done: &mut Vec
         writer.out.put_u16(range.delivery_count);
         writer.no_tagged_fields();
     }
-}
-
-/// Encodes a response to `DescribeShareGroupOffsets`. `lags` has an entry for each of its partitions,
-/// in order; -1 is unknown.
-pub fn encode_share_offsets(
-    response: &DescribeShareGroupOffsetsResponse,
-    lags: &[i64],
-    version: i16,
-    correlation: i32,
-) -> Result<Bytes, String> {
-    let (mut writer, mut lags) = (Writer::new(correlation, true), lags.iter());
-    writer.out.put_i32(response.throttle_time_ms);
-    writer.count(response.groups.len());
-    for group in &response.groups {
-        writer.string(&group.group_id);
-        writer.count(group.topics.len());
-        for topic in &group.topics {
-            writer.string(&topic.topic_name);
-            writer.out.put_slice(topic.topic_id.as_bytes());
-            writer.count(topic.partitions.len());
-            for partition in &topic.partitions {
-                let lag = lags.next().ok_or("a partition has no lag")?;
-                writer.out.put_i32(partition.partition_index);
-                writer.out.put_i64(partition.start_offset);
-                writer.out.put_i32(partition.leader_epoch);
-                if version >= WITH_LAG {
-                    writer.out.put_i64(*lag);
-                }
-                writer.out.put_i16(partition.error_code);
-                writer.nullable_string(partition.error_message.as_deref());
-                writer.no_tagged_fields();
-            }
-            writer.no_tagged_fields();
-        }
-        writer.out.put_i16(group.error_code);
-        writer.nullable_string(group.error_message.as_deref());
-        writer.no_tagged_fields();
-    }
-    writer.no_tagged_fields();
-    writer.finish()
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! The APIs of Streams groups (KIP-1071). `kafka-protocol` has neither their keys nor their messages,
-//! so they are framed, decoded and encoded here.
+//! The APIs of Streams groups (KIP-1071), which are framed, decoded and encoded here.
+//!
+//! The messages of `kafka-protocol` are not used, because coordinators store these structures, and
+//! because a request that is too large gets an error code instead of a closed connection.
 
 mod messages;
 mod wire;

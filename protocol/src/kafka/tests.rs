@@ -51,6 +51,17 @@ fn every_layout_is_what_the_decoder_reads() {
     }
 }
 
+/// Responses are rewritten only to versions that are older than the crate's.
+#[test]
+fn only_apis_with_removed_versions_have_a_response_layout() {
+    for api in APIS {
+        let known = api.key.valid_versions();
+        assert!(api.max <= known.max, "{:?}", api.key);
+        let has_layout = rewrite::response_layout(api.key).is_some();
+        assert_eq!(has_layout, api.min < known.min, "{:?}", api.key);
+    }
+}
+
 #[test]
 fn a_claimed_length_reserves_no_memory() {
     const CLAIMED: usize = 100 << 20;

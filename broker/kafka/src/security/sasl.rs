@@ -88,8 +88,8 @@ pub(crate) fn begin(handler: &mut KafkaHandler, incoming: Incoming) -> Result<St
     }
 }
 
-/// Closes the connection if the client may not send a request now. The APIs of Streams groups have no
-/// [`ApiKey`].
+/// Closes the connection if the client may not send a request now. `api` is `None` for the APIs of
+/// Streams groups.
 fn refusal(handler: &KafkaHandler, api: Option<ApiKey>) -> Option<Started> {
     if handler.logins.session.is_refused() {
         return Some(

@@ -43,6 +43,8 @@ use crate::{
 const RECORD_LIMIT_WAIT: Duration = Duration::from_millis(50);
 /// How long a fetch waits beyond its deadline for a scan. It delays the outcome of acknowledgements.
 const CATCH_UP: Duration = Duration::from_millis(10);
+/// `ShareAcquireMode`: `MaxRecords` is a strict limit (KIP-1206).
+const RECORD_LIMIT: i8 = 1;
 
 /// A request of either API.
 struct Asked {
@@ -58,6 +60,8 @@ struct FetchLimits {
     records: u32,
     bytes: u32,
     wait_ms: u32,
+    /// Whether the fetch is in `record_limit` mode.
+    is_strict: bool,
 }
 
 /// A request whose acknowledgements have been applied.
@@ -72,8 +76,7 @@ struct Accepted {
 
 pub(crate) fn begin(handler: &mut KafkaHandler, request: Request) -> Started {
     let (replier, context, held_bytes) = handler.open(&request);
-    let (api, correlation, limits_records) =
-        (request.api.key, request.correlation, request.limits_records());
+    let (api, correlation) = (request.api.key, request.correlation);
     let asked = match decode(request) {
         Ok(asked) => asked,
         Err(error) => return handler.closing(error.to_string()),
@@ -83,9 +86,7 @@ pub(crate) fn begin(handler: &mut KafkaHandler, request: Request) -> Started {
     let pending = async move {
         let mut throttle = FetchThrottle::new(&context.broker, context.quota_id());
         let (mut response, payload) = match accepted {
-            Ok(accepted) => {
-                respond(&context, api, accepted, limits, limits_records, &mut throttle).await
-            }
+            Ok(accepted) => respond(&context, api, accepted, limits, &mut throttle).await,
             Err(error) => {
                 let mut response = ShareResponse::default();
                 response.error = error;
@@ -142,6 +143,7 @@ fn decode(request: Request) -> Result<Asked, RequestError> {
         records: unsigned(request.max_records),
         bytes: unsigned(request.max_bytes),
         wait_ms: unsigned(request.max_wait_ms),
+        is_strict: request.share_acquire_mode == RECORD_LIMIT,
     };
     Ok(asked)
 }
@@ -222,7 +224,6 @@ async fn respond(
     api: ApiKey,
     Accepted { member, settings, partitions, named }: Accepted,
     limits: FetchLimits,
-    limits_records: bool,
     throttle: &mut FetchThrottle,
 ) -> (ShareResponse, Vec<FileSlice>) {
     let (broker, mut outcomes) = (&context.broker, Vec::with_capacity(named.len()));
@@ -236,7 +237,7 @@ async fn respond(
         max_wait = Duration::ZERO;
         outcomes.push((id, async { applied?.committed().await }.await));
     }
-    if limits_records && has_other_leaders(context, &partitions) {
+    if limits.is_strict && has_other_leaders(context, &partitions) {
         max_wait = max_wait.min(RECORD_LIMIT_WAIT);
     }
     let fetch = Fetch {
@@ -246,7 +247,7 @@ async fn respond(
         partitions: &partitions,
         demand: Demand::new(member.holder, limits.records.into(), settings.lock_ms),
         max_bytes: throttle.limit(limits.bytes) as usize,
-        limits_records,
+        limits_records: limits.is_strict,
         max_wait,
         catch_up: CATCH_UP,
         is_sessionless: false,

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_connection::{Pending, Started};
 use tidemark_partitions::view::unknown_partition;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicId, TopicPartition,
     kafka::{
-        Request, StrBytes,
+        StrBytes,
         messages::{
             AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, ApiKey,
             DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
@@ -24,37 +23,29 @@ use tidemark_protocol::{
                 DescribeShareGroupOffsetsResponseTopic as ShownTopic,
             },
         },
-        share::encode_share_offsets,
     },
     messages::{DescribeQueueRequest, Operation},
 };
 use tidemark_service::queues::administer;
 use uuid::Uuid;
 
-use crate::{Context, KafkaHandler, distinct, partition, reply::refused, signed};
+use crate::{Context, distinct, partition, reply::refused, signed};
 
 /// No such offset, epoch or lag.
 const NONE: i8 = -1;
 
-pub(crate) fn describe(handler: &KafkaHandler, request: Request) -> Started {
-    let ((replier, context, held_bytes), correlation) =
-        (handler.open(&request), request.correlation);
-    let request: DescribeShareGroupOffsetsRequest = match request.decode() {
-        Ok(request) => request,
-        Err(error) => return handler.closing(error.to_string()),
-    };
-    let pending = async move {
-        let (mut response, mut lags) = (DescribeShareGroupOffsetsResponse::default(), Vec::new());
-        for group in distinct(request.groups, |group| group.group_id.0.clone()) {
-            response.groups.push(describe_group(&context, group, &mut lags).await);
-        }
-        replier.whole(encode_share_offsets(&response, &lags, context.version, correlation))
-    };
-    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+pub(crate) async fn describe(
+    context: Context,
+    request: DescribeShareGroupOffsetsRequest,
+) -> DescribeShareGroupOffsetsResponse {
+    let mut response = DescribeShareGroupOffsetsResponse::default();
+    for group in distinct(request.groups, |group| group.group_id.0.clone()) {
+        response.groups.push(describe_group(&context, group).await);
+    }
+    response
 }
 
-/// Appends the lag of each partition in the result to `lags`.
-async fn describe_group(context: &Context, asked: AskedGroup, lags: &mut Vec<i64>) -> ShownGroup {
+async fn describe_group(context: &Context, asked: AskedGroup) -> ShownGroup {
     let (api, request) =
         (ApiKey::DescribeShareGroupOffsets, DescribeQueueRequest::new(asked.group_id.to_string()));
     let mut shown = ShownGroup::default().with_group_id(asked.group_id).with_error_message(None);
@@ -86,11 +77,11 @@ async fn describe_group(context: &Context, asked: AskedGroup, lags: &mut Vec<i64
             let epoch =
                 one.and(image.partition(id)).and_then(|it| i32::try_from(it.leader_epoch).ok());
             let measured = one.filter(|one| one.end_offset.is_some());
-            lags.push(measured.map_or(NONE.into(), |one| signed(one.records.outstanding())));
             ShownPartition::default()
                 .with_partition_index(index)
                 .with_start_offset(one.map_or(NONE.into(), |one| signed(one.start_offset)))
                 .with_leader_epoch(epoch.unwrap_or(NONE.into()))
+                .with_lag(measured.map_or(NONE.into(), |one| signed(one.records.outstanding())))
                 .with_error_code(code)
                 .with_error_message(message.clone())
         });

@@ -1,7 +1,8 @@
 //! The requests that a mirror sends to its source. None of them changes anything there.
 //!
-//! The decoders of `kafka-protocol` allocate whatever an array claims, so responses are read here,
-//! in the versions that Kafka has served since 0.11. The tests check them against that crate.
+//! The decoders of `kafka-protocol` can allocate many times a response's size for what an array
+//! claims, so responses are read here, in the versions that Kafka has served since 0.11. The tests
+//! check them against that crate.
 
 mod access;
 mod cluster;
