@@ -70,9 +70,8 @@ fn needs(tool: &str) -> String {
 /// given as `name==version`, and their dependencies.
 pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
     let is_old = packages.iter().any(|package| NEED_DEBIAN_PYTHON.contains(package));
-    let python = if is_old { "/usr/bin/python3" } else { "python3" };
-    on_path(python).with_context(|| needs(python))?;
-    let mut command = Command::new(python);
+    let python = interpreter(if is_old { "/usr/bin/python3" } else { "python3" })?;
+    let mut command = Command::new(&python);
     // It would turn the script's assertions off.
     command.env_remove("PYTHONOPTIMIZE");
     // `-B` keeps Python from writing bytecode files next to the source.
@@ -80,11 +79,19 @@ pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
     if !packages.is_empty() {
         let installed = cached_dir("pip", &packages.join("+"), |into| {
             let install = ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--target"];
-            run(Command::new(python).args(install).arg(into).args(packages))
+            run(Command::new(&python).args(install).arg(into).args(packages))
         });
         command.env("PYTHONPATH", installed.with_context(|| needs("pip and access to PyPI"))?);
     }
     Ok(command)
+}
+
+/// The program behind `name`. A version manager chooses it by the working directory, which a test may change.
+fn interpreter(name: &str) -> Result<String> {
+    let output = Command::new(name).args(["-c", "import sys; print(sys.executable)"]).output();
+    let output = output.with_context(|| needs(name))?;
+    ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
 }
 
 /// Compiles `tests/java` and builds the command for one of its scenarios.
