@@ -9,9 +9,9 @@ use super::bucket::{AutoSwitch, OptionalFilePath};
 use super::listeners::NamedAddresses;
 use super::topic_defaults::TopicValues;
 use super::value::{
-    Address, Bytes, Connections, ConsoleLevel, Controllers, Count, DerivedBytes, DirPath, Hosts,
-    Kind, Level, LogFormat, LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath,
-    OptionalText, Origins, Roles, SecurityTransition, Switch, Threads, Time,
+    Address, Bytes, ConsoleLevel, Controllers, Count, DerivedBytes, DirPath, Hosts, Kind, Level,
+    LogFormat, LogLevel, Memory, OnePer, OptionalAddress, OptionalBucket, OptionalDirPath,
+    OptionalText, Origins, Roles, SecurityTransition, Switch, Time,
 };
 
 /// One setting, as text.
@@ -52,7 +52,7 @@ pub fn flag_name(name: &str) -> String {
 
 /// Declares [`SETTINGS`] and [`SettingValues`] from one list.
 macro_rules! settings {
-    ($($(#[doc = $doc:literal])+ $name:ident: $kind:ident = $default:literal $(, $low:literal ..= $high:literal)?;)+) => {
+    ($($(#[doc = $doc:literal])+ $name:ident: $kind:ty = $default:literal $(, $low:literal ..= $high:literal)?;)+) => {
         /// Every setting, in the order of the documents.
         pub const SETTINGS: &[Setting] = &[$(Setting {
             name: stringify!($name),
@@ -186,13 +186,13 @@ settings! {
     /// producer requests. Open transactions block `read_committed` consumers.
     transaction_timeout_max: Time = "15m", "1s" ..= "7d";
     /// Number of threads that receive, decode and send.
-    network_threads: Threads = "auto", "1" ..= "256";
+    network_threads: OnePer<1> = "auto", "1" ..= "256";
     /// Number of threads for the shards, which own the partitions and append to their logs.
-    /// Each thread serves four shards.
-    shard_threads: Threads = "auto", "1" ..= "256";
+    /// Each thread serves four shards. `auto` is one for every two cores, up to 8.
+    shard_threads: OnePer<2> = "auto", "1" ..= "256";
     /// Number of connections over which this broker copies from each leader. More help if one
     /// connection or one core limits replication. `auto` is one for every four cores, up to 4.
-    replication_connections: Connections = "auto", "1" ..= "16";
+    replication_connections: OnePer<4> = "auto", "1" ..= "16";
     /// Number of threads for reads that may miss the page cache.
     cold_read_threads: Count = "4", "1" ..= "256";
     /// Maximum number of open connections. Additional connections are closed immediately,

@@ -182,18 +182,19 @@ impl Kind for Level {
     }
 }
 
-/// A number of threads, or `auto` for one per core. The value is resolved when it is read.
+/// A number, or `auto` for one per `CORES` cores. The value is resolved when it is read.
 #[derive(Debug)]
-pub struct Threads;
+pub struct OnePer<const CORES: u32>;
 
-impl Kind for Threads {
+impl<const CORES: u32> Kind for OnePer<CORES> {
     type Value = u32;
     const PLACEHOLDER: &'static str = "N";
 
     fn parse(text: &str) -> Result<u32, String> {
         if text == "auto" {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            return Ok(u32::try_from(cores).unwrap_or(u32::MAX).clamp(1, AUTO_THREADS_MAX));
+            let cores = u32::try_from(cores).unwrap_or(u32::MAX).min(AUTO_CORES_MAX);
+            return Ok((cores / CORES).max(1));
         }
         text.parse().map_err(|_| format!("must be a whole number or `auto`, not `{text}`"))
     }
@@ -203,25 +204,8 @@ impl Kind for Threads {
     }
 }
 
-/// A number of connections, or `auto` for one per four cores. The value is resolved when it is read.
-#[derive(Debug)]
-pub struct Connections;
-
-impl Kind for Connections {
-    type Value = u32;
-    const PLACEHOLDER: &'static str = "N";
-
-    fn parse(text: &str) -> Result<u32, String> {
-        Threads::parse(text).map(|count| if text == "auto" { (count / 4).max(1) } else { count })
-    }
-
-    fn render(value: &u32) -> String {
-        value.to_string()
-    }
-}
-
 /// With more cores than this, further threads of one kind mostly wait for each other.
-const AUTO_THREADS_MAX: u32 = 16;
+const AUTO_CORES_MAX: u32 = 16;
 
 /// An address to listen on or to connect to: `host:port`, `[v6]:port`. Names are resolved when they
 /// are used.
