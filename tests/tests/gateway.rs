@@ -1,6 +1,6 @@
 //! The schema registry and the HTTP API, without other programs.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 use tidemark_tests::{cli::Cli, http, process::BrokerConfig};
 
@@ -30,6 +30,28 @@ fn requests_are_counted_and_the_api_can_be_turned_off() -> Result<()> {
     assert_eq!(broker.metric(series)?, Some(1.0));
     let _broker = broker.kill()?.flag("api", "false").start()?;
     assert!(!http::get(config.listen, "/subjects").is_ok_and(|it| it.status == 200));
+    Ok(())
+}
+
+#[test]
+fn commits_of_a_group_share_one_connection_to_its_coordinator() -> Result<()> {
+    const COMMITS: u32 = 20;
+    let dir = tempfile::tempdir()?;
+    let config = BrokerConfig::new(dir.path())?;
+    let broker = config.start()?;
+    let cli = Cli::new(&broker);
+    cli.done(&["topic", "create", "orders", "--partitions", "1"]);
+    cli.pipe(&["produce", "orders"], b"one\n").exits(0);
+    let page = http::get(config.listen, "/v1/topics/orders/records?group=shop")?;
+    let body = json!({ "cursor": serde_json::from_str::<Value>(&page.body)?["cursor"] });
+    let opened = || broker.metric("tidemark_connections_opened_total");
+    let before = opened()?.context("the metric")?;
+    for _ in 0..COMMITS {
+        assert_eq!(http::post_json(config.listen, "/v1/commit", &body.to_string())?.status, 200);
+    }
+    // Each request of this test opens one.
+    let by_gateway = opened()?.context("the metric")? - before - f64::from(COMMITS);
+    assert!(by_gateway < f64::from(COMMITS / 2), "{by_gateway} connections");
     Ok(())
 }
 

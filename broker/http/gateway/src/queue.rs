@@ -20,8 +20,11 @@ use crate::{
 
 /// Most records that one request receives or acknowledges.
 const RECORDS_MAX: u32 = 1_000;
-/// Bounds the received batches, and the records of a response. One batch or record may exceed it.
+/// Bounds the received batches. One batch may exceed it.
 const RECEIVE_BYTES: u32 = 256 << 10;
+/// Bounds the records of a response. One record may exceed it. A batch of a producer's default size fits,
+/// because the records that do not fit have to be returned, and received again.
+const RESPONSE_BYTES: usize = 1 << 20;
 /// Records that could not be sent stay locked this long, so that other records get their turn. It is less
 /// than the shortest lock.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
@@ -86,7 +89,7 @@ impl Taken {
     }
 
     fn is_full(&self) -> bool {
-        self.bytes >= RECEIVE_BYTES as usize
+        self.bytes >= RESPONSE_BYTES
     }
 }
 

@@ -78,7 +78,8 @@ impl Call {
         self.require_read(&start)?;
         let (_memory, session) =
             (self.reserve(2 * PREFETCH_BYTES as usize)?, self.session().await?);
-        let admin = session.admin().with_isolation(isolation(request.read_uncommitted));
+        let admin = session.admin_of_group(&start.group);
+        let admin = admin.with_isolation(isolation(request.read_uncommitted));
         let cursor = start.resolve(&admin).await?;
         let is_shared = !request.read_uncommitted;
         let kept = is_shared.then(|| lock(&session.consumers).pop()).flatten();
@@ -120,7 +121,7 @@ impl Call {
                 metadata: String::new(),
             };
         let offsets = offsets.into_iter().map(offset).collect();
-        let admin = self.session().await?.admin().with_timeout(COMMIT_TIMEOUT);
+        let admin = self.session().await?.admin_of_group(&group).with_timeout(COMMIT_TIMEOUT);
         let outcomes = admin.commit_offsets_as(&group, member, offsets).await?;
         Ok(outcomes.into_iter().collect::<Result<(), _>>()?)
     }

@@ -18,6 +18,9 @@ use tokio::{sync::OnceCell, time::Instant};
 /// A client is dropped when no request has used it for so long.
 const IDLE_MAX: Duration = Duration::from_mins(1);
 
+/// Each has a connection to its group's coordinator.
+const GROUPS_KEPT: usize = 16;
+
 /// A topic, a part of its records, and the choice of a schema as the request wrote it.
 pub(crate) type EncoderKey = (String, Part, String);
 
@@ -32,11 +35,21 @@ pub(crate) struct Session {
     /// Each encoder has the time at which its schema was looked up.
     pub(crate) encoders: Mutex<HashMap<EncoderKey, (Instant, Encoder)>>,
     pub(crate) queues: Mutex<HashMap<QueueKey, Queue>>,
+    groups: Mutex<HashMap<String, Admin>>,
 }
 
 impl Session {
     pub(crate) fn admin(&self) -> Admin {
         self.client.admin()
+    }
+
+    /// Like [`Self::admin`], but it keeps its connection to the group's coordinator for the next request.
+    pub(crate) fn admin_of_group(&self, group: &str) -> Admin {
+        let mut groups = lock(&self.groups);
+        if groups.len() >= GROUPS_KEPT && !groups.contains_key(group) {
+            groups.clear();
+        }
+        groups.entry(group.to_owned()).or_insert_with(|| self.admin()).clone()
     }
 }
 
@@ -125,8 +138,8 @@ impl Sessions {
         let (config, security) = ((self.config)(address), security.unwrap_or_default());
         let client = Client::connect_for(config, security, principal, actor).await;
         let client = client.map_err(SessionError::Connect)?;
-        let (consumers, encoders, queues) = Default::default();
-        Ok(Arc::new(Session { client, consumers, encoders, queues }))
+        let (consumers, encoders, queues, groups) = Default::default();
+        Ok(Arc::new(Session { client, consumers, encoders, queues, groups }))
     }
 }
 

@@ -4,11 +4,11 @@
 //! `kcat -J` and `rpk topic consume` is also accepted. Unknown fields are rejected, since a misspelt
 //! `value` would otherwise silently change the record.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use base64::{
-    Engine as _, alphabet,
-    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+    Engine as _,
+    engine::{DecodePaddingMode, GeneralPurposeConfig, Simd},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
@@ -261,7 +261,7 @@ pub fn from_base64(text: &str) -> Option<Vec<u8>> {
     const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::RequireNone)
         .with_decode_allow_trailing_bits(true);
-    const ENGINE: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
+    static ENGINE: LazyLock<Simd> = LazyLock::new(|| Simd::standard(LENIENT));
     let digits = text.strip_suffix("==").or_else(|| text.strip_suffix('=')).unwrap_or(text);
     ENGINE.decode(digits).ok()
 }

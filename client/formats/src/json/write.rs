@@ -1,9 +1,16 @@
 //! Writes the JSON form of a record.
 
-use base64::{display::Base64Display, engine::general_purpose::STANDARD};
+use std::sync::LazyLock;
+
+use base64::{
+    Engine as _,
+    engine::{Simd, general_purpose::PAD},
+};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 use tidemark_protocol::{Offset, PartitionIndex, TimestampMs, batch::RecordHeader};
+
+static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
 
 /// A key or a value.
 #[derive(Clone, Copy, Debug)]
@@ -54,9 +61,7 @@ impl Content<'_> {
             Self::Bytes(None) => map.serialize_entry(text, &()),
             Self::Bytes(Some(bytes)) => match std::str::from_utf8(bytes) {
                 Ok(valid) => map.serialize_entry(text, valid),
-                Err(_) => {
-                    map.serialize_entry(base64, &Base64Display::new(bytes, &STANDARD).to_string())
-                }
+                Err(_) => map.serialize_entry(base64, &BASE64.encode(bytes)),
             },
             Self::Decoded { schema_id, json } => {
                 let json: &RawValue =
