@@ -56,6 +56,33 @@ def mixed_cluster(cluster: Cluster, new: Path, old: Path) -> None:
     restart(cluster.nodes[2:], new, EDITED_MS)
 
 
+def delayed_raise(new: Path, old: Path) -> None:
+    """While the raise from level 3 waits for a node, an operator changes a topic, and the upgraded node restarts."""
+    dormant = f"--topic-defaults=retention_ms={EDITED_MS}"
+    with scenario_directory() as directory, Cluster(old, directory / "nodes", directory, size=5) as cluster:
+        for node in cluster.nodes:
+            node.start(dormant, "--initial-feature-level=3")
+        wait_until("the nodes", lambda: all(node.is_ready() for node in cluster.nodes))
+        cluster.await_health()
+        cluster.cli("topic", "create", "orders", "--replication-factor=5").check_returncode()
+        active = json.loads(cluster.cli("cluster", "info", "-o", "json").stdout)["controller_id"]
+        absent, upgraded, *_ = (node for node in cluster.nodes if node.number != active)
+        absent.stop()
+        cluster.programs = new
+        for _ in range(2):
+            upgraded.stop()
+            upgraded.start(dormant)
+            wait_until("the wait for the node", lambda: f"node {absent.number} is down" in upgraded.output())
+        cluster.programs = old
+        cluster.cli("topic", "alter", "orders", f"--set=retention_ms={KEPT_MS}").check_returncode()
+        absent.start(dormant)
+        wait_until("the raise", upgraded.is_ready)
+        cluster.await_health()
+        settings = json.loads(cluster.cli("topic", "describe", "orders", "-o", "json").stdout)["settings"]
+        assert KEPT_MS in json.dumps(settings), settings
+        assert retention(cluster)["value"] != EDITED_MS
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
@@ -78,6 +105,7 @@ def main() -> None:
             assert cluster.cli(*confirmation).returncode != 0, "it needs consent"
             cluster.cli(*confirmation, "--yes").check_returncode()
             wait_until("the confirmed value", lambda: retention(cluster)["value"] == EDITED_MS)
+    delayed_raise(new, old)
     print("ok")
 
 

@@ -133,6 +133,16 @@ impl Image {
         });
         pinned.collect()
     }
+
+    /// `pinned` without the values that somebody has replaced since. Those are not the broker's to remove.
+    pub fn unchanged_pins(&self, pinned: &[PinnedSettings]) -> Vec<PinnedSettings> {
+        let unchanged = pinned.iter().filter_map(|PinnedSettings { topic, values }| {
+            let (given, mut values) = (&self.topic(topic)?.given, values.clone());
+            values.retain(|name, pinned| given.get(name).is_none_or(|own| own == pinned));
+            (!values.is_empty()).then(|| PinnedSettings { topic: topic.clone(), values })
+        });
+        unchanged.collect()
+    }
 }
 
 /// Whether a change of a default can refuse or change writes. `None` is the built-in value.

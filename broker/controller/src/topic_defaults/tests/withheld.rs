@@ -241,11 +241,25 @@ fn own_settings_protect_records_until_an_old_controller_has_the_overrides() {
             cluster.run(&topic.pin());
         }
         assert_eq!(at_risk_under_old_controller(&cluster.image, name, value), 0, "{name}");
-        for topic in &pinned {
+        for topic in &cluster.image.unchanged_pins(&pinned) {
             cluster.run(&topic.unpin());
         }
         assert_ne!(at_risk_under_old_controller(&cluster.image, name, value), 0, "{name}");
     }
+}
+
+#[test]
+fn a_setting_that_was_changed_during_the_raise_is_not_unpinned() {
+    let mut cluster = upgraded_cluster();
+    let pinned = cluster.image.pinned_for_raise(&of(&[("retention_ms", "604800000")]));
+    let chosen = cluster.image.pinned_for_raise(&of(&[("retention_ms", "7776000000")]));
+    for topic in pinned.iter().chain(&chosen) {
+        cluster.run(&topic.pin());
+    }
+    for topic in &cluster.image.unchanged_pins(&pinned) {
+        cluster.run(&topic.unpin());
+    }
+    assert_eq!(cluster.days("orders"), Some(90));
 }
 
 #[test]
