@@ -31,7 +31,7 @@ use tidemark_runtime::{
     clock::Clock,
     config::{ENVIRONMENT_LOG, NodeConfig, value::LogLevel},
     health::{Health, HealthState, Reason},
-    logging,
+    logging::{self, Log},
     metrics::Metrics,
     systemd::{self, Supervisor},
     tasks::{Shutdown, Tasks},
@@ -79,10 +79,10 @@ pub fn main(commit: &str) -> ExitCode {
             ExitCode::SUCCESS
         }
         Ok(CommandLine { config, repair: Some(repair), .. }) => {
-            exit_code(offline::run(&config, repair))
+            report(&offline::run(&config, repair))
         }
         Ok(CommandLine { config, dev: Some(Dev::Supervisor(cluster)), address_file, .. }) => {
-            exit_code(dev_cluster::supervise(config, address_file.as_deref(), cluster))
+            report(&dev_cluster::supervise(config, address_file.as_deref(), cluster))
         }
         Ok(CommandLine { config, stop_with_stdin, address_file, .. }) => {
             run(config, stop_with_stdin, address_file.as_deref())
@@ -123,22 +123,28 @@ fn run(config: NodeConfig, stop_with_stdin: bool, address_file: Option<&Path>) -
         .build();
     let outcome = match runtime {
         Ok(runtime) => {
-            let outcome = runtime.block_on(start(config, stop_with_stdin, address_file));
+            let outcome = runtime.block_on(start(config, stop_with_stdin, address_file, &log));
             runtime.shutdown_background();
             outcome
         }
         Err(error) => Err(error).context("cannot start the network threads"),
     };
-    // The reason for a failure comes after the last line of the log.
-    drop(log);
+    log.finish(&outcome.as_ref().err().map_or_default(|error| complaint(&explain(error))));
+    exit_code(&outcome)
+}
+
+/// Ends a command that has no log.
+fn report(outcome: &anyhow::Result<()>) -> ExitCode {
+    if let Err(error) = outcome {
+        complain(&explain(error));
+    }
     exit_code(outcome)
 }
 
-fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
+fn exit_code(outcome: &anyhow::Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&explain(&error));
             let needs_setting =
                 matches!(error.downcast_ref(), Some(ServerError::TransitionNotChosen));
             ExitCode::from(if needs_setting { EXIT_USAGE } else { EXIT_FAILED })
@@ -151,9 +157,10 @@ async fn start(
     config: NodeConfig,
     stop_with_stdin: bool,
     address_file: Option<&Path>,
+    log: &Log,
 ) -> anyhow::Result<()> {
     let (health, shutdown) = (Health::starting(), Shutdown::new());
-    watch_signals(&shutdown, &health)?;
+    watch_signals(&shutdown, &health, log.clone())?;
     if config.is_temporary {
         dev_cluster::watch_supervisor(config.data_dir.clone())?;
     } else if stop_with_stdin {
@@ -192,7 +199,9 @@ async fn serve(config: &NodeConfig, health: Health, shutdown: Shutdown) -> anyho
     let announce = async {
         let state = health.ready().await;
         let scheme = if is_secured { "https" } else { "http" };
-        say(&banner(config, &state, is_new).with_console_scheme(scheme).to_string());
+        let banner = banner(config, &state, is_new).with_console_scheme(scheme).to_string();
+        // Not awaited: standard output can block as the log can.
+        drop(tokio::task::spawn_blocking(move || say(&banner)));
         future::pending::<()>().await;
     };
     let outcome = tokio::select! {
@@ -214,7 +223,7 @@ async fn serve(config: &NodeConfig, health: Health, shutdown: Shutdown) -> anyho
 
 /// The first SIGTERM or SIGINT stops the broker cleanly. The second ends the process at once, which
 /// loses nothing that was acknowledged.
-fn watch_signals(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
+fn watch_signals(shutdown: &Shutdown, health: &Health, log: Log) -> anyhow::Result<()> {
     let mut terminate =
         signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let mut interrupt =
@@ -228,7 +237,7 @@ fn watch_signals(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
                 _ = interrupt.recv() => "SIGINT",
             };
             if shutdown.has_started() {
-                complain(&format!("{name} again: stopping immediately"));
+                log.finish(&complaint(&format!("{name} again: stopping immediately")));
                 process::exit(EXIT_FAILED.into());
             }
             tracing::info!(signal = name, "stopping gracefully; a second signal stops immediately");
@@ -335,9 +344,11 @@ fn say(text: &str) {
     writeln!(io::stdout(), "{}", text.trim_end()).ok();
 }
 
-/// Prints to standard error: problems before logging starts or after it ends.
+/// Prints a problem to standard error, while there is no log.
 fn complain(text: &str) {
-    for line in text.lines() {
-        writeln!(io::stderr(), "tidemarkd: {line}").ok();
-    }
+    io::stderr().write_all(complaint(text).as_bytes()).ok();
+}
+
+fn complaint(text: &str) -> String {
+    text.lines().flat_map(|line| ["tidemarkd: ", line, "\n"]).collect()
 }

@@ -6,7 +6,7 @@
 mod queue;
 
 use std::{
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write as _},
     sync::Arc,
     time::Duration,
 };
@@ -33,13 +33,15 @@ pub enum LoggingError {
     Thread(#[from] io::Error),
 }
 
-/// The running log. Dropping it waits briefly until the queued lines are written.
-#[derive(Debug)]
-#[must_use]
+/// The running log.
+#[derive(Clone, Debug)]
+#[must_use = "the last lines are lost without `finish`"]
 pub struct Log(Arc<Queue>);
 
-impl Drop for Log {
-    fn drop(&mut self) {
+impl Log {
+    /// Adds `text` as it is, and waits briefly until all lines are written. Call it before the process ends.
+    pub fn finish(&self, text: &str) {
+        (&*self.0).write_all(text.as_bytes()).expect("the queue never fails");
         self.0.drain(DRAIN_TIMEOUT);
     }
 }

@@ -97,15 +97,29 @@ fn it_goes_on_when_nobody_reads_its_log_any_more() {
     assert_eq!(broker.exit_code(), Some(0));
 }
 
+/// A socket on which every write blocks, and the end that keeps it so.
+fn full_socket() -> (OwnedFd, UnixStream) {
+    let (mut full, unread) = UnixStream::pair().unwrap();
+    full.set_nonblocking(true).unwrap();
+    while full.write(b"full").is_ok() {}
+    full.set_nonblocking(false).unwrap();
+    (full.into(), unread)
+}
+
+#[test]
+fn a_failed_start_ends_while_writes_to_its_log_block() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let (log, _unread) = full_socket();
+    let child = tidemarkd(file.path()).stderr(log).spawn().unwrap();
+    assert_eq!(broker::await_end(child).status.code(), Some(1));
+}
+
 #[test]
 fn it_serves_and_stops_while_writes_to_its_log_block() {
     let dir = tempfile::tempdir().unwrap();
-    let (_unread, mut log) = UnixStream::pair().unwrap();
-    log.set_nonblocking(true).unwrap();
-    while log.write(b"full").is_ok() {}
-    log.set_nonblocking(false).unwrap();
+    let (log, _unread) = full_socket();
     let mut command = tidemarkd(&dir.path().join("data"));
-    command.stderr(OwnedFd::from(log));
+    command.stderr(log);
     let broker = Broker::start(command);
     assert!(broker.get("/health/live").starts_with("HTTP/1.1 200"));
     broker.signal(Signal::TERM);

@@ -100,7 +100,11 @@ impl Drop for Broker {
 
 /// Runs a command that should end by itself; one that does not is killed and fails the test.
 pub(crate) fn outcome(mut command: Command) -> Output {
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    await_end(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+}
+
+/// Like [`outcome`], for a process that has been started.
+pub(crate) fn await_end(child: Child) -> Output {
     let pid = Pid::from_child(&child);
     let (ended, has_ended) = mpsc::channel();
     let waiting = thread::spawn(move || {
