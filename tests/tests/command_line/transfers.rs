@@ -291,5 +291,7 @@ fn a_chosen_retention_does_not_empty_a_copy() -> Result<()> {
         cli.done(&["topic", "copy", "t", copy, "--set", setting]).says(&[&note]);
     }
     cli.run(&["topic", "copy", "t", "aged"]).exits(4).says(&["a finished copy cannot be updated"]);
+    cli.run(&["topic", "copy", "t", "mistyped", "--set", "retention_ms=1x"]).exits(2);
+    assert!(!cli.done(&["topic", "list"]).text().contains("mistyped"));
     Ok(())
 }

@@ -151,6 +151,10 @@ fn an_unwritable_standard_output_consumes_nothing() -> Result<()> {
             assert_eq!(fs::read_to_string(dir.path().join("read"))?, "0\n");
             fs::remove_file(dir.path().join("read"))?;
         }
+        let (code, said) =
+            consume_in_shell(cluster, dir.path(), "jobs --queue others -e --exec cat >&-")?;
+        ensure!(code == Some(1) && said.contains("not open for writing"), "{said}");
+        assert_eq!(cli.done(&["consume", "jobs", "--queue", "others", "-e"]).text(), "0\n");
         Ok(())
     })
 }

@@ -19,6 +19,7 @@ use tidemark_client::AdminError;
 use tidemark_protocol::{BrokerId, Failure, PartitionIndex};
 
 use crate::{
+    commands::consume::check_stdout,
     exit::CliError,
     format::{csv, escape},
 };
@@ -183,7 +184,7 @@ pub fn json<R: Report>(report: &R) -> Result<Vec<u8>, CliError> {
 /// Writes `bytes` to standard output. It is no error if the reader has closed it.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+    match check_stdout().and_then(|()| stdout.write_all(bytes)).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(CliError::error(format!("cannot write to standard output: {error}")))
         }

@@ -285,7 +285,7 @@ impl Printer {
     }
 }
 
-fn unwritable(error: &io::Error) -> CliError {
+pub(super) fn unwritable(error: &io::Error) -> CliError {
     CliError::error(format!("cannot write to standard output: {error}"))
 }
 

@@ -17,7 +17,11 @@ use futures_util::future::join_all;
 use tidemark_client::{Admin, Client, DeletedJobs, Queue, QueueConfig, QueueOutcome, QueueRecord};
 use tidemark_protocol::{TopicId, messages::RecordCounts};
 
-use super::{ConsumeArgs, POLL_WAIT, Pace, outages::Outages, print::Printer};
+use super::{
+    ConsumeArgs, POLL_WAIT, Pace, check_stdout,
+    outages::Outages,
+    print::{Printer, unwritable},
+};
 use crate::{
     exit::{CliError, Exit},
     format::{output, quantity},
@@ -75,6 +79,8 @@ pub(super) async fn run(
     range: Range,
     printer: Printer,
 ) -> Result<Exit, CliError> {
+    // In place of a closed standard output, a job's command would inherit one that discards everything.
+    check_stdout().map_err(|error| unwritable(&error))?;
     let command = args.queue.exec.as_deref().map(|line| exec::Command::new(session, args, line));
     let command = command.transpose()?;
     let worker = Worker::new(session, client, args, group, range).await?;

@@ -142,6 +142,10 @@ impl Filler {
             filler.resume(&known).await?;
         } else {
             let mut topic = new_topic(&filler.plan);
+            // The postponed ones would otherwise be refused only after the last record.
+            let chosen = &filler.plan.chosen;
+            topic.settings.retain(|name, _| !chosen.keys().any(|it| is_same(it, name)));
+            topic.settings.extend(chosen.clone());
             topic.validate_only = true;
             filler.admin.create_topic(topic).await?;
         }
