@@ -237,8 +237,13 @@ impl Run<'_> {
     }
 
     fn expect_level(&self, expected: u8) -> Result<()> {
-        let level = &self.cluster_info()["feature_level"];
-        ensure!(*level == expected, "the feature level is {level}, not {expected}");
+        let mut level = Value::Null;
+        // It is unknown during the election that can follow a fault.
+        eventually("the active controller to report the level", || {
+            level = self.cluster_info()["feature_level"].take();
+            Ok(!level.is_null())
+        })?;
+        ensure!(level == expected, "the feature level is {level}, not {expected}");
         Ok(())
     }
 
