@@ -134,7 +134,7 @@ impl Image {
         pinned.collect()
     }
 
-    /// `pinned` without the values that somebody has replaced since. Those are not the broker's to remove.
+    /// `pinned` without the values that somebody has set since. The broker must neither replace nor remove those.
     pub fn unchanged_pins(&self, pinned: &[PinnedSettings]) -> Vec<PinnedSettings> {
         let unchanged = pinned.iter().filter_map(|PinnedSettings { topic, values }| {
             let (given, mut values) = (&self.topic(topic)?.given, values.clone());

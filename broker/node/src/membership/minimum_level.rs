@@ -37,12 +37,7 @@ pub async fn reach(node: &Node) {
     repeat(node, || alter_topics(node, &pinned, PinnedSettings::pin)).await;
     repeat(node, || raise(node)).await;
     repeat(node, || withhold(node, &overrides)).await;
-    repeat(node, || unpin(node, &pinned)).await;
-}
-
-async fn unpin(node: &Node, pinned: &[PinnedSettings]) -> Result<(), Failure> {
-    let unchanged = node.image().unchanged_pins(pinned);
-    alter_topics(node, &unchanged, PinnedSettings::unpin).await
+    repeat(node, || alter_topics(node, &pinned, PinnedSettings::unpin)).await;
 }
 
 /// Fails while the active controller would refuse the raise.

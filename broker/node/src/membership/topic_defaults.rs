@@ -107,13 +107,14 @@ pub(super) fn overrides(node: &Node, image: &Image) -> TopicSettings {
     long_scan(image.topic_count(), find)
 }
 
-/// Submits one change for each topic that still exists.
+/// Submits one change for each topic that still exists, except for values that somebody has set meanwhile.
 pub(super) async fn alter_topics(
     node: &Node,
     topics: &[PinnedSettings],
     change: fn(&PinnedSettings) -> Command,
 ) -> Result<(), Failure> {
     for some in topics.chunks(CHANGES_IN_FLIGHT) {
+        let some = node.image().unchanged_pins(some);
         let changes: Vec<_> =
             some.iter().map(|it| node.control.command(change(it), ATTEMPT_TIMEOUT)).collect();
         let mut failures = join_all(changes).await.into_iter().filter_map(Result::err);
