@@ -22,9 +22,8 @@ use crate::{
 const RECORDS_MAX: u32 = 1_000;
 /// Bounds the received batches. One batch may exceed it.
 const RECEIVE_BYTES: u32 = 256 << 10;
-/// Bounds the records of a response. One record may exceed it. A batch of a producer's default size fits,
-/// because the records that do not fit have to be returned, and received again.
-const RESPONSE_BYTES: usize = 1 << 20;
+/// Bounds the records of a response. One record may exceed it.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Records that could not be sent stay locked this long, so that other records get their turn. It is less
 /// than the shortest lock.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
@@ -48,9 +47,18 @@ struct Taken {
     decoder: Option<Decoder>,
     locked: Vec<Locked>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl Taken {
+    /// Records that do not fit have to be returned, and received again. So a large batch enlarges the
+    /// response, by no more than the memory that it takes already.
+    fn new(decoder: Option<Decoder>, batches: &[QueueBatch]) -> Self {
+        let largest = batches.iter().map(|it| it.batch.bytes().len()).max().unwrap_or(0);
+        let bytes_max = (RECEIVE_BYTES as usize + largest).min(RESPONSE_BYTES_MAX);
+        Self { decoder, locked: Vec::new(), bytes: 0, bytes_max }
+    }
+
     /// Takes the first locked records of a batch, until the response is full.
     async fn add(&mut self, call: &Call, batch: &QueueBatch) -> Result<(), ApiError> {
         let QueueBatch { ref topic, partition, lock_duration, .. } = *batch;
@@ -89,7 +97,7 @@ impl Taken {
     }
 
     fn is_full(&self) -> bool {
-        self.bytes >= RESPONSE_BYTES
+        self.bytes >= self.bytes_max
     }
 }
 
@@ -110,7 +118,7 @@ impl Call {
         };
         let decoder =
             decode.then(|| Decoder::new(Arc::clone(&self.shared.schemas), session.admin()));
-        let mut taken = Taken { decoder, locked: Vec::new(), bytes: 0 };
+        let mut taken = Taken::new(decoder, &batches);
         let (mut left, mut failed, mut error) = (Vec::new(), Vec::new(), None);
         for batch in &batches {
             let before = taken.locked.len();
