@@ -64,7 +64,7 @@ def delayed_raise(new: Path, old: Path) -> None:
             node.start(dormant, "--initial-feature-level=3")
         wait_until("the nodes", lambda: all(node.is_ready() for node in cluster.nodes))
         cluster.await_health()
-        cluster.cli("topic", "create", "orders", "--replication-factor=5").check_returncode()
+        cluster.cli("topic", "create", "orders", "untouched", "--replication-factor=5").check_returncode()
         active = json.loads(cluster.cli("cluster", "info", "-o", "json").stdout)["controller_id"]
         absent, upgraded, *_ = (node for node in cluster.nodes if node.number != active)
         absent.stop()
@@ -78,7 +78,7 @@ def delayed_raise(new: Path, old: Path) -> None:
         absent.start(dormant)
         wait_until("the raise", upgraded.is_ready)
         cluster.await_health()
-        settings = json.loads(cluster.cli("topic", "describe", "orders", "-o", "json").stdout)["settings"]
+        settings = json.loads(cluster.cli("topic", "describe", "orders", "-o", "json").stdout)["topics"][0]["settings"]
         assert KEPT_MS in json.dumps(settings), settings
         assert retention(cluster)["value"] != EDITED_MS
 
