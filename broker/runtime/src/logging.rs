@@ -69,7 +69,7 @@ pub fn start(
         LogFormat::Json => builder.json().flatten_event(true).finish().try_init()?,
     }
     let log = Log(Arc::clone(&queue));
-    let report = |dropped| tracing::error!(dropped, "the log's reader was too slow for some lines");
+    let report = |dropped| tracing::error!(dropped, "dropped log lines: standard error is blocked");
     // Not awaited: the thread writes until the process ends.
     Tasks::new(Shutdown::new()).spawn_thread("log", move || {
         loop {

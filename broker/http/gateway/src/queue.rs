@@ -15,7 +15,7 @@ use crate::{
     ApiError, Call,
     messages::{AcknowledgeRequest, DeletedJobs, Empty, ReceiveRequest, RecordResult},
     read::{Delivered, Unpacked, WAIT_MAX, detach},
-    sessions::{QueueKey, Session, lock},
+    sessions::{QueueKey, Session, cached},
 };
 
 /// Most records that one request receives or acknowledges.
@@ -193,15 +193,11 @@ async fn give_back(queue: &Queue, receipts: Vec<QueueReceipt>) {
 
 /// The workers of one queue share its requests that wait for records.
 fn queue_of(session: &Session, key: QueueKey) -> Queue {
-    let mut queues = lock(&session.queues);
-    if queues.len() >= QUEUES_KEPT && !queues.contains_key(&key) {
-        queues.clear();
-    }
     let open = |(group, topic, lock_ms): &QueueKey| {
         let mut config = QueueConfig::new(group, topic);
         (config.max_bytes, config.is_shared_member) = (RECEIVE_BYTES, true);
         config.lock_duration = (*lock_ms > 0).then(|| Duration::from_millis((*lock_ms).into()));
         session.client.queue(config)
     };
-    queues.entry(key).or_insert_with_key(open).clone()
+    cached(&session.queues, QUEUES_KEPT, key, open)
 }

@@ -4,6 +4,7 @@
 use std::{
     collections::HashMap,
     fmt,
+    hash::Hash,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -18,7 +19,7 @@ use tokio::{sync::OnceCell, time::Instant};
 /// A client is dropped when no request has used it for so long.
 const IDLE_MAX: Duration = Duration::from_mins(1);
 
-/// Each has a connection to its group's coordinator.
+/// Most groups for which a session keeps a connection to the coordinator.
 const GROUPS_KEPT: usize = 16;
 
 /// A topic, a part of its records, and the choice of a schema as the request wrote it.
@@ -45,11 +46,7 @@ impl Session {
 
     /// Like [`Self::admin`], but it keeps its connection to the group's coordinator for the next request.
     pub(crate) fn admin_of_group(&self, group: &str) -> Admin {
-        let mut groups = lock(&self.groups);
-        if groups.len() >= GROUPS_KEPT && !groups.contains_key(group) {
-            groups.clear();
-        }
-        groups.entry(group.to_owned()).or_insert_with(|| self.admin()).clone()
+        cached(&self.groups, GROUPS_KEPT, group.to_owned(), |_| self.admin())
     }
 }
 
@@ -147,6 +144,20 @@ impl fmt::Debug for Sessions {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Sessions").field("capacity", &self.capacity).finish_non_exhaustive()
     }
+}
+
+/// The value of `key`, which `create` makes if the cache lacks it. A full cache is emptied first.
+pub(crate) fn cached<K: Eq + Hash, V: Clone>(
+    cache: &Mutex<HashMap<K, V>>,
+    capacity: usize,
+    key: K,
+    create: impl FnOnce(&K) -> V,
+) -> V {
+    let mut cache = lock(cache);
+    if cache.len() >= capacity && !cache.contains_key(&key) {
+        cache.clear();
+    }
+    cache.entry(key).or_insert_with_key(create).clone()
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

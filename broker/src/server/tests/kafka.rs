@@ -375,9 +375,9 @@ async fn members_join_commit_and_leave_in_every_version() {
         let heard: HeartbeatResponse = client.call(ApiKey::Heartbeat, version, &beat).await;
         assert_eq!(heard.error_code, 0);
         // The oldest commits name no member.
-        let alone = JoinGroupResponse::default().with_generation_id(-1);
+        let non_member = JoinGroupResponse::default().with_generation_id(-1);
         match version {
-            0 => offsets(&mut client, version, id, &text("nobody"), &alone).await,
+            0 => offsets(&mut client, version, id, &text("empty-group"), &non_member).await,
             _ => offsets(&mut client, version, id, &group, &joined).await,
         }
 
