@@ -117,9 +117,12 @@ fn new_controllers_join_before_the_old_one_has_the_new_list() -> Result<()> {
     let first = configs[0].clone().start()?;
     let cli = Cli::new(&first);
     let _second = configs[1].clone().start()?;
-    let health = cli.run(&["cluster", "health"]);
-    let problem = "controller 3 is configured but has no vote";
-    ensure!(health.exits(6).text().contains(problem), "{}", health.text());
+    // Two voters have no leader while either is slow, and only a leader knows who votes.
+    eventually("the missing voter is reported", || {
+        let health = cli.run(&["cluster", "health"]);
+        health.exits(6);
+        Ok(health.text().contains("controller 3 is configured but has no vote"))
+    })?;
     let _third = configs[2].clone().start()?;
     cli.done(&["cluster", "health", "--wait", "40s"]);
     assert_eq!(cli.done(&["cluster", "quorum", "-o", "name"]).text(), "1\n2\n3\n");
