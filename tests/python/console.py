@@ -31,8 +31,14 @@ def launch(tool):
     return tool.chromium.launch(executable_path=browser_path(), args=QUIET)
 
 
-def visit(page, view, heading, name):
+def open_view(page, view):
+    """Returns once the previous view is gone: a change of the fragment alone loads no document that could be awaited."""
     page.goto(HTTP + view)
+    page.evaluate("new Promise((resolve) => setTimeout(() => requestAnimationFrame(resolve)))")
+
+
+def visit(page, view, heading, name):
+    open_view(page, view)
     page.get_by_role("heading", name=heading, level=1).wait_for()
     check_view(page, name)
 
@@ -60,7 +66,8 @@ def look_at_every_view(context, name):
 def search_and_open(page):
     page.goto(HTTP)
     page.get_by_role("link", name="Topics").click()
-    # The keyboard is enough from here on.
+    # The keyboard is enough from here on, once the view has loaded.
+    page.get_by_role("link", name="orders").wait_for()
     page.keyboard.press("/")
     page.keyboard.type("ORD")
     page.get_by_text("1 topic", exact=True).wait_for()
@@ -72,6 +79,8 @@ def search_and_open(page):
 
     page.keyboard.press("/")
     page.keyboard.type("needle")
+    page.get_by_text("--grep=needle").wait_for(state="attached")
+    rows.nth(1).wait_for(state="detached")
     page.get_by_text("There are no older records.").wait_for()
     assert rows.count() == 1, rows.all_inner_texts()
     rows.first.locator("summary").press("Enter")
@@ -88,7 +97,7 @@ MISLEADING = ["<script>document.title='gone'</script>", "=1+1", "\x1b[2J"]
 
 def text_stays_text(page):
     """Keys, values, headers and groups that a page or a spreadsheet could obey, and some with a million characters."""
-    page.goto(HTTP + "#/topics/misleading")
+    open_view(page, "#/topics/misleading")
     rows = page.locator(".row")
     rows.nth(3).wait_for()
     for at, text in enumerate([*MISLEADING[:2], r"\x1b[2J"]):
@@ -107,7 +116,7 @@ def text_stays_text(page):
     assert cells[0] == ["x" * 1_000_000] * 2, [len(cell) for cell in cells[0]]
     assert cells[1:] == [[MISLEADING[2]] * 2, ["'=1+1"] * 2, [MISLEADING[0]] * 2], cells[1:]
     for group in MISLEADING:
-        page.goto(HTTP + "#/groups")
+        open_view(page, "#/groups")
         page.get_by_role("link", name=group, exact=True).click()
         page.get_by_role("heading", level=1).filter(has_text=group).wait_for()
         page.get_by_text("lag 0 records").wait_for()
@@ -115,7 +124,7 @@ def text_stays_text(page):
 
 
 def binary_that_is_utf8_is_escaped(page):
-    page.goto(HTTP + "#/topics/payments")
+    open_view(page, "#/topics/payments")
     row = page.locator(".row")
     shown = r"\x00\x00\x00\x00\x07a\\b\u{85}\u{e000}é"
     assert row.locator(".value").text_content() == shown, row.inner_text()
@@ -127,7 +136,7 @@ def binary_that_is_utf8_is_escaped(page):
 
 
 def download_has_whole_values(page):
-    page.goto(HTTP + "#/topics/videos")
+    open_view(page, "#/topics/videos")
     page.locator(".row").nth(1).wait_for()
     with page.expect_download() as download:
         page.get_by_role("button", name="JSON").click()
@@ -142,7 +151,7 @@ def await_refresh(page):
 
 
 def typed_text_survives_a_refresh(page):
-    page.goto(HTTP + "#/topics/orders")
+    open_view(page, "#/topics/orders")
     page.get_by_role("button", name="produce…").click()
     dialog = page.get_by_role("dialog")
     fields = [dialog.locator(f"[name={name}]") for name in ("topic", "key", "value")]
@@ -156,7 +165,7 @@ def typed_text_survives_a_refresh(page):
 
 
 def write_and_follow(page):
-    page.goto(HTTP + "#/topics/orders")
+    open_view(page, "#/topics/orders")
     page.get_by_label("live").check()
     page.get_by_role("button", name="produce…").click()
     dialog = page.get_by_role("dialog")
@@ -173,7 +182,7 @@ def resend_keeps_order_and_unedited_fields(page):
         record = page.request.get(f"{HTTP}console/api/record?topic=resent&partition=0&offset={offset}").json()
         return record["key"], record["value"], record["headers"]
 
-    page.goto(HTTP + "#/topics/resent")
+    open_view(page, "#/topics/resent")
     for offset in range(3):
         page.get_by_label(f"Select 0/{offset}").check()
     page.get_by_role("button", name="Resend 3…").click()
@@ -183,9 +192,9 @@ def resend_keeps_order_and_unedited_fields(page):
     assert [stored(offset) for offset in range(3, 6)] == [stored(offset) for offset in range(3)]
     for offset in range(2):
         page.keyboard.press("Escape")
-        page.goto(HTTP + "#/topics")
+        open_view(page, "#/topics")
         page.get_by_role("link", name="resent").wait_for()
-        page.goto(f"{HTTP}#/topics/resent/0/{offset}")
+        open_view(page, f"#/topics/resent/0/{offset}")
         page.get_by_role("button", name="Resend").click()
         dialog.get_by_label("send unchanged").uncheck()
         dialog.get_by_role("button", name="Send").click()
@@ -205,7 +214,7 @@ def write_elsewhere(page, values, status=200, topic="resent", headers=()):
 
 
 def lists_have_no_gaps(page):
-    page.goto(HTTP + "#/topics/resent")
+    open_view(page, "#/topics/resent")
     page.locator(".row").nth(7).wait_for()
     write_elsewhere(page, ["unlisted"])
     with page.expect_download() as download:
@@ -224,7 +233,7 @@ def lists_have_no_gaps(page):
 
 def download_equals_a_list_that_skipped_records(page):
     write_elsewhere(page, ["first"], topic="burst")
-    page.goto(HTTP + "#/topics/burst")
+    open_view(page, "#/topics/burst")
     page.get_by_label("Select 0/0").wait_for()
     with page.expect_response(lambda response: "/records?" in response.url):
         page.get_by_label("live").check()
@@ -246,7 +255,7 @@ def download_equals_a_list_that_skipped_records(page):
 
 def resend_tells_null_headers_from_empty_ones(page):
     [written] = json.loads(write_elsewhere(page, ["headers"], topic="burst", headers=[["h", None], ["h", ""]]))["records"]
-    page.goto(f"{HTTP}#/topics/burst/0/{written['offset']}")
+    open_view(page, f"#/topics/burst/0/{written['offset']}")
     page.get_by_role("button", name="Resend").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("send unchanged").uncheck()
@@ -260,7 +269,7 @@ def resend_tells_null_headers_from_empty_ones(page):
 
 
 def set_back_and_undo(page):
-    page.goto(HTTP + "#/groups")
+    open_view(page, "#/groups")
     page.get_by_role("link", name="billing").click()
     page.get_by_text("lag 0 records").wait_for()
     page.get_by_role("button", name="reset offsets…").click()
@@ -279,7 +288,7 @@ def set_back_and_undo(page):
 
 
 def redrive_dead_letters(page):
-    page.goto(HTTP + "#/groups/mailer")
+    open_view(page, "#/groups/mailer")
     page.get_by_role("button", name="Redrive…").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_text("2 records will be delivered to this group again.").wait_for()
@@ -292,14 +301,14 @@ def redrive_dead_letters(page):
 
 def empty_lists_say_why(page):
     """This cluster has no schemas, and enforces no ACLs."""
-    page.goto(HTTP + "#/topics/orders/schemas")
+    open_view(page, "#/topics/orders/schemas")
     page.get_by_text("No subject is named orders-key").wait_for()
     page.get_by_role("main").get_by_role("link", name="Access").click()
     page.get_by_text("ACLs are not enforced").wait_for()
 
 
 def follow_a_group_from_its_topic(page):
-    page.goto(HTTP + "#/topics/orders/details")
+    open_view(page, "#/topics/orders/details")
     page.get_by_role("link", name="billing").click()
     # Measured every ten seconds, and asked for as often.
     page.get_by_role("img", name="Lag in the last hour").wait_for(timeout=3 * PATIENCE_MS)

@@ -1,7 +1,7 @@
 // The frame of the console: which view the address names, and the way to the others.
 
 import { render } from './preact.mjs';
-import { useEffect, useState } from './hooks.mjs';
+import { useEffect, useLayoutEffect, useState } from './hooks.mjs';
 import { route } from './address.js';
 import { Overview, verdict } from './overview.js';
 import { Problem, Status, html } from './parts.js';
@@ -35,7 +35,8 @@ function App({ first }) {
   const [at, setAt] = useState(route);
   const polled = useApi('cluster', 5000, first);
   const { data: cluster, isOutdated } = polled;
-  useEffect(() => {
+  // Before the page is painted, or an early click on a link would be lost.
+  useLayoutEffect(() => {
     const move = () => {
       setAt(route());
       scrollTo(0, 0);
