@@ -38,6 +38,12 @@ pub(super) fn read_subscription(metadata: &[u8], topics: &Topics) -> Option<Subs
     })
 }
 
+/// The topics of a subscription. `None` as for [`read_subscription`].
+pub(super) fn read_topics(metadata: &[u8]) -> Option<BTreeSet<String>> {
+    let read = decode_subscription(Bytes::copy_from_slice(metadata))?;
+    Some(read.topics.iter().map(ToString::to_string).collect())
+}
+
 /// What the leader of a classic group has assigned to a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Assigned {

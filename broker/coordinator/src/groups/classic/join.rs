@@ -11,7 +11,8 @@ use crate::{
     groups::{
         Outcome, Timer,
         checks::{check_group_name, check_instance, check_name, unknown_member},
-        request::{GroupResponse, JoinGroup, JoinedGroup, JoinedMember},
+        embedded::read_topics,
+        request::{CONSUMER, GroupResponse, JoinGroup, JoinedGroup, JoinedMember},
     },
     limits::{CLASSIC_MEMBER_BYTES_MAX, CLASSIC_PROTOCOLS_MAX},
 };
@@ -204,8 +205,8 @@ impl ClassicMembership<'_> {
         }
     }
 
-    /// A static member restarted under a new id. While its metadata stays the same, there is no new
-    /// generation.
+    /// A static member restarted under a new id. While its topics and the group's protocol stay the
+    /// same, there is no new generation.
     fn replace_static_member(
         &mut self,
         now: Now,
@@ -227,10 +228,16 @@ impl ClassicMembership<'_> {
         let protocol = classic.protocol.clone().unwrap_or_default();
         let mut replacement = active_member(join, None);
         replacement.assignment.clone_from(&before.assignment);
-        let has_same_metadata = before.metadata(&protocol) == replacement.metadata(&protocol);
+        // The metadata of consumers also has what they owned, which a new process lacks.
+        let is_consumer = classic.protocol_type.as_deref() == Some(CONSUMER);
+        let topics = |member: &ActiveMember| read_topics(member.metadata(&protocol)?);
+        let wants_the_same = match topics(&before).zip(topics(&replacement)) {
+            Some((before, after)) if is_consumer => before == after,
+            _ => before.metadata(&protocol) == replacement.metadata(&protocol),
+        };
         classic.members.insert(id.clone(), replacement);
         let keeps_protocol =
-            has_same_metadata && classic.select_protocol().as_deref() == Some(&protocol);
+            wants_the_same && classic.select_protocol().as_deref() == Some(&protocol);
         let is_stable = classic.phase == Phase::Stable;
         self.context.renew_classic_session(now, &name, &id);
         if is_stable && keeps_protocol {
