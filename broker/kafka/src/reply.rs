@@ -142,6 +142,10 @@ fn in_version(api: ApiKey, version: i16, code: ErrorCode) -> ResponseError {
         (ApiKey::Fetch, Kafka::KafkaStorageError) => (6, Kafka::NotLeaderOrFollower),
         (ApiKey::InitProducerId, Kafka::ProducerFenced) => (4, Kafka::InvalidProducerEpoch),
         (_, Kafka::ProducerFenced) => (2, Kafka::InvalidProducerEpoch),
+        // A retry would be refused again.
+        (_, Kafka::TransactionAbortable) if code == ErrorCode::InvalidTransactionState => {
+            (4, Kafka::InvalidTxnState)
+        }
         // The transaction could not be verified, and nothing was written. Older clients retry these.
         (ApiKey::Produce, Kafka::TransactionAbortable) => (11, Kafka::NotEnoughReplicas),
         (ApiKey::TxnOffsetCommit, Kafka::TransactionAbortable) => {
@@ -190,6 +194,10 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
             ApiKey::Produce | ApiKey::TxnOffsetCommit,
             ErrorCode::TransactionAborted | ErrorCode::ProducerFenced,
         ) => ResponseError::InvalidProducerEpoch,
+        // `INVALID_TXN_STATE` is fatal to Java's producer here, which could then not abort.
+        (ApiKey::TxnOffsetCommit, ErrorCode::InvalidTransactionState) => {
+            ResponseError::TransactionAbortable
+        }
         (ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn, ErrorCode::TransactionAborted) => {
             ResponseError::ProducerFenced
         }
@@ -320,6 +328,7 @@ mod tests {
             (ApiKey::EndTxn, ErrorCode::TransactionAborted, 5, [47, 120]),
             (ApiKey::Produce, ErrorCode::TransactionUnverified, 11, [19, 120]),
             (ApiKey::TxnOffsetCommit, ErrorCode::TransactionUnverified, 4, [15, 120]),
+            (ApiKey::TxnOffsetCommit, ErrorCode::InvalidTransactionState, 4, [48, 120]),
             (ApiKey::TxnOffsetCommit, ErrorCode::CoordinatorLoading, 2, [15, 14]),
             (ApiKey::TxnOffsetCommit, ErrorCode::StaleMemberEpoch, 6, [22, 113]),
             (ApiKey::TxnOffsetCommit, ErrorCode::FencedMemberEpoch, 6, [22, 113]),

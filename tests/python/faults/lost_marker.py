@@ -255,7 +255,8 @@ def aborted_offsets_stay_aborted(cluster: Cluster) -> None:
     lose_last_batches(cluster, "__groups", 1)
     try:
         send(writer, 1, 5)
-    except KafkaException:
+    except KafkaException as error:
+        assert not error.args[0].retriable(), error
         writer = producer(cluster)
         send(writer, 1, 5)
     writer.commit_transaction(PATIENCE_S)
