@@ -2,8 +2,8 @@
 //!
 //! An open file costs a descriptor and a mapping, and the system limits both. All logs open their
 //! files through one [`SegmentFiles`]. When more files are open than its limit allows, the least
-//! recently used ones are closed, but never a file with unflushed data: the kernel reports a failed
-//! write-back only to descriptors that were open when the data was written.
+//! recently used ones are closed, but never a file with unflushed data. The kernel keeps the error of a
+//! failed write-back with the inode, which it may evict once no descriptor is open.
 //!
 //! Files with unflushed data may therefore exceed the limit, and so may files that a response is
 //! still being sent from.

@@ -4,7 +4,11 @@
 //! The copies need not agree on the metadata. The controller with the lowest id keeps its own and
 //! becomes the only voter, as in a forced recovery. The others join it like new controllers.
 
-use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_controller::{QuorumError, RaftQuorum, RecoveryPlan, Survival};
@@ -129,6 +133,10 @@ fn separate(
     let (disk, metadata) = (dir.disk(), dir.metadata_dir());
     let me = VoterId { node: original.node_id, directory: DirectoryId(original.directory_id) };
     let aside = metadata.with_file_name(format!("metadata-of-{}", original.cluster_id));
+    let moving = aside.with_added_extension("moving");
+    if disk.exists(&moving)? {
+        move_dir(disk, &metadata, &moving, &aside)?;
+    }
     let is_moved = disk.exists(&aside)?;
     let first = config.controllers.keys().next().copied().unwrap_or(me.node);
     let plan = if first == me.node {
@@ -144,8 +152,8 @@ fn separate(
     };
     disk.write_file(&unfinished(dir), arguments.as_bytes())?;
     if !is_moved && disk.exists(&metadata)? {
-        disk.rename(&metadata, &aside)?;
-        disk.sync_dir(&config.data_dir)?;
+        disk.create_dir(&moving)?;
+        move_dir(disk, &metadata, &moving, &aside)?;
     }
     if config.roles.is_controller() {
         RaftQuorum::bootstrap(disk.clone(), &metadata, me, &[])?;
@@ -156,6 +164,35 @@ fn separate(
     let identity = DataDirIdentity { cluster_id, ..original.clone() };
     dir.replace_identity(&identity)?;
     Ok(report(&identity, first, plan.as_ref()))
+}
+
+/// Moves a directory file by file, by way of the directory `moving`, because overlayfs renames no directory of
+/// a lower layer. Calling it again completes an interrupted move.
+fn move_dir(disk: &Disk, from: &Path, moving: &Path, to: &Path) -> anyhow::Result<()> {
+    let parent = to.parent().expect("it is in the data directory");
+    disk.sync_dir(parent)?;
+    if disk.exists(from)? {
+        move_files(disk, from, moving)?;
+    }
+    disk.rename(moving, to)?;
+    Ok(disk.sync_dir(parent)?)
+}
+
+fn move_files(disk: &Disk, from: &Path, to: &Path) -> anyhow::Result<()> {
+    for entry in disk.list(from)? {
+        let (source, target) = (from.join(&entry.name), to.join(&entry.name));
+        if entry.is_dir {
+            if !disk.exists(&target)? {
+                disk.create_dir(&target)?;
+                disk.sync_dir(to)?;
+            }
+            move_files(disk, &source, &target)?;
+        } else {
+            disk.rename(&source, &target)?;
+        }
+    }
+    disk.sync_dir(to)?;
+    Ok(disk.remove_dir(from)?)
 }
 
 /// The host and port of each controller of the new cluster.

@@ -247,8 +247,9 @@ impl<D: Disk> Log<D> {
     }
 
     /// Batches are cached only after unsynced bytes of a segment that has room for them, and not
-    /// during a sync. The file then stays open, and the page in which the write will begin stays in
-    /// memory. A write into an evicted page fails if the disk cannot read that page.
+    /// during a sync. The file then stays open, and the page in which the write will begin is in
+    /// memory, unless the kernel has written it back and evicted it since. A write into an evicted page
+    /// fails if the disk cannot read that page.
     fn may_cache(&self, bytes: u64, next_offset: Offset) -> bool {
         let (Some(dirty), Some(tail)) = (self.dirty.last(), &self.tail) else { return false };
         let has_unsynced_bytes =

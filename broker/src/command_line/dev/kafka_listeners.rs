@@ -67,6 +67,8 @@ pub(super) fn is_secured(name: &str, value: &str) -> bool {
             })
         }),
         "security.inter.broker.protocol" => value != PLAINTEXT,
+        // Kafka's default, which has no effect without a SASL listener.
+        "sasl.enabled.mechanisms" if value == "GSSAPI" => false,
         _ => {
             let enabling = ["sasl.enabled.mechanisms", "sasl.jaas.config", "ssl.keystore.location"];
             !value.is_empty() && enabling.iter().any(|suffix| name.ends_with(suffix))

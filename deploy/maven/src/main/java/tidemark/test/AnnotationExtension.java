@@ -2,17 +2,21 @@ package tidemark.test;
 
 import static org.junit.platform.commons.support.AnnotationSupport.findAnnotation;
 import static org.junit.platform.commons.support.AnnotationSupport.findRepeatableAnnotations;
+import static org.junit.platform.commons.support.ReflectionSupport.tryToLoadClass;
 
+import java.lang.reflect.AnnotatedElement;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.ExtensionContext;
+import org.springframework.core.annotation.AnnotatedElementUtils;
 
 /** Serves {@link EmbeddedTidemark} in tests without a Spring context. The annotation nearest to a test counts. */
 final class AnnotationExtension extends ClusterExtension {
     private static final String SPRING_EXTENSION = "org.springframework.test.context.junit.jupiter.SpringExtension";
+    private static final String SPRING_ANNOTATIONS = "org.springframework.core.annotation.AnnotatedElementUtils";
 
     @Override
     Optional<TidemarkCluster> clusterOf(ExtensionContext context) {
@@ -34,7 +38,19 @@ final class AnnotationExtension extends ClusterExtension {
     }
 
     private static Optional<EmbeddedTidemark> annotationOf(ExtensionContext context) {
-        return findAnnotation(context.getElement(), EmbeddedTidemark.class);
+        Optional<EmbeddedTidemark> found = findAnnotation(context.getElement(), EmbeddedTidemark.class);
+        if (found.isEmpty() || tryToLoadClass(SPRING_ANNOTATIONS).toOptional().isEmpty()) {
+            return found;
+        }
+        return context.getElement().map(Spring::merged).or(() -> found);
+    }
+
+    /** Loaded only if the tests have Spring. */
+    private static final class Spring {
+        /** Applies the {@code @AliasFor} attributes of composed annotations. */
+        static EmbeddedTidemark merged(AnnotatedElement element) {
+            return AnnotatedElementUtils.findMergedAnnotation(element, EmbeddedTidemark.class);
+        }
     }
 
     private static boolean isSpringTest(ExtensionContext context) {
