@@ -30,6 +30,7 @@ use tidemark_runtime::{
 };
 use tidemark_tls::{
     AuthorityError, CERTIFICATE_VALID, ClientAuthority, KEY_TYPES, MEMBER_PROTOCOL, Member,
+    clients::Strictness,
     directory::{
         CLIENT_AUTHORITY_FILE, DirectoryError, Files, TOKEN_ISSUER_FILE, create_authority,
     },
@@ -60,6 +61,7 @@ const NAMES_KEPT_MAX: usize = 64;
 pub struct Tls {
     dir: PathBuf,
     node: NodeId,
+    strictness: Strictness,
     /// Names by which clients may reach this node without telling the name.
     hosts: Vec<String>,
     clock: Clock,
@@ -105,6 +107,11 @@ impl Tls {
         hosts.extend(rustix::system::uname().nodename().to_str().ok().map(str::to_owned));
         hosts.extend_from_slice(&config.tls_names);
         let data_dir = config.data_dir.clone();
+        let strictness = if config.legacy_client_certificates {
+            Strictness::Legacy
+        } else {
+            Strictness::Current
+        };
         let open = move || {
             let files = match Files::read_certificates(&dir) {
                 Err(DirectoryError::Missing { .. }) if is_alone => {
@@ -114,11 +121,20 @@ impl Tls {
                 }
                 read => read?,
             };
-            let keys = Mutex::new(Arc::new(Keys::make(&dir, files, node, &clock)?));
+            let keys = Mutex::new(Arc::new(Keys::make(&dir, files, node, strictness, &clock)?));
             let issuers = load_issuers(&dir, IssuerConfig::read_all(&dir)?, &Issuers::default())?;
             let issuers = watch::Sender::new(issuers);
             let enforcement = Enforcement::read(&data_dir);
-            Ok(Some(Arc::new(Self { dir, node, hosts, clock, keys, issuers, enforcement })))
+            Ok(Some(Arc::new(Self {
+                dir,
+                node,
+                strictness,
+                hosts,
+                clock,
+                keys,
+                issuers,
+                enforcement,
+            })))
         };
         spawn_blocking(open).await.expect("reading a few files does not panic")
     }
@@ -214,7 +230,9 @@ impl Tls {
     /// Files that cannot be used change nothing. Those that are in use serve for the renewal then.
     fn reload_certificates(&self) -> Result<(), DirectoryError> {
         let known = self.keys();
-        let make = |files| Keys::make(&self.dir, files, self.node, &self.clock).map(Arc::new);
+        let make = |files| {
+            Keys::make(&self.dir, files, self.node, self.strictness, &self.clock).map(Arc::new)
+        };
         let replaced = Files::read_certificates(&self.dir)
             .and_then(|files| (files != known.files).then(|| make(files)).transpose());
         if let Ok(Some(keys)) = replaced {
@@ -324,7 +342,13 @@ impl fmt::Debug for Tls {
 }
 
 impl Keys {
-    fn make(dir: &Path, files: Files, node: NodeId, clock: &Clock) -> Result<Self, DirectoryError> {
+    fn make(
+        dir: &Path,
+        files: Files,
+        node: NodeId,
+        strictness: Strictness,
+        clock: &Clock,
+    ) -> Result<Self, DirectoryError> {
         let authority = files.authority(dir)?;
         let unusable = |source: AuthorityError| DirectoryError::Authority {
             path: dir.join(tidemark_tls::directory::AUTHORITY_FILE),
@@ -333,7 +357,7 @@ impl Keys {
         let (made_at_ms, now) = (clock.wall_ms(), wall(clock));
         let dialing = authority.member_client(Member::Node(node), now).map_err(unusable)?;
         let members = authority.member_server(node, now).map_err(unusable)?;
-        let clients = files.clients(dir)?;
+        let clients = files.clients(dir, strictness)?;
         // Not an error: the other CAs in the file work, and so do clients that authenticate otherwise.
         for subject in x509::unsupported_keys(files.clients.as_deref().unwrap_or_default()) {
             tracing::warn!(

@@ -32,22 +32,12 @@ pub enum TrustError {
 
 /// Whose certificates clients may log in with, which are no members.
 #[derive(Clone, Debug)]
-pub struct ClientAuthority(Arc<dyn ClientCertVerifier>);
+pub struct ClientAuthority(pub(crate) Arc<dyn ClientCertVerifier>);
 
 impl Default for ClientAuthority {
     /// No client is asked for a certificate.
     fn default() -> Self {
         Self(WebPkiClientVerifier::no_client_auth())
-    }
-}
-
-impl ClientAuthority {
-    /// Reads the certificates of authorities, in PEM format. Clients without a certificate are let in all the same.
-    pub fn parse(trusted: &[u8]) -> Result<Self, TrustError> {
-        let roots = Arc::new(roots(trusted)?);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
-        let verifier = verifier.allow_unauthenticated().build();
-        verifier.map(Self).map_err(|error| TrustError::Unusable(error.to_string()))
     }
 }
 

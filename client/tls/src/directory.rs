@@ -124,10 +124,16 @@ impl Files {
     }
 
     /// Whose certificates clients may log in with.
-    pub fn clients(&self, dir: &Path) -> Result<ClientAuthority, DirectoryError> {
+    #[cfg(feature = "x509")]
+    pub fn clients(
+        &self,
+        dir: &Path,
+        strictness: crate::clients::Strictness,
+    ) -> Result<ClientAuthority, DirectoryError> {
         let Some(clients) = &self.clients else { return Ok(ClientAuthority::default()) };
         let path = dir.join(CLIENT_AUTHORITY_FILE);
-        ClientAuthority::parse(clients).map_err(|source| DirectoryError::Own { path, source })
+        ClientAuthority::parse(clients, strictness)
+            .map_err(|source| DirectoryError::Own { path, source })
     }
 
     /// Reads the authority, which they have.

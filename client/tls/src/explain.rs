@@ -40,7 +40,7 @@ fn certificate(problem: &CertificateError) -> String {
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "the peer's certificate was issued by an untrusted CA; use the same `cluster.pem`, \
-             or the certificate in it, on both sides"
+             or the certificate in it, on both sides, or list a client's CA in `client-ca.crt`"
                 .to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -68,12 +68,12 @@ fn certificate(problem: &CertificateError) -> String {
         CertificateError::Other(OtherError(source)) => match source.downcast_ref() {
             Some(webpki::Error::UnsupportedCertVersion) => {
                 "the peer's certificate is X.509 version 1; reissue it with an extension, for \
-                 example with `openssl x509 -extfile`"
+                 example with `openssl x509 -extfile`, or for a client set `legacy_client_certificates`"
                     .to_owned()
             }
             Some(webpki::Error::CaUsedAsEndEntity) => {
                 "the peer presented a CA certificate; use the CA to issue one with \
-                 `basicConstraints = CA:FALSE`"
+                 `basicConstraints = CA:FALSE`, or for a client set `legacy_client_certificates`"
                     .to_owned()
             }
             _ => format!("the peer's certificate was rejected: {source}"),

@@ -5,10 +5,16 @@
 //! exist only in memory. Time is passed as an argument; only the check of a certificate's validity
 //! period reads the system clock.
 
+#[cfg(feature = "x509")]
+pub mod asn1;
 mod authority;
+#[cfg(feature = "x509")]
+pub mod clients;
 mod configs;
 pub mod directory;
 mod explain;
+#[cfg(feature = "x509")]
+pub mod legacy;
 mod member;
 mod pem_text;
 mod trust;

@@ -5,14 +5,14 @@ use webpki::EndEntityCert;
 use x509_cert::{
     Certificate,
     der::{
-        self, Decode, Encode, Tag,
+        self, Decode, Encode,
         asn1::{AnyRef, UintRef},
     },
     name::Name,
     spki::SubjectPublicKeyInfoOwned,
 };
 
-use crate::{TrustError, configs::certificates, provider};
+use crate::{TrustError, asn1::Parts, configs::certificates, provider};
 
 /// Sizes of the RSA moduli with which signatures can be verified.
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 2048 / 8..=8192 / 8;
@@ -22,17 +22,13 @@ const RSA_BYTES: std::ops::RangeInclusive<usize> = 2048 / 8..=8192 / 8;
 /// If the subject is empty, as SPIFFE allows, it is the first URI among the alternative names, or else the first DNS name
 /// after `DNS:`. Each of these forms has a `=` or a `:`, so none is the name of a user with a password.
 pub fn principal(certificate: &CertificateDer<'_>) -> Result<String, TrustError> {
-    let certificate = EndEntityCert::try_from(certificate).map_err(|error| match error {
-        webpki::Error::UnsupportedCertVersion => {
-            unusable("it is an X.509 version 1 certificate; sign it with `openssl x509 -extfile`")
-        }
-        error => unusable(error),
-    })?;
-    let subject = AnyRef::new(Tag::Sequence, certificate.subject()).and_then(AnyRef::decode_as);
-    let subject: Name = subject.map_err(|error| unusable(format!("invalid subject: {error}")))?;
+    let parts = Parts::of(certificate).ok_or_else(|| unusable("it is malformed"))?;
+    let subject = Name::from_der(parts.subject)
+        .map_err(|error| unusable(format!("invalid subject: {error}")))?;
     if subject.iter().next().is_some() {
         return Ok(subject.to_string());
     }
+    let certificate = EndEntityCert::try_from(certificate).map_err(unusable)?;
     let uri = certificate.valid_uri_names().find(|uri| is_uri(uri)).map(str::to_owned);
     let dns = || Some(format!("DNS:{}", certificate.valid_dns_names().next()?.to_lowercase()));
     uri.or_else(dns).ok_or_else(|| unusable("it has no subject, and no URI or DNS name"))

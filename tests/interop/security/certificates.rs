@@ -4,7 +4,10 @@ mod key_types;
 mod names;
 mod own;
 
-use std::{fs, process::Command};
+use std::{
+    fs,
+    process::{Command, Stdio},
+};
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
@@ -105,4 +108,69 @@ fn kafkas_clients_log_in_with_a_certificate() -> Result<()> {
     script.arg(broker.address());
     script.args(["secure/cluster.pem", "shop.crt", "shop.key"].map(|file| company.path(file)));
     check_script(&script.output()?).with_context(|| broker.log())
+}
+
+#[test]
+fn the_certificates_that_kafka_accepts_work_by_default_or_by_one_setting() -> Result<()> {
+    let company = Company::new()?;
+    let as_client = |name: &str| {
+        let copy = |kind| {
+            fs::copy(
+                company.path(&format!("{name}.{kind}")),
+                company.path(&format!("client.{kind}")),
+            )
+        };
+        copy("crt").and(copy("key"))
+    };
+    company.issue("any-usage", "/CN=shop", "extendedKeyUsage = anyExtendedKeyUsage")?;
+    company.issue("policy", "/CN=shop", "certificatePolicies = critical,1.2.3.4")?;
+    company.issue("server", "/CN=shop", "extendedKeyUsage = serverAuth")?;
+    let sign = |name: &str, ca: &str, flags: &str| {
+        company.openssl(&format!("req {P256} -keyout {name}.key -out request -subj /CN=shop"))?;
+        company.openssl(&format!("x509 -req -in request -CA {ca}.crt -CAkey {ca}.key -CAcreateserial -out {name}.crt{flags}"))
+    };
+    for name in ["self-signed", "unknown"] {
+        company.openssl(&format!(
+            "req -x509 {P256} -keyout {name}.key -out {name}.crt -subj /CN={}",
+            name.replace("self-signed", "shop")
+        ))?;
+    }
+    fs::write(company.path("extensions"), "basicConstraints = CA:FALSE")?;
+    sign("listed", "unknown", " -extfile extensions")?;
+    sign("issued-by-a-client", "listed", " -extfile extensions")?;
+    fs::write(company.path("extensions"), "basicConstraints = CA:TRUE")?;
+    sign("marked-as-ca", "ca", " -extfile extensions")?;
+    sign("version-1", "ca", "")?;
+    let listed =
+        ["ca", "self-signed", "listed"].map(|name| fs::read(company.path(&format!("{name}.crt"))));
+    fs::write(
+        company.path("secure/client-ca.crt"),
+        listed.into_iter().collect::<Result<Vec<_>, _>>()?.concat(),
+    )?;
+
+    let (broker, admin) = company.start(&[])?;
+    admin.done(&["user", "grant", "CN=shop", "--produce", "orders"]);
+    let connects = |broker: &Broker, name: &str| -> Result<bool> {
+        let mut client = Command::new("openssl");
+        client.current_dir(&company.0).args(["s_client", "-tls1_2", "-connect", &broker.address()]);
+        client.args(["-cert", &format!("{name}.crt"), "-key", &format!("{name}.key")]);
+        Ok(client.stdin(Stdio::null()).output()?.status.success())
+    };
+    for name in ["any-usage", "policy", "self-signed", "listed"] {
+        as_client(name)?;
+        ensure!(company.produces(&broker)?, "{name}");
+    }
+    for name in ["server", "issued-by-a-client", "marked-as-ca", "version-1"] {
+        ensure!(!connects(&broker, name)?, "{name} is accepted");
+    }
+    broker.stop()?;
+    let broker = company.config()?.flag("legacy-client-certificates", "true").start()?;
+    for name in ["marked-as-ca", "version-1"] {
+        as_client(name)?;
+        ensure!(connects(&broker, name)? && company.produces(&broker)?, "{name}");
+    }
+    for name in ["server", "issued-by-a-client", "unknown"] {
+        ensure!(!connects(&broker, name)?, "{name} is accepted");
+    }
+    Ok(())
 }

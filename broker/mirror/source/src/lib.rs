@@ -4,7 +4,6 @@
 //!
 //! This crate reads files and opens no socket. No message repeats a line of a file, or a secret.
 
-mod asn1;
 mod endpoint;
 mod files;
 mod hosts;

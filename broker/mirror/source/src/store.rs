@@ -8,7 +8,7 @@ mod pkcs12;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 pub(crate) use self::{cipher::Budget, pem::from_hex};
-use crate::asn1::{Parts, SEQUENCE, Value};
+use tidemark_tls::asn1::{Parts, SEQUENCE, Value};
 
 const CERTIFICATES_MAX: usize = 2048;
 const KEYS_MAX: usize = 16;

@@ -1,7 +1,7 @@
 //! The TLS settings for a source's brokers, or for one of its HTTP services.
 
+mod common_name;
 mod identity;
-mod legacy;
 mod verifier;
 
 use std::sync::Arc;

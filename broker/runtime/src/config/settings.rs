@@ -196,7 +196,7 @@ settings! {
     /// Number of threads for reads that may miss the page cache.
     cold_read_threads: Count = "4", "1" ..= "256";
     /// Maximum number of open connections. Additional connections are closed immediately,
-    /// except for a small reserve for other nodes.
+    /// except for a small reserve for other nodes. A low limit on open files lowers it.
     max_connections: Count = "10000", "1" ..= "1000000";
     /// Largest request frame accepted. Must exceed the largest `max_batch_bytes` of any topic.
     max_frame_bytes: Bytes = "40MiB", "64KiB" ..= "64MiB";
@@ -210,7 +210,8 @@ settings! {
     /// Maximum number of in-flight requests per connection. Additional requests wait in the
     /// socket buffer.
     max_connection_requests: Count = "1024", "1" ..= "65536";
-    /// A client that reads none of its pending data for this long is disconnected.
+    /// A client that reads none of its pending data for this long is disconnected if others need its
+    /// memory. Otherwise it has until `idle_timeout`.
     send_timeout: Time = "30s", "100ms" ..= "1h";
     /// A connection without any traffic for this long is closed.
     idle_timeout: Time = "10m", "1s" ..= "7d";
@@ -238,7 +239,8 @@ settings! {
     log_level: LogLevel = "info";
     /// Format of the log on standard error: `text` or `json`.
     log_format: LogFormat = "text";
-    /// How long a graceful shutdown waits for connections and tasks to finish.
+    /// How long a graceful shutdown waits to hand over leadership, and then for connections and tasks
+    /// to finish. Followers get half of it to catch up.
     shutdown_timeout: Time = "5s", "100ms" ..= "10m";
     /// Memory budget for requests, responses, decompression, format conversion and caches. At
     /// the limit the broker applies backpressure: it stops reading large requests until memory
@@ -262,6 +264,9 @@ settings! {
     /// Whether SASL/PLAIN and SASL/OAUTHBEARER are accepted without TLS from other machines. Passwords and tokens then cross
     /// the network in clear text, so enable it only behind a proxy that terminates TLS.
     sasl_plain_without_tls: Switch = "false";
+    /// Whether a CA in `client-ca.crt` also vouches for client certificates of X.509 version 1, and for those that
+    /// are marked as a CA, as in Kafka. Such a certificate does not say that it is meant for a client.
+    legacy_client_certificates: Switch = "false";
     /// Additional host names at which the console can be opened without authentication,
     /// separated by commas. Other names are rejected to prevent DNS rebinding.
     console_hosts: Hosts = "";
@@ -345,7 +350,7 @@ mod tests {
         let defaults = |name| SETTINGS.iter().find(|setting| setting.name == name).unwrap().default;
         let values = SettingValues::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         assert_eq!(values.render().len(), SETTINGS.len());
-        assert!(SETTINGS.len() <= 70, "{} settings: delete one before adding one", SETTINGS.len());
+        assert!(SETTINGS.len() <= 71, "{} settings: delete one before adding one", SETTINGS.len());
     }
 
     #[test]

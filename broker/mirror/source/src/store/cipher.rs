@@ -13,7 +13,7 @@ use ring::{
 };
 
 use super::{StoreError, utf16, whole};
-use crate::asn1::{SEQUENCE, Value};
+use tidemark_tls::asn1::{SEQUENCE, Value};
 
 /// `keytool` uses 10,000 or 50,000 iterations for each key, and OWASP recommends 600,000.
 const ITERATIONS_MAX: u32 = 4_000_000;

@@ -8,7 +8,7 @@ use super::{
     cipher::{self, unknown},
     whole,
 };
-use crate::asn1::Value;
+use tidemark_tls::asn1::Value;
 
 const DATA: &str = "1.2.840.113549.1.7.1";
 const ENCRYPTED_DATA: &str = "1.2.840.113549.1.7.6";

@@ -10,11 +10,13 @@ use rustls::{
 };
 use tidemark_tls::KEY_TYPES;
 
-use super::{Settings, legacy::is_version_1};
-use crate::{
+use tidemark_tls::{
     asn1::{BIT_STRING, INTEGER, OCTET_STRING, Parts, SEQUENCE, TAGGED, Value, encode},
-    store::{Budget, Store, StoreError},
+    legacy::is_version_1,
 };
+
+use super::Settings;
+use crate::store::{Budget, Store, StoreError};
 
 const CHAIN_MAX: usize = 10;
 

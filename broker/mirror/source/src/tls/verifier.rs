@@ -13,13 +13,14 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
+use tidemark_tls::legacy::{self, Chain, Usage};
 
-use super::{Names, Settings, legacy};
-use crate::{asn1::Parts, files::lock};
+use super::{Names, Settings, common_name};
+use crate::files::lock;
 
 /// Hosts whose weaknesses are remembered.
 const HOSTS_MAX: usize = 1024;
@@ -81,13 +82,6 @@ pub(super) fn refusal(error: &io::Error) -> Option<String> {
         }
         _ => None,
     }
-}
-
-/// The certificates that a server presents.
-#[derive(Clone, Copy)]
-pub(super) struct Chain<'a> {
-    pub(super) certificate: &'a CertificateDer<'a>,
-    pub(super) intermediates: &'a [CertificateDer<'a>],
 }
 
 impl Verifier {
@@ -194,7 +188,7 @@ impl Verifier {
     }
 
     fn has_legacy_path(&self, chain: Chain<'_>, now: UnixTime) -> bool {
-        legacy::has_path(chain, &self.trusted, &self.algorithms, now)
+        legacy::has_path(chain, Usage::SERVER_AUTH, &self.trusted, &self.algorithms, now)
     }
 
     fn check_name(
@@ -207,10 +201,10 @@ impl Verifier {
         let Err(error) = parsed.and_then(|it| verify_server_name(&it, host)) else {
             return Ok(None);
         };
-        let (common_name, text) = (legacy::common_name(chain.certificate), host.to_str());
+        let (common_name, text) = (common_name::common_name(chain.certificate), host.to_str());
         // `webpki` does not apply a CA's name constraints to the CN. The legacy path has none.
         if matches!(host, ServerName::DnsName(_))
-            && common_name.as_ref().is_some_and(|name| legacy::name_matches(name, &text))
+            && common_name.as_ref().is_some_and(|name| common_name::name_matches(name, &text))
             && self.has_legacy_path(chain, now)
         {
             return Ok(Some(Weakness::NameInCn));
@@ -270,14 +264,8 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let signer = Parts::of(certificate).ok_or(CertificateError::BadEncoding)?;
-        let named = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let algorithms = named.flat_map(|(_, algorithms)| *algorithms);
-        if legacy::has_signed(&signer, algorithms, message, signed.signature()) {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(bad_signature())
-        }
+        legacy::verify_tls12_signature(message, certificate, signed, &self.algorithms)
+            .map_err(|_| bad_signature())
     }
 
     fn verify_tls13_signature(
@@ -286,8 +274,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = Parts::of(certificate).ok_or(CertificateError::BadEncoding)?.key.whole;
-        verify_tls13_signature_with_raw_key(message, &key.into(), signed, &self.algorithms)
+        legacy::verify_tls13_signature(message, certificate, signed, &self.algorithms)
             .map_err(|_| bad_signature())
     }
 

@@ -1,31 +1,30 @@
-//! Validates the server certificates that Java accepts and `webpki` does not: those of X.509 version 1,
-//! those that are marked as a CA, and those that have their host name only in the CN.
+//! Validates certificates that Java accepts and `webpki` does not, such as those of X.509 version 1 and
+//! those that are marked as a CA. It serves the clients of a broker and the sources of mirrors.
 //!
 //! This refuses what it does not evaluate: name constraints, and unknown critical extensions.
 
 use rustls::{
-    crypto::WebPkiSupportedAlgorithms,
+    CertificateError, DigitallySignedStruct, Error,
+    client::danger::HandshakeSignatureValid,
+    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
     pki_types::{
         CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
     },
 };
-use tidemark_protocol::wildcard;
 use webpki::RawPublicKeyEntity;
 use x509_cert::{
     Certificate, TbsCertificate, Version,
     der::{Decode as _, asn1::ObjectIdentifier, oid::AssociatedOid as _},
     ext::pkix::{
         BasicConstraints, CertificatePolicies, ExtendedKeyUsage, KeyUsage, NameConstraints,
-        SubjectAltName, name::GeneralName,
+        SubjectAltName,
     },
 };
-
-use super::verifier::Chain;
 
 use crate::asn1::Parts;
 
 const INTERMEDIATES_MAX: u8 = 6;
-const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
+const ANY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
 const UNDERSTOOD: [ObjectIdentifier; 5] = [
     BasicConstraints::OID,
     CertificatePolicies::OID,
@@ -34,15 +33,36 @@ const UNDERSTOOD: [ObjectIdentifier; 5] = [
     SubjectAltName::OID,
 ];
 
-fn fields(certificate: &[u8]) -> Option<TbsCertificate> {
+/// An extended key usage.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage(ObjectIdentifier);
+
+impl Usage {
+    pub const SERVER_AUTH: Self = Self(ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1"));
+    pub const CLIENT_AUTH: Self = Self(ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2"));
+}
+
+/// The certificates that a peer presents.
+#[derive(Clone, Copy, Debug)]
+pub struct Chain<'a> {
+    pub certificate: &'a CertificateDer<'a>,
+    pub intermediates: &'a [CertificateDer<'a>],
+}
+
+pub fn fields(certificate: &[u8]) -> Option<TbsCertificate> {
     Some(Certificate::from_der(certificate).ok()?.tbs_certificate().clone())
 }
 
-pub(super) fn is_version_1(certificate: &[u8]) -> bool {
+pub fn is_version_1(certificate: &[u8]) -> bool {
     fields(certificate).is_some_and(|it| it.version() != Version::V3)
 }
 
-pub(super) fn is_current(certificate: &[u8], now: UnixTime) -> bool {
+/// What its basic constraints say, if it has any.
+pub fn is_marked_as_ca(certificate: &[u8]) -> Option<bool> {
+    Some(fields(certificate)?.get_extension::<BasicConstraints>().ok()??.1.ca)
+}
+
+pub fn is_current(certificate: &[u8], now: UnixTime) -> bool {
     fields(certificate).is_some_and(|it| {
         let [from, until] = [it.validity().not_before, it.validity().not_after];
         (from.to_unix_duration().as_secs()..=until.to_unix_duration().as_secs())
@@ -51,8 +71,9 @@ pub(super) fn is_current(certificate: &[u8], now: UnixTime) -> bool {
 }
 
 /// Whether the certificate is trusted itself, or was issued by one that is.
-pub(super) fn has_path(
+pub fn has_path(
     Chain { certificate, intermediates }: Chain<'_>,
+    usage: Usage,
     trusted: &[CertificateDer<'_>],
     algorithms: &WebPkiSupportedAlgorithms,
     now: UnixTime,
@@ -63,7 +84,7 @@ pub(super) fn has_path(
     let intermediates = &intermediates[..intermediates.len().min(INTERMEDIATES_MAX.into())];
     let mut last = certificate;
     for below in 0..=INTERMEDIATES_MAX {
-        if !is_current(last, now) || is_for_servers(last) != Some(true) {
+        if !is_current(last, now) || allows(last, usage) != Some(true) {
             return false;
         }
         let has_signed = |issuer: &CertificateDer<'_>| is_issuer(issuer, last, algorithms);
@@ -81,13 +102,17 @@ pub(super) fn has_path(
     false
 }
 
-fn is_for_servers(certificate: &[u8]) -> Option<bool> {
+fn allows(certificate: &[u8], Usage(wanted): Usage) -> Option<bool> {
     let fields = fields(certificate)?;
     let is_understood = fields.extensions().into_iter().flatten().all(|it| {
         UNDERSTOOD.contains(&it.extn_id) || (!it.critical && it.extn_id != NameConstraints::OID)
     });
     let usage = fields.get_extension::<ExtendedKeyUsage>().ok()?;
-    Some(is_understood && usage.is_none_or(|(_, usage)| usage.0.contains(&SERVER_AUTH)))
+    Some(
+        is_understood
+            && usage
+                .is_none_or(|(_, usage)| usage.0.contains(&wanted) || usage.0.contains(&ANY_USAGE)),
+    )
 }
 
 /// Whether a certificate is that of a CA which may have this many CAs below it. One of version 1 is not.
@@ -111,7 +136,7 @@ fn is_issuer(issuer: &[u8], certificate: &[u8], algorithms: &WebPkiSupportedAlgo
 }
 
 /// Whether the key of a certificate has signed the message with one of the algorithms.
-pub(super) fn has_signed<'a>(
+fn has_signed<'a>(
     signer: &Parts<'_>,
     mut algorithms: impl Iterator<Item = &'a &'static dyn SignatureVerificationAlgorithm>,
     message: &[u8],
@@ -122,19 +147,26 @@ pub(super) fn has_signed<'a>(
         .is_ok_and(|key| algorithms.any(|it| key.verify_signature(*it, message, signature).is_ok()))
 }
 
-/// The CN, unless the certificate has DNS names, which then are the only ones that count (RFC 2818).
-pub(super) fn common_name(certificate: &[u8]) -> Option<String> {
-    let fields = fields(certificate)?;
-    let names = fields.get_extension::<SubjectAltName>().ok()?.map(|(_, names)| names.0);
-    if names.iter().flatten().any(|name| matches!(name, GeneralName::DnsName(_))) {
-        return None;
-    }
-    Some(fields.subject().common_name().ok()??.into())
+/// Verifies a handshake of TLS 1.2 with the key of a certificate of any version.
+pub fn verify_tls12_signature(
+    message: &[u8],
+    certificate: &[u8],
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let signer = Parts::of(certificate).ok_or(CertificateError::BadEncoding)?;
+    let named = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+    let is_valid = has_signed(&signer, named.flat_map(|(_, it)| *it), message, signed.signature());
+    is_valid.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
 }
 
-/// Only the first label of several may have a `*`.
-pub(super) fn name_matches(pattern: &str, host: &str) -> bool {
-    let (pattern, host) = (pattern.to_ascii_lowercase(), host.to_ascii_lowercase());
-    let labels = pattern.split_once('.').zip(host.split_once('.'));
-    pattern == host || labels.is_some_and(|(it, of)| it.1 == of.1 && wildcard::matches(it.0, of.0))
+/// The same for TLS 1.3.
+pub fn verify_tls13_signature(
+    message: &[u8],
+    certificate: &[u8],
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key = Parts::of(certificate).ok_or(CertificateError::BadEncoding)?.key.whole;
+    verify_tls13_signature_with_raw_key(message, &key.into(), signed, algorithms)
 }

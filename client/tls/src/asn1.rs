@@ -3,32 +3,32 @@
 
 use x509_cert::der::asn1::ObjectIdentifier;
 
-pub(crate) const INTEGER: u8 = 0x02;
-pub(crate) const BIT_STRING: u8 = 0x03;
-pub(crate) const OCTET_STRING: u8 = 0x04;
-pub(crate) const SEQUENCE: u8 = 0x30;
+pub const INTEGER: u8 = 0x02;
+pub const BIT_STRING: u8 = 0x03;
+pub const OCTET_STRING: u8 = 0x04;
+pub const SEQUENCE: u8 = 0x30;
 /// The constructed value `[0]`.
-pub(crate) const TAGGED: u8 = 0xa0;
+pub const TAGGED: u8 = 0xa0;
 const OID: u8 = 0x06;
 const CONSTRUCTED: u8 = 0x20;
 const DEPTH_MAX: u8 = 16;
 const FIELDS_MAX: usize = 4096;
 
-#[derive(Clone, Copy)]
-pub(crate) struct Value<'a> {
-    pub(crate) tag: u8,
-    pub(crate) content: &'a [u8],
+#[derive(Clone, Copy, Debug)]
+pub struct Value<'a> {
+    pub tag: u8,
+    pub content: &'a [u8],
     /// With the tag and the length.
-    pub(crate) whole: &'a [u8],
+    pub whole: &'a [u8],
 }
 
 impl<'a> Value<'a> {
     /// The one value that `bytes` consists of.
-    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         split(bytes, DEPTH_MAX).filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
     }
 
-    pub(crate) fn fields(self) -> Option<Vec<Self>> {
+    pub fn fields(self) -> Option<Vec<Self>> {
         if self.tag & CONSTRUCTED == 0 {
             return None;
         }
@@ -42,17 +42,17 @@ impl<'a> Value<'a> {
     }
 
     /// The first `N` fields.
-    pub(crate) fn first<const N: usize>(self) -> Option<[Self; N]> {
+    pub fn first<const N: usize>(self) -> Option<[Self; N]> {
         self.fields()?.first_chunk().copied()
     }
 
     /// The value inside an explicit tag.
-    pub(crate) fn inner(self) -> Option<Self> {
+    pub fn inner(self) -> Option<Self> {
         Self::parse(self.content)
     }
 
     /// The bytes of a string, which BER may cut into pieces.
-    pub(crate) fn octets(self) -> Option<Vec<u8>> {
+    pub fn octets(self) -> Option<Vec<u8>> {
         self.octets_within(DEPTH_MAX)
     }
 
@@ -66,12 +66,12 @@ impl<'a> Value<'a> {
     }
 
     /// In dotted form.
-    pub(crate) fn oid(self) -> Option<String> {
+    pub fn oid(self) -> Option<String> {
         let oid = ObjectIdentifier::from_bytes(self.content).ok();
         oid.filter(|_| self.tag == OID).map(|oid| oid.to_string())
     }
 
-    pub(crate) fn number(self) -> Option<u32> {
+    pub fn number(self) -> Option<u32> {
         big_endian(self.content).filter(|_| self.tag == INTEGER)
     }
 }
@@ -100,25 +100,26 @@ fn big_endian(bytes: &[u8]) -> Option<u32> {
 }
 
 /// A value in DER, of less than 256 bytes.
-pub(crate) fn encode(tag: u8, content: &[u8]) -> Option<Vec<u8>> {
+pub fn encode(tag: u8, content: &[u8]) -> Option<Vec<u8>> {
     let length = u8::try_from(content.len()).ok()?;
     let header: &[u8] = if length < 0x80 { &[tag, length] } else { &[tag, 0x81, length] };
     Some([header, content].concat())
 }
 
 /// The parts of an X.509 certificate of any version, as they are encoded.
-pub(crate) struct Parts<'a> {
-    pub(crate) signed: &'a [u8],
-    pub(crate) algorithm: &'a [u8],
-    pub(crate) signature: &'a [u8],
-    pub(crate) issuer: &'a [u8],
-    pub(crate) subject: &'a [u8],
+#[derive(Debug)]
+pub struct Parts<'a> {
+    pub signed: &'a [u8],
+    pub algorithm: &'a [u8],
+    pub signature: &'a [u8],
+    pub issuer: &'a [u8],
+    pub subject: &'a [u8],
     /// `SubjectPublicKeyInfo`.
-    pub(crate) key: Value<'a>,
+    pub key: Value<'a>,
 }
 
 impl<'a> Parts<'a> {
-    pub(crate) fn of(certificate: &'a [u8]) -> Option<Self> {
+    pub fn of(certificate: &'a [u8]) -> Option<Self> {
         let [signed, algorithm, signature] = Value::parse(certificate)?.first()?;
         let fields = signed.fields()?;
         let has_version = fields.first()?.tag == TAGGED;
