@@ -26,7 +26,9 @@ use header::{CONTROL_BIT, TIMESTAMP_TYPE_BIT, TRANSACTIONAL_BIT};
 pub use records::{Record, RecordHeader, RecordParts, Records};
 
 pub use crate::compression::Compression;
-use crate::{ErrorCode, LeaderEpoch, Offset, TimestampMs, compression::CompressionError};
+use crate::{
+    ErrorCode, LeaderEpoch, Offset, TimestampMs, compression::CompressionError, ids::NO_TIMESTAMP,
+};
 
 /// Why bytes are not a batch, or not one that a broker accepts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -165,7 +167,7 @@ impl Batch {
 
     /// Refuses a header whose largest timestamp is not that of the records: the time index is built from it.
     pub fn require_max_timestamp(&self, checked: Checked) -> Result<(), BatchError> {
-        if checked.max_timestamp != self.header.max_timestamp {
+        if checked.max_timestamp != self.header.max_timestamp.max(NO_TIMESTAMP) {
             return Err(BatchError::Header("the maximum timestamp does not match any record"));
         }
         Ok(())

@@ -313,9 +313,7 @@ fn admit(
         let message = format!("{} is just being promoted", view.name());
         return Err(Failure::new(ErrorCode::NotLeader, message).into());
     }
-    let is_stamped = topic.config.timestamp_type == TimestampType::LogAppend;
-    let now_ms = if is_stamped { broker.clock.append_ms() } else { broker.clock.wall_ms() };
-    let batches = validate(&data.batches, &topic.config, protocol, now_ms, expansion)?;
+    let batches = validate(&data.batches, &topic.config, protocol, &broker.clock, expansion)?;
     let transactional = batches.iter().filter(|batch| batch.header.is_transactional());
     let mut producers = transactional.map(|it| (it.header.producer_id, it.header.producer_epoch));
     let first = producers.next();

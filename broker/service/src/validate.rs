@@ -4,10 +4,11 @@ use bytes::Bytes;
 use tidemark_controller::TopicConfig;
 use tidemark_partitions::shard::Batches;
 use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs,
+    ErrorCode, Failure,
     batch::{Batch, BatchError, batches},
 };
 use tidemark_runtime::{
+    clock::Clock,
     memory::{INLINE_DECOMPRESSION_BYTES_MIN, Memory},
     metrics::Protocol,
 };
@@ -109,19 +110,19 @@ impl Expansion {
     }
 }
 
-/// Parses batches received at `now_ms`. Fails unless all of them satisfy the topic's settings.
+/// Parses batches that have just been received. Fails unless all of them satisfy the topic's settings.
 pub fn validate(
     bytes: &Bytes,
     config: &TopicConfig,
     protocol: Protocol,
-    now_ms: TimestampMs,
+    clock: &Clock,
     expansion: &mut Expansion,
 ) -> Result<Batches, BatchRejection> {
     if bytes.is_empty() {
         let message = "there is no batch to append";
         return Err(Failure::new(ErrorCode::InvalidBatch, message).into());
     }
-    let times = Times::accepted(config, protocol, now_ms);
+    let times = Times::accepted(config, protocol, clock);
     let mut found = Batches::new();
     let mut records_before = 0;
     for (index, batch) in batches(bytes.clone()).enumerate() {

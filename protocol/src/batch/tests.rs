@@ -199,7 +199,7 @@ fn a_header_that_contradicts_its_records_or_itself_is_refused() {
         ("last offset delta too low", set(23, &[0, 0, 0, 1])),
         ("last offset delta too high", set(23, &[0, 0, 0, 3])),
         ("negative last offset delta", set(23, &[0xff, 0xff, 0xff, 0xff])),
-        ("negative base timestamp", set(27, &[0xff, 0, 0, 0, 0, 0, 0, 0])),
+        ("overflowing timestamps", set(27, const { &i64::MAX.to_be_bytes() })),
         ("largest timestamp of no record", set(35, &[0x7f])),
         ("negative producer id", set(43, &[0x80])),
         ("producer id without an epoch", set(43, &[0, 0, 0, 0, 0, 0, 0, 1])),

@@ -5,7 +5,7 @@ use super::{
     Batch, BatchError, Checked, NO_PRODUCER_ID, TimestampType,
     records::{Fields, decompressed},
 };
-use crate::{TimestampMs, ids::NO_TIMESTAMP};
+use crate::ids::NO_TIMESTAMP;
 
 /// Checks all but the header's largest timestamp.
 pub(super) fn for_append(
@@ -42,9 +42,6 @@ fn check_header(batch: &Batch) -> Result<(), BatchError> {
     if header.has_reserved_bits() {
         return Err(BatchError::Header("reserved attribute bits are set"));
     }
-    if !is_timestamp(header.base_timestamp) || !is_timestamp(header.max_timestamp) {
-        return Err(BatchError::Header("a timestamp is negative"));
-    }
     if header.producer_id < NO_PRODUCER_ID {
         return Err(BatchError::Header("the producer id is negative"));
     }
@@ -62,6 +59,7 @@ fn check_records(batch: &Batch, limit_bytes: usize) -> Result<Checked, BatchErro
     let header = &batch.header;
     let bytes = decompressed(batch, limit_bytes)?;
     let mut rest = &bytes[..];
+    // As in Kafka, records from before 1970 do not date their batch.
     let mut max_timestamp = NO_TIMESTAMP;
     for index in 0..header.record_count {
         let refused = |reason| BatchError::Record { index, reason };
@@ -72,16 +70,11 @@ fn check_records(batch: &Batch, limit_bytes: usize) -> Result<Checked, BatchErro
         let timestamp = header
             .base_timestamp
             .checked_add(fields.timestamp_delta)
-            .filter(|timestamp| is_timestamp(*timestamp))
-            .ok_or_else(|| refused("its timestamp is negative or overflows"))?;
+            .ok_or_else(|| refused("its timestamp overflows"))?;
         max_timestamp = max_timestamp.max(timestamp);
     }
     if !rest.is_empty() {
         return Err(BatchError::Tail("bytes are left over"));
     }
     Ok(Checked { max_timestamp, record_bytes: bytes.len() })
-}
-
-fn is_timestamp(timestamp: TimestampMs) -> bool {
-    timestamp >= NO_TIMESTAMP
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 use tidemark_protocol::{
-    PartitionIndex, TimestampMs, batch::RecordHeader, limits::RECORD_HEADERS_MAX,
+    PartitionIndex, TimestampMs, batch::RecordHeader, ids::NO_TIMESTAMP, limits::RECORD_HEADERS_MAX,
 };
 
 /// Most JSON values in the headers of a record, and in a key that is not a string.
@@ -128,8 +128,8 @@ pub fn parse(text: &str, literal: Literal) -> Result<InputRecord, String> {
         ),
         (timestamp_ms, _) => timestamp_ms,
     };
-    // `consume -o json` writes a missing timestamp as a negative one.
-    let timestamp_ms = timestamp_ms.filter(|timestamp_ms| *timestamp_ms >= 0);
+    // `consume -o json` writes a missing timestamp as -1.
+    let timestamp_ms = timestamp_ms.filter(|timestamp_ms| *timestamp_ms != NO_TIMESTAMP);
     let headers = record.headers.map_or(Ok(Vec::new()), headers)?;
     Ok(InputRecord { key, value, headers, timestamp_ms, partition: record.partition })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 pub use tidemark_formats::durations::{duration, period};
 pub use tidemark_protocol::quantity::{bytes, count, counted};
-use tidemark_protocol::{TimestampMs, quantity};
+use tidemark_protocol::{TimestampMs, ids::NO_TIMESTAMP, quantity};
 
 /// Parses a size in bytes: `512`, `64k` or `64KiB` (times 1024), `64KB` (times 1000), up to `T`.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
@@ -37,7 +37,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// RFC 3339 in UTC with milliseconds; empty for a missing timestamp.
 pub fn timestamp(timestamp_ms: TimestampMs) -> String {
     match jiff::Timestamp::from_millisecond(timestamp_ms) {
-        Ok(timestamp) if timestamp_ms >= 0 => format!("{timestamp:.3}"),
+        Ok(timestamp) if timestamp_ms != NO_TIMESTAMP => format!("{timestamp:.3}"),
         _ => String::new(),
     }
 }
@@ -126,6 +126,7 @@ mod tests {
     fn times_are_written_in_utc_and_relative_to_now() {
         assert_eq!(timestamp(1_644_832_800_123), "2022-02-14T10:00:00.123Z");
         assert_eq!(timestamp(-1), "");
+        assert_eq!(timestamp(-14_182_980_000), "1969-07-20T20:17:00.000Z");
         assert_eq!(ago(1_000, 61_000), "1m 0s ago");
         assert_eq!(ago(61_000, 1_000), "in 1m 0s");
     }
