@@ -400,6 +400,7 @@ fn a_client_that_never_reads_costs_bounded_memory() -> Result<()> {
         .flag("connection-memory-bytes", "8MiB")
         .flag("max-frame-bytes", "4MiB")
         .flag("send-timeout", "2s")
+        .flag("idle-timeout", "5s")
         .start()?;
     let mut raw = Raw::open(&broker)?;
     let partition = raw.create_topic("big", 1, &[])?[0];
@@ -431,7 +432,7 @@ fn a_client_that_never_reads_costs_bounded_memory() -> Result<()> {
     let grown = peak_bytes(&broker)?.saturating_sub(before);
     // The limit allows for the log's mapped pages, which count too and take less than 32 MiB.
     assert!(grown < 96 << 20, "a client that does not read cost {} MiB", grown >> 20);
-    raw.fetch(partition, 0)??;
+    Raw::open(&broker)?.fetch(partition, 0)??;
     Ok(())
 }
 

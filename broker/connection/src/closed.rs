@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::AUTHENTICATION_TIMEOUT;
+use crate::{LOGIN_STEP_TIMEOUT, LOGIN_TIMEOUT};
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,7 @@ pub enum Closed {
     #[error("idle")]
     Idle,
     #[error(
-        "the client did not authenticate within {AUTHENTICATION_TIMEOUT:?}, and no ACL allows \
+        "the client did not authenticate in time ({LOGIN_STEP_TIMEOUT:?} for each step, {LOGIN_TIMEOUT:?} in all), and no ACL allows \
          anonymous access"
     )]
     Unauthenticated,

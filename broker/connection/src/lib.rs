@@ -73,9 +73,10 @@ const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
 const READER_FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum in-flight requests from a client that must authenticate first.
 const UNAUTHENTICATED_REQUESTS_MAX: usize = 4;
-/// How long such a client may take to authenticate. That normally takes milliseconds, but seconds
-/// when a thousand clients reconnect at once or after a wrong password.
-const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long such a client may take for each step of its login. Java's consumer takes one step in each poll.
+pub const LOGIN_STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it may take for all of them.
+const LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long a client has to read an authentication failure and disconnect. Some clients lose a
 /// response that is immediately followed by a close: kafka-python would never report the reason.
 const REFUSAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -88,9 +89,10 @@ pub struct Limits {
     /// The socket is not read while in-flight requests and unsent responses hold this many bytes. A
     /// single request may exceed it.
     pub(crate) memory_bytes_max: usize,
-    /// The connection is closed if the peer accepts none of the pending bytes for this long.
+    /// The connection is closed if the peer accepts none of the pending bytes for this long, while others
+    /// need its memory.
     pub send_timeout: Duration,
-    /// A connection with nothing in flight that receives nothing for this long is closed.
+    /// A connection that makes no progress for this long is closed.
     pub idle_timeout: Duration,
 }
 
@@ -98,7 +100,19 @@ pub struct Limits {
 struct Unauthenticated {
     /// When `access` last changed.
     since: Instant,
+    /// When it last sent a request after that.
+    step_at: Instant,
     access: AnonymousAccess,
+}
+
+impl Unauthenticated {
+    fn new(access: AnonymousAccess) -> Self {
+        Self { since: Instant::now(), step_at: Instant::now(), access }
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.step_at.elapsed() >= LOGIN_STEP_TIMEOUT || self.since.elapsed() >= LOGIN_TIMEOUT
+    }
 }
 
 impl Limits {
@@ -190,8 +204,7 @@ impl<D: ProtocolHandler> Connection<D> {
     /// Holds a connection slot until the connection ends. The peer starts out unauthenticated.
     #[must_use]
     pub fn with_slot(self, slot: ConnectionSlot) -> Self {
-        let unauthenticated =
-            Unauthenticated { since: Instant::now(), access: self.handler.anonymous_access() };
+        let unauthenticated = Unauthenticated::new(self.handler.anonymous_access());
         Self { unauthenticated: Some(unauthenticated), slot: Some(slot), ..self }
     }
 
@@ -275,7 +288,7 @@ impl<D: ProtocolHandler> Connection<D> {
         }
         let access = self.handler.anonymous_access();
         if self.unauthenticated.as_ref().is_none_or(|known| known.access != access) {
-            self.unauthenticated = Some(Unauthenticated { since: Instant::now(), access });
+            self.unauthenticated = Some(Unauthenticated::new(access));
         }
     }
 
@@ -362,6 +375,11 @@ impl<D: ProtocolHandler> Connection<D> {
             if !self.unanswered.admits(order) {
                 self.waiting = Some(request);
                 return Ok(());
+            }
+            if let Some(peer) =
+                self.unauthenticated.as_mut().filter(|it| it.access == AnonymousAccess::None)
+            {
+                peer.step_at = Instant::now();
             }
             let started = self.handler.begin(request).await;
             let leases = self.intake.take_leases();
@@ -503,9 +521,9 @@ impl<D: ProtocolHandler> Connection<D> {
     fn tick(&mut self) -> Result<(), Closed> {
         self.look_at_rules();
         self.handler.tick();
-        let waited =
-            self.unauthenticated.as_ref().map_or(Duration::ZERO, |peer| peer.since.elapsed());
-        if self.has_to_log_in() && waited >= AUTHENTICATION_TIMEOUT {
+        if self.has_to_log_in()
+            && self.unauthenticated.as_ref().is_some_and(Unauthenticated::is_overdue)
+        {
             return Err(Closed::Unauthenticated);
         }
         if self.memory.uploads.waiting() > 0 && !self.handler.is_node() {
@@ -514,10 +532,12 @@ impl<D: ProtocolHandler> Connection<D> {
             self.intake.check_memory_wait(wait_max, &self.buffer, is_stalled)?;
         }
         let owes_bytes = self.owes_bytes();
+        // Some clients read only while their application calls them. A node always reads.
+        let may_pause = !self.handler.is_node() && !self.usage.is_over_budget(&self.memory);
         let ticks = &mut self.ticks;
         let stalled = owes_bytes && !self.send_queue.take_progress();
         ticks.stalled = if stalled { ticks.stalled + 1 } else { 0 };
-        if ticks.stalled >= ticks.stalled_max {
+        if ticks.stalled >= ticks.stalled_max && (!may_pause || ticks.stalled >= ticks.idle_max) {
             return Err(Closed::NeverReads);
         }
         if let Some(reason) = &self.draining {

@@ -507,15 +507,18 @@ async fn records_are_deleted_up_to_an_offset_and_offsets_are_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_never_reads_is_closed() {
+async fn a_client_that_stops_reading_is_closed_after_the_idle_timeout() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = TestBroker::start_with(dir.path(), &[("send_timeout", "400ms")]).await;
+    let broker =
+        TestBroker::start_with(dir.path(), &[("send_timeout", "400ms"), ("idle_timeout", "5s")])
+            .await;
     let mut client = broker.connect().await;
     let topic = client.create_topic("orders", 1).await;
     let large = "x".repeat(900 << 10);
     for _ in 0..4 {
         client.produce(topic, batch(&[&large])).await.unwrap();
     }
+    let paused_at = tokio::time::Instant::now();
     // The responses far exceed the socket buffers.
     for _ in 0..16 {
         client.send(&fetch_request(topic, 0, 0), Bytes::new()).await;
@@ -523,6 +526,7 @@ async fn a_client_that_never_reads_is_closed() {
     tokio::time::timeout(Duration::from_secs(20), client.closed_by_broker())
         .await
         .expect("a client that reads nothing is still connected");
+    assert!(paused_at.elapsed() > Duration::from_secs(4), "nobody else needed its memory");
     broker.stop().await;
 }
 
