@@ -32,6 +32,7 @@ use tidemark_protocol::NodeId;
 use tidemark_runtime::{
     clock::Clock,
     config::{NodeConfig, listeners::Listener},
+    descriptors::Shares,
     disk::Disk,
     health::{Health, Reason},
     listen_error::ListenError,
@@ -54,12 +55,6 @@ use self::{
 
 /// The number of logs that a replay of the journal fsyncs concurrently.
 const REPLAY_THREADS: usize = 16;
-/// Segments may use one in this many of the process's file descriptors.
-const SEGMENT_FILES_SHARE: usize = 2;
-/// One deleted file may stay open for every this many open segments.
-const DELETED_FILES_SHARE: usize = 4;
-/// The limit on open segment files, well under the usual `vm.max_map_count` of 65530.
-const SEGMENT_FILES_MAX: usize = 24_000;
 
 /// Why a broker did not start, or did not stop cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +103,10 @@ pub(crate) async fn run_node(
     gate: Gate,
     shutdown: Shutdown,
 ) -> Result<(), ServerError> {
-    let disk = RealDisk::keeping_deleted(raise_open_files_limit() / DELETED_FILES_SHARE);
+    raise_open_files_limit(&config);
+    let disk = RealDisk::keeping_deleted(
+        usize::try_from(Shares::current().deleted).expect("it is bounded"),
+    );
     let disk = Disk::Real(if config.is_temporary { disk.without_fsync() } else { disk });
     Box::pin(run_on(disk, config, metrics, health, gate, shutdown)).await
 }
@@ -144,7 +142,7 @@ async fn run_on(
         incarnation: IncarnationId(uuid::Uuid::new_v4().into_bytes()),
         cold_reads: ColdReads::new(config.cold_read_threads),
         bucket: tidemark_node::bucket::open(&config, &data_dir.identity().cluster_id),
-        open_segments_max: raise_open_files_limit(),
+        open_segments_max: usize::try_from(Shares::current().segments).expect("it is bounded"),
         replay_threads: REPLAY_THREADS,
         shards: config.shard_threads as usize * shard::SHARDS_PER_THREAD,
         shard_queue_max: config.shard_queue_requests as usize,
@@ -299,17 +297,19 @@ impl Server {
     }
 }
 
-/// Raises the limit on file descriptors as far as the system allows. Returns how many segments may
-/// be open.
-fn raise_open_files_limit() -> usize {
+/// Raises the limit on file descriptors as far as the system allows.
+fn raise_open_files_limit(config: &NodeConfig) {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = platform::open_files_max(limit);
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
-    let limit = getrlimit(Resource::Nofile).current;
-    let limit = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
-    (limit / SEGMENT_FILES_SHARE).min(SEGMENT_FILES_MAX)
+    let clients = Shares::current().clients;
+    if clients < config.max_connections.into() {
+        tracing::info!(
+            "the limit on open files allows {clients} connections, fewer than `max_connections`"
+        );
+    }
 }
 
 #[cfg(test)]

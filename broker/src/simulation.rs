@@ -23,7 +23,7 @@ use tidemark_cluster::controller::Runner;
 use tidemark_controller::{
     ChangeTopicDefaults, FeatureLevel, Image, Submission, VoterChange, balancing::ChangeBalancing,
 };
-use tidemark_node::balancer;
+use tidemark_node::{balancer, handover};
 pub use tidemark_partitions::shard::ReplicaSnapshot;
 use tidemark_partitions::{
     committer::Committer,
@@ -31,13 +31,16 @@ use tidemark_partitions::{
     shard::{ReplicaFingerprint, Shard},
 };
 use tidemark_protocol::{
-    TimestampMs, TopicPartition,
+    BrokerId, TimestampMs, TopicPartition,
     messages::{BalancerRequest, HealthFinding},
 };
 pub use tidemark_runtime::sandbox::{Compacted, Limits};
 use tidemark_runtime::{
     clock::ManualClock,
-    disk::{CommitJob, waits::DiskWait},
+    disk::{
+        CommitJob,
+        waits::{DiskWait, DiskWaits},
+    },
     sandbox::Report,
     tasks::Shutdown,
 };
@@ -72,6 +75,17 @@ enum DiskWork {
     Check(oneshot::Sender<()>),
 }
 
+impl DiskWork {
+    /// What the device writes in the next step.
+    fn next_bytes(&self, waits: &DiskWaits) -> u64 {
+        match self {
+            Self::Flush(work) => work.flush.job.unwritten_bytes().min(waits.step_bytes()),
+            Self::Commit(job) => job.bytes(),
+            Self::Check(_) => 0,
+        }
+    }
+}
+
 /// One broker process. Its drop kills it.
 pub struct SimBroker {
     broker: Arc<Broker>,
@@ -89,7 +103,7 @@ pub struct SimBroker {
     committed: watch::Receiver<Arc<Image>>,
     connections: BTreeMap<ConnectionId, mpsc::UnboundedSender<Bytes>>,
     flusher: Flusher,
-    flushes: BTreeMap<FlushId, (DiskWork, Option<DiskWait>)>,
+    flushes: BTreeMap<FlushId, (DiskWork, DiskWait)>,
     next_flush: FlushId,
     /// What the oracles have seen last of every replica.
     fingerprints: BTreeMap<TopicPartition, ReplicaFingerprint>,
@@ -148,10 +162,17 @@ impl SimBroker {
 
     pub fn flush(&mut self, id: FlushId) {
         let (clock, metrics) = (&self.broker.clock, &self.broker.metrics);
-        let Some((work, wait)) = self.flushes.remove(&id) else { return };
-        if let Some(wait) = wait {
-            wait.end(true);
+        let Some((mut work, wait)) = self.flushes.remove(&id) else { return };
+        let waits = &self.broker.monitor.disk_waits;
+        if let DiskWork::Flush(flush) = &mut work
+            && let Some(bytes) = flush.flush.job.write_back(waits.step_bytes())
+        {
+            waits.wrote(bytes, clock.monotonic_ms());
+            self.broker.tasks.report(Report::Happened("steps of large flushes"));
+            return self.await_disk(work, wait);
         }
+        waits.wrote(work.next_bytes(waits), clock.monotonic_ms());
+        wait.end(true);
         match work {
             DiskWork::Flush(work) => {
                 if work.kind == FlushKind::Commit {
@@ -222,6 +243,16 @@ impl SimBroker {
         });
     }
 
+    /// Hands over those of the partitions that this broker leads. The outcome shows in the metadata.
+    pub fn hand_over(&mut self, successor: BrokerId, partitions: Vec<TopicPartition>) {
+        let node = Arc::clone(&self.broker.node);
+        let shutdown = self.broker.tasks.shutdown().clone();
+        self.broker.tasks.spawn("operator", async move {
+            let deadline = tokio::time::Instant::now() + handover::TIMEOUT;
+            shutdown.or_stop(handover::hand_over(&node, successor, &partitions, deadline)).await;
+        });
+    }
+
     fn run_controller(&mut self) {
         let Some(controller) = &mut self.controller else { return };
         if self.is_controller_blocked || !controller.decide_waiting() {
@@ -269,13 +300,15 @@ impl SimBroker {
     }
 
     fn begin_disk_work(&mut self, work: DiskWork) {
-        let is_background =
-            matches!(&work, DiskWork::Flush(it) if it.kind == FlushKind::Background);
-        let now_ms = self.broker.clock.monotonic_ms();
-        let wait = (!is_background).then(|| self.broker.monitor.disk_waits.begin(now_ms));
+        let wait = self.broker.monitor.disk_waits.begin(self.broker.clock.monotonic_ms());
+        self.await_disk(work, wait);
+    }
+
+    fn await_disk(&mut self, work: DiskWork, wait: DiskWait) {
         self.next_flush += 1;
+        let bytes = work.next_bytes(&self.broker.monitor.disk_waits);
         self.flushes.insert(self.next_flush, (work, wait));
-        self.sandbox.output(Output::Flush(self.next_flush));
+        self.sandbox.output(Output::Flush { id: self.next_flush, bytes });
     }
 
     fn kill_tasks(&mut self) {

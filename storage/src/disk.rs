@@ -185,6 +185,12 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// makes nothing durable, and that sync reports any error.
     fn begin_write_back(&self, _range: Range<u64>) {}
 
+    /// Waits until the device has written the range. It makes nothing durable, and fails as
+    /// [`DiskFile::sync`] does.
+    fn write_back(&self, _range: Range<u64>) -> Result<()> {
+        Ok(())
+    }
+
     /// Makes the bytes of the range durable, and on most disks everything written before. After an
     /// error it is not known which of the unsynced bytes are durable, and every later call on this
     /// file fails with [`DiskError::Poisoned`].

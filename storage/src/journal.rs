@@ -331,6 +331,11 @@ pub struct Committed {
 }
 
 impl<D: Disk> CommitJob<D> {
+    /// The size of the frame.
+    pub fn bytes(&self) -> u64 {
+        self.frame.as_ref().map_or(0, |frame| frame.bytes.len() as u64)
+    }
+
     /// Blocks until the frame is on stable storage.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ mod dev;
 mod elections;
 mod gateway;
 mod groups;
+mod handover;
 mod harness;
 mod healing;
 mod health;

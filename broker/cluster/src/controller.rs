@@ -17,7 +17,8 @@ use std::{
 
 use bytes::Bytes;
 use tidemark_controller::{
-    Answer, Command, FeatureLevel, Image, NodeSupport, QuorumStatus, Submission, VoterChange,
+    Answer, Command, FeatureLevel, Image, NodeSupport, QuorumStatus, Submission, Succession,
+    VoterChange,
 };
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
@@ -114,6 +115,7 @@ pub struct ControllerHandle {
     images: watch::Receiver<Arc<Image>>,
     leader: watch::Receiver<Option<NodeId>>,
     voter: watch::Receiver<VoterId>,
+    successions: watch::Receiver<Vec<Succession>>,
     /// The highest feature level that this node supports.
     pub level: FeatureLevel,
     /// Started when the controller learns that a forced recovery has replaced its quorum.
@@ -139,6 +141,11 @@ impl ControllerHandle {
     /// The active controller, as far as this node knows.
     pub fn leader(&self) -> watch::Receiver<Option<NodeId>> {
         self.leader.clone()
+    }
+
+    /// Each batch of handovers that the active controller wants. It repeats those that are not made.
+    pub fn successions(&self) -> watch::Receiver<Vec<Succession>> {
+        self.successions.clone()
     }
 
     /// This node's id in the quorum. It changes when the node loses its metadata.
@@ -274,7 +281,16 @@ pub(crate) mod testing {
         let directory = tidemark_protocol::DirectoryId([1; 16]);
         let voter = watch::channel(VoterId { node: 1, directory }).1;
         (
-            ControllerHandle { inbox, images, leader, voter, level, superseded, diverged },
+            ControllerHandle {
+                inbox,
+                images,
+                leader,
+                voter,
+                successions: watch::channel(Vec::new()).1,
+                level,
+                superseded,
+                diverged,
+            },
             Inbox(taken),
         )
     }

@@ -62,8 +62,8 @@ pub use listeners::{LISTENERS_MAX, SetListeners};
 pub use machine::{
     ControllerMachine, LevelPolicy, NodeSupport,
     event::{
-        CommittedAnswer, ConnectionId, ControllerConfig, ControllerEffect, ControllerEvent, Token,
-        UncleanElection,
+        CommittedAnswer, ConnectionId, ControllerConfig, ControllerEffect, ControllerEvent,
+        Succession, Token, UncleanElection,
     },
     refusal::{leader_hint, not_controller},
 };

@@ -203,7 +203,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
                     let event = QuorumEvent::TransferLeadership { to: None };
                     self.step_quorum(now_ms, event, effects);
                 }
-                self.run_maintenance(now_ms);
+                self.run_maintenance(now_ms, effects);
             }
         }
         self.advance_level(now_ms);

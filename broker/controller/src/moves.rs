@@ -1,12 +1,14 @@
-//! Reassignments that only remove replicas. See `docs/design/corruption.md`.
+//! Reassignments that do not complete as soon as their replicas are in sync.
+//!
+//! One that removes the leader waits until the active controller's node has had the leader hand over.
 //!
 //! No replica is deleted before one that stays has had all its batches verified. A new replica
 //! verifies them as it copies them. A move without one waits, as an ordinary reassignment in progress,
 //! until the active controller's node has had the remaining replicas read back from their disks and
-//! submits [`CompleteMoves`].
+//! submits [`CompleteMoves`]. See `docs/design/corruption.md`.
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{Offset, TopicPartition, messages::ReadReplicaResponse};
+use tidemark_protocol::{BrokerId, Offset, TopicPartition, messages::ReadReplicaResponse};
 
 use crate::{
     command::BrokerRun,
@@ -45,6 +47,14 @@ impl Partition {
     pub fn is_reducing(&self) -> bool {
         self.adding.is_empty() && !self.removing.is_empty()
     }
+
+    /// The replica to which the leader has to hand over, if a reassignment removes the leader and all
+    /// replicas that stay are in sync.
+    pub fn successor_after_move(&self) -> Option<BrokerId> {
+        let is_due = self.leader.is_some_and(|leader| self.removing.contains(&leader))
+            && self.target_replicas().all(|id| self.isr.contains(&id));
+        self.target_replicas().next().filter(|_| is_due)
+    }
 }
 
 impl Image {
@@ -59,14 +69,13 @@ impl Image {
         Some(Reduction { partition: id, kept })
     }
 
-    /// The partitions that [are reducing](Partition::is_reducing), except for some that were the same
-    /// in `before`.
-    pub fn new_reductions(&self, before: &Self) -> Vec<TopicPartition> {
-        let reducing = self.topics_unshared(before).into_iter().flat_map(|topic| {
-            let all = (0..).zip(&topic.partitions).filter(|(_, it)| it.is_reducing());
+    /// The partitions whose reassignment removes replicas, except for some that were the same in `before`.
+    pub fn new_removals(&self, before: &Self) -> Vec<TopicPartition> {
+        let removing = self.topics_unshared(before).into_iter().flat_map(|topic| {
+            let all = (0..).zip(&topic.partitions).filter(|(_, it)| !it.removing.is_empty());
             all.map(|(partition, _)| TopicPartition { topic_id: topic.id, partition })
         });
-        reducing.collect()
+        removing.collect()
     }
 }
 

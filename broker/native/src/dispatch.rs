@@ -27,7 +27,7 @@ use tidemark_service::{
             describe_broker, describe_damage, describe_history, describe_log_dirs, describe_node,
             describe_replicas,
         },
-        elect_leaders::{elect_leaders, plan_elections},
+        elect_leaders::{elect_leaders, hand_over, plan_elections},
         health::{describe_health, node_status},
         internode,
         moves::{plan_moves, reassign_partitions},
@@ -218,6 +218,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::ChangeQuorum => replier.respond(&frame, change_quorum_anywhere),
         Api::ChangeBroker => replier.respond(&frame, change_broker),
         Api::ReassignPartitions => replier.respond(&frame, reassign_partitions),
+        Api::ElectLeaders if handler.is_introduced && handler.is_node() => {
+            replier.respond(&frame, hand_over)
+        }
         Api::ElectLeaders => replier.respond(&frame, elect_leaders),
         Api::PlanElections => replier.respond(&frame, plan_elections),
         Api::DescribeReplicas => {

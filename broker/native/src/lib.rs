@@ -207,12 +207,13 @@ impl ProtocolHandler for NativeHandler {
 
     /// Credit and cancel frames are not requests, and get no reply.
     async fn begin(&mut self, frame: Frame) -> Started {
-        if self.admitted == Admitted::NodesOnly
+        if let Admitted::NodesOnly(excess) = self.admitted
             && !self.is_node()
-            && frame.api != Api::Introduce.number()
+            // A node without data cannot introduce itself yet.
+            && ![Api::Introduce, Api::QuorumHello].map(Api::number).contains(&frame.api)
         {
-            self.broker.metrics.connections().over_quota();
-            return closing("the client's address exceeds its connection_creation_rate".to_owned());
+            self.broker.connection_refused(excess);
+            return closing(excess.to_string());
         }
         if let Some(relay) = &self.relay {
             return relay.forward(frame);

@@ -5,6 +5,7 @@
 //! its decisions; `task.rs` drives both.
 
 mod logs;
+mod moved_off;
 pub(crate) mod roles;
 mod task;
 

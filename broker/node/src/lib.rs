@@ -12,6 +12,7 @@ pub mod coordinators;
 pub mod damage;
 pub mod elections;
 pub(crate) mod formation;
+pub mod handover;
 pub mod inventory;
 pub mod lag;
 pub mod membership;

@@ -2,12 +2,13 @@
 //! `docs/design/health.md`.
 //!
 //! Nodes ask each other for their status, and [`peers`] keeps the responses. The other submodules
-//! decide from them, without I/O or clocks. `background::monitor` drives them, and publishes the
+//! decide from them, without I/O or clocks. [`task`] drives them, and publishes the
 //! decisions here.
 
 pub(crate) mod clocks;
 pub(crate) mod cuts;
 pub(crate) mod disk;
+pub(crate) mod impact;
 pub(crate) mod peers;
 mod stalls;
 pub mod standing;
@@ -127,13 +128,13 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(config: &NodeConfig) -> Self {
+    pub fn new(config: &NodeConfig, disk_waits: DiskWaits) -> Self {
         Self {
             timing: Timing {
                 stall_ms: millis(config.stall_timeout),
                 session_ms: millis(config.broker_session_timeout),
             },
-            disk_waits: DiskWaits::default(),
+            disk_waits,
             evidence: Mutex::default(),
             standing: watch::Sender::new(Standing::Connected),
             is_connected: AtomicBool::new(true),

@@ -10,8 +10,8 @@ use tidemark_controller::{Image, IncarnationId};
 use tidemark_partitions::{reads::ColdReads, registry::PartitionRegistry, shard::ShardHandle};
 use tidemark_protocol::{DirectoryId, NodeId, messages::WantedState};
 use tidemark_runtime::{
-    clock::Clock, config::NodeConfig, disk::watch::DiskWatch, health::Health, memory::Memory,
-    metrics::Metrics, tasks::Tasks,
+    clock::Clock, config::NodeConfig, disk::waits::DiskWaits, disk::watch::DiskWatch,
+    health::Health, memory::Memory, metrics::Metrics, tasks::Tasks,
 };
 use tokio::sync::watch;
 
@@ -50,7 +50,7 @@ pub fn node(
         partitions,
         cold_reads: ColdReads::new(1),
         bucket: None,
-        monitor: Monitor::new(&NodeConfig::default()),
+        monitor: Monitor::new(&NodeConfig::default(), DiskWaits::default()),
         disk_watch,
         assigned: assigned.1,
         is_current: watch::Sender::new(true),

@@ -179,7 +179,9 @@ impl Committer {
             drop(handing_over);
             while let Some(job) = self.next_frame(clock.now()) {
                 let wait = waits.begin(clock.monotonic_ms());
+                let bytes = job.bytes();
                 let is_decided = self.write(job, clock, metrics);
+                waits.wrote(bytes, clock.monotonic_ms());
                 wait.end(is_decided);
                 if !is_decided {
                     self.wait_for_space();

@@ -246,14 +246,15 @@ impl Flusher {
     }
 
     fn serve(&self, clock: &Clock, metrics: &Metrics, waits: &DiskWaits) {
-        while let Some(work) = self.queue.next() {
-            // A background flush may be large enough to take long on a working disk.
-            let is_awaited = work.kind != FlushKind::Background;
-            let wait = is_awaited.then(|| waits.begin(clock.monotonic_ms()));
-            self.run(work, clock, metrics);
-            if let Some(wait) = wait {
-                wait.end(true);
+        while let Some(mut work) = self.queue.next() {
+            let wait = waits.begin(clock.monotonic_ms());
+            while let Some(bytes) = work.flush.job.write_back(waits.step_bytes()) {
+                waits.wrote(bytes, clock.monotonic_ms());
             }
+            let bytes = work.flush.job.unwritten_bytes();
+            self.run(work, clock, metrics);
+            waits.wrote(bytes, clock.monotonic_ms());
+            wait.end(true);
         }
     }
 

@@ -1,13 +1,13 @@
 //! Orphaned directories under `topics/`, which the metadata does not know: remains of deletions
-//! that a crash or a failing disk interrupted.
+//! that a crash or a failing disk interrupted, and replicas that were moved off a stopped broker.
 //!
-//! They are moved to `left-behind/` at the start, and deleted a day later. Nothing here opens a
+//! They are moved to `left-behind/` after the start, and deleted a day later. Nothing here opens a
 //! log, and only directories that are named like a partition are moved. Logs that are too damaged to
 //! be opened go to `damaged/` instead, which is never emptied.
 
 use std::path::{Path, PathBuf};
 
-use tidemark_controller::Image;
+use tidemark_controller::{Image, Partition};
 use tidemark_runtime::disk::Disk;
 use tidemark_storage::{Disk as _, DiskError, delete_log_dir};
 
@@ -27,10 +27,18 @@ pub struct OrphanedLogs {
 }
 
 /// The directory of one partition.
-struct Found {
+#[derive(Debug)]
+pub struct Found {
     path: PathBuf,
     topic: String,
     partition: u32,
+}
+
+impl Found {
+    /// The partition that has this directory's name now.
+    pub fn partition<'a>(&self, image: &'a Image) -> Option<&'a Partition> {
+        image.topic(&self.topic)?.partition(self.partition).map(AsRef::as_ref)
+    }
 }
 
 impl OrphanedLogs {
@@ -40,21 +48,22 @@ impl OrphanedLogs {
 
     /// Moves all partition directories away that the metadata does not know. Returns their number.
     pub fn clear_topics(&self, image: &Image, now_ms: u64) -> Result<usize, DiskError> {
-        let is_known = |found: &Found| {
-            let topic = image.topic(&found.topic);
-            topic.is_some_and(|topic| found.partition < topic.partition_count())
-        };
         let mut moved = 0;
-        for found in self.partitions()?.into_iter().filter(|found| !is_known(found)) {
-            self.move_aside(&found.path, now_ms)?;
+        for found in self.partitions()?.into_iter().filter(|found| found.partition(image).is_none())
+        {
+            self.clear(&found, now_ms)?;
             moved += 1;
-            if let Some(topic_dir) = found.path.parent()
-                && self.disk.list(topic_dir)?.is_empty()
-            {
-                self.disk.remove_dir(topic_dir)?;
-            }
         }
         Ok(moved)
+    }
+
+    /// Moves a partition's directory away, and removes its topic's if that is then empty.
+    pub fn clear(&self, found: &Found, now_ms: u64) -> Result<(), DiskError> {
+        self.move_aside(&found.path, now_ms)?;
+        match found.path.parent() {
+            Some(dir) if self.disk.list(dir)?.is_empty() => self.disk.remove_dir(dir),
+            _ => Ok(()),
+        }
     }
 
     /// Moves the directory of a partition, `topics/<topic>/<partition>`, out of the way.
@@ -107,7 +116,8 @@ impl OrphanedLogs {
         Ok(())
     }
 
-    fn partitions(&self) -> Result<Vec<Found>, DiskError> {
+    /// All partition directories.
+    pub fn partitions(&self) -> Result<Vec<Found>, DiskError> {
         let mut found = Vec::new();
         for topic in self.disk.list(&self.topics_dir)?.into_iter().filter(|entry| entry.is_dir) {
             let topic_dir = self.topics_dir.join(&topic.name);

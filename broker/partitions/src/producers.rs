@@ -95,8 +95,8 @@ pub struct Producers {
     /// A time in the past, and where the log ended then.
     mark: Option<(u64, Offset)>,
     gaps: Gaps,
-    /// Every batch from this offset on was seen here, and none is a barrier.
-    barriers_end: Offset,
+    /// Every batch from this offset on was seen here, and none is a barrier or has been emptied.
+    artefacts_end: Offset,
     unknown_end: Offset,
 }
 
@@ -113,7 +113,7 @@ impl Producers {
             is_quiet: true,
             mark: None,
             gaps: Gaps::default(),
-            barriers_end: 0,
+            artefacts_end: 0,
             unknown_end: 0,
         }
     }
@@ -164,9 +164,14 @@ impl Producers {
         &self.gaps.ranges
     }
 
-    /// The log has no barrier from this offset on.
-    pub(crate) fn barriers_end(&self) -> Offset {
-        self.barriers_end.max(self.gaps().last().map_or(0, |gap| gap.end))
+    /// Any batch so far may be replaced by an empty one.
+    pub(crate) fn expect_artefacts(&mut self) {
+        self.artefacts_end = self.states.next_offset();
+    }
+
+    /// The log has no barrier and no empty batch from this offset on.
+    pub(crate) fn artefacts_end(&self) -> Offset {
+        self.artefacts_end.max(self.gaps().last().map_or(0, |gap| gap.end))
     }
 
     fn read(&mut self, log: &Log, summary: Option<Summary>) -> Result<(), DiskError> {
@@ -203,7 +208,7 @@ impl Producers {
         self.bytes_since = 0;
         let (reader, end) = (log.reader(), log.log_end_offset());
         offset = offset.max(start);
-        self.barriers_end = offset;
+        self.artefacts_end = offset;
         while offset < end {
             match reader.read(offset, end, READ_BYTES, Residency::Any) {
                 Ok(ReadOutcome::Batches { bytes, next_offset }) if next_offset > offset => {
@@ -466,12 +471,15 @@ impl Producers {
         if header.base_offset >= self.states.next_offset() {
             self.states.replay(&header, content(batch));
             self.limit.forget_refusal(&header);
+            if header.record_count == 0 {
+                self.artefacts_end = header.next_offset();
+            }
             if is_barrier(batch) {
                 match kept_by_barrier(batch) {
                     Some(kept_from) => self.states.carry_producers_over(kept_from),
                     None => self.states.forget_producers(),
                 }
-                self.barriers_end = header.next_offset();
+                self.artefacts_end = header.next_offset();
                 // An older summary would bring them back once the barrier is trimmed.
                 (self.bytes_since, self.summary_bytes) = (SUMMARY_EVERY_BYTES, 0);
             }

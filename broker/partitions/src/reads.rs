@@ -231,7 +231,7 @@ impl Read {
         Ok(self.hide_barriers())
     }
 
-    /// Reports that the log ends at `offset`, where the read began, if it has found only a barrier that
+    /// Reports that the log ends at `offset`, where the read began, if it has found only artefacts that
     /// the consumer does not get. kafka-go takes an empty response below the end for a broken one.
     pub fn end_before_omitted_barrier(&mut self, offset: Offset) {
         let has_passed = offset < self.next_offset && self.next_offset == self.high_watermark;

@@ -11,8 +11,10 @@ mod commit;
 mod effects;
 mod executor;
 mod flush_times;
+mod full_brokers;
 mod group_append;
 mod handle;
+mod handover;
 mod journaling;
 mod leader_answer;
 mod maintenance;
@@ -61,7 +63,9 @@ pub use self::{
     closing::Closed,
     command::Command,
     executor::{SHARDS_PER_THREAD, serve},
+    full_brokers::FullBrokers,
     handle::{ShardBatch, ShardHandle, owner},
+    handover::HandoverTerms,
     leader_answer::LeaderAnswer,
     maintenance::Maintained,
     markers::{WriteMarker, batch as marker_batch},
@@ -78,8 +82,9 @@ pub use self::{
     verification::{Verification, Verified},
 };
 use self::{
-    closing::Closing, commit::CommitQueue, journaling::Journaling, partition::Partition,
-    pause::Paused, produce::Awaiting, replicate::Incoming, write_behind::CachedPartitions,
+    closing::Closing, commit::CommitQueue, handover::Handovers, journaling::Journaling,
+    partition::Partition, pause::Paused, produce::Awaiting, replicate::Incoming,
+    write_behind::CachedPartitions,
 };
 use crate::{
     flusher::{Completion, Flushed, Flusher, ShardSender},
@@ -198,6 +203,12 @@ pub struct Shard {
     /// Set while the shard flushes everything before it ends.
     closing: Option<Closing>,
     paused: Option<Paused>,
+    handovers: Handovers,
+    /// Commands that wait for a pause or a handover, in their order. Connections bound their number.
+    held: Vec<Command>,
+    /// The broker is about to stop.
+    is_leaving: bool,
+    full_brokers: FullBrokers,
 }
 
 impl std::fmt::Debug for Shard {
@@ -264,6 +275,10 @@ impl Shard {
             next_flush_retry: None,
             closing: None,
             paused: None,
+            handovers: Handovers::default(),
+            held: Vec::new(),
+            is_leaving: false,
+            full_brokers: FullBrokers::default(),
         };
         (shard, handle)
     }
@@ -299,6 +314,9 @@ impl Shard {
             Command::IsrAnswered { partition, partition_epoch, answer } => {
                 self.step_one(partition, Event::IsrAnswered { partition_epoch, answer });
             }
+            Command::HandOver { successions, terms } => self.hand_over_to(&successions, &terms),
+            Command::Leave(terms) => self.leave(&terms),
+            Command::FullBrokers(full) => self.set_full_brokers(full),
             Command::Barrier { reply } => {
                 reply.send(()).ok();
             }
@@ -371,6 +389,10 @@ impl Shard {
         let mut partition = Partition::new(log, producers, view, replica);
         if let Some(committed) = committed {
             partition.replica.restore_committed(committed);
+        }
+        partition.set_full_brokers(&self.full_brokers, &mut self.context);
+        if self.is_leaving {
+            partition.step(Event::Leave { deadline_ms: 0 }, &mut self.context);
         }
         let before = self.partitions.insert(id, partition);
         assert!(before.is_none(), "partition {id} has two logs");
@@ -458,6 +480,7 @@ impl Shard {
         }
         if self.context.now_ms >= self.context.next_expiry_ms {
             self.expire();
+            self.settle_handovers();
         }
     }
 

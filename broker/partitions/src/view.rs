@@ -60,7 +60,7 @@ pub struct PartitionView {
     /// At most the high watermark.
     last_stable: AtomicU64,
     /// The local log has no committed barrier from this offset on.
-    barriers_end: AtomicU64,
+    artefacts_end: AtomicU64,
     /// End of the records that were acknowledged in this leader epoch, before their fsync, by the only
     /// in-sync replica.
     acknowledged: AtomicU64,
@@ -122,7 +122,7 @@ impl PartitionView {
             shard,
             high_watermark: AtomicU64::new(0),
             last_stable: AtomicU64::new(0),
-            barriers_end: AtomicU64::new(0),
+            artefacts_end: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             aborted: RwLock::default(),
             has_aborted: AtomicBool::new(false),
@@ -273,14 +273,14 @@ impl PartitionView {
         self.require_imported(high_watermark).map(|()| high_watermark)
     }
 
-    /// Whether the committed batches from this offset on may include the barrier of a promotion.
-    pub fn may_have_barrier_from(&self, offset: Offset) -> bool {
-        offset < self.barriers_end.load(Ordering::Acquire).max(self.reader.log_start_offset())
+    /// Whether the committed batches from this offset on may include the barrier of a promotion, or an empty batch.
+    pub fn may_have_artefact_from(&self, offset: Offset) -> bool {
+        offset < self.artefacts_end.load(Ordering::Acquire).max(self.reader.log_start_offset())
     }
 
-    /// Call it before the high watermark passes a barrier.
-    pub(crate) fn set_barriers_end(&self, offset: Offset) {
-        self.barriers_end.store(offset, Ordering::Release);
+    /// Call it before readers can get such a batch.
+    pub(crate) fn set_artefacts_end(&self, offset: Offset) {
+        self.artefacts_end.store(offset, Ordering::Release);
     }
 
     /// The state of the followers. Empty if this broker is not the leader.

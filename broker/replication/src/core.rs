@@ -1,6 +1,6 @@
 //! The state that a replica has in every role: its settings, its log and the high watermark.
 
-use tidemark_protocol::Offset;
+use tidemark_protocol::{BrokerId, Offset};
 
 use crate::{
     committed::CommitGuard,
@@ -19,13 +19,30 @@ pub(crate) struct Core {
     pub(crate) round: u64,
     /// The time of the last step.
     pub(crate) now_ms: u64,
+    /// The deadline of [`crate::Event::Leave`], if the broker is about to stop.
+    pub(crate) leave_by_ms: Option<u64>,
+    /// See [`crate::Event::FullBrokers`].
+    pub(crate) full_brokers: Vec<BrokerId>,
 }
 
 impl Core {
     pub(crate) fn new(config: Config) -> Self {
         assert!(config.min_insync_replicas >= 1, "nothing would be replicated: {config:?}");
-        let committed = CommitGuard::default();
-        Self { config, log: LogState::default(), committed, high_watermark: 0, round: 0, now_ms: 0 }
+        Self {
+            config,
+            log: LogState::default(),
+            committed: CommitGuard::default(),
+            high_watermark: 0,
+            round: 0,
+            now_ms: 0,
+            leave_by_ms: None,
+            full_brokers: Vec::new(),
+        }
+    }
+
+    /// Whether that broker would refuse records that this one takes.
+    pub(crate) fn is_only_other_full(&self, other: BrokerId) -> bool {
+        self.full_brokers.contains(&other) && !self.full_brokers.contains(&self.config.broker_id)
     }
 
     /// Exclusive end of what this replica holds as durably as the topic asks.

@@ -138,6 +138,14 @@ pub enum Event {
     /// Leader: the controller's response to the [`IsrChange`] that was based on this epoch. After
     /// `Ok` the leader waits for the metadata, which shows that the change was carried out.
     IsrAnswered { partition_epoch: PartitionEpoch, answer: Result<(), ErrorCode> },
+    /// Leader: pass the leadership to this in-sync replica, unless that takes until the deadline. The caller
+    /// holds back produce requests meanwhile; see [`HandoverState`].
+    HandOver { successor: BrokerId, deadline_ms: u64 },
+    /// The broker is about to stop. A leader hands over to any in-sync replica. From now on, this replica
+    /// acknowledges only committed records, also if it leads again.
+    Leave { deadline_ms: u64 },
+    /// These brokers, which may include this one, cannot append to the partition. Each event replaces the last.
+    FullBrokers(Vec<BrokerId>),
     /// Follower: the leader's response to a position.
     Fetched(Fetched),
     /// Follower: the outcome of [`Effect::Append`].
@@ -246,6 +254,18 @@ pub struct IsrChange {
     pub partition_epoch: PartitionEpoch,
     /// The whole new set, the leader first.
     pub isr: Vec<ReplicaId>,
+    /// The member of `isr` that is to lead instead.
+    pub successor: Option<BrokerId>,
+}
+
+/// How far a planned change of leader is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoverState {
+    None,
+    /// The followers catch up, and then the controller decides. Produce requests must wait.
+    Draining,
+    /// The deadline has passed, and writes continue. The controller may still elect the successor.
+    Undecided,
 }
 
 /// An action that the caller must carry out, in the order given.

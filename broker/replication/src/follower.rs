@@ -217,8 +217,12 @@ impl Follower {
                     self.fetch_or_truncate(core, effects);
                 }
             }
-            // Late events for the leader that this replica was before.
-            Event::FollowerLost { .. } | Event::IsrAnswered { .. } => {}
+            // These concern a leader, which this replica may have been before.
+            Event::FollowerLost { .. }
+            | Event::IsrAnswered { .. }
+            | Event::HandOver { .. }
+            | Event::Leave { .. }
+            | Event::FullBrokers(_) => {}
             Event::Produced(_) | Event::Repeated(_) | Event::FollowerFetched(_) => {
                 unreachable!("refused before")
             }

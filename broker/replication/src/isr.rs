@@ -5,7 +5,7 @@
 //! metadata with a newer partition epoch, the high watermark waits for the union of the committed
 //! and the proposed ISR.
 
-use tidemark_protocol::{ErrorCode, PartitionEpoch};
+use tidemark_protocol::{BrokerId, ErrorCode, PartitionEpoch};
 
 use crate::{
     core::Core,
@@ -24,6 +24,8 @@ pub(crate) struct PendingIsr {
     /// When to propose it again. `None`: wait for the metadata, which will show whether it was
     /// carried out.
     repeat_at_ms: Option<u64>,
+    /// It named a successor when it was first sent.
+    pub(crate) may_elect: bool,
 }
 
 impl Leader {
@@ -95,7 +97,8 @@ impl Leader {
             // and is refused. Until the metadata shows which of the two was carried out, the high
             // watermark waits for both sets.
             Err(ErrorCode::IneligibleReplica) => {
-                let is_withdrawn = pending.change.isr == committed;
+                let successor = pending.change.successor.take();
+                let is_withdrawn = pending.change.isr == committed && successor.is_none();
                 pending.change.isr = committed;
                 let pause_ms = if is_withdrawn { ISR_RETRY_MS } else { 0 };
                 pending.repeat_at_ms = Some(core.now_ms.saturating_add(pause_ms));
@@ -118,10 +121,12 @@ impl Leader {
 
     /// Proposes a change of the in-sync set if one is due, or repeats the last proposal.
     pub(crate) fn propose_isr(&mut self, core: &Core, effects: &mut Vec<Effect>) {
+        self.check_handover(core);
         if self.followers.is_empty() {
             return;
         }
-        if let Some(PendingIsr { change, repeat_at_ms: Some(repeat_at_ms) }) = &mut self.pending_isr
+        if let Some(PendingIsr { change, repeat_at_ms: Some(repeat_at_ms), .. }) =
+            &mut self.pending_isr
             && core.now_ms >= *repeat_at_ms
         {
             *repeat_at_ms = core.now_ms.saturating_add(ISR_RETRY_MS);
@@ -137,28 +142,58 @@ impl Leader {
         };
         if self.followers.iter().any(behind) {
             let isr = self.isr_of(|follower| follower.is_in_sync() && !behind(follower));
-            self.propose(core, isr, effects);
-            return;
+            return self.propose(core, isr, None, effects);
+        }
+        if self.can_spare_full(core) {
+            let mut isr = self.isr_of(Progress::is_in_sync);
+            let spare = isr.len() - self.min_insync(core);
+            let full = isr.extract_if(.., |member| core.is_only_other_full(member.broker_id));
+            full.take(spare).for_each(drop);
+            return self.propose(core, isr, None, effects);
+        }
+        if let Some(successor) = self.ready_successor(core) {
+            let isr = self.isr_of(Progress::is_in_sync);
+            return self.propose(core, isr, Some(successor), effects);
         }
         let mut any_joins = false;
-        for follower in &mut self.followers {
-            if follower.may_join(core, self.start_offset) {
-                follower.in_sync = InSync::Proposed;
+        for index in 0..self.followers.len() {
+            if self.may_join(core, &self.followers[index]) {
+                self.followers[index].in_sync = InSync::Proposed;
                 any_joins = true;
             }
         }
         if any_joins {
             let isr = self.isr_of(|follower| follower.in_sync != InSync::No);
-            self.propose(core, isr, effects);
+            self.propose(core, isr, None, effects);
         }
     }
 
-    fn propose(&mut self, core: &Core, isr: Vec<ReplicaId>, effects: &mut Vec<Effect>) {
+    /// Whether the ISR has a follower that cannot append, and meets its minimum without it.
+    fn can_spare_full(&self, core: &Core) -> bool {
+        let is_full = |it: &Progress| core.is_only_other_full(it.broker.id) && it.is_in_sync();
+        self.followers.iter().any(is_full) && self.isr_size() > self.min_insync(core)
+    }
+
+    /// A follower that cannot append joins only an ISR that needs it to commit what it already has.
+    fn may_join(&self, core: &Core, follower: &Progress) -> bool {
+        follower.may_join(core, self.start_offset)
+            && (!core.is_only_other_full(follower.broker.id)
+                || self.isr_size() < self.min_insync(core))
+    }
+
+    fn propose(
+        &mut self,
+        core: &Core,
+        isr: Vec<ReplicaId>,
+        successor: Option<BrokerId>,
+        effects: &mut Vec<Effect>,
+    ) {
         let partition_epoch = self.partition_epoch;
-        let change = IsrChange { leader_epoch: self.epoch, partition_epoch, isr };
+        let change = IsrChange { leader_epoch: self.epoch, partition_epoch, isr, successor };
         effects.push(Effect::AlterIsr(change.clone()));
         let repeat_at_ms = Some(core.now_ms.saturating_add(ISR_RETRY_MS));
-        self.pending_isr = Some(PendingIsr { change, repeat_at_ms });
+        self.pending_isr =
+            Some(PendingIsr { change, repeat_at_ms, may_elect: successor.is_some() });
     }
 
     /// When the next proposal may be due without any other event.
@@ -171,10 +206,10 @@ impl Leader {
         let in_isr = self.followers.iter().filter(|follower| follower.is_in_sync());
         let behind_at_ms =
             in_isr.filter_map(|follower| follower.falls_behind_at_ms(durability, end, lag_ms));
-        let joins =
-            self.followers.iter().any(|follower| follower.may_join(core, self.start_offset));
-        let joins_at_ms = joins.then_some(self.propose_at_ms);
-        let first_ms = behind_at_ms.chain(joins_at_ms).min()?;
+        let is_due = self.followers.iter().any(|follower| self.may_join(core, follower))
+            || self.can_spare_full(core)
+            || self.ready_successor(core).is_some();
+        let first_ms = behind_at_ms.chain(is_due.then_some(self.propose_at_ms)).min()?;
         Some(first_ms.max(self.propose_at_ms))
     }
 }

@@ -18,6 +18,7 @@ use crate::{
         Assignment, Effect, Event, FetchId, FollowerFetch, Produced, Receipt, ReplicaId,
         StorageDurability, Token,
     },
+    handover::Handover,
     isr::PendingIsr,
     parked::{PARKED_PRODUCES_MAX, Parked, Request, Wait},
     progress::{InSync, PositionKind, Progress, stored_offset},
@@ -41,6 +42,7 @@ pub(crate) struct Leader {
     pub(crate) pending_isr: Option<PendingIsr>,
     /// No change of the in-sync set is proposed before this time.
     pub(crate) propose_at_ms: u64,
+    pub(crate) handover: Option<Handover>,
     parked: Parked,
 }
 
@@ -62,6 +64,7 @@ impl Leader {
             followers: Vec::new(),
             pending_isr: None,
             propose_at_ms: 0,
+            handover: None,
             parked: Parked::new(),
         };
         leader.set_replicas(core, assignment);
@@ -115,6 +118,14 @@ impl Leader {
                 self.isr_answered(core, partition_epoch, answer);
                 self.advance(core, effects);
             }
+            Event::HandOver { successor, deadline_ms } => {
+                self.hand_over(core, Some(successor), deadline_ms);
+            }
+            Event::Leave { deadline_ms } => {
+                self.handover = None;
+                self.hand_over(core, None, deadline_ms);
+            }
+            Event::FullBrokers(_) => self.advance(core, effects),
             Event::LogStartMoved { offset } => {
                 core.log_start_moved(offset);
                 self.share_offsets(core, effects);
@@ -185,7 +196,8 @@ impl Leader {
         // Followers that have fallen behind already do not hold back the watermark.
         let waits = waits.filter(|at_ms| *at_ms > core.now_ms).min();
         let fetches = self.followers.iter().filter_map(Progress::fetch_expires_ms).min();
-        [parked, waits, fetches, self.next_isr_ms(core)].into_iter().flatten().min()
+        let handover = self.handover.map(|handover| handover.next_deadline_ms(core.now_ms));
+        [parked, waits, fetches, handover, self.next_isr_ms(core)].into_iter().flatten().min()
     }
 
     fn produced(&mut self, core: &mut Core, produced: Produced, effects: &mut Vec<Effect>) {
@@ -216,6 +228,8 @@ impl Leader {
     /// Answers the request if the append is enough for it, and parks it otherwise.
     fn await_acks(&mut self, core: &Core, produced: Produced, effects: &mut Vec<Effect>) {
         let Produced { token, acks, base_offset, end_offset, deadline_ms, .. } = produced;
+        let acks =
+            if acks == Acks::Leader && self.may_be_replaced(core) { Acks::All } else { acks };
         let wait = wait_for(acks, produced.durability);
         if core.log.flushed_offset < end_offset
             && (core.config.durability == StorageDurability::Disk
@@ -389,6 +403,7 @@ fn is_nearly_there(follower: &Progress, core: &Core) -> bool {
     let (durability, end) = (core.config.durability, core.log.log_end_offset);
     follower.broker.eligible
         && follower.is_known
+        && !core.is_only_other_full(follower.broker.id)
         && follower.is_caught_up(durability, end, nearly_ms(core), core.now_ms)
 }
 

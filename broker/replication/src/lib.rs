@@ -7,13 +7,14 @@
 //!
 //! Reading order: [`event`] (inputs and outputs), [`replica`] (the machine and its roles), `core`
 //! (the state that all roles share), `leader`, `progress` (a leader's view of each follower), `isr`
-//! (ISR changes), `parked` (waiting produce requests), `follower`, `committed` (what a follower
-//! refuses to truncate).
+//! (ISR changes), `handover` (planned changes of leader), `parked` (waiting produce requests),
+//! `follower`, `committed` (what a follower refuses to truncate).
 
 mod committed;
 mod core;
 pub mod event;
 mod follower;
+mod handover;
 mod isr;
 mod leader;
 mod parked;
@@ -23,8 +24,8 @@ pub mod replica;
 pub use committed::Committed;
 pub use event::{
     Answer, Assignment, Config, Effect, EpochEnd, Event, FetchId, Fetched, FollowerFetch,
-    FollowerStatus, IsrChange, LagOrigin, LogState, ProduceOutcome, Produced, Receipt,
-    ReplicaBroker, ReplicaId, Settings, StorageDurability, Token,
+    FollowerStatus, HandoverState, IsrChange, LagOrigin, LogState, ProduceOutcome, Produced,
+    Receipt, ReplicaBroker, ReplicaId, Settings, StorageDurability, Token,
 };
 pub use follower::Fallback;
 pub use parked::PARKED_PRODUCES_MAX;

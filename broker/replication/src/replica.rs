@@ -10,8 +10,8 @@ use crate::{
     committed::Committed,
     core::Core,
     event::{
-        Assignment, Config, Effect, Event, FetchId, FollowerFetch, FollowerStatus, LagOrigin,
-        LogState, StorageDurability,
+        Assignment, Config, Effect, Event, FetchId, FollowerFetch, FollowerStatus, HandoverState,
+        LagOrigin, LogState, StorageDurability,
     },
     follower::{Fallback, Follower, Membership},
     leader::{Leader, reply_error},
@@ -82,11 +82,23 @@ impl Replica {
         let (epoch_before, watermark_before) = (self.leader_epoch(), self.core.high_watermark);
         // These raise a follower's high watermark to its log start, which its leader has not confirmed.
         let is_local = matches!(event, Event::Assigned { .. } | Event::Truncated { .. });
+        match &event {
+            Event::Leave { deadline_ms } => self.core.leave_by_ms = Some(*deadline_ms),
+            Event::FullBrokers(brokers) => self.core.full_brokers.clone_from(brokers),
+            _ => {}
+        }
         match event {
             _ if matches!(self.role, Role::Ended(_)) => self.refuse(&event, effects),
             Event::Assigned { assignment, settings, log } => {
                 let are_new = self.core.set_settings(settings);
                 self.assigned(&assignment, log, are_new, effects);
+                // A shutdown's handover continues in a new leader epoch.
+                if let Role::Leader(leader) = &mut self.role
+                    && epoch_before != Some(leader.epoch)
+                    && let Some(deadline_ms) = self.core.leave_by_ms
+                {
+                    leader.step(&mut self.core, Event::Leave { deadline_ms }, effects);
+                }
             }
             Event::StorageFailed => self.end(ErrorCode::StorageFailed, effects),
             Event::Stop { reason } => self.end(reason, effects),
@@ -181,6 +193,10 @@ impl Replica {
 
     pub fn config(&self) -> &Config {
         &self.core.config
+    }
+
+    pub fn handover_state(&self) -> HandoverState {
+        self.leader().map_or(HandoverState::None, Leader::handover_state)
     }
 
     /// Produce requests that wait.

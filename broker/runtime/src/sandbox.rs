@@ -81,6 +81,8 @@ pub struct Limits {
     pub metadata_bytes_max: usize,
     /// Scales the thresholds of the commit rule down, so that a log with fewer bytes is quiet.
     pub quiet_log_bytes: Option<u64>,
+    /// Replaces the size of the steps of large flushes.
+    pub flush_step_bytes: Option<u64>,
     pub groups: GroupConfig,
     pub transactions: TransactionConfig,
 }

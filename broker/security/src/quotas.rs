@@ -53,8 +53,19 @@ pub struct Turn(f64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admitted {
     Anyone,
-    /// Its address is over its quota for new connections, and is also that of a node. Nodes have no quotas.
-    NodesOnly,
+    /// A client would be refused, but its address is also that of a node.
+    NodesOnly(Excess),
+}
+
+/// Why a client's connection is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Excess {
+    #[error(
+        "the broker has as many connections as `max_connections` and its limit on open files allow"
+    )]
+    Connections,
+    #[error("the client's address exceeds its connection_creation_rate")]
+    CreationRate,
 }
 
 impl Quotas {

@@ -13,11 +13,12 @@ use tidemark_node::{
     registry::Registry, replicas::Sessions,
 };
 use tidemark_protocol::Failure;
-use tidemark_runtime::metrics::connections::Traffic;
+use tidemark_runtime::metrics::connections::{Rejection, Traffic};
 use tidemark_security::{
     access::{AnonymousAccess, Caller, ConnectionSlot, ConnectionSlots, Identity, Refusals},
     audit::AuditLog,
     login::{Issuers, Logins},
+    quotas::Excess,
     quotas::Quotas,
 };
 
@@ -93,6 +94,19 @@ impl Broker {
     /// Evicts one unauthenticated connection if ACLs are enforced. Returns whether it did.
     pub fn evict_unauthenticated(&self) -> bool {
         self.image().access().enforced && self.slots.evict_unauthenticated()
+    }
+
+    /// Counts a client's connection that was refused, and logs one at the limit.
+    pub fn connection_refused(&self, excess: Excess) {
+        match excess {
+            Excess::CreationRate => self.metrics.connections().over_quota(),
+            Excess::Connections => {
+                self.metrics.connections().rejected(Rejection::Limit);
+                if self.slots.is_warning_due() {
+                    tracing::warn!("refusing new clients: {excess}");
+                }
+            }
+        }
     }
 
     /// Exempts a connection from eviction for as long as the caller's credentials are valid.

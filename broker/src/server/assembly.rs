@@ -33,6 +33,7 @@ use tidemark_protocol::{DirectoryId, messages::WantedState};
 use tidemark_runtime::{
     clock::Clock,
     config::{NodeConfig, listeners::Listener},
+    disk::waits::DiskWaits,
     disk::{Disk, Journal, SegmentFiles, watch::DiskWatch},
     health::{Health, Reason},
     memory::Memory,
@@ -118,6 +119,7 @@ impl Server {
         let resources = NodeResources { memory: &memory, metrics: &metrics, tasks: &tasks };
         let handle = |it| BucketHandle::new(it, &data_dir, stored_index, &config, resources);
         let node = Arc::new(Node {
+            monitor: Monitor::new(&config, disk_waits(&tasks)),
             bucket: environment.bucket.map(handle),
             id: config.node_id,
             cluster_id: data_dir.identity().cluster_id.clone(),
@@ -134,7 +136,6 @@ impl Server {
             partitions: PartitionRegistry::load(&data_dir, checkpoints.take_logs())?,
             cold_reads: environment.cold_reads,
             disk_watch,
-            monitor: Monitor::new(&config),
             assigned,
             is_current: watch::Sender::new(false),
             joined_new_cluster_at: std::sync::OnceLock::new(),
@@ -219,6 +220,11 @@ fn recover(
         metrics.disk().checksum_failed();
     }
     Ok(checkpoints)
+}
+
+fn disk_waits(tasks: &Tasks) -> DiskWaits {
+    let step_bytes = tasks.sandbox.as_ref().and_then(|sandbox| sandbox.limits().flush_step_bytes);
+    step_bytes.map_or_default(DiskWaits::with_step_bytes)
 }
 
 /// It uses the journal, unless that is switched off.

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::BytesMut;
-use tidemark_connection::{Stream, TlsSession};
+use tidemark_connection::{LOGIN_STEP_TIMEOUT, Stream, TlsSession};
 use tidemark_http::connection::{ALPN, Socket, Version};
 use tidemark_native::{HandshakeError, exchange_prefaces};
 use tidemark_security::{
@@ -25,7 +25,7 @@ const KAFKA_FIRST_BYTE_MAX: u8 = 16;
 const PROXY_SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
 const PROXY_REFUSAL: &str = "the connection began with a PROXY protocol header, which is not supported; turn the PROXY \
                              protocol off in the load balancer";
-/// The timeout for the rest of the native preface, and for the first byte of a client that must authenticate.
+/// The timeout for the rest of the native preface.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a TLS handshake and the first bytes after it. Handshakes are slow when many
 /// clients reconnect at once, and a short timeout would make them all start over.
@@ -57,8 +57,8 @@ pub(crate) enum Protocol {
 /// Detects the protocol from the first byte, and again inside TLS. Fails with `Elapsed` if the
 /// client is too slow.
 ///
-/// `silence` returns how long a client may wait before it sends its first byte, or `None` if it
-/// must authenticate promptly. Connection pools connect long before they have a request.
+/// `silence` returns how long a client may wait before it sends its first byte, or `None` if it must be prompt. The
+/// answer may change during the wait. Connection pools connect long before they have a request.
 pub(super) async fn begin(
     socket: TcpStream,
     tls: Option<&Tls>,
@@ -67,8 +67,16 @@ pub(super) async fn begin(
     silence: impl Fn(&Identity) -> Option<Duration>,
 ) -> Result<Result<Opened, HandshakeError>, Elapsed> {
     let mut first = [0; PROXY_SIGNATURES[1].len()];
-    let wait = silence(&Identity::Anonymous).unwrap_or(GREETING_TIMEOUT);
-    let first = match timeout(wait, socket.peek(&mut first)).await? {
+    let began = Instant::now();
+    let deadline = || began + silence(&Identity::Anonymous).unwrap_or(LOGIN_STEP_TIMEOUT);
+    let peeked = loop {
+        let look_at = deadline().min(Instant::now() + LOGIN_STEP_TIMEOUT);
+        match timeout_at(look_at, socket.peek(&mut first)).await {
+            Err(_elapsed) if Instant::now() < deadline() => {}
+            peeked => break peeked?,
+        }
+    };
+    let first = match peeked {
         Ok(count) if PROXY_SIGNATURES.iter().any(|it| first[..count].starts_with(it)) => {
             return Ok(Err(HandshakeError::Preface(PROXY_REFUSAL.to_owned())));
         }

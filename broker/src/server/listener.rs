@@ -21,13 +21,14 @@ use tidemark_mirror::Mirrors;
 use tidemark_native::{HandshakeError, NativeHandler};
 use tidemark_runtime::{
     config::NodeConfig,
+    descriptors::Shares,
     metrics::connections::{Ending, OpenConnection, Rejection},
     platform,
     tasks::Shutdown,
 };
 use tidemark_security::{
     access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
-    quotas::Admitted,
+    quotas::{Admitted, Excess},
 };
 use tidemark_service::{activity::Activity, broker::Broker};
 use tokio::{
@@ -40,8 +41,8 @@ use crate::server::greeting::{Greeted, Opened, Protocol, begin};
 
 /// The number of connections that the kernel queues until the broker accepts them.
 const BACKLOG: u32 = 1024;
-/// Connections beyond `max_connections` that only other nodes may use. Each node has a handful.
-const RESERVED_FOR_NODES: u64 = 256;
+/// What a node needs besides its `replication_connections`: for the quorum, metadata, health and requests.
+const CONTROL_CONNECTIONS: u64 = 4;
 /// How long resolved node addresses are cached.
 const NODE_ADDRESSES_TTL: Duration = Duration::from_secs(5);
 /// After this idle time, the kernel starts to send keep-alive probes.
@@ -117,11 +118,12 @@ fn admit(
 ) {
     let broker = &services.broker;
     let connections = broker.metrics.connections();
-    let (count, max) = (connections.open_count(), u64::from(broker.config.max_connections));
+    let (count, shares) = (connections.open_count(), shares(broker));
+    let max = shares.clients;
     let is_full = count >= max && !broker.evict_unauthenticated();
     // Evicted connections count until they have closed, so this limit applies even after an eviction.
-    if count >= max + RESERVED_FOR_NODES {
-        return refuse_over_limit(broker, peer);
+    if count >= max + shares.nodes {
+        return refuse_excess(broker, peer, Excess::Connections);
     }
     let open = connections.opened();
     let services = Arc::clone(services);
@@ -134,15 +136,25 @@ fn admit(
         if is_full {
             let is_node = nodes.include(broker, peer.ip());
             if broker.tasks.shutdown().or_stop(is_node).await != Some(true) {
-                return refuse_over_limit(broker, peer);
+                return refuse_excess(broker, peer, Excess::Connections);
             }
         }
         let admission = await_connection_quota(broker, &nodes, peer);
         if let Some(Some(admitted)) = broker.tasks.shutdown().or_stop(admission).await {
+            let admitted =
+                if is_full { Admitted::NodesOnly(Excess::Connections) } else { admitted };
             let connection = AcceptedConnection { peer, admitted, leave, slot };
             serve(&services, stream, open, connection).await;
         }
     });
+}
+
+/// The descriptors for connections, of which `max_connections` may leave some unused.
+fn shares(broker: &Broker) -> Shares {
+    let nodes = (broker.image().brokers().count() + broker.config.controllers.len()) as u64;
+    let per_node = u64::from(broker.config.replication_connections) + CONTROL_CONNECTIONS;
+    let shares = Shares::current().with_nodes(nodes * per_node);
+    Shares { clients: shares.clients.min(broker.config.max_connections.into()), ..shares }
 }
 
 /// Delays a connection to meet its address's quota. Returns `None` if the address is too far over it.
@@ -154,23 +166,20 @@ async fn await_connection_quota(
     match broker.charge_connection(peer.ip()) {
         Some(Duration::ZERO) => {}
         Some(delay) => tokio::time::sleep(delay).await,
-        None if nodes.include(broker, peer.ip()).await => return Some(Admitted::NodesOnly),
+        None if nodes.include(broker, peer.ip()).await => {
+            return Some(Admitted::NodesOnly(Excess::CreationRate));
+        }
         None => {
-            refuse_over_quota(broker, peer);
+            refuse_excess(broker, peer, Excess::CreationRate);
             return None;
         }
     }
     Some(Admitted::Anyone)
 }
 
-fn refuse_over_quota(broker: &Broker, peer: SocketAddr) {
-    broker.metrics.connections().over_quota();
-    tracing::debug!(%peer, "connection refused: its address exceeds its connection_creation_rate");
-}
-
-fn refuse_over_limit(broker: &Broker, peer: SocketAddr) {
-    broker.metrics.connections().rejected(Rejection::Limit);
-    tracing::debug!(%peer, "connection refused: `max_connections` reached");
+fn refuse_excess(broker: &Broker, peer: SocketAddr, excess: Excess) {
+    broker.connection_refused(excess);
+    tracing::debug!(%peer, "connection refused: {excess}");
 }
 
 /// A connection that the limits and quotas have let in, without its socket.
@@ -204,16 +213,18 @@ async fn serve(
     let silence = |identity: &Identity| {
         let must_log_in =
             *identity == Identity::Anonymous && broker.anonymous_access() == AnonymousAccess::None;
-        (!must_log_in).then_some(broker.config.idle_timeout)
+        let is_crowded = connections.open_count() * 4 > shares(broker).clients * 3;
+        (!must_log_in && !is_crowded).then_some(broker.config.idle_timeout)
     };
     let greeting = begin(stream, broker.tls.as_deref(), api.is_some(), local_address, silence);
     let greeted = match connection.leave.or_stop(greeting).await {
         None => return connections.ended(ending(&stopped(broker))),
         Some(Ok(Ok(Opened::Framed(greeted)))) => greeted,
         Some(Ok(Ok(Opened::Http(socket, version, identity)))) => {
-            let Some(api) = api.clone().filter(|_| admitted == Admitted::Anyone) else {
-                return refuse_over_quota(broker, peer);
-            };
+            if let Admitted::NodesOnly(excess) = admitted {
+                return refuse_excess(broker, peer, excess);
+            }
+            let api = api.clone().expect("HTTP is detected only where it is served");
             let caller = Caller { local_address, peer_ip: peer.ip(), identity };
             let serving = api.serve(socket, version, caller, connection.leave, connection.slot);
             return ended(broker, peer, &serving.await.unwrap_or_else(|| stopped(broker)));
@@ -251,8 +262,8 @@ pub(crate) async fn serve_requests(
             let serving = tidemark_native::serve(connection.with_slot(slot), stop);
             or_dismissed(broker, &activity, serving).await
         }
-        Protocol::Kafka if admitted == Admitted::NodesOnly => {
-            return refuse_over_quota(broker, peer);
+        Protocol::Kafka if let Admitted::NodesOnly(excess) = admitted => {
+            return refuse_excess(broker, peer, excess);
         }
         Protocol::Kafka => {
             // Nothing is pushed to Kafka clients.

@@ -7,14 +7,16 @@ use tidemark_controller::{Image, RegisterBroker};
 use tidemark_node::{
     Node, RegistrationState,
     assignments::AssignmentsTask,
-    balancer, coordinators, elections, lag,
+    balancer, coordinators, elections, handover, lag,
     membership::{
         directory_version, listeners, minimum_level, quorum_repair, readiness,
         registration::RegistrationTask,
         security_transition::{self, ChoiceRequired},
         topic_defaults,
     },
-    monitor::task::{self as monitor, disk_check, permissions, poll, succession, world_readable},
+    monitor::task::{
+        self as monitor, disk_check, full_brokers, permissions, poll, succession, world_readable,
+    },
     queues,
     repair::{self, damage_watch, leader_handoff, move_verifier, scrubber},
     replicas::{IsrChanges, copying},
@@ -148,6 +150,7 @@ impl Server {
         tasks.spawn("verifications", join::verify_all(Arc::clone(broker), verifications));
         tasks.spawn("isr", isr_changes.run(node(), shutdown()));
         tasks.spawn("relinquish", leader_handoff::run(node(), shutdown()));
+        tasks.spawn("full-brokers", full_brokers::run(node(), shutdown()));
         tasks.spawn("repair", repair::run(node(), shutdown()));
         if let Some(committer) = self.flusher.committer().cloned() {
             let data_dir = Arc::clone(&self.data_dir);
@@ -186,9 +189,10 @@ impl Server {
         tasks.spawn("copying", copying::run(Arc::clone(&broker.sessions), node(), shutdown()));
         let audit_log = Arc::clone(&broker.audit_log);
         tasks.spawn("quorum-repair", quorum_repair::run(node(), audit_log, shutdown()));
+        tasks.spawn("move-verifier", move_verifier::run(node(), shutdown()));
         if broker.control.local().is_some() {
             tasks.spawn("elections", elections::task::run(node(), shutdown()));
-            tasks.spawn("move-verifier", move_verifier::run(node(), shutdown()));
+            tasks.spawn("handovers", handover::run(node(), shutdown()));
             let (status, audit_log) = (Arc::clone(&broker.balancer), Arc::clone(&broker.audit_log));
             tasks.spawn("balancer", balancer::run(node(), status, audit_log, shutdown()));
         }

@@ -4,13 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use tidemark_node::elections::replica::are_candidates_clean;
+use tidemark_node::{elections::replica::are_candidates_clean, handover};
 use tidemark_partitions::shard;
 use tidemark_protocol::{BrokerEpoch, messages::WantedState};
 use tidemark_runtime::disk::Disk;
 use tidemark_service::audit::writer;
 use tidemark_storage::{Checkpoints, DataDir, DiskError};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Server, ServerError};
 
@@ -39,6 +39,9 @@ impl Server {
     pub(super) async fn hand_over_leadership(&self) {
         let broker = &self.broker;
         let is_alone = broker.image().eligible_brokers().all(|other| other.id == broker.id);
+        let deadline = Instant::now() + broker.config.shutdown_timeout;
+        // The rest of the time is for the controller to move what is left.
+        handover::leave(broker, broker.config.shutdown_timeout / 2).await;
         let handing_over = async {
             if !is_alone && broker.config.roles.is_broker() {
                 broker.wanted.send_replace(WantedState::ShutDown);
@@ -47,8 +50,10 @@ impl Server {
             }
             self.hand_over_quorum().await;
         };
-        if !is_alone && timeout(broker.config.shutdown_timeout, handing_over).await.is_err() {
-            tracing::warn!("stopping although this node still leads partitions or the quorum");
+        if !is_alone && timeout_at(deadline, handing_over).await.is_err() {
+            tracing::warn!(
+                "stopping before the cluster has confirmed that other nodes lead everything"
+            );
         }
         // Audit events that cannot be stored now are saved for the next start.
         drop(writer::flush(broker).await);

@@ -30,7 +30,10 @@ pub enum Output {
     Send(ConnectionId, Bytes),
     Close(ConnectionId),
     /// Call [`super::SimBroker::flush`] after the time that the disk takes.
-    Flush(FlushId),
+    Flush {
+        id: FlushId,
+        bytes: u64,
+    },
     /// The same with [`super::SimBroker::flush_metadata`]. The controller is blocked until then.
     FlushMetadata,
 }

@@ -138,6 +138,12 @@ pub struct NodeStatusResponse {
     /// `None`: it runs release 0.5.0.
     #[serde(default)]
     pub facts: Option<NodeFacts>,
+    /// Whether it refuses records, because its disk is full.
+    #[serde(default)]
+    pub is_disk_full: bool,
+    /// Whether it refuses those of coordinators too.
+    #[serde(default)]
+    pub is_reserve_full: bool,
 }
 
 /// The state of a node, from which another words its findings for one caller. It can name any topic.

@@ -308,6 +308,23 @@ impl MappedFile {
     }
 }
 
+impl MappedFile {
+    /// Makes a call that reports a write-back error only once, and remembers that error.
+    fn await_device(&self, call: impl FnOnce(&File) -> io::Result<()>) -> Result<()> {
+        if self.skips_fsync {
+            return Ok(());
+        }
+        let mut poisoned = self.poisoned.lock().unwrap_or_else(PoisonError::into_inner);
+        if *poisoned {
+            return Err(DiskError::Poisoned { path: self.path.to_path_buf() });
+        }
+        call(&self.file).map_err(|source| {
+            *poisoned = true;
+            DiskError::from_io(Operation::Sync, &self.path, source)
+        })
+    }
+}
+
 impl DiskFile for MappedFile {
     fn len(&self) -> u64 {
         self.mapping.allocated_bytes()
@@ -393,22 +410,16 @@ impl DiskFile for MappedFile {
         }
     }
 
+    fn write_back(&self, range: Range<u64>) -> Result<()> {
+        self.await_device(|file| platform::write_back(file, range.start, range.end - range.start))
+    }
+
     fn sync(&self, _range: Range<u64>) -> Result<()> {
-        if self.skips_fsync {
-            return Ok(());
-        }
-        let mut poisoned = self.poisoned.lock().unwrap_or_else(PoisonError::into_inner);
-        if *poisoned {
-            return Err(DiskError::Poisoned { path: self.path.to_path_buf() });
-        }
         // Use fdatasync and not msync of the range. Both write the dirty pages, but only fdatasync
         // is specified to cover the metadata that is needed to read them back: the file size, and
         // the conversion of the extents that fallocate marked as unwritten. It also reports all
         // write-back errors since this descriptor was opened, which was before the writes.
-        self.file.sync_data().map_err(|source| {
-            *poisoned = true;
-            DiskError::from_io(Operation::Sync, &self.path, source)
-        })
+        self.await_device(File::sync_data)
     }
 
     fn populate_read(&self, range: Range<u64>) -> Result<()> {

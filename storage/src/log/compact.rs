@@ -409,11 +409,30 @@ impl<D: Disk> Log<D> {
         oldest_ms.is_some_and(|oldest_ms| oldest_ms <= lag_ms)
     }
 
+    /// Begins an empty segment after a closed one, if `max_compaction_lag_ms` must hold without another
+    /// append. Returns whether it did. The closed segment can be compacted after the next flush.
+    pub fn free_for_compaction(&mut self, now_ms: u64) -> Result<bool, StorageError> {
+        let has_limit = self.config.max_compaction_lag_ms < i64::MAX.unsigned_abs();
+        let is_due = self.config.cleanup.compact
+            && has_limit
+            && !self.shared.is_fenced()
+            && self.tail.as_ref().is_some_and(|tail| tail.rolled && tail.at.position > 0)
+            && self.log_start_offset() < self.log_end_offset();
+        if is_due {
+            self.prepare_flush(true, now_ms)?;
+            // The segment's age counts from its first records.
+            self.tail.as_mut().expect("it was just begun").created_ms = None;
+        }
+        Ok(is_due)
+    }
+
     /// The segments that may be compacted: sealed, flushed and below `durable`, but never the last
-    /// one. A segment that was never compacted must not have records newer than `newest`.
+    /// one, or the one that a power loss could make the last. A segment that was never compacted must not have records newer than `newest`.
     fn compactable(&self, durable: Offset, newest: i64) -> Vec<Arc<Segment<D>>> {
         let all = self.shared.segments.load_full();
-        let sealed = &all[..all.len().saturating_sub(1)];
+        let is_last_durable =
+            self.names_synced == self.names_created || all.last().is_some_and(|it| it.end() > 0);
+        let sealed = &all[..all.len().saturating_sub(if is_last_durable { 1 } else { 2 })];
         let eligible = sealed.iter().take_while(|segment| {
             let dirty = self.dirty.iter().any(|dirty| Arc::ptr_eq(&dirty.segment, segment));
             let old = |end: IndexEntry| {

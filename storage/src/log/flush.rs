@@ -49,7 +49,7 @@ pub struct FlushJob<D: Disk> {
     sync_names: bool,
     recovery_point: Option<RecoveryPoint>,
     truncations: u64,
-    /// Why the cached batches could not be written. The job then only reports this error.
+    /// Why batches could not be written. The job then only reports this error.
     write_error: Option<DiskError>,
 }
 
@@ -58,6 +58,8 @@ struct FlushPart<D: Disk> {
     segment: Arc<Segment<D>>,
     file: Arc<OpenFile<D>>,
     range: Range<u64>,
+    /// The bytes from the start of `range` on that the device has written.
+    written_back_bytes: u64,
     /// Save the index up to here.
     index: Option<IndexEntry>,
     rolled: bool,
@@ -82,6 +84,14 @@ struct FlushedPart {
     index: Option<(u64, Arc<Vec<IndexEntry>>)>,
 }
 
+impl<D: Disk> FlushPart<D> {
+    fn unwritten(&self) -> Range<u64> {
+        let start = self.range.start + self.written_back_bytes;
+        // A part without bytes only saves an index, and gets no fsync.
+        start..if self.range.is_empty() { start } else { self.segment.end().max(start) }
+    }
+}
+
 impl FlushOutcome {
     /// All records below this offset are durable. `None` if the job flushed no batches.
     pub fn flushed_offset(&self) -> Option<Offset> {
@@ -99,6 +109,27 @@ impl<D: Disk> FlushJob<D> {
     /// Bytes of batches this job makes durable.
     pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.range.end - part.range.start).sum()
+    }
+
+    /// Bytes that the fsyncs would have to write now. They include what was appended since the job was created.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.unwritten().end - part.unwritten().start).sum()
+    }
+
+    /// Has the device write the next `step_bytes`, unless the fsyncs have no more than that left to write.
+    /// Returns the bytes that it has written. Steps keep the device's queue short, and show that it works.
+    pub fn write_back(&mut self, step_bytes: u64) -> Option<u64> {
+        if self.write_error.is_some() || self.unwritten_bytes() <= step_bytes {
+            return None;
+        }
+        let part = self.parts.iter_mut().find(|part| !part.unwritten().is_empty())?;
+        let Range { start, end } = part.unwritten();
+        let step = start..end.min(start + step_bytes);
+        // The device continues with the next step while this thread wakes up.
+        part.file.file.begin_write_back(start..end.min(step.end + step_bytes));
+        part.written_back_bytes += step.end - start;
+        self.write_error = part.file.file.write_back(step.clone()).err();
+        self.write_error.is_none().then_some(step.end - start)
     }
 
     /// Whether it fsyncs a single segment, and no directory, index or other file.
@@ -156,9 +187,15 @@ impl<D: Disk> FlushJob<D> {
         match self.save_index(&part.segment, seal) {
             Ok(entries) => done.index = Some((seal.position, entries)),
             Err(error) if error.is_full() => tracing::warn!(%error, "cannot save an index"),
+            // Retention or a truncation has removed the segment since the job was created.
+            Err(_gone) if !self.reader().is_listed(&part.segment) => {}
             Err(error) => return Err(error),
         }
         Ok(done)
+    }
+
+    fn reader(&self) -> LogReader<D> {
+        LogReader::new(Arc::clone(&self.shared))
     }
 
     fn save_index(
@@ -166,13 +203,14 @@ impl<D: Disk> FlushJob<D> {
         segment: &Arc<Segment<D>>,
         seal: IndexEntry,
     ) -> Result<Arc<Vec<IndexEntry>>, DiskError> {
-        let mut entries = LogReader::new(Arc::clone(&self.shared)).older_index(segment)?.to_vec();
+        let mut entries = self.reader().older_index(segment)?.to_vec();
         entries.extend(segment.recent.to_vec());
         entries.extend(segment.surveyed().iter());
         entries.retain(|entry| entry.position < seal.position);
         let file = IndexFile { salt: segment.salt, seal, entries: merged(entries) };
         let state_files = self.shared.state_files();
-        if !state_files.deleted && state_files.truncations == self.truncations {
+        let is_current = !state_files.deleted && state_files.truncations == self.truncations;
+        if is_current && self.reader().is_listed(segment) {
             state_file::write(self.shared.disk(), &segment.index_path(), Kind::Index, &file)?;
         }
         drop(state_files);
@@ -290,6 +328,7 @@ impl<D: Disk> Log<D> {
             segment: Arc::clone(&dirty.segment),
             file: Arc::clone(&dirty.file),
             range: dirty.from..dirty.seal.unwrap_or(tail.at).position,
+            written_back_bytes: 0,
             index: dirty.seal.or(save.then_some(tail.at)),
             rolled: dirty.seal.is_some(),
         });

@@ -350,7 +350,7 @@ impl<D: Disk> LogReader<D> {
         Ok(segment.floor_in(&older, before))
     }
 
-    fn is_listed(&self, segment: &Arc<Segment<D>>) -> bool {
+    pub(super) fn is_listed(&self, segment: &Arc<Segment<D>>) -> bool {
         self.shared.segments.load().iter().any(|listed| Arc::ptr_eq(listed, segment))
     }
 

@@ -146,7 +146,11 @@ impl<D: Disk> Log<D> {
     }
 
     /// Makes the next flush move the recovery point into the last segment, or into a new one.
-    fn prepare_flush(&mut self, begins_segment: bool, now_ms: u64) -> Result<(), StorageError> {
+    pub(super) fn prepare_flush(
+        &mut self,
+        begins_segment: bool,
+        now_ms: u64,
+    ) -> Result<(), StorageError> {
         self.write_cached_or_fence()?;
         if begins_segment {
             self.roll();

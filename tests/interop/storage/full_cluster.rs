@@ -35,6 +35,25 @@ fn a_follower_with_a_full_disk_does_not_stop_the_others() -> Result<()> {
 }
 
 #[test]
+fn a_full_follower_leaves_all_isrs_without_a_write() -> Result<()> {
+    let disk = Disk::Memory("size=200m".to_owned());
+    let config = ClusterConfig::nodes(3).disk(disk).flag("disk-reserve-bytes", "8MiB");
+    cluster::with(config, |cluster| {
+        cluster.create_topic(replicated("ledger", 3).partitions(30))?;
+        cluster.await_in_sync("ledger")?;
+        cluster.fill_disk(3)?;
+        cluster.await_metadata("no ISR with the full broker", |metadata| {
+            let ledger = metadata.topics.iter().find(|topic| topic.name == "ledger");
+            ledger.is_some_and(|it| {
+                it.partitions.iter().all(|it| it.isr.len() == 2 && !it.isr.contains(&3))
+            })
+        })?;
+        cluster.empty_disk(3)?;
+        cluster.await_in_sync("ledger")
+    })
+}
+
+#[test]
 fn a_leader_with_a_full_disk_gives_up_leadership() -> Result<()> {
     fill_a_disk(|_, leader| Ok(leader))
 }

@@ -15,8 +15,8 @@ use std::{
 use bytes::Bytes;
 use tidemark_controller::{
     ControllerConfig, ControllerEffect, ControllerEvent, ControllerMachine, FeatureLevel, Image,
-    LevelPolicy, Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, UPGRADE_DELAY,
-    UncleanElection,
+    LevelPolicy, Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, Succession,
+    UPGRADE_DELAY, UncleanElection,
 };
 use tidemark_protocol::{
     Failure, NodeId,
@@ -129,6 +129,7 @@ pub struct Runner {
     disk: Disk,
     dir: PathBuf,
     voter: watch::Sender<VoterId>,
+    successions: watch::Sender<Vec<Succession>>,
     /// The earliest time for another attempt to continue as a new voter.
     replace_at: Instant,
     inbox: Receiver<Box<Message>>,
@@ -183,11 +184,13 @@ impl Runner {
         let level = supported_level(config.sandbox.as_deref());
         let machine = config.machine(quorum, image);
         let (sender, inbox) = sync_channel(INBOX_MAX);
+        let successions = watch::Sender::default();
         let handle = ControllerHandle {
             inbox: sender,
             images: images.subscribe(),
             leader: leader.subscribe(),
             voter: voter.subscribe(),
+            successions: successions.subscribe(),
             level,
             superseded: Shutdown::new(),
             diverged: Shutdown::new(),
@@ -199,6 +202,7 @@ impl Runner {
             disk,
             dir,
             voter,
+            successions,
             replace_at: clock.now(),
             inbox,
             clock,
@@ -422,6 +426,7 @@ impl Runner {
             ControllerEffect::Role { term, leader, is_active } => {
                 self.led_by(term, leader, is_active);
             }
+            ControllerEffect::HandOver(due) => drop(self.successions.send_replace(due)),
             ControllerEffect::Audit(election) => self.audit(&election),
             ControllerEffect::Failed { message } => {
                 if self.machine.quorum().is_superseded() {

@@ -24,6 +24,9 @@ pub struct AlterPartition {
     /// The partition epoch that the change is based on.
     pub partition_epoch: PartitionEpoch,
     pub isr: Vec<IsrMember>,
+    /// The member of `isr` to which the leader hands over. A controller of 0.5.0 ignores it.
+    #[serde(default)]
+    pub successor: Option<BrokerId>,
 }
 
 /// An in-sync replica, with the broker epoch that the leader knows.
@@ -33,8 +36,7 @@ pub struct IsrMember {
     pub broker_epoch: BrokerEpoch,
 }
 
-/// A partition after a change. Another broker may lead it now, because the change completed a
-/// reassignment.
+/// A partition after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionState {
     pub leader: Option<BrokerId>,
@@ -55,6 +57,8 @@ pub enum Election {
     Unclean,
 }
 
+/// Elects leaders at once, so records that only the present leader has are lost. A planned change is
+/// proposed by the leader instead, as [`AlterPartition::successor`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectLeaders {
     pub election: Election,

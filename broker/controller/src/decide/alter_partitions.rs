@@ -1,5 +1,5 @@
-//! ISR changes proposed by leaders. Each is a compare-and-swap on the partition epoch. The error
-//! tells whether the controller or the leader has stale metadata.
+//! ISR changes and handovers proposed by leaders. Each is a compare-and-swap on the partition epoch. The
+//! error tells whether the controller or the leader has stale metadata.
 
 use std::collections::BTreeSet;
 
@@ -47,10 +47,19 @@ fn alter(
     if !seen.insert(id) {
         return Err(duplicate_partition(topic, change.partition));
     }
-    let isr = change.isr.iter().map(|member| member.id).collect();
+    let isr: Vec<_> = change.isr.iter().map(|member| member.id).collect();
+    let leader = change.successor.unwrap_or(sender);
+    if !isr.contains(&leader) {
+        let message = format!("the ISR must include the successor, broker {leader}");
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
+    }
     // A leader withdraws an earlier proposal by proposing the committed set again. That must
     // invalidate the partition epoch of the earlier proposal, in case a copy of it arrives late.
-    let after = Change::of(image, &topic.config, partition).with_isr(isr).force().build();
+    let after = Change::of(image, &topic.config, partition)
+        .with_isr(isr)
+        .elect_broker(leader)
+        .force()
+        .build();
     Ok(after.expect("a forced change always applies"))
 }
 

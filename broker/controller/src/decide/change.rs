@@ -5,6 +5,9 @@
 //!
 //! It elects members of the ISR by itself. Any other replica must be chosen by a
 //! [comparison of logs](crate::election), unless it is the only one.
+//!
+//! Invariant: a leader that may still lead is replaced only by an election that the caller has asked for.
+//! A reassignment that removes the leader therefore waits for its handover.
 
 use tidemark_protocol::BrokerId;
 
@@ -127,9 +130,12 @@ impl<'a> Change<'a> {
     /// Reassigns the partition to `target`, starting from its replicas before any present
     /// reassignment.
     pub(super) fn reassign_to(mut self, target: &[BrokerId]) -> Self {
-        let is_origin = |id: &BrokerId| !self.before.adding.contains(id);
-        let origin = || self.before.replicas.iter().copied().filter(is_origin);
-        self.removing = origin().filter(|id| !target.contains(id)).collect();
+        let before = self.before;
+        let is_origin = |id: &BrokerId| !before.adding.contains(id);
+        let origin = || before.replicas.iter().copied().filter(is_origin);
+        let leader = before.leader.filter(|id| self.image.is_eligible(*id));
+        let present = before.replicas.iter().filter(|id| is_origin(id) || leader == Some(**id));
+        self.removing = present.copied().filter(|id| !target.contains(id)).collect();
         self.adding = target.iter().copied().filter(|id| !origin().any(|old| old == *id)).collect();
         self.replicas = target.iter().copied().chain(self.removing.iter().copied()).collect();
         self
@@ -142,11 +148,10 @@ impl<'a> Change<'a> {
     }
 
     /// Cancels the present reassignment.
-    pub(super) fn cancel_reassignment(mut self) -> Self {
-        self.replicas.retain(|id| !self.before.adding.contains(id));
-        self.adding.clear();
-        self.removing.clear();
-        self
+    pub(super) fn cancel_reassignment(self) -> Self {
+        let mut origin = self.before.replicas.clone();
+        origin.retain(|id| !self.before.adding.contains(id));
+        self.reassign_to(&origin)
     }
 
     /// Sorts the replicas by the rank of their racks. Call it after anything else that changes them.
@@ -211,7 +216,8 @@ impl<'a> Change<'a> {
         let stays = |id: &BrokerId| !self.removing.contains(id);
         let is_complete =
             self.replicas.iter().filter(|id| stays(id)).all(|id| self.isr.contains(id));
-        if is_complete {
+        let leader = self.wanted_leaders().find(|id| self.isr.contains(id));
+        if is_complete && leader.is_none_or(|id| stays(&id)) {
             self.replicas.retain(|id| !self.removing.contains(id));
             self.adding.clear();
             self.removing.clear();
@@ -253,17 +259,23 @@ impl<'a> Change<'a> {
         Elected { leader, isr, elr, is_unclean }
     }
 
-    /// The leader, and whether it may lack committed records.
-    fn choose(&self, isr: &[BrokerId], elr: &[BrokerId]) -> (Option<BrokerId>, bool) {
-        let preferred = match self.election {
-            ElectionMode::Compared { leader, is_unclean } => return (Some(leader), is_unclean),
+    /// The replica that the election asks for, and then the present leader.
+    fn wanted_leaders(&self) -> impl Iterator<Item = BrokerId> + use<> {
+        let asked = match self.election {
             ElectionMode::Preferred => self.replicas.first().copied(),
             ElectionMode::Named(leader) => Some(leader),
-            ElectionMode::Any | ElectionMode::Unclean => None,
+            ElectionMode::Any | ElectionMode::Unclean | ElectionMode::Compared { .. } => None,
         };
+        asked.into_iter().chain(self.before.leader)
+    }
+
+    /// The leader, and whether it may lack committed records.
+    fn choose(&self, isr: &[BrokerId], elr: &[BrokerId]) -> (Option<BrokerId>, bool) {
+        if let ElectionMode::Compared { leader, is_unclean } = self.election {
+            return (Some(leader), is_unclean);
+        }
         let present = self.before.leader;
-        let mut in_order =
-            preferred.into_iter().chain(present).chain(self.replicas.iter().copied());
+        let mut in_order = self.wanted_leaders().chain(self.replicas.iter().copied());
         if let Some(leader) = in_order.find(|id| isr.contains(id)) {
             return (Some(leader), false);
         }

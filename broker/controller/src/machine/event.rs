@@ -79,6 +79,8 @@ pub enum ControllerEffect {
         leader: Option<NodeId>,
         is_active: bool,
     },
+    /// These partitions have a better leader than their present one, which is to hand over.
+    HandOver(Vec<Succession>),
     /// An election for the operator's log.
     Audit(UncleanElection),
     /// The metadata log accepts no more entries. Final; the image can still be read.
@@ -100,6 +102,13 @@ impl ControllerEffect {
             _ => None,
         }
     }
+}
+
+/// A planned change of leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Succession {
+    pub partition: TopicPartition,
+    pub successor: BrokerId,
 }
 
 /// The answer to a command that was committed.

@@ -1,14 +1,17 @@
-//! The active controller's periodic work: it fences brokers whose session has expired, restores
-//! preferred leaders, and moves replicas off draining brokers. It issues ordinary commands in
-//! bounded batches. All progress is recorded in the image, so the next controller can resume it.
+//! The active controller's periodic work: it fences brokers whose session has expired, has leaders
+//! hand over to preferred ones, and moves replicas off draining brokers. It works in bounded
+//! batches. All progress is recorded in the image, so the next controller can resume it.
 
 use std::collections::BTreeMap;
 
 use tidemark_protocol::{BrokerId, TopicPartition};
 
-use super::{Active, ControllerMachine, event::ControllerConfig};
+use super::{
+    Active, ControllerMachine,
+    event::{ControllerConfig, ControllerEffect, Succession},
+};
 use crate::{
-    command::{Command, ElectLeaders, Election, Reassign},
+    command::{Command, Reassign},
     image::Partition,
     plan,
     quorum::Quorum,
@@ -51,14 +54,14 @@ impl Maintenance {
 }
 
 impl<Q: Quorum> ControllerMachine<Q> {
-    pub(super) fn run_maintenance(&mut self, now_ms: u64) {
+    pub(super) fn run_maintenance(&mut self, now_ms: u64, effects: &mut Vec<ControllerEffect>) {
         self.fence_expired(now_ms);
-        self.balance_leaders(now_ms);
+        self.balance_leaders(now_ms, effects);
         self.drain();
         self.heal(now_ms);
     }
 
-    fn balance_leaders(&mut self, now_ms: u64) {
+    fn balance_leaders(&mut self, now_ms: u64, effects: &mut Vec<ControllerEffect>) {
         let interval_ms = self.config.leader_balance_interval_ms;
         let Some(active) = &mut self.active else { return };
         let unsettled = &mut active.maintenance.last_fenced_ms;
@@ -69,20 +72,14 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
         active.maintenance.elected_ms.retain(|_, elected_ms| now_ms - *elected_ms < REELECTION_MS);
         let elected_ms = &active.maintenance.elected_ms;
-        let mut due = better_leaders(active).filter(|(id, _)| !elected_ms.contains_key(id));
-        let partitions: Vec<_> = due.by_ref().take(LEADERS_MOVED_MAX).collect();
+        let mut due = better_leaders(active).filter(|it| !elected_ms.contains_key(&it.partition));
+        let successions: Vec<_> = due.by_ref().take(LEADERS_MOVED_MAX).collect();
         let pause_ms = if due.next().is_some() { LEADERS_MOVED_PAUSE_MS } else { interval_ms };
         drop(due);
         active.maintenance.next_balance_ms = now_ms.saturating_add(pause_ms);
-        active.maintenance.elected_ms.extend(partitions.iter().map(|(id, _)| (*id, now_ms)));
-        let mut by_leader: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (id, leader) in partitions {
-            by_leader.entry(leader).or_default().push(id);
-        }
-        for (leader, partitions) in by_leader {
-            let election = leader.map_or(Election::Preferred, |to| Election::Transfer { to });
-            let partitions = Some(partitions);
-            self.decide_internal(&Command::ElectLeaders(ElectLeaders { election, partitions }));
+        active.maintenance.elected_ms.extend(successions.iter().map(|it| (it.partition, now_ms)));
+        if !successions.is_empty() {
+            effects.push(ControllerEffect::HandOver(successions));
         }
     }
 
@@ -112,12 +109,12 @@ impl<Q: Quorum> ControllerMachine<Q> {
     }
 }
 
-/// The partitions that should have another leader: their first replica (`None`), or while that cannot
+/// The partitions that should have another leader: their first replica, or while that cannot
 /// lead, one in a rack that `leader_racks` prefers to the leader's. A broker with a full disk is left
 /// out: it would hand them over again.
 fn better_leaders(
     Active { image, sessions, maintenance, .. }: &Active,
-) -> impl Iterator<Item = (TopicPartition, Option<BrokerId>)> {
+) -> impl Iterator<Item = Succession> {
     let may_lead = |partition: &Partition, id: BrokerId| {
         partition.isr.contains(&id)
             && !maintenance.last_fenced_ms.contains_key(&id)
@@ -128,10 +125,11 @@ fn better_leaders(
         let (id, first) = ((topic.id, index).into(), partition.replicas[0]);
         let leader = partition.leader.filter(|it| *it != first && !partition.is_reassigning())?;
         if may_lead(partition, first) {
-            return Some((id, None));
+            return Some(Succession { partition: id, successor: first });
         }
         let rank = |broker| image.leader_racks(topic).rank_of(image, broker);
         let mut better = partition.replicas.iter().take_while(|it| rank(**it) < rank(leader));
-        better.find(|it| may_lead(partition, **it)).map(|to| (id, Some(*to)))
+        let successor = *better.find(|it| may_lead(partition, **it))?;
+        Some(Succession { partition: id, successor })
     })
 }

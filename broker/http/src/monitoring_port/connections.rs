@@ -7,6 +7,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tidemark_connection::accept::accept;
 use tidemark_runtime::{
+    descriptors::Shares,
     memory::Pool,
     tasks::{Shutdown, Tasks},
 };
@@ -28,7 +29,6 @@ use crate::{
     connection::{self, Handler, Socket, Timeouts, Version},
 };
 
-const CONNECTIONS_MAX: usize = 256;
 /// Longest wait for a client's first bytes, including TLS. Browsers connect ahead of their requests.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Prometheus keeps its connection from one scrape to the next, which is usually a minute.
@@ -74,7 +74,8 @@ struct Connections {
 impl Connections {
     async fn evict_if_full(&mut self) {
         self.all.retain(|(_, task)| !task.is_finished());
-        if self.all.len() < CONNECTIONS_MAX {
+        let max = Shares::current().monitoring;
+        if (self.all.len() as u64) < max {
             return;
         }
         let idlest = (0..self.all.len()).min_by_key(|at| self.all[*at].0.activity());
@@ -84,7 +85,7 @@ impl Connections {
         if self.warned_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.warned_at = Some(Instant::now());
             tracing::warn!(
-                "the HTTP port has {CONNECTIONS_MAX} connections; each new one closes the one \
+                "the HTTP port has {max} connections; each new one closes the one \
                  that has been idle longest"
             );
         }

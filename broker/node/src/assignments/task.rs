@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Assignments, logs::Logs};
+use super::{Assignments, logs::Logs, moved_off::MovedOff};
 use crate::Node;
 
 /// Drives [`Assignments`] in a broker.
@@ -20,6 +20,7 @@ pub struct AssignmentsTask {
     data_dir: Arc<DataDir<Disk>>,
     dirs: LogDirs,
     assignments: Assignments,
+    moved_off: MovedOff,
     assigned: watch::Sender<u64>,
 }
 
@@ -32,7 +33,7 @@ impl AssignmentsTask {
         assigned: watch::Sender<u64>,
     ) -> Self {
         let assignments = Assignments::new(node.id, node.incarnation);
-        Self { node, data_dir, dirs, assignments, assigned }
+        Self { node, data_dir, dirs, assignments, moved_off: MovedOff::default(), assigned }
     }
 
     /// Opens the logs of everything that was assigned to this broker before it started. They have
@@ -80,6 +81,7 @@ impl AssignmentsTask {
         self.node.behind_since.send_replace(Some(self.node.clock.now()));
         if self.logs().change(changes).await {
             self.assigned.send_replace(image.metadata_index());
+            self.moved_off.clear(&self.node, image, &self.dirs.orphans).await;
         }
         self.node.behind_since.send_replace(None);
     }

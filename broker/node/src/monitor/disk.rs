@@ -2,14 +2,16 @@
 //!
 //! # Invariants
 //!
-//! 1. It withdraws only after one operation has waited for `stall_timeout`.
+//! 1. It withdraws only after an operation has waited for `stall_timeout` without progress of the disk.
 //! 2. It withdraws only if most other brokers have completed an fsync during that wait, and are several
 //!    times faster. So none withdraws when all are slow, and neither does the last one.
-//! 3. It does not return while its disk is stalled, or has recently been much slower than theirs.
+//! 3. It is withdrawn only while some partition can commit without it.
+//! 4. Otherwise it does not return while its disk is stalled. After that it waits until its disk has been
+//!    fast for a while, so that leaders do not flap.
 
 use std::collections::VecDeque;
 
-use super::{Timing, peers::Report};
+use super::{Timing, impact::Impact, peers::Report};
 
 /// How many times faster the other disks must be.
 const FASTER_FACTOR: u64 = 5;
@@ -30,14 +32,15 @@ pub struct DiskJudge {
 }
 
 impl DiskJudge {
-    /// Takes the age of the oldest pending operation, and the report of each other broker that may
-    /// lead. Returns whether this broker is withdrawn.
+    /// Takes the time for which the disk has made no progress, and the report of each other broker that
+    /// may lead. Returns whether this broker is withdrawn.
     pub fn step(
         &mut self,
         now_ms: u64,
         wait_ms: u64,
         others: &[Option<&Report>],
         Timing { stall_ms, .. }: Timing,
+        impact: impl FnOnce() -> Impact,
     ) -> bool {
         self.recent
             .retain(|it| it.wait_ms > wait_ms && now_ms - it.at_ms < RECENT_STALLS * stall_ms);
@@ -51,11 +54,12 @@ impl DiskJudge {
             2 * faster.count() > others.len()
         };
         let (is_stalled, longest_ms) = (wait_ms >= stall_ms, self.longest_wait_ms());
-        let is_withdrawn = if self.is_withdrawn {
+        let is_slow = if self.is_withdrawn {
             is_stalled || (longest_ms >= stall_ms / 2 && are_faster(longest_ms, u64::MAX))
         } else {
             is_stalled && are_faster(wait_ms, wait_ms)
         };
+        let is_withdrawn = is_slow && impact().spares;
         assert!(self.is_withdrawn || !is_withdrawn || !others.is_empty(), "the last one withdraws");
         self.is_withdrawn = is_withdrawn;
         is_withdrawn
@@ -75,6 +79,8 @@ mod tests {
     use super::*;
 
     const TIMING: Timing = Timing { stall_ms: 5_000, session_ms: 900 };
+    const SPARE: Impact =
+        Impact { spares: true, hands_over: false, unblocks: false, blocks: false };
 
     fn peer(asked_ms: u64, disk_wait_ms: u64, synced_ago_ms: u64) -> Report {
         let mut report = Report { asked_ms, ..Report::default() };
@@ -86,7 +92,7 @@ mod tests {
     #[test]
     fn a_broker_withdraws_only_for_others_that_have_shown_to_be_faster() {
         let withdraws =
-            |wait_ms, others: &[_]| DiskJudge::default().step(0, wait_ms, others, TIMING);
+            |wait_ms, others: &[_]| DiskJudge::default().step(0, wait_ms, others, TIMING, || SPARE);
         let [fast, slow, idle] = [peer(0, 10, 100), peer(0, 3_000, 100), peer(0, 0, 6_000)];
         assert!(withdraws(5_000, &[Some(&fast), Some(&fast)]));
         assert!(!withdraws(4_999, &[Some(&fast), Some(&fast)]));
@@ -98,11 +104,25 @@ mod tests {
     }
 
     #[test]
+    fn a_broker_stays_out_only_while_that_lets_a_partition_commit() {
+        let is_out_at = |impact: Impact| {
+            let mut judge = DiskJudge::default();
+            [(5_000, 5_000), (6_000, 0)].map(|(now_ms, wait_ms)| {
+                judge.step(now_ms, wait_ms, &[Some(&peer(now_ms, 0, 0))], TIMING, || impact)
+            })
+        };
+        assert_eq!(is_out_at(SPARE), [true, true]);
+        assert_eq!(is_out_at(Impact { blocks: true, ..SPARE }), [true, true]);
+        assert_eq!(is_out_at(Impact { spares: false, blocks: true, ..SPARE }), [false, false]);
+    }
+
+    #[test]
     fn a_very_slow_disk_does_not_return_between_two_operations() {
         let mut judge = DiskJudge::default();
         for now_ms in (0..100_000).step_by(500) {
             let wait_ms = if now_ms < 60_000 { now_ms % 6_000 } else { 0 };
-            let is_withdrawn = judge.step(now_ms, wait_ms, &[Some(&peer(now_ms, 0, 0))], TIMING);
+            let is_withdrawn =
+                judge.step(now_ms, wait_ms, &[Some(&peer(now_ms, 0, 0))], TIMING, || SPARE);
             assert_eq!(is_withdrawn, (5_000..74_500).contains(&now_ms), "at {now_ms} ms");
         }
     }

@@ -2,6 +2,7 @@
 //! or for another node.
 
 pub mod disk_check;
+pub mod full_brokers;
 pub mod permissions;
 pub mod poll;
 pub mod succession;
@@ -15,7 +16,12 @@ use tokio::time::sleep;
 
 use crate::{
     Node,
-    monitor::{Evidence, Withdrawal, cuts::Cuts, standing::Standing},
+    monitor::{
+        Evidence, Withdrawal,
+        cuts::Cuts,
+        impact::{CutPairs, Impact},
+        standing::Standing,
+    },
 };
 
 /// Runs until `shutdown`.
@@ -48,14 +54,17 @@ fn judge_disk(node: &Node, image: &Image, now_ms: u64) -> bool {
     let running_since_ms = peers.tick(now_ms, timing);
     // A broker with a failed disk has given up all that it can, and still serves reads.
     let has_failed = node.disk_watch.state() == DiskState::Failed;
-    let oldest_ms = node.monitor.disk_waits.oldest_ms().filter(|_| !has_failed);
-    let wait_ms = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms.max(running_since_ms)));
+    let since_ms = node.monitor.disk_waits.stalled_since_ms().filter(|_| !has_failed);
+    let wait_ms = since_ms.map_or(0, |ms| now_ms.saturating_sub(ms.max(running_since_ms)));
     if (wait_ms >= timing.stall_ms) != (disk.wait_ms() >= timing.stall_ms) {
         node.disk_watch.set_stalled(wait_ms >= timing.stall_ms);
     }
     let others = image.eligible_brokers().filter(|it| it.id != node.id);
     let reports: Vec<_> = others.map(|it| peers.report(it.id, now_ms, timing.stall_ms)).collect();
-    disk.step(now_ms, wait_ms, &reports, timing)
+    let impact = || Impact::of(node.id, image, &CutPairs::new(), |id| image.is_eligible(id));
+    disk.step(now_ms, wait_ms, &reports, timing, || {
+        long_scan(image.partition_count() as usize, impact)
+    })
 }
 
 /// `uncut_ms` keeps when there last was no cut.

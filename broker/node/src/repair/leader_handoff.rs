@@ -7,15 +7,16 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use tidemark_controller::{
     Command, Image, LeaderRacks, Partition,
     command::{ElectLeaders, Election},
 };
 use tidemark_protocol::{BrokerId, TopicPartition};
 use tidemark_runtime::{disk::watch::DiskState, long_scan::long_scan, tasks::Shutdown};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::{Node, repair::OtherReplicas};
+use crate::{Node, handover, repair::OtherReplicas};
 
 /// How often disk and logs are checked.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +42,9 @@ async fn give_up_leadership(node: &Node) {
     if !is_full && !long_scan(partitions.count(), || partitions.are_damaged()) {
         return;
     }
-    for (to, partitions) in successors(node, is_full).await {
+    let handing_over = successors(node, is_full).await.into_iter().map(async |(to, partitions)| {
+        // Corruption can keep the followers from catching up, and the leadership must pass anyway.
+        drop(handover::hand_over(node, to, &partitions, Instant::now() + handover::TIMEOUT).await);
         let election = Election::Transfer { to };
         let command =
             Command::ElectLeaders(ElectLeaders { election, partitions: Some(partitions) });
@@ -51,7 +54,8 @@ async fn give_up_leadership(node: &Node) {
             ),
             Err(failure) => tracing::debug!(%failure, "cannot hand over leadership yet"),
         }
-    }
+    });
+    join_all(handing_over).await;
 }
 
 /// The brokers that should lead instead of this one, and the partitions for each.
@@ -59,12 +63,15 @@ async fn successors(node: &Node, is_full: bool) -> BTreeMap<BrokerId, Vec<TopicP
     let image = node.image();
     let (mut successors, mut count) = (BTreeMap::<_, Vec<_>>::new(), 0);
     let mut replicas = OtherReplicas::new(node);
+    let full = node.full_brokers().for_records;
     for (state, id, racks) in led(&image, node.id) {
         let damaged_from = node.partitions.get(id).and_then(|view| view.reader.damaged_from());
         if !is_full && damaged_from.is_none() {
             continue;
         }
-        let eligible = state.isr.iter().copied().filter(|other| image.is_eligible(*other));
+        let can_lead =
+            |other: &BrokerId| image.is_eligible(*other) && !(is_full && full.contains(other));
+        let eligible = state.isr.iter().copied().filter(can_lead);
         for other in ring_after(node.id, eligible, |it| racks.rank_of(&image, it)) {
             let is_suitable = match damaged_from.filter(|_| !is_full) {
                 Some(offset) => replicas.is_intact(other, id, offset).await,
@@ -95,7 +102,7 @@ fn led(image: &Image, me: BrokerId) -> Vec<(&Arc<Partition>, TopicPartition, Lea
 }
 
 /// The other brokers by the rank of their rack and by id, from the next after `me` on and then from the
-/// first. The successor's disk may be full too: in a ring the leadership reaches every broker, whereas
+/// first. The successor's disk may be full without this broker knowing it: in a ring the leadership reaches every broker, whereas
 /// the first two of a list would pass it back and forth.
 fn ring_after(
     me: BrokerId,

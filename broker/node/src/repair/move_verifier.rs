@@ -1,12 +1,13 @@
-//! Verifies the replicas that stay in moves that only remove replicas, and then completes those moves.
-//! It runs while this node is the active controller. See `docs/design/corruption.md`.
+//! Completes the moves that [wait](tidemark_controller::moves): it verifies the replicas that stay if none
+//! is added, and has a leader that is removed hand over. Only the active controller verifies.
+//! See `docs/design/corruption.md`.
 //!
 //! A replica repairs the corruption that it finds from the others, which all still exist.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemark_controller::{
-    Image, Submission,
+    Image, Submission, Succession,
     moves::{CompleteMoves, Reduction, Scan, Scanned},
 };
 use tidemark_protocol::{
@@ -14,11 +15,11 @@ use tidemark_protocol::{
     messages::{ReadReplicaRequest, ReadReplicaResponse},
 };
 use tidemark_runtime::{long_scan::long_scan, tasks::Shutdown};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::read_replica::{STEP_BYTES, read_replica};
 use crate::{
-    Node,
+    Node, handover,
     repair::{OtherReplicas, pace},
 };
 
@@ -41,7 +42,7 @@ struct Verification {
     reported: Option<Offset>,
 }
 
-/// The partitions that are reducing. A verification begins once the replicas that stay are in sync.
+/// The moves that remove replicas. If one adds none, its verification begins once the others are in sync.
 type Moves = BTreeMap<TopicPartition, Option<Verification>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,18 +62,21 @@ async fn watch(node: &Node) {
     let (mut known, mut moves) = (Arc::<Image>::default(), Moves::new());
     loop {
         let image = Arc::clone(&images.borrow_and_update());
+        let new = long_scan(image.partition_count() as usize, || image.new_removals(&known));
+        for id in new {
+            moves.entry(id).or_default();
+        }
+        moves.retain(|id, _| image.partition(*id).is_some_and(|it| !it.removing.is_empty()));
+        known = image;
         if *controller.borrow_and_update() == Some(node.id) {
-            let new = long_scan(image.partition_count() as usize, || image.new_reductions(&known));
-            for id in new {
-                moves.entry(id).or_default();
-            }
-            moves.retain(|id, _| image.partition(*id).is_some_and(|it| it.is_reducing()));
-            known = image;
             if round(node, &known, &mut moves).await {
                 continue;
             }
         } else {
-            (known, moves) = Default::default();
+            for verification in moves.values_mut() {
+                *verification = None;
+            }
+            hand_over(node, &own_successions(node, &known, &moves)).await;
         }
         tokio::select! {
             biased;
@@ -84,20 +88,46 @@ async fn watch(node: &Node) {
     }
 }
 
+/// The handovers of this broker for which no verification is needed. It does not wait to be asked for
+/// them, because a controller of release 0.5.0 would never ask.
+fn own_successions(node: &Node, image: &Image, moves: &Moves) -> Vec<Succession> {
+    let due = |&partition: &TopicPartition| {
+        let state = image.partition(partition)?;
+        let is_own = state.leader == Some(node.id) && !state.is_reducing();
+        Some(Succession { partition, successor: state.successor_after_move().filter(|_| is_own)? })
+    };
+    moves.keys().filter_map(due).collect()
+}
+
+async fn hand_over(node: &Node, successions: &[Succession]) {
+    for successions in successions.chunks(MOVES_PER_ENTRY) {
+        let deadline = Instant::now() + handover::TIMEOUT;
+        handover::log_failures(&handover::request(node, successions, deadline).await);
+    }
+}
+
 /// Gives each move a turn, and completes those that are verified. Returns whether any can continue at
 /// once.
 async fn round(node: &Node, image: &Image, moves: &mut Moves) -> bool {
     let (mut others, mut verified, mut has_more) = (OtherReplicas::new(node), Vec::new(), false);
+    let mut successions = Vec::new();
     for (id, verification) in moves {
-        let Some(reduction) = image.reduction(*id) else { continue };
+        let successor = image.partition(*id).and_then(|it| it.successor_after_move());
+        let succession = successor.map(|successor| Succession { partition: *id, successor });
+        let Some(reduction) = image.reduction(*id) else {
+            successions.extend(succession);
+            continue;
+        };
         verification.take_if(|it| it.reduction != reduction);
         let verification = verification.get_or_insert_with(|| Verification::new(reduction));
         match verification.take_turn(node, &mut others).await {
+            Turn::Verified if succession.is_some() => successions.extend(succession),
             Turn::Verified => verified.push(verification.reduction.clone()),
             Turn::Unfinished => has_more = true,
             Turn::Blocked => {}
         }
     }
+    hand_over(node, &successions).await;
     for verified in verified.chunks(MOVES_PER_ENTRY) {
         let submission = Submission::CompleteMoves(CompleteMoves::new(verified.to_vec()));
         let is_decided = |image: &Image| !verified.iter().any(|it| it.applies_to(image));

@@ -1,8 +1,10 @@
-//! Sends proposed in-sync sets to the controller: collects them into one command, and answers each.
+//! Sends proposed in-sync sets and successors to the controller: collects them into one command, and answers each.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tidemark_controller::{AlterPartition, AlterPartitions, Answer, Command, IsrMember};
+use tidemark_controller::{
+    AlterPartition, AlterPartitions, Answer, Command, ElectLeaders, Election, IsrMember,
+};
 use tidemark_partitions::shard;
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition};
 use tidemark_replication::IsrChange;
@@ -57,12 +59,24 @@ async fn send(node: &Node, changes: Vec<(TopicPartition, IsrChange)>) {
             return;
         }
     };
+    let mut ignored = BTreeMap::<_, Vec<_>>::new();
     for ((partition, change), outcome) in changes.into_iter().zip(outcomes) {
+        if let Some(successor) = change.successor
+            && outcome.as_ref().is_ok_and(|state| state.leader == Some(node.id))
+        {
+            ignored.entry(successor).or_default().push(partition);
+        }
         let answer = outcome.map(drop).map_err(|Failure { code, message }| {
             tracing::debug!(%partition, ?code, message, "an in-sync set was not changed");
             code
         });
         answered(node, partition, &change, answer).await;
+    }
+    // A controller of 0.5.0 ignores successors. If this fails, the partitions propose them again.
+    for (to, partitions) in ignored {
+        let (election, partitions) = (Election::Transfer { to }, Some(partitions));
+        let command = Command::ElectLeaders(ElectLeaders { election, partitions });
+        drop(node.control.command(command, COMMAND_TIMEOUT).await);
     }
 }
 
@@ -77,6 +91,7 @@ fn wanted(id: TopicPartition, change: &IsrChange) -> AlterPartition {
         leader_epoch: change.leader_epoch,
         partition_epoch: change.partition_epoch,
         isr: change.isr.iter().map(member).collect(),
+        successor: change.successor,
     }
 }
 

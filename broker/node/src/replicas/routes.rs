@@ -5,8 +5,11 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use foldhash::HashMap;
-use tidemark_partitions::shard::{OwnPosition, Urgency};
+use foldhash::{HashMap, HashSet};
+use tidemark_partitions::{
+    registry::PartitionRegistry,
+    shard::{OwnPosition, Urgency},
+};
 use tidemark_protocol::{TopicId, TopicPartition};
 
 use super::outbox::Outbox;
@@ -58,6 +61,16 @@ impl Routes {
         let mut assigned = self.lock();
         let index = assigned.stream_of(partition);
         self.outboxes[index].put_with(urgency, partition, position, keeps);
+    }
+
+    /// Forgets the partitions that have left this broker, once they may be half of all.
+    pub(super) fn forget_removed(&self, partitions: &PartitionRegistry) {
+        let Assigned { streams, turns, .. } = &mut *self.lock();
+        if streams.len() > 2 * partitions.count() {
+            streams.retain(|id, _| partitions.get(*id).is_some());
+            let topics: HashSet<_> = streams.keys().map(|id| id.topic_id).collect();
+            turns.retain(|id, _| topics.contains(id));
+        }
     }
 
     /// Drops all positions, so the caller has to ask every partition for a new one.

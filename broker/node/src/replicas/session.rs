@@ -90,7 +90,7 @@ impl Session {
         if positions.is_empty() {
             self.pinged.notify_one();
         }
-        self.note_partitions(&positions);
+        self.note_partitions(node, &positions);
         let mut batch = ShardBatch::default();
         let mut unconfirmed_ends = request.unconfirmed_ends.into_iter();
         for ReplicaPosition { partition, position } in positions {
@@ -103,8 +103,13 @@ impl Session {
         }
     }
 
-    fn note_partitions(&self, positions: &[ReplicaPosition]) {
+    /// Also forgets the partitions that have left this broker, once they may be half of all.
+    fn note_partitions(&self, node: &Node, positions: &[ReplicaPosition]) {
         let mut partitions = self.lock_partitions();
+        if partitions.len() > 2 * node.partitions.count() {
+            partitions.retain(|id, _| node.partitions.get(*id).is_some());
+            self.lock_awaited().retain(|id| node.partitions.get(*id).is_some());
+        }
         for position in positions {
             partitions.entry(position.partition).or_default();
         }

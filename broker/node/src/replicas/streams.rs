@@ -275,6 +275,7 @@ impl Link {
                     }
                 }
                 _ = ping.tick() => {
+                    self.routes.forget_removed(&node.partitions);
                     // The leader may have restarted in another rack before this broker knew that.
                     rack = leaders_rack();
                     if heard.elapsed() > SILENCE_MAX || connected.send(node, Vec::new()).await.is_err() {

@@ -1,16 +1,17 @@
-//! Keeps the barriers of promotions from Kafka's consumers. Some of them, such as kafka-go, deliver
-//! control records to the application, and are correct on topics without transactions.
+//! Keeps the artefacts of storage from Kafka's consumers: the barriers of promotions, and runs of batches
+//! that compaction has emptied. kafka-go would deliver a barrier to the application, and panics at two
+//! adjacent empty batches.
 
-use tidemark_protocol::batch::{emptied_barrier, is_barrier_header};
+use tidemark_protocol::batch::{BatchHeader, emptied_barrier, is_barrier_header};
 use tidemark_storage::disk::FileSlice;
 
 /// The first version of Kafka's Fetch that neither kafka-go nor kafka-python 2.0 uses.
 const FETCH_WITH_EMPTY_BATCHES: i16 = 11;
 
-/// What a consumer gets for a barrier at the end of the log.
+/// What a consumer gets if the log ends with barriers or empty batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Barriers {
-    /// Barriers are served like other batches, wherever they are.
+    /// All batches are served as they are, wherever they are.
     Stored,
     /// A batch without records, which moves the consumer to the end of the log.
     Emptied,
@@ -26,30 +27,34 @@ impl Barriers {
         if accepts_empty { Self::Emptied } else { Self::Omitted }
     }
 
-    /// Reduces the batches to the first run without a barrier that has records. Consumers take a
-    /// skipped offset for one that compaction has removed. `is_at_end`: no batch follows these yet.
+    /// Reduces the batches to their first run that begins with a record, and has neither a barrier nor two
+    /// adjacent empty batches. Consumers take a skipped offset for one that compaction has removed.
+    /// `is_at_end`: no batch follows these yet.
     pub(super) fn hide(self, batches: &mut FileSlice, is_at_end: bool) {
         if self == Self::Stored {
             return;
         }
-        loop {
-            let (mut before_bytes, mut has_records) = (0, false);
-            let found = batches.batch_headers().find(|header| {
-                let is_barrier = is_barrier_header(header);
-                if !is_barrier {
-                    before_bytes += header.batch_bytes;
-                    has_records |= header.record_count > 0;
-                }
-                is_barrier
-            });
-            let Some(barrier) = found else { return };
-            if has_records {
-                return batches.truncate(before_bytes);
-            }
-            batches.advance(before_bytes + barrier.batch_bytes);
-            if batches.is_empty() && is_at_end && self == Self::Emptied {
-                *batches = emptied_barrier(&barrier).bytes().clone().into();
-            }
+        let is_empty = |header: &BatchHeader| header.record_count == 0;
+        let leading =
+            batches.batch_headers().take_while(|it| is_empty(it) || is_barrier_header(it));
+        let (leading_bytes, last) =
+            leading.fold((0, None), |(bytes, _), it| (bytes + it.batch_bytes, Some(it)));
+        match last.filter(|_| leading_bytes == batches.len() && is_at_end && self == Self::Emptied)
+        {
+            Some(empty) if is_empty(&empty) => batches.advance(leading_bytes - empty.batch_bytes),
+            Some(barrier) => *batches = emptied_barrier(&barrier).bytes().clone().into(),
+            None => batches.advance(leading_bytes),
+        }
+        let (mut run_bytes, mut follows_empty) = (0, false);
+        let is_cut = batches.batch_headers().any(|header| {
+            let is_second_empty =
+                std::mem::replace(&mut follows_empty, is_empty(&header)) && follows_empty;
+            let ends_run = is_second_empty || is_barrier_header(&header);
+            run_bytes += if ends_run { 0 } else { header.batch_bytes };
+            ends_run
+        });
+        if is_cut {
+            batches.truncate(run_bytes);
         }
     }
 }
@@ -85,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn no_barrier_is_served_and_no_record_is_skipped() {
+    fn no_artefact_is_served_and_no_record_is_skipped() {
         for (log, emptied, omitted) in [
             ("rer", "r0 e1 r2", "r0 e1 r2"),
             ("rrbr", "r0 r1", "r0 r1"),
@@ -93,6 +98,9 @@ mod tests {
             ("ebbr", "r3", "r3"),
             ("b", "e0", ""),
             ("ebb", "e2", ""),
+            ("reer", "r0 e1", "r0 e1"),
+            ("eerer", "r2 e3 r4", "r2 e3 r4"),
+            ("eee", "e2", ""),
         ] {
             assert_eq!(served(log, Barriers::Emptied), emptied, "{log}");
             assert_eq!(served(log, Barriers::Omitted), omitted, "{log}");

@@ -5,7 +5,7 @@ use tidemark_protocol::ErrorCode;
 use tidemark_replication::Event;
 use tokio::sync::oneshot;
 
-use super::{LogCheckpoint, Shard, ShardContext, partition::Partition};
+use super::{LogCheckpoint, Shard, ShardContext, handover::Handovers, partition::Partition};
 
 /// How a shard ended.
 #[derive(Debug, Default)]
@@ -40,6 +40,7 @@ impl Closing {
 
 impl Shard {
     pub(super) fn close(&mut self, reply: oneshot::Sender<Closed>) {
+        self.handovers = Handovers::default();
         self.end_pause();
         let mut flushing = 0;
         for partition in self.partitions.values_mut() {

@@ -1,6 +1,7 @@
 //! The commands in a shard's mailbox.
 
 use bytes::Bytes;
+use tidemark_controller::Succession;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, PartitionEpoch, TopicPartition,
     messages::{OpenTransaction, ReplicaLog},
@@ -12,9 +13,9 @@ use tidemark_tiering::boundary::Start;
 use tokio::sync::oneshot;
 
 use super::{
-    Adoption, AppendRequest, Assigned, CheckpointBatch, Closed, FollowerPosition, Import,
-    LeaderAnswer, Maintained, MirrorWrite, OffloadedProducers, Pause, RepairCommand, Trim,
-    Verified, WriteMarker,
+    Adoption, AppendRequest, Assigned, CheckpointBatch, Closed, FollowerPosition, FullBrokers,
+    HandoverTerms, Import, LeaderAnswer, Maintained, MirrorWrite, OffloadedProducers, Pause,
+    RepairCommand, Trim, Verified, WriteMarker,
 };
 use crate::producers::ActiveProducer;
 
@@ -45,7 +46,13 @@ pub enum Command {
         partition_epoch: PartitionEpoch,
         answer: Result<(), ErrorCode>,
     },
-    /// Reply when all earlier commands are done.
+    /// Pass the leadership of these partitions to other replicas.
+    HandOver { successions: Vec<Succession>, terms: HandoverTerms },
+    /// Pass every leadership to another replica, because the broker is about to stop.
+    Leave(HandoverTerms),
+    /// The set of brokers that cannot append has changed.
+    FullBrokers(FullBrokers),
+    /// Reply when all earlier commands are done, except produce requests that wait for a handover.
     Barrier { reply: oneshot::Sender<()> },
     /// Give up a partition and return its log. Pending requests fail with `reason`. `None`: the
     /// partition is not here.

@@ -27,7 +27,7 @@ pub(super) fn run(
         match effect {
             Effect::SetHighWatermark { offset } => {
                 let last_stable = partition.producers.last_stable_offset(offset);
-                partition.view.set_barriers_end(partition.producers.barriers_end());
+                partition.view.set_artefacts_end(partition.producers.artefacts_end());
                 partition.view.set_high_watermark(offset, last_stable);
                 partition.exposed_end = partition.exposed_end.max(offset);
             }

@@ -73,6 +73,9 @@ impl Command {
             | Self::InstallCompaction { .. }
             | Self::Checkpoints { .. }
             | Self::Pause { .. }
+            | Self::HandOver { .. }
+            | Self::Leave(_)
+            | Self::FullBrokers(_)
             | Self::Close { .. } => false,
         }
     }

@@ -10,7 +10,7 @@ use tidemark_storage::{AbortedRange, CompactionBounds, LogConfig, RetentionStats
 use tidemark_tiering::{boundary::Start, deletions};
 
 use super::{Shard, ShardContext, partition::Partition};
-use crate::producers::Producers;
+use crate::{flusher::FlushKind, producers::Producers};
 
 /// A partition to maintain.
 #[derive(Clone, Copy, Debug)]
@@ -62,8 +62,15 @@ impl Shard {
 }
 
 impl Partition {
+    /// Precedes a rewrite of segments, which may leave empty batches.
+    pub(super) fn expect_artefacts(&mut self) {
+        self.producers.expect_artefacts();
+        self.view.set_artefacts_end(self.producers.artefacts_end());
+    }
+
     fn install_compaction(&mut self, done: CompactionOutcome, context: &mut ShardContext) {
         let size_before = self.log.size_bytes();
+        self.expect_artefacts();
         self.view.remote.count_compaction();
         let installed = self.log.install_compaction(done);
         self.view.remote.count_compaction();
@@ -93,6 +100,11 @@ impl Partition {
 
     fn maintain(&mut self, retention_time_ms: Option<u64>, context: &mut ShardContext) {
         self.log.roll_if_due(context.wall_ms);
+        match self.log.free_for_compaction(context.wall_ms) {
+            Ok(true) => self.begin_sync(FlushKind::Background, context),
+            Ok(false) => {}
+            Err(error) => drop(self.storage_failure("beginning a segment", &error, context)),
+        }
         // A trim that the disk has failed to record is in effect without an event.
         self.complete_producers(context);
         // This repeats a record that the disk has refused.

@@ -295,12 +295,16 @@ impl Partition {
 
     /// Whether the disk has room for records of this partition.
     pub(super) fn disk_state(&self, context: &ShardContext) -> DiskState {
-        // Rejected clients can fill the audit topic, so it gets none of the coordinators' reserve.
-        if is_internal_topic(&self.view.topic) && &*self.view.topic != AUDIT_TOPIC {
+        if self.uses_reserve() {
             context.disk_watch.state_for_coordinators()
         } else {
             context.disk_watch.state()
         }
+    }
+
+    /// Rejected clients can fill the audit topic, so it gets none of the coordinators' reserve.
+    pub(super) fn uses_reserve(&self) -> bool {
+        is_internal_topic(&self.view.topic) && &*self.view.topic != AUDIT_TOPIC
     }
 
     /// The log failed: pending requests get an error, and the directory accepts no more writes.

@@ -40,6 +40,11 @@ impl Shard {
     fn handle_arrived(&mut self) {
         self.context.read_clock();
         self.handle_completions();
+        self.handle_commands();
+        self.settle_handovers();
+    }
+
+    fn handle_commands(&mut self) {
         let mut handled = 0;
         while handled < COMMANDS_PER_WAKE_MAX
             && let Some(command) = self.next_command()
@@ -48,7 +53,7 @@ impl Shard {
             match command {
                 // A closing shard drops commands. The end of the reply channel tells the caller.
                 _ if self.closing.is_some() => {}
-                command if self.paused.is_some() && command.waits_in_pause() => self.hold(command),
+                command if self.must_hold(&command) => self.hold(command),
                 command if self.must_defer(&command) => return self.deferred.push_front(command),
                 Command::Produce(first) => {
                     let group = self.take_group(first, COMMANDS_PER_WAKE_MAX - handled);

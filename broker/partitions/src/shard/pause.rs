@@ -24,13 +24,12 @@ pub struct Pause {
 pub(super) struct Paused {
     id: u64,
     pub(super) ends_at: Instant,
-    held: Vec<Command>,
 }
 
 impl Command {
     /// Whether it may append at a leader, or waits for those that do. An import appends too, but its
     /// partition takes part in no cut.
-    pub(super) fn waits_in_pause(&self) -> bool {
+    fn waits_in_pause(&self) -> bool {
         matches!(
             self,
             Self::Produce(_)
@@ -47,13 +46,19 @@ impl Shard {
     pub(super) fn pause(&mut self, pause: Pause) -> Vec<(TopicPartition, LeaderEpoch)> {
         self.end_pause();
         let now = self.context.clock.now();
-        self.paused = Some(Paused { id: pause.id, ends_at: now + pause.limit, held: Vec::new() });
+        self.paused = Some(Paused { id: pause.id, ends_at: now + pause.limit });
         let joined = self.partitions.values().filter_map(|it| it.join_cut(pause, now));
         joined.collect()
     }
 
+    /// Whether the command has to wait for a pause, or for the handover of its partition.
+    pub(super) fn must_hold(&self, command: &Command) -> bool {
+        (self.paused.is_some() && command.waits_in_pause())
+            || matches!(command, Command::Produce(it) if self.handovers.hold_writes(it.partition))
+    }
+
     pub(super) fn hold(&mut self, command: Command) {
-        self.paused.as_mut().expect("only a paused shard holds commands").held.push(command);
+        self.held.push(command);
         // The shard's own thread, which runs the timers, may be waiting for the disk.
         self.end_pause_if_due();
     }
@@ -74,12 +79,21 @@ impl Shard {
     }
 
     pub(super) fn end_pause(&mut self) {
-        let mut held = self.paused.take().map_or_default(|it| it.held).into_iter();
+        self.paused = None;
+        self.run_held();
+    }
+
+    /// Executes the held commands that need not wait any longer.
+    pub(super) fn run_held(&mut self) {
+        let mut held = std::mem::take(&mut self.held).into_iter();
         while let Some(command) = held.next() {
-            if self.must_defer(&command) {
+            if self.must_hold(&command) {
+                self.held.push(command);
+            } else if self.must_defer(&command) {
                 return self.defer(std::iter::once(command).chain(held));
+            } else {
+                self.handle(command);
             }
-            self.handle(command);
         }
     }
 }

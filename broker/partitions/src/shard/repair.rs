@@ -132,6 +132,7 @@ impl Partition {
     ) -> Result<bool, Failure> {
         // An upload that reads the log meanwhile must notice, as it does for a compaction.
         self.view.remote.lead(None, Leadership::abandon_pending_cut);
+        self.expect_artefacts();
         self.view.remote.count_compaction();
         let installed = self.log.install_repair(done);
         self.view.remote.count_compaction();

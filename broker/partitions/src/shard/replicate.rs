@@ -470,7 +470,7 @@ impl Partition {
         // A transaction whose marker was cut off is open again.
         let high_watermark = self.view.high_watermark().min(self.log.log_end_offset());
         let last_stable = self.producers.last_stable_offset(high_watermark);
-        self.view.set_barriers_end(self.producers.barriers_end());
+        self.view.set_artefacts_end(self.producers.artefacts_end());
         self.view.set_high_watermark(high_watermark, last_stable);
         true
     }

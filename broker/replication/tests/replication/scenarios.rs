@@ -100,6 +100,7 @@ impl Player {
             "refused_truncation" => return vec![offset(self.replica.refused_truncation())],
             "replicated_log_start" => return vec![offset(self.replica.replicated_log_start())],
             "repaired" | "unrepaired" => return self.repair_tried(line),
+            "handover_state" => return vec![format!("{:?}", self.replica.handover_state())],
             "followers" => return self.replica.followers().map(status).collect(),
             _ => {}
         }
@@ -183,6 +184,12 @@ impl Player {
                 let settings = line.settings(self.replica.config().settings());
                 Event::Assigned { assignment, settings, log: self.log }
             }
+            "hand_over" => Event::HandOver {
+                successor: line.small("to"),
+                deadline_ms: line.number("deadline"),
+            },
+            "leave" => Event::Leave { deadline_ms: line.number("deadline") },
+            "full" => Event::FullBrokers(line.list("brokers")),
             "tick" => Event::Tick,
             "storage_failed" => Event::StorageFailed,
             "stop" => Event::Stop { reason: line.code("reason") },

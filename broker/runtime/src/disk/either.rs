@@ -229,6 +229,10 @@ impl DiskFile for File {
         each!(Self: self, file => file.begin_write_back(range));
     }
 
+    fn write_back(&self, range: Range<u64>) -> Result<()> {
+        each!(Self: self, file => file.write_back(range))
+    }
+
     fn sync(&self, range: Range<u64>) -> Result<()> {
         each!(Self: self, file => file.sync(range))
     }

@@ -42,7 +42,7 @@ pub enum Ending {
     Client,
     /// No traffic for `idle_timeout`.
     Idle,
-    /// The client accepted none of the data sent to it for `send_timeout`.
+    /// The client accepted none of the data sent to it for too long.
     Stalled,
     /// A malformed frame.
     ProtocolError,

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::{Identity, network, tally::Tally};
 
-/// The minimum interval between two warnings about evictions.
+/// The minimum interval between two warnings about the limit.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The most that any ACL allows unauthenticated clients to do.
@@ -45,7 +45,7 @@ struct Registry {
     unauthenticated: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
     /// The identities of authenticated connections, and the signals that close them.
     authenticated: HashMap<u64, (Identity, Shutdown)>,
-    /// When an eviction of unauthenticated clients was last logged.
+    /// When reaching the limit was last logged.
     logged_at: Option<Instant>,
 }
 
@@ -88,8 +88,7 @@ impl ConnectionSlots {
         registry.remove_if_empty(address);
         tracing::debug!(%address, number = id, "evicted an unauthenticated client");
         close.start();
-        if registry.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            registry.logged_at = Some(Instant::now());
+        if registry.is_warning_due() {
             tracing::warn!(
                 %address,
                 count,
@@ -98,6 +97,11 @@ impl ConnectionSlots {
             );
         }
         true
+    }
+
+    /// Whether reaching the limit should be logged again.
+    pub fn is_warning_due(&self) -> bool {
+        lock(&self.registry).is_warning_due()
     }
 
     /// Closes connections whose credentials a metadata change has revoked. Runs until `stop`.
@@ -146,6 +150,14 @@ impl Drop for ConnectionSlot {
 }
 
 impl Registry {
+    fn is_warning_due(&mut self) -> bool {
+        let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+        if is_due {
+            self.logged_at = Some(Instant::now());
+        }
+        is_due
+    }
+
     fn remove(&mut self, slot: &ConnectionSlot) -> Option<Shutdown> {
         let connections = self.unauthenticated.get_mut(&slot.address);
         let unauthenticated = connections.and_then(|connections| connections.remove(&slot.id));

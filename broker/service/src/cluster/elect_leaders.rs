@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use tidemark_cluster::peers::pause;
 use tidemark_controller::{
-    Answer, Command, Image,
+    Answer, Command, Image, Succession,
     command::{self, ElectLeaders},
 };
-use tidemark_node::elections::{self, Rule};
+use tidemark_node::{
+    elections::{self, Rule},
+    handover,
+};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicPartition,
     ids::AUDIT_TOPIC,
@@ -61,9 +64,44 @@ async fn elect(
     };
     let partitions = (!request.partitions.is_empty()).then_some(request.partitions);
     let command = Command::ElectLeaders(ElectLeaders { election, partitions });
-    let answer = broker.change_metadata(command, request.timeout_ms).await?;
-    let Answer::LeadersElected(elected) = answer else { return Err(wrong_answer(&answer)) };
-    Ok(ElectLeadersResponse { partitions: elected.partitions })
+    let deadline = Instant::now() + timeout(request.timeout_ms);
+    Ok(ElectLeadersResponse { partitions: elect_in_sync(&broker, &command, deadline).await? })
+}
+
+/// Has the leaders hand over to the replicas that the command would elect.
+async fn elect_in_sync(
+    broker: &Guarded,
+    command: &Command,
+    deadline: Instant,
+) -> Result<Elected, Failure> {
+    handover::catch_up(broker, deadline).await?;
+    let answer = broker.image().validate(command)?;
+    let Answer::LeadersElected(planned) = answer else { return Err(wrong_answer(&answer)) };
+    let succession = |(partition, leader): &(_, Result<_, _>)| {
+        Some(Succession { partition: *partition, successor: *leader.as_ref().ok()? })
+    };
+    let successions: Vec<_> = planned.partitions.iter().filter_map(succession).collect();
+    let outcomes = handover::request(broker, &successions, deadline).await;
+    // This node then names the new leaders too. The outcomes hold even if that takes too long.
+    drop(handover::catch_up(broker, deadline).await);
+    let made = |id| outcomes.get(&id).cloned().unwrap_or_else(|| Err(unanswered()));
+    Ok(planned.partitions.into_iter().map(|(id, plan)| (id, plan.and_then(|_| made(id)))).collect())
+}
+
+/// Serves the request of another node, which has audited it if a user has asked for it.
+pub async fn hand_over(
+    broker: Guarded,
+    request: ElectLeadersRequest,
+) -> Result<ElectLeadersResponse, Failure> {
+    broker.require(Operation::Alter, CLUSTER)?;
+    let successor = request.to.ok_or_else(|| invalid("a handover requires a target broker"))?;
+    let deadline = Instant::now() + timeout(request.timeout_ms);
+    let outcomes = handover::hand_over(&broker, successor, &request.partitions, deadline).await?;
+    Ok(ElectLeadersResponse { partitions: outcomes.into_iter().collect() })
+}
+
+fn unanswered() -> Failure {
+    Failure::new(ErrorCode::Internal, "the leader's response lacks this partition; retry")
 }
 
 pub async fn plan_elections(

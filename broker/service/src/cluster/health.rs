@@ -21,7 +21,7 @@ use tidemark_protocol::{
         Verdict,
     },
 };
-use tidemark_runtime::{clock::OFFSET_MS_MAX, long_scan::long_scan};
+use tidemark_runtime::{clock::OFFSET_MS_MAX, disk::watch::DiskState, long_scan::long_scan};
 use tidemark_security::access::CLUSTER;
 use tokio::time::timeout;
 
@@ -104,6 +104,8 @@ pub async fn node_status(
         clock.offset_ms().is_some_and(|ms| ms.unsigned_abs() <= OFFSET_MS_MAX);
     status.synced_ago_ms =
         broker.monitor.disk_waits.synced_ms().map(|ms| now_ms.saturating_sub(ms));
+    status.is_disk_full = broker.disk_watch.state() == DiskState::Full;
+    status.is_reserve_full = broker.disk_watch.state_for_coordinators() == DiskState::Full;
     let report = own::report(&broker, &Members::of(&image, broker.control.leader()));
     status.has_bucket = report.has_bucket;
     status.findings = report.findings;

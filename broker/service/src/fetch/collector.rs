@@ -307,7 +307,7 @@ impl<'a> Collector<'a> {
         let isolation = self.fetch.request.isolation;
         let wanted = Wanted { leader_epoch, offset, max_bytes, isolation };
         let mut read = Read::offsets(view, current_epoch, wanted)?;
-        if view.may_have_barrier_from(offset) {
+        if view.may_have_artefact_from(offset) {
             read.barriers = self.fetch.barriers;
         }
         if let ReadFrom::InSyncReplica { rack, redirects: Some(redirects) } = self.fetch.from

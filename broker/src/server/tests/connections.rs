@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use futures_util::future::select_all;
 use tidemark_controller::AccessChange;
 use tidemark_protocol::{
     frame::{PREFACE_BYTES, Preface},
@@ -31,7 +32,7 @@ async fn served(from: [u8; 4], broker: SocketAddr) -> Option<TcpStream> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_leave_their_connections_open_do_not_lock_out_other_nodes() {
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let settings = [("max_connections", "20")];
     let broker = TestBroker::start_with(dirs[0].path(), &settings).await;
     let controllers = format!("1@{}", broker.address);
@@ -46,7 +47,31 @@ async fn clients_that_leave_their_connections_open_do_not_lock_out_other_nodes()
     }
     assert!(served([127, 0, 0, 1], broker.address).await.is_some(), "the other node is let in");
     assert!(served([127, 0, 0, 2], broker.address).await.is_none(), "and no other address");
+    let mut on_the_same_host = broker.connect().await;
+    on_the_same_host.send(&MetadataRequest::default(), bytes::Bytes::new()).await;
+    let closed = timeout(WAIT_MAX, on_the_same_host.closed_by_broker()).await;
+    closed.expect("a client keeps a connection that is reserved for nodes");
+    let settings = [("node_id", "3"), ("roles", "broker"), ("controllers", &*controllers)];
+    let joining = timeout(WAIT_MAX, TestBroker::start_with(dirs[2].path(), &settings)).await;
+    joining.expect("a new node is locked out").stop().await;
     other.stop().await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_that_never_send_a_byte_make_room_near_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start_with(dir.path(), &[("max_connections", "8")]).await;
+    let mut silent = Vec::new();
+    for _ in 0..8 {
+        silent.push(TcpStream::connect(broker.address).await.unwrap());
+    }
+    assert!(served([127, 0, 0, 2], broker.address).await.is_none(), "it is at its limit");
+    let closing = silent.iter_mut().map(|stream| Box::pin(stream.read_u8()));
+    timeout(WAIT_MAX, select_all(closing)).await.unwrap().0.unwrap_err();
+    // A connection counts until its task has ended, which is just after its socket has closed.
+    let admitted = async { while served([127, 0, 0, 2], broker.address).await.is_none() {} };
+    timeout(WAIT_MAX, admitted).await.unwrap();
     broker.stop().await;
 }
 

@@ -75,11 +75,26 @@ pub(super) fn cached_pages(file: &File, offset: u64, len: u64) -> io::Result<u64
 
 /// Without a flag to wait, the call does not consume the file's write-back error, so the next fsync
 /// still reports it. Its own result therefore does not matter.
-#[expect(unsafe_code, reason = "`sync_file_range` has no safe wrapper")]
 pub(super) fn begin_write_back(file: &File, offset: u64, len: u64) {
+    drop(sync_file_range(file, offset, len, libc::SYNC_FILE_RANGE_WRITE));
+}
+
+/// Waits for the range. The call consumes the file's write-back error, as an fsync does.
+pub(super) fn write_back(file: &File, offset: u64, len: u64) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    match sync_file_range(file, offset, len, flags) {
+        // Some sandboxes lack the call. The fsync then writes everything.
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+        outcome => outcome,
+    }
+}
+
+#[expect(unsafe_code, reason = "`sync_file_range` has no safe wrapper")]
+fn sync_file_range(file: &File, offset: u64, len: u64, flags: libc::c_uint) -> io::Result<()> {
     let (offset, len) = (offset.cast_signed(), len.cast_signed());
     // SAFETY: the call takes no pointers, and the descriptor is open.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
+    let outcome = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, flags) };
+    if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 pub(super) fn fallocate(file: &File, from: u64, to: u64) -> Result<(), Errno> {

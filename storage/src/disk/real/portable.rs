@@ -14,6 +14,11 @@ pub(super) fn cached_pages(_file: &File, _offset: u64, _len: u64) -> io::Result<
 
 pub(super) fn begin_write_back(_file: &File, _offset: u64, _len: u64) {}
 
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
+pub(super) fn write_back(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
+    Ok(())
+}
+
 pub(super) fn fallocate(_file: &File, _from: u64, _to: u64) -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }

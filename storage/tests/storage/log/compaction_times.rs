@@ -89,3 +89,20 @@ fn a_little_change_is_compacted_by_its_age_or_if_little_is_enough() {
     log.set_config(LogConfig { min_dirty_ppm: 1_000, ..settings });
     assert!(log.compaction_job(end, now_ms).is_some());
 }
+
+#[test]
+fn the_maximum_lag_holds_without_another_append() {
+    let settings = LogConfig { max_compaction_lag_ms: 60_000, ..config() };
+    let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+    let (mut log, mut history) = (place.create(&settings), History::default());
+    let erased = keyed(Compression::None, 1000, &[(Some(5), Some(1)), (Some(5), None)]);
+    history.append(&mut log, &erased, 1000).unwrap();
+    assert!(!log.free_for_compaction(1000).unwrap(), "the segment is still open");
+    log.roll_if_due(61_000);
+    flush(&mut log).unwrap();
+    assert!(log.free_for_compaction(61_000).unwrap());
+    assert!(log.compaction_job(all(&log), 61_000).is_none(), "the new segment is not durable");
+    flush(&mut log).unwrap();
+    assert!(!log.free_for_compaction(61_000).unwrap());
+    assert!(log.compaction_job(all(&log), 61_000).is_some());
+}

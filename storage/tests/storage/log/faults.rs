@@ -104,6 +104,22 @@ fn the_flush_of_a_deleted_log_is_ignored_by_the_next_log_in_its_place() {
 }
 
 #[test]
+fn a_flush_succeeds_although_its_recovered_segment_is_deleted_meanwhile() {
+    let filled = filled(1);
+    let (mut log, _) = filled.place.open(&small_config(), Some(filled.checkpoint(true))).unwrap();
+    log.roll_if_larger(0);
+    log.append(&[batch(Compression::None, 0, &[vec![1; 50]])], 0, 1000).unwrap();
+    let job = log.flush_job().unwrap();
+    // Reading other segments closes its file.
+    for offset in 0..40 {
+        log.reader().read(offset, offset + 2, 1000, Residency::Any).unwrap();
+    }
+    log.trim(log.log_end_offset() - 1).unwrap();
+    log.finish_flush(job.run().unwrap());
+    assert_eq!(log.flushed_offset(), log.log_end_offset());
+}
+
+#[test]
 fn a_last_segment_shorter_than_in_the_checkpoint_is_damaged() {
     for clean in [false, true] {
         let filled = filled(5);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidemark_controller::{
     AlterPartition, AlterPartitions, AlterTopic, Answer, BrokerRun, Command, CreateTopic, Image,
-    IncarnationId, IsrMember, Partition, PartitionState, Record, RegisterBroker,
+    IncarnationId, IsrMember, Partition, PartitionState, Record, RegisterBroker, Succession,
     election::{Choice, Comparison, ElectCompared, LogReport},
     moves::CompleteMoves,
 };
@@ -67,14 +67,17 @@ impl Cluster {
         cluster
     }
 
-    /// Decides a command and applies its records. Moves that wait for a verification get it at once.
+    /// Decides a command and applies its records. Moves that wait for a handover or a verification get it at once.
     pub(crate) fn try_run(&mut self, command: &Command) -> Result<Answer, Failure> {
         let (records, answer) = self.image.decide(command)?;
-        let index = self.image.metadata_index();
-        self.image.apply(index, &records).unwrap();
+        self.image.apply(self.image.metadata_index(), &records).unwrap();
+        for succession in handovers_of_moves(&self.image) {
+            let (records, _) = self.image.decide(&hand_over(&self.image, succession)).unwrap();
+            self.image.apply(self.image.metadata_index(), &records).unwrap();
+        }
         let verified = verify_moves(&self.image);
         if !verified.is_empty() {
-            self.image.apply(index + 1, &verified).unwrap();
+            self.image.apply(self.image.metadata_index(), &verified).unwrap();
         }
         if self.image.topic(TOPIC).is_some() {
             self.compare_logs();
@@ -203,6 +206,7 @@ impl Cluster {
                 leader_epoch: partition.leader_epoch,
                 partition_epoch: partition.partition_epoch,
                 isr: isr.iter().map(member).collect(),
+                successor: None,
             }],
         }
     }
@@ -246,9 +250,41 @@ impl Cluster {
     }
 }
 
+/// The command with which a leader hands over.
+pub(crate) fn hand_over(image: &Image, succession: Succession) -> Command {
+    let Succession { partition: id, successor } = succession;
+    let partition = image.partition(id).unwrap();
+    let member =
+        |id: &BrokerId| IsrMember { id: *id, broker_epoch: image.broker(*id).unwrap().epoch };
+    let leader = member(&partition.leader.unwrap());
+    Command::AlterPartitions(AlterPartitions {
+        broker_id: leader.id,
+        broker_epoch: leader.broker_epoch,
+        changes: vec![AlterPartition {
+            topic_id: id.topic_id,
+            partition: id.partition,
+            leader_epoch: partition.leader_epoch,
+            partition_epoch: partition.partition_epoch,
+            isr: partition.isr.iter().map(member).collect(),
+            successor: Some(successor),
+        }],
+    })
+}
+
+/// The handovers for which moves wait.
+pub(crate) fn handovers_of_moves(image: &Image) -> Vec<Succession> {
+    let due = |partition| {
+        Some(Succession {
+            partition,
+            successor: image.partition(partition)?.successor_after_move()?,
+        })
+    };
+    image.new_removals(&Image::default()).into_iter().filter_map(due).collect()
+}
+
 /// The records that complete all moves which wait only for the verification of their replicas.
 pub(crate) fn verify_moves(image: &Image) -> Vec<Record> {
-    let reducing = image.new_reductions(&Image::default()).into_iter();
+    let reducing = image.new_removals(&Image::default()).into_iter();
     let verified = reducing.filter_map(|id| image.reduction(id)).collect();
     image.decide_verified(&CompleteMoves::new(verified)).unwrap()
 }

@@ -146,6 +146,7 @@ fn carry_out(cluster: &mut Cluster, moves: Moves) {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             isr: partition.replicas.iter().map(member).collect(),
+            successor: None,
         };
         let (broker_id, broker_epoch, changes) = (leader, epoch(leader), vec![change]);
         let command = AlterPartitions { broker_id, broker_epoch, changes };

@@ -61,8 +61,9 @@ fn a_move_removes_replicas_after_the_new_ones_are_in_sync() {
     cluster.in_sync(&[1, 2, 3, 4]);
     assert_eq!(cluster.partition().leader_epoch, 0);
     let state = cluster.in_sync(&[1, 2, 3, 4, 5]);
+    assert_eq!(state.leader, Some(1), "only its handover, which follows, replaces it");
     assert_eq!(moves(&cluster), "[4, 2, 5] adding [] removing [] isr [4, 2, 5] leader 4");
-    assert_eq!((state.leader, state.leader_epoch), (Some(4), 1), "the old leader gets the new one");
+    assert_eq!(cluster.partition().leader_epoch, 1);
 }
 
 #[test]
@@ -121,14 +122,7 @@ fn a_new_move_replaces_the_present_one() {
 fn the_only_complete_replica_cannot_be_removed() {
     let mut cluster = cluster();
     reassign(&mut cluster, Some(&[4])).unwrap();
-    for (isr, dead) in [(&[1, 4][..], 1), (&[4], 0)] {
-        if cluster.partition().leader == Some(1) {
-            cluster.in_sync(isr);
-        }
-        if dead != 0 {
-            cluster.fence(dead);
-        }
-    }
+    cluster.in_sync(&[1, 4]);
     // The move is complete, so 4 is alone. Move it away and let the new replica be the last one in
     // sync.
     assert_eq!(moves(&cluster), "[4] adding [] removing [] isr [4] leader 4");
@@ -136,10 +130,12 @@ fn the_only_complete_replica_cannot_be_removed() {
     cluster.in_sync(&[4, 5]);
     cluster.fence(4);
     assert_eq!(moves(&cluster), "[5, 2, 4] adding [5, 2] removing [4] isr [5] leader 5");
+    cluster.fence(5);
     let failure = reassign(&mut cluster, None).unwrap_err();
     assert!(failure.message.contains("[5"), "{failure}");
     let failure = reassign(&mut cluster, Some(&[4, 2])).unwrap_err();
     assert_eq!(failure.code, ErrorCode::InvalidRequest, "{failure}");
+    cluster.fence(2);
     cluster.set(&[("unclean_leader_election", "true")]);
     cluster.unfence(4);
     reassign(&mut cluster, None).unwrap();
@@ -160,18 +156,17 @@ fn the_last_leader_stays_while_no_other_replica_can_lead() {
     let partition = cluster.partition();
     assert_eq!((partition.leader, partition.last_known_leader), (None, Some(4)));
     assert!(partition.elr.contains(&1), "{partition:?}");
-    for leader in [None, Some(4)] {
-        assert_eq!(cluster.partition().leader, leader);
-        for back in [Some(&[1, 2, 3][..]), None] {
-            let failure = reassign(&mut cluster, back).unwrap_err();
-            assert!(failure.message.contains("the last leader"), "{failure}");
-        }
-        cluster.unfence(4);
+    for back in [Some(&[1, 2, 3][..]), None] {
+        let failure = reassign(&mut cluster, back).unwrap_err();
+        assert!(failure.message.contains("the last leader"), "{failure}");
     }
+    cluster.unfence(4);
     cluster.unfence(1);
-    cluster.in_sync(&[4, 1]);
+    assert_eq!(cluster.partition().leader, Some(4));
     reassign(&mut cluster, None).unwrap();
-    assert_eq!(cluster.partition().leader, Some(1));
+    assert_eq!(moves(&cluster), "[2, 3, 1, 4] adding [] removing [4] isr [4] leader 4");
+    cluster.in_sync(&[4, 1, 2, 3]);
+    assert_eq!(moves(&cluster), "[2, 3, 1] adding [] removing [] isr [2, 3, 1] leader 2");
 }
 
 /// Even if unclean elections are allowed, records that can be copied are kept.

@@ -2,7 +2,7 @@
 //! follows the number of replicas.
 
 use tidemark_controller::{
-    AlterTopic, Command, Image, Reassign, ReassignPartition, Submission,
+    AlterTopic, Command, Image, Reassign, ReassignPartition, Submission, Succession,
     moves::{CompleteMoves, Reduction},
 };
 use tidemark_protocol::{BrokerId, TopicPartition};
@@ -42,8 +42,9 @@ fn no_replica_is_removed_before_those_that_stay_are_verified() {
     let (mut rig, id) = rig();
     reassign(&mut rig, id, &[2]);
     rig.catch_up(id);
+    rig.hand_over(vec![Succession { partition: id, successor: 2 }]);
     assert_eq!(rig.partition(id).replicas.len(), 3);
-    assert_eq!(rig.machine.image().new_reductions(&Image::default()), [id]);
+    assert_eq!(rig.machine.image().new_removals(&Image::default()), [id]);
     let reduction = rig.machine.image().reduction(id).unwrap();
     complete(&mut rig, reduction);
     assert_eq!((&rig.partition(id).replicas[..], rig.partition(id).leader), (&[2][..], Some(2)));

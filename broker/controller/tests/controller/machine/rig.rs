@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::decisions::cluster::{hand_over, handovers_of_moves};
 use tidemark_controller::{
     AlterPartition, AlterPartitions, Answer, Command, CommittedAnswer, ControllerConfig,
     ControllerEffect, ControllerEvent, ControllerMachine, CreateTopic, FeatureLevel, Image,
-    IncarnationId, IsrMember, Partition, QuorumEvent, RegisterBroker, Token,
+    IncarnationId, IsrMember, Partition, QuorumEvent, RegisterBroker, Succession, Token,
     quorum::testing::{Control, InstantQuorum},
 };
 use tidemark_protocol::{
@@ -94,6 +95,12 @@ impl Rig {
     pub(crate) fn tick(&mut self) {
         self.event(ControllerEvent::Tick);
         self.flush();
+        let asked = self.effects.iter().position(|it| matches!(it, ControllerEffect::HandOver(_)));
+        if let Some(ControllerEffect::HandOver(successions)) =
+            asked.map(|at| self.effects.remove(at))
+        {
+            self.hand_over(successions);
+        }
     }
 
     /// Lets time pass, while the brokers in `alive` send heartbeats.
@@ -231,6 +238,7 @@ impl Rig {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             isr: live.map(|id| IsrMember { id, broker_epoch: epoch(id) }).collect(),
+            successor: None,
         };
         let command = AlterPartitions {
             broker_id: leader,
@@ -240,6 +248,16 @@ impl Rig {
         let answer = self.run(Command::AlterPartitions(command)).unwrap().answer;
         let Answer::PartitionsAltered(outcomes) = answer else { panic!() };
         assert!(outcomes[0].is_ok(), "{outcomes:?}");
+        let mut due = handovers_of_moves(self.machine.image());
+        due.retain(|it| it.partition == id && !self.partition(id).is_reducing());
+        self.hand_over(due);
+    }
+
+    /// Does what leaders do when they are asked to hand over.
+    pub(crate) fn hand_over(&mut self, successions: Vec<Succession>) {
+        for succession in successions {
+            self.run(hand_over(self.machine.image(), succession)).unwrap();
+        }
     }
 
     pub(crate) fn is_fenced(&self, id: BrokerId) -> bool {

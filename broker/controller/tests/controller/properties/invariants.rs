@@ -57,8 +57,9 @@ fn check_partition(image: &Image, topic: &Topic, partition: &Partition) {
         partition.leader.is_some() || !could_lead,
         "{partition:?}: the only replica could lead"
     );
-    // A move that only removes replicas also waits for their verification.
-    if !partition.adding.is_empty() {
+    // A move also waits for the verification of the others if it adds no replica, and for the handover of a
+    // leader that it removes.
+    if !partition.adding.is_empty() && partition.successor_after_move().is_none() {
         let stay = replicas.difference(&removing);
         assert!(!stay.into_iter().all(|id| isr.contains(id)), "{partition:?}: complete");
     }

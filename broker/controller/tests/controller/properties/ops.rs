@@ -168,6 +168,7 @@ fn alter(image: &Image, pick: usize, mask: u8) -> Option<AlterPartitions> {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             isr: isr.collect(),
+            successor: partition.successor_after_move(),
         }],
     })
 }

@@ -14,7 +14,12 @@ pub(crate) fn describe(effect: &Effect) -> String {
         Effect::AssignEpoch { epoch, start_offset } => format!("epoch {epoch} from {start_offset}"),
         Effect::AlterIsr(change) => {
             let isr: Vec<_> = change.isr.iter().map(replica).collect();
-            format!("propose isr {} at partition epoch {}", isr.join(","), change.partition_epoch)
+            let successor = change.successor.map_or_default(|id| format!(" led by {id}"));
+            format!(
+                "propose isr {}{successor} at partition epoch {}",
+                isr.join(","),
+                change.partition_epoch
+            )
         }
         Effect::Serve { to, offset } => format!("serve {} from {offset}", fetch_id(to)),
         Effect::ShareWatermark { to, high_watermark, log_start_offset } => {

@@ -79,7 +79,7 @@ impl<'a> Line<'a> {
     }
 
     /// A list of brokers, empty by default.
-    fn list(&self, key: &str) -> Vec<u32> {
+    pub(crate) fn list(&self, key: &str) -> Vec<u32> {
         let ids = self.values.get(key).map(|list| list.split(','));
         ids.into_iter().flatten().map(|id| id.parse().unwrap()).collect()
     }

@@ -1,0 +1,196 @@
+//! Planned changes of leader: preferred elections, transfers, moves and shutdowns. Only the leader can make
+//! one without losing records, so any other node asks it to. See `docs/design/elections.md`.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tidemark_cluster::{controller::ControllerHandle, peers::pause};
+use tidemark_controller::{Image, Succession};
+use tidemark_partitions::shard::{Command, HandoverTerms};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, TopicPartition,
+    messages::{ElectLeadersRequest, Election},
+    quantity::millis,
+};
+use tidemark_runtime::tasks::Shutdown;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout_at},
+};
+
+use crate::Node;
+
+/// How long writes wait before a handover is abandoned.
+const WRITES_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a node waits for handovers that no client has asked for.
+pub const TIMEOUT: Duration = Duration::from_secs(4);
+/// How much longer than the leader a node waits, so that it gets the leader's reasons.
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+
+/// The new leader of each partition, or the reason why it has none.
+pub type Outcomes = BTreeMap<TopicPartition, Result<BrokerId, Failure>>;
+
+/// Makes the handovers that this node wants as the active controller, until `shutdown`.
+pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
+    let Some(mut wanted) = node.control.local().map(ControllerHandle::successions) else { return };
+    let following = async {
+        while wanted.changed().await.is_ok() {
+            let successions = wanted.borrow_and_update().clone();
+            log_failures(&request(&node, &successions, Instant::now() + TIMEOUT).await);
+        }
+    };
+    shutdown.or_stop(following).await;
+}
+
+pub(crate) fn log_failures(outcomes: &Outcomes) {
+    let mut failures = outcomes.values().filter_map(|outcome| outcome.as_ref().err());
+    if let Some(first) = failures.next() {
+        let partitions = 1 + failures.count();
+        tracing::info!(partitions, "planned changes of leader are postponed: {}", first.message);
+    }
+}
+
+/// Asks the leaders to hand over. A leader of release 0.5.0 has its successor elected at once instead.
+pub async fn request(node: &Node, successions: &[Succession], deadline: Instant) -> Outcomes {
+    let image = node.image();
+    let (mut outcomes, mut groups) = (Outcomes::new(), BTreeMap::<_, Vec<_>>::new());
+    for &Succession { partition, successor } in successions {
+        match image.partition(partition).and_then(|state| state.leader) {
+            Some(leader) if leader != successor => {
+                groups.entry((leader, successor)).or_default().push(partition);
+            }
+            _ => drop(outcomes.insert(partition, outcome(&image, partition, successor))),
+        }
+    }
+    let asking = groups.iter().map(async |(&(leader, successor), partitions)| {
+        let asked = ask(node, leader, successor, partitions, deadline).await;
+        asked.unwrap_or_else(|failure| {
+            partitions.iter().map(|id| (*id, Err(failure.clone()))).collect()
+        })
+    });
+    outcomes.extend(join_all(asking).await.into_iter().flatten());
+    outcomes
+}
+
+async fn ask(
+    node: &Node,
+    leader: BrokerId,
+    successor: BrokerId,
+    partitions: &[TopicPartition],
+    deadline: Instant,
+) -> Result<Outcomes, Failure> {
+    if leader == node.id {
+        return hand_over(node, successor, partitions, deadline).await;
+    }
+    let wait = deadline.saturating_duration_since(Instant::now());
+    let request = ElectLeadersRequest {
+        election: Election::Transfer,
+        partitions: partitions.to_vec(),
+        to: Some(successor),
+        timeout_ms: u32::try_from(millis(wait)).unwrap_or(u32::MAX),
+    };
+    let response = node.control.peers().call(leader, &request, wait + RESPONSE_GRACE).await;
+    let response = response.map_err(|Failure { code, message }| {
+        Failure::new(code, format!("its leader, broker {leader}, has not handed over: {message}"))
+    })?;
+    Ok(response.partitions.into_iter().collect())
+}
+
+/// Hands over partitions that this broker leads.
+pub async fn hand_over(
+    node: &Node,
+    successor: BrokerId,
+    partitions: &[TopicPartition],
+    deadline: Instant,
+) -> Result<Outcomes, Failure> {
+    // The sender's metadata may be newer. This also keeps writes from waiting while no controller can decide.
+    catch_up(node, deadline).await?;
+    let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+    for &partition in partitions {
+        let shard = node.shard_of(partition).index;
+        by_shard.entry(shard).or_default().push(Succession { partition, successor });
+    }
+    let (waiter, mut ended) = mpsc::channel(1);
+    let terms = HandoverTerms { limit: WRITES_WAIT_MAX, waiter };
+    let handing_over = async move {
+        for (shard, successions) in by_shard {
+            let command = Command::HandOver { successions, terms: terms.clone() };
+            // An error means that the broker is stopping.
+            node.shards[shard].send(command).await.ok();
+        }
+        drop(terms);
+        ended.recv().await;
+    };
+    // The metadata tells what has happened in time.
+    timeout_at(deadline, handing_over).await.ok();
+    let image = node.image();
+    Ok(partitions.iter().map(|id| (*id, outcome(&image, *id, successor))).collect())
+}
+
+/// Hands over every partition that has another in-sync replica, because this broker is about to stop. Writes
+/// wait for at most `limit`.
+pub async fn leave(node: &Node, limit: Duration) {
+    let (waiter, mut ended) = mpsc::channel(1);
+    let terms = HandoverTerms { limit, waiter };
+    let leaving = async move {
+        for shard in &node.shards {
+            // A shard that has ended leads nothing.
+            shard.send(Command::Leave(terms.clone())).await.ok();
+        }
+        drop(terms);
+        ended.recv().await;
+    };
+    // The partitions that are left are logged below.
+    timeout_at(Instant::now() + limit, leaving).await.ok();
+    let image = node.image();
+    for view in node.partitions.all() {
+        let offsets = view.high_watermark()..view.reader.log_end_offset();
+        let is_replaceable = image
+            .partition(view.id)
+            .is_some_and(|it| it.leader == Some(node.id) && it.candidates().len() > 1);
+        if is_replaceable && !offsets.is_empty() {
+            tracing::warn!(
+                partition = %view.name(),
+                ?offsets,
+                "stopping before the other replicas have these records; those acknowledged with acks=1 are lost \
+                 if another replica is elected"
+            );
+        }
+    }
+}
+
+/// Waits until this node's partitions match all metadata that the controller has decided so far.
+pub async fn catch_up(node: &Node, deadline: Instant) -> Result<(), Failure> {
+    let mut failure = Failure::new(ErrorCode::Timeout, "timed out waiting for the controller");
+    let catching_up = async {
+        let mut attempt = 0;
+        let index = loop {
+            match node.control.read_index().await {
+                Ok(index) => break index,
+                Err(last) => failure = last,
+            }
+            attempt += 1;
+            sleep(pause(attempt, node.id)).await;
+        };
+        node.assigned.clone().wait_for(|assigned| *assigned >= index).await.is_ok()
+    };
+    if timeout_at(deadline, catching_up).await == Ok(true) { Ok(()) } else { Err(failure) }
+}
+
+fn outcome(image: &Image, id: TopicPartition, successor: BrokerId) -> Result<BrokerId, Failure> {
+    match image.partition(id) {
+        Some(partition) if partition.leader == Some(successor) => Ok(successor),
+        Some(partition) if partition.isr.contains(&successor) => {
+            let message = format!(
+                "broker {successor} has not become the leader, because the in-sync replicas did not catch up \
+                 within {WRITES_WAIT_MAX:?} or the controller has not decided yet; check `tidemark cluster \
+                 health`, and retry"
+            );
+            Err(Failure::new(ErrorCode::Timeout, message))
+        }
+        _ => {
+            let message = format!("broker {successor} is not in sync; wait until it has caught up");
+            Err(Failure::new(ErrorCode::IneligibleReplica, message))
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! A planned change of leader. The leader stops taking writes, waits until its followers have its log, and
+//! then proposes its successor together with the ISR. See `docs/design/elections.md`.
+//!
+//! # Invariants
+//!
+//! 1. A successor is proposed only when every replica of the proposed ISR has all records from before the
+//!    handover. So no later election from that ISR loses one either. A broker that stops cannot resume, so
+//!    in the second half of its time it is content with one successor that has them.
+//! 2. While the leadership may pass at any moment, no record is acknowledged before it is committed. That
+//!    lasts beyond the handover's deadline if the controller has not decided by then.
+
+use tidemark_protocol::{BrokerId, Offset};
+
+use crate::{core::Core, event::HandoverState, leader::Leader, progress::Progress};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Handover {
+    /// `None`: the first in-sync replica.
+    successor: Option<BrokerId>,
+    /// The log end when the handover began.
+    end_offset: Offset,
+    /// From then on, only the successor needs the log.
+    urgent_ms: u64,
+    deadline_ms: u64,
+}
+
+impl Handover {
+    /// When its rules change next.
+    pub(crate) fn next_deadline_ms(self, now_ms: u64) -> u64 {
+        if now_ms < self.urgent_ms { self.urgent_ms } else { self.deadline_ms }
+    }
+}
+
+impl Leader {
+    /// Begins a handover. One in progress continues instead, so that repeated requests cannot hold back writes
+    /// for longer.
+    pub(crate) fn hand_over(&mut self, core: &Core, successor: Option<BrokerId>, deadline_ms: u64) {
+        let end_offset = core.log.log_end_offset;
+        let urgent_ms =
+            if successor.is_some() { deadline_ms } else { core.now_ms.midpoint(deadline_ms) };
+        self.handover.get_or_insert(Handover { successor, end_offset, urgent_ms, deadline_ms });
+    }
+
+    /// Abandons the handover at its deadline, or when it has no successor.
+    pub(crate) fn check_handover(&mut self, core: &Core) {
+        let is_hopeless = |handover: Handover| {
+            core.now_ms >= handover.deadline_ms || self.successors(handover).next().is_none()
+        };
+        if self.handover.is_some_and(is_hopeless) {
+            self.handover = None;
+        }
+    }
+
+    /// The successor to propose, once the in-sync followers have the log.
+    pub(crate) fn ready_successor(&self, core: &Core) -> Option<BrokerId> {
+        let handover = self.handover?;
+        let has_log = |follower: &Progress| {
+            follower.stored_offset(core.config.durability) >= handover.end_offset
+        };
+        let mut in_sync = self.followers.iter().filter(|follower| follower.is_in_sync());
+        let is_ready = in_sync.all(has_log) || core.now_ms >= handover.urgent_ms;
+        let successor = self.successors(handover).find(|follower| is_ready && has_log(follower));
+        successor.map(|follower| follower.broker.id)
+    }
+
+    fn successors(&self, handover: Handover) -> impl Iterator<Item = &Progress> {
+        let in_sync = self.followers.iter().filter(|it| it.is_in_sync() && it.broker.eligible);
+        in_sync.filter(move |it| handover.successor.is_none_or(|id| id == it.broker.id))
+    }
+
+    pub(crate) fn handover_state(&self) -> HandoverState {
+        if self.handover.is_some() {
+            HandoverState::Draining
+        } else if self.pending_isr.as_ref().is_some_and(|pending| pending.may_elect) {
+            HandoverState::Undecided
+        } else {
+            HandoverState::None
+        }
+    }
+
+    /// Whether another replica may be elected although this one works.
+    pub(crate) fn may_be_replaced(&self, core: &Core) -> bool {
+        let is_leaving = core.leave_by_ms.is_some() && !self.followers.is_empty();
+        is_leaving || self.handover_state() != HandoverState::None
+    }
+}
