@@ -82,6 +82,8 @@ pub struct Send {
     pub retries: Retries,
     /// Whether acknowledged values must survive every fault in this history.
     pub survives: bool,
+    /// Whether the acknowledgement comes only once consumers can read the values, as with `acks=all`.
+    pub awaits_commit: bool,
     pub producer: Option<ProducerEpoch>,
     pub transaction: Option<TransactionId>,
     /// The offset of the first value and the leader's epoch, if the send was acknowledged.
@@ -96,6 +98,7 @@ impl Send {
             values: vec![value],
             retries,
             survives: true,
+            awaits_commit: true,
             producer: None,
             transaction: None,
             acknowledged: None,

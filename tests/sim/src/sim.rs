@@ -35,6 +35,7 @@ mod mirroring;
 pub mod mutants;
 pub mod network;
 pub mod node;
+mod planned;
 mod queues;
 mod registry;
 pub mod run;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tidemark_sim::sim::{
     batch::Batch,
-    run::{Options, explain, keep_panics, run},
+    run::{Options, RunKind, explain, keep_panics, run},
 };
 
 /// Without optimisation a seed takes twenty times as long as in `cargo sim`, so `.ci/long simulator` runs
@@ -16,9 +16,7 @@ const TIMEOUT: Duration = Duration::from_mins(20);
 const OPTIONS: Options = Options {
     seconds: 12,
     verbosity: tidemark_sim::sim::trace::Verbosity::Hash,
-    mirror: false,
-    queues: false,
-    lasting: false,
+    kind: RunKind::Random,
 };
 
 #[test]
@@ -28,18 +26,23 @@ fn short_runs_are_clean() {
 
 #[test]
 fn short_runs_with_a_mirror_are_clean() {
-    assert_clean(1, Options { mirror: true, seconds: 5, ..OPTIONS });
+    assert_clean(1, Options { kind: RunKind::Mirror, seconds: 5, ..OPTIONS });
 }
 
 #[test]
 fn a_short_run_with_queues_is_clean() {
-    assert_clean(1, Options { queues: true, seconds: 8, ..OPTIONS });
+    assert_clean(1, Options { kind: RunKind::Queues, seconds: 8, ..OPTIONS });
 }
 
 #[test]
 fn runs_with_a_lasting_fault_are_clean() {
     // The second has groups and transactions.
-    assert_clean(2, Options { lasting: true, ..OPTIONS });
+    assert_clean(2, Options { kind: RunKind::Lasting, ..OPTIONS });
+}
+
+#[test]
+fn a_short_run_with_planned_changes_is_clean() {
+    assert_clean(1, Options { kind: RunKind::Planned, seconds: 6, ..OPTIONS });
 }
 
 fn assert_clean(seeds: u64, options: Options) {

@@ -51,7 +51,7 @@ fn ends<'a>(index: &Index<'a>) -> BTreeMap<&'a Partition, Vec<ReportedEnd>> {
             Action::ReadEnd { partition, end: Some((end, epoch)) } => {
                 (partition, *end, *epoch, true)
             }
-            Action::Send(send) if send.survives => match send.acknowledged {
+            Action::Send(send) if send.survives && send.awaits_commit => match send.acknowledged {
                 Some((base, epoch)) => {
                     (&send.partition, base + send.values.len() as u64, epoch, false)
                 }

@@ -70,7 +70,9 @@ pub(super) fn measure(index: &Index<'_>) -> Lag {
 
 fn acknowledged<'a>(index: &Index<'a>) -> BTreeMap<&'a Partition, Acknowledged> {
     let mut all: BTreeMap<&Partition, Acknowledged> = BTreeMap::new();
-    for (_, operation, send) in index.sends().filter(|(_, _, send)| send.survives) {
+    for (_, operation, send) in
+        index.sends().filter(|(_, _, send)| send.survives && send.awaits_commit)
+    {
         if let (Some((base, _)), Some(at)) = (send.acknowledged, operation.completed_ns) {
             let last = base + (send.values.len() as u64).saturating_sub(1);
             all.entry(&send.partition).or_default().push((last, at));

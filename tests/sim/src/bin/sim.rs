@@ -17,7 +17,7 @@ use tidemark_sim::sim::{
         self, MutantBuild,
         search::{Limits, Scenario, Search, Trial},
     },
-    run::{Failed, Options, Outcome, explain, keep_panics, replay, run},
+    run::{Failed, Options, Outcome, RunKind, explain, keep_panics, replay, run},
     shape::Selection,
     trace::Verbosity,
 };
@@ -60,6 +60,9 @@ struct Args {
     /// Keep one fault, such as a hung disk or a partial network cut, and check that clients are served.
     #[arg(long, conflicts_with_all = ["mirror", "queues", "bucket", "damage", "with", "bugs"])]
     lasting: bool,
+    /// Inject no faults, but change leaders in every planned way, and load the disks with bursts.
+    #[arg(long, conflicts_with_all = ["mirror", "queues", "lasting", "bucket", "damage", "with", "bugs"])]
+    planned: bool,
     /// How many simulated seconds each run injects faults before it heals them.
     #[arg(long, default_value_t = 60)]
     sim_seconds: u64,
@@ -145,13 +148,14 @@ fn main() -> ExitCode {
         });
     }
     let verbosity = if args.trace { Verbosity::Print } else { Verbosity::Hash };
-    let options = Options {
-        seconds: args.sim_seconds,
-        verbosity,
-        mirror: args.mirror,
-        queues: args.queues,
-        lasting: args.lasting,
+    let kind = match args {
+        Args { mirror: true, .. } => RunKind::Mirror,
+        Args { queues: true, .. } => RunKind::Queues,
+        Args { lasting: true, .. } => RunKind::Lasting,
+        Args { planned: true, .. } => RunKind::Planned,
+        _ => RunKind::Random,
     };
+    let options = Options { seconds: args.sim_seconds, verbosity, kind };
     keep_panics();
     if args.trace {
         // The brokers' own log lines are interleaved with the trace.

@@ -3,7 +3,10 @@
 //!
 //! A mark is the name of a count in [`Figures`]: of a fault, a check, or something that happened.
 
-use super::{figures::Figures, run::Options};
+use super::{
+    figures::Figures,
+    run::{Options, RunKind},
+};
 use crate::oracle::{Observed, ReplicaState};
 
 /// The marks of runs with one cluster.
@@ -138,13 +141,24 @@ const LASTING: &[&str] = &[
     "wrong clock",
 ];
 
+const PLANNED: &[&str] = &[
+    "cancelled move",
+    "drain",
+    "leader racks",
+    "move",
+    "planned restart",
+    "requested handovers",
+    "steps of large flushes",
+];
+
 /// The marks of this kind of run that have not occurred.
 pub fn missing(options: &Options, figures: &Figures) -> Vec<&'static str> {
-    let marks = match options {
-        Options { mirror: true, .. } => MIRROR,
-        Options { queues: true, .. } => QUEUES,
-        Options { lasting: true, .. } => LASTING,
-        _ => CLUSTER,
+    let marks = match options.kind {
+        RunKind::Random => CLUSTER,
+        RunKind::Mirror => MIRROR,
+        RunKind::Queues => QUEUES,
+        RunKind::Lasting => LASTING,
+        RunKind::Planned => PLANNED,
     };
     let counts = [&figures.faults, &figures.happened, &figures.checks];
     marks.iter().copied().filter(|mark| counts.iter().all(|it| !it.contains_key(mark))).collect()
@@ -178,7 +192,7 @@ mod tests {
     #[test]
     fn a_mark_is_missing_until_it_is_counted() {
         let (options, mut figures) =
-            (Options { queues: true, ..Options::default() }, Figures::default());
+            (Options { kind: RunKind::Queues, ..Options::default() }, Figures::default());
         figures.happened_times("skips", 0);
         assert_eq!(missing(&options, &figures), QUEUES);
         figures.happened("skips");

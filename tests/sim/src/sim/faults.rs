@@ -325,9 +325,13 @@ impl World {
 
     fn move_leadership(&mut self, id: NodeId) -> Verdict {
         self.injected(FaultClass::Leadership, id);
-        if self.core.chance(500) {
+        if self.core.chance(250) {
             let command = ElectLeaders { election: Election::Preferred, partitions: None };
             self.submit(Command::ElectLeaders(command));
+        } else if self.core.chance(500) {
+            let successor = *self.core.random.pick(&self.shape.nodes);
+            let partitions = self.partitions();
+            self.with_process(id, |process, _| process.broker.hand_over(successor, partitions));
         } else {
             self.with_process(id, |process, _| process.broker.transfer_leadership());
         }

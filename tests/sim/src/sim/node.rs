@@ -13,7 +13,7 @@ use tidemark_controller::{FeatureLevel, QuorumStatus};
 use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
 use tidemark_storage::disk::{Disk as _, FaultCounts, SimDisk};
 
-pub use self::process::{DiskStall, Process};
+pub use self::process::{Bandwidth, DiskStall, Process};
 use super::{
     bucket::{CLUSTER_ID, store::SimStore},
     core::{Core, Event, Micros},

@@ -30,24 +30,27 @@ pub struct Options {
     /// faults come at a higher rate.
     pub seconds: u64,
     pub verbosity: Verbosity,
-    /// Two clusters, of which one mirrors the other.
-    pub mirror: bool,
-    /// Share groups, on one cluster.
-    pub queues: bool,
-    /// One fault that lasts, in place of random ones.
-    pub lasting: bool,
+    pub kind: RunKind,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self {
-            seconds: 60,
-            verbosity: Verbosity::Hash,
-            mirror: false,
-            queues: false,
-            lasting: false,
-        }
+        Self { seconds: 60, verbosity: Verbosity::Hash, kind: RunKind::Random }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunKind {
+    /// Random faults in one cluster.
+    Random,
+    /// Two clusters, of which one mirrors the other.
+    Mirror,
+    /// Share groups, on one cluster.
+    Queues,
+    /// One fault that lasts, in place of random ones.
+    Lasting,
+    /// Planned changes and bursts, without faults.
+    Planned,
 }
 
 /// How a run failed.
@@ -155,16 +158,21 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let timers = Timers::default();
     let runtime = timers.handle();
     let _entered = runtime.enter();
-    if options.mirror {
+    if options.kind == RunKind::Mirror {
         return super::mirroring::run(seed, options, timers);
     }
-    if options.queues {
+    if options.kind == RunKind::Queues {
         return super::queues::run(seed, options, timers);
     }
     let mut world = None;
     let failed = caught(|| {
         let trace = Trace::new(options.verbosity);
-        if options.lasting {
+        if options.kind == RunKind::Planned {
+            return world
+                .insert(World::for_planned_changes(seed, trace, timers))
+                .run_planned(options.seconds);
+        }
+        if options.kind == RunKind::Lasting {
             return world
                 .insert(World::for_lasting_faults(seed, trace, timers))
                 .run_lasting(options.seconds);
@@ -219,11 +227,12 @@ pub fn explain(seed: u64, failed: &Failed, options: &Options) -> String {
 /// The command that replays a seed.
 pub fn replay(seed: u64, options: &Options) -> String {
     let bug = replay_prefix();
-    let mirror = if options.mirror { " --mirror" } else { "" };
-    let queues = if options.queues { " --queues" } else { "" };
-    let lasting = if options.lasting { " --lasting" } else { "" };
-    format!(
-        "{bug}cargo sim{mirror}{queues}{lasting} --seed {seed} --sim-seconds {}",
-        options.seconds
-    )
+    let flag = match options.kind {
+        RunKind::Random => "",
+        RunKind::Mirror => " --mirror",
+        RunKind::Queues => " --queues",
+        RunKind::Lasting => " --lasting",
+        RunKind::Planned => " --planned",
+    };
+    format!("{bug}cargo sim{flag} --seed {seed} --sim-seconds {}", options.seconds)
 }

@@ -5,6 +5,7 @@ mod classes;
 mod features;
 mod lasting;
 mod levels;
+mod planned;
 mod swarm;
 mod topics;
 
@@ -91,6 +92,8 @@ pub struct Shape {
     pub fetch_bytes: usize,
     /// Scales the thresholds of the commit rule down. With `None`, hardly any commit is large.
     pub quiet_log_bytes: Option<u64>,
+    /// Scales the steps of large flushes down. With `None`, no flush has any.
+    pub flush_step_bytes: Option<u64>,
     pub snapshot_every: u64,
     pub faults: Vec<FaultClass>,
     /// The longest time between two faults.
@@ -195,6 +198,7 @@ impl Shape {
             push_bytes: usize::try_from(random.between(100, 8_000)).expect("the number is small"),
             fetch_bytes: usize::try_from(random.between(100, 8_000)).expect("the number is small"),
             quiet_log_bytes: None,
+            flush_step_bytes: None,
             snapshot_every: random.between(3, 100),
             faults,
             fault_pause_us: random.between(500 * MS, 8 * SECOND),
@@ -229,6 +233,7 @@ impl Shape {
         shape.draw_extras(&mut apart);
         shape.draw_changes(&mut apart);
         shape.quiet_log_bytes = *apart.pick(&[None, None, None, Some(40), Some(150), Some(400)]);
+        shape.flush_step_bytes = shape.quiet_log_bytes.map(|bytes| 64 * bytes);
         shape
     }
 

@@ -85,8 +85,10 @@ pub struct Producer {
     identifying: Option<Correlation>,
     /// For the oracles: the acknowledged batches with their sequence numbers.
     pub written: Vec<Written>,
-    acks: Acks,
-    think_us: Micros,
+    pub acks: Acks,
+    /// Whether no fault excuses the loss of a record that only the leader has acknowledged.
+    pub trusts_leader: bool,
+    pub think_us: Micros,
     window: usize,
     next_value: u64,
     sending: Vec<Sending>,
@@ -116,6 +118,7 @@ impl Producer {
             identifying: None,
             written: Vec::new(),
             acks: if core.chance(800) { Acks::All } else { Acks::Leader },
+            trusts_leader: false,
             think_us,
             window: usize::try_from(core.draw(1, 3)).expect("the number is small"),
             next_value: 0,
@@ -231,7 +234,8 @@ impl Producer {
         let survives = self.survives.get(name).copied().unwrap_or(false);
         let send = Send {
             values,
-            survives: survives && self.acks == Acks::All,
+            survives: survives && (self.acks == Acks::All || self.trusts_leader),
+            awaits_commit: self.acks == Acks::All,
             ..Send::durable(named(partition), 0, self.retries)
         };
         let op = history.invoke(self.caller.id, io.core.now_us() * 1_000, Action::Send(send));

@@ -78,6 +78,7 @@ impl Scenario {
         let (flag, features) = match mutant.scenario.as_str() {
             "mirror" => (Some("--mirror"), "any"),
             "lasting" => (Some("--lasting"), "any"),
+            "planned" => (Some("--planned"), "any"),
             "queues" => (Some("--queues"), "any"),
             features => (None, features),
         };

@@ -19,7 +19,7 @@ use super::{
 use crate::sim::{
     calls::OPERATOR,
     client::user_name,
-    core::{MS, Micros},
+    core::{MS, Micros, SECOND},
     hosts::Hosts,
     message::{Message, frames},
     network::{Address, ConnectionId, Delivery, Packet},
@@ -53,6 +53,27 @@ impl DiskStall {
     }
 }
 
+/// The limited bandwidth of a disk, which serves writes in their order.
+#[derive(Clone, Copy, Debug)]
+pub struct Bandwidth {
+    bytes_per_second: u64,
+    busy_until_us: Micros,
+}
+
+impl Bandwidth {
+    pub fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, busy_until_us: 0 }
+    }
+
+    /// Queues a write, and returns the time until its end.
+    fn write(&mut self, bytes: u64, io: &Io<'_>) -> Micros {
+        let now_us = io.core.now_us();
+        self.busy_until_us =
+            self.busy_until_us.max(now_us) + bytes * SECOND / self.bytes_per_second;
+        self.busy_until_us - now_us
+    }
+}
+
 /// A running process.
 #[derive(Debug)]
 pub struct Process {
@@ -62,6 +83,7 @@ pub struct Process {
     started_ms: u64,
     pub wall_skew_ms: i64,
     pub disk_stall: DiskStall,
+    pub bandwidth: Option<Bandwidth>,
     /// When the timer for the shards and the controller expires.
     wake_at_us: Micros,
     dialling: BTreeMap<ConnectionId, Dial>,
@@ -112,6 +134,7 @@ impl Process {
             started_ms: io.core.now_ms(),
             wall_skew_ms: node.wall_skew_ms,
             disk_stall: DiskStall::default(),
+            bandwidth: None,
             wake_at_us: Micros::MAX,
             dialling: BTreeMap::new(),
             last_sent: BTreeMap::new(),
@@ -261,9 +284,10 @@ impl Process {
                 self.closed(connection);
                 io.net.close(io.core, connection, io.address);
             }
-            Output::Flush(flush) => {
-                let takes_us = io.flush_takes_us() + self.disk_stall.delay_us(io);
-                io.timer(takes_us, NodeTimer::Flush(flush));
+            Output::Flush { id, bytes } => {
+                let written_us = self.bandwidth.as_mut().map_or(0, |it| it.write(bytes, io));
+                let takes_us = io.flush_takes_us() + self.disk_stall.delay_us(io) + written_us;
+                io.timer(takes_us, NodeTimer::Flush(id));
             }
             Output::FlushMetadata => self.flush_metadata(io),
         }

@@ -87,6 +87,7 @@ pub(super) fn limits(shape: &Shape, seed: u64) -> Limits {
         snapshot_every_bytes,
         metadata_bytes_max: 4 << 10,
         quiet_log_bytes: shape.quiet_log_bytes,
+        flush_step_bytes: shape.flush_step_bytes,
         groups,
         transactions,
     }

@@ -52,6 +52,7 @@ impl Shape {
             dead_broker_ms: 0,
             levels: super::levels::LevelShape::default(),
             push_bytes: 64 << 10,
+            flush_step_bytes: None,
             session_timeout_ms: 900,
             stall_timeout_ms: 5_000,
             // With the shorter time, followers are only in the ELR when their leader withdraws.
