@@ -16,6 +16,7 @@ from cutover import connect, consumers, flink
 from migration import page
 from mirror_rig import Rig
 from moved_address import dns, failover_consumers, switch
+from same_inputs import compacted_across_leaders, same_inputs
 from source_kinds import kafka_2_6, kafka_3_9, kafka_4_4, oauth
 from standby import failover, failover_behind, failover_unanswered
 from upgraded_mirror import upgrade
@@ -27,6 +28,8 @@ SCENARIOS = {
     "flink": flink,
     "connect": connect,
     "consumers": consumers,
+    "same-inputs": same_inputs,
+    "compacted-across-leaders": compacted_across_leaders,
     "failover": failover,
     "failover-behind": failover_behind,
     "failover-unanswered": failover_unanswered,

@@ -21,6 +21,7 @@ public final class Main {
             Map.entry("instances", new Instances()),
             Map.entry("logins", new Logins()),
             Map.entry("member", new Member()),
+            Map.entry("patterns", new Patterns()),
             Map.entry("pipeline", new Pipeline()),
             Map.entry("rack", new Rack()),
             Map.entry("refused", new Refused()),
