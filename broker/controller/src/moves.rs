@@ -1,6 +1,6 @@
 //! Reassignments that do not complete as soon as their replicas are in sync.
 //!
-//! One that removes the leader waits until the active controller's node has had the leader hand over.
+//! One that removes the leader waits for that leader's handover.
 //!
 //! No replica is deleted before one that stays has had all its batches verified. A new replica
 //! verifies them as it copies them. A move without one waits, as an ordinary reassignment in progress,

@@ -5,7 +5,7 @@
 //!
 //! 1. A successor is proposed only when every replica of the proposed ISR has all records from before the
 //!    handover. So no later election from that ISR loses one either. A broker that stops cannot resume, so
-//!    in the second half of its time it is content with one successor that has them.
+//!    in the second half of its timeout only the successor needs them.
 //! 2. While the leadership may pass at any moment, no record is acknowledged before it is committed. That
 //!    lasts beyond the handover's deadline if the controller has not decided by then.
 
@@ -25,7 +25,7 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    /// When its rules change next.
+    /// The next time at which the leader has to reconsider it.
     pub(crate) fn next_deadline_ms(self, now_ms: u64) -> u64 {
         if now_ms < self.urgent_ms { self.urgent_ms } else { self.deadline_ms }
     }

@@ -1,8 +1,8 @@
 //! Accepts connections on the data port and detects their protocol.
 //!
-//! Accepts `max_connections`, plus a reserve for other nodes, so that leaked client connections
-//! cannot cut this broker off from its cluster. Closes connections that do not show their protocol
-//! in time. Knows nothing of requests.
+//! Accepts `max_connections`, or fewer under a low limit on open files, plus a reserve that only other
+//! nodes may use, so that leaked client connections cannot cut this broker off from its cluster. Closes
+//! connections that do not show their protocol in time. Knows nothing of requests.
 
 use std::{
     collections::HashSet,

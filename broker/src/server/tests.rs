@@ -526,7 +526,7 @@ async fn a_client_that_stops_reading_is_closed_after_the_idle_timeout() {
     tokio::time::timeout(Duration::from_secs(20), client.closed_by_broker())
         .await
         .expect("a client that reads nothing is still connected");
-    assert!(paused_at.elapsed() > Duration::from_secs(4), "nobody else needed its memory");
+    assert!(paused_at.elapsed() > Duration::from_secs(4), "closed before the idle timeout");
     broker.stop().await;
 }
 

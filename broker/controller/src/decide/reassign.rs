@@ -1,7 +1,7 @@
 //! Partition reassignment. It first adds replicas, waits until all target replicas are in the ISR,
 //! and then removes the others. The ISR change that meets this condition completes it, unless it
-//! [adds no replica or removes the leader](crate::moves). A reassignment is rejected if no replica with all committed
-//! records would remain.
+//! [adds no replica or removes the leader](crate::moves). A reassignment is rejected if no replica
+//! with all committed records would remain.
 
 use std::collections::BTreeSet;
 
