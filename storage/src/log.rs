@@ -204,6 +204,8 @@ pub struct Log<D: Disk> {
     /// The number of changes of `epochs` so far, and of those that are on disk.
     epochs_version: u64,
     epochs_saved: u64,
+    /// A version that differs from the saved one before it only by its last epoch.
+    epochs_extended: Option<u64>,
     unflushed_commits: unflushed_commits::UnflushedCommits,
     /// Where the synced part ends.
     recovery_point: Option<RecoveryPoint>,
@@ -290,6 +292,7 @@ impl<D: Disk> Log<D> {
             epochs: EpochHistory::default(),
             epochs_version: 0,
             epochs_saved: 0,
+            epochs_extended: None,
             recovery_point: None,
             truncations: Truncations::default(),
             offloaded: offloaded::Offloaded::default(),
@@ -398,8 +401,12 @@ impl<D: Disk> Log<D> {
 
     /// Adds a leader epoch that starts at `start`. Durable with the next flush.
     pub fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) {
+        let count = self.epochs.entries().len();
         if self.epochs.assign(epoch, start) {
+            let extends_saved =
+                self.epochs_saved == self.epochs_version && self.epochs.entries().len() > count;
             self.epochs_version += 1;
+            self.epochs_extended = extends_saved.then_some(self.epochs_version);
             self.publish_epochs();
         }
     }

@@ -24,7 +24,7 @@ use crate::{
 /// The pause before the next fetch after a refusal. It starts short, because a leader that has not
 /// received the metadata of its epoch yet will do so soon, and doubles up to the maximum, because
 /// each attempt during a long failure is logged.
-const RETRY: Schedule = Schedule::doubling(Duration::from_millis(25), Duration::from_millis(800));
+const RETRY: Schedule = Schedule::doubling(Duration::from_millis(5), Duration::from_millis(800));
 
 #[derive(Debug)]
 pub(crate) struct Follower {

@@ -209,10 +209,21 @@ impl<D: Disk> Log<D> {
     }
 
     fn forget_epochs(&mut self, offset: Offset) {
-        if self.epochs.truncate_from_end(offset) {
-            self.epochs_version += 1;
-            self.publish_epochs();
+        let count = self.epochs.entries().len();
+        if !self.epochs.truncate_from_end(offset) {
+            return;
         }
+        // The former leader of an idle partition drops an epoch that it has never saved. Two fsyncs for each
+        // would keep its shards from all other partitions.
+        let equals_saved = self.epochs_extended == Some(self.epochs_version)
+            && self.epochs.entries().len() + 1 == count
+            && self.flushing.strong_count() == 0
+            && self.shared.state_files().epochs_version < self.epochs_version;
+        self.epochs_version += 1;
+        if equals_saved {
+            self.epochs_saved = self.epochs_version;
+        }
+        self.publish_epochs();
     }
 
     /// Writes the mark of a truncation or restart durably. A full disk may refuse it, and then

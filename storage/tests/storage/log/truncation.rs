@@ -99,3 +99,25 @@ fn the_entry_of_a_compacted_segment_is_removed_when_it_is_truncated() {
     flush(&mut log).unwrap();
     assert_eq!(bases(&log).last(), Some(&9));
 }
+
+#[test]
+fn dropping_an_epoch_without_records_writes_a_file_only_if_the_epoch_was_saved() {
+    for is_saved in [false, true] {
+        let disk = SimDisk::new(1);
+        let place = Place::prepare(disk.clone(), Path::new("/"));
+        let mut log = place.create(&small_config());
+        log.append(&[batch(Compression::None, 0, &[b"one".to_vec()])], 0, 1000).unwrap();
+        flush(&mut log).unwrap();
+        log.assign_epoch(3, 1);
+        if is_saved {
+            flush(&mut log).unwrap();
+        }
+        let operations = disk.operations();
+        log.truncate(1).unwrap();
+        assert_eq!(disk.operations() > operations, is_saved);
+        drop(log);
+        disk.power_loss();
+        let (log, _) = place.open(&small_config(), None).unwrap();
+        assert_eq!(log.epochs().latest(), Some(0));
+    }
+}
