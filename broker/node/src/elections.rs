@@ -108,7 +108,8 @@ async fn gather(node: &Node, image: &Image, ids: &[TopicPartition]) -> Vec<Vec<L
     ids.iter().map(|id| replicas(id).iter().map(&mut next).collect()).collect()
 }
 
-async fn ask(
+/// Asks a broker for the state of its logs, once it has applied `image`.
+pub(crate) async fn ask(
     node: &Node,
     image: &Image,
     broker: BrokerId,

@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use crate::Node;
+use crate::{Node, elections};
 
 /// How long writes wait before a handover is abandoned.
 const WRITES_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -26,6 +26,8 @@ const WRITES_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const TIMEOUT: Duration = Duration::from_secs(4);
 /// How much longer than the leader a node waits, so that it gets the leader's reasons.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+/// How often a broker that stops compares its logs with their leaders'.
+const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The new leader of each partition, or the reason why it has none.
 pub type Outcomes = BTreeMap<TopicPartition, Result<BrokerId, Failure>>;
@@ -157,6 +159,34 @@ pub async fn leave(node: &Node, limit: Duration) {
             );
         }
     }
+}
+
+/// Copies the rest of each log of which this broker's controlled shutdown has made it an eligible leader replica.
+/// It may be elected when it returns. The leaders take no more writes, but have acknowledged some that it lacks.
+pub async fn finish_copying(node: &Node) {
+    let image = node.image();
+    let mut by_leader = BTreeMap::<_, Vec<_>>::new();
+    for view in node.partitions.all() {
+        let partition = image.partition(view.id).filter(|it| it.elr.contains(&node.id));
+        if let Some(leader) = partition.and_then(|it| it.leader) {
+            by_leader.entry(leader).or_default().push(view);
+        }
+    }
+    let copying = by_leader.into_iter().map(async |(leader, mut views)| {
+        // The leader is asked again each time, so that the wait ends if it has failed.
+        while !views.is_empty() {
+            let ids = views.iter().map(|view| view.id).collect();
+            let Ok(logs) = elections::ask(node, &image, leader, ids).await else { return };
+            let lacking = views.into_iter().zip(logs).filter(|(view, log)| {
+                log.as_ref().is_ok_and(|log| view.reader.log_end_offset() < log.log_end_offset)
+            });
+            views = lacking.map(|(view, _)| view).collect();
+            if !views.is_empty() {
+                sleep(COPY_CHECK_INTERVAL).await;
+            }
+        }
+    });
+    join_all(copying).await;
 }
 
 /// Waits until this node's partitions match all metadata that the controller has decided so far.

@@ -67,6 +67,8 @@ pub struct ReplicaBroker {
     pub broker_epoch: BrokerEpoch,
     /// Registered, not fenced and not shutting down: the replica may join the in-sync set.
     pub eligible: bool,
+    /// It has begun a controlled shutdown, and has not started since.
+    pub is_stopped: bool,
 }
 
 impl ReplicaBroker {

@@ -8,6 +8,9 @@
 //!    in the second half of its timeout only the successor needs them.
 //! 2. While the leadership may pass at any moment, no record is acknowledged before it is committed. That
 //!    lasts beyond the handover's deadline if the controller has not decided by then.
+//! 3. An eligible leader replica is elected without a handover, if it is up while the leader is not. So no record
+//!    is acknowledged while a controlled shutdown keeps one out of the ISR, and a leader that stops waits for
+//!    those that are copying its log.
 
 use tidemark_protocol::{BrokerId, Offset};
 
@@ -25,6 +28,10 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
+    fn is_stored_by(self, follower: &Progress, core: &Core) -> bool {
+        follower.stored_offset(core.config.durability) >= self.end_offset
+    }
+
     /// The next time at which the leader has to reconsider it.
     pub(crate) fn next_deadline_ms(self, now_ms: u64) -> u64 {
         if now_ms < self.urgent_ms { self.urgent_ms } else { self.deadline_ms }
@@ -41,10 +48,12 @@ impl Leader {
         self.handover.get_or_insert(Handover { successor, end_offset, urgent_ms, deadline_ms });
     }
 
-    /// Abandons the handover at its deadline, or when it has no successor.
+    /// Abandons the handover at its deadline, or when no replica is left to wait for.
     pub(crate) fn check_handover(&mut self, core: &Core) {
         let is_hopeless = |handover: Handover| {
-            core.now_ms >= handover.deadline_ms || self.successors(handover).next().is_none()
+            let has_successor = self.successors(handover).next().is_some();
+            core.now_ms >= handover.deadline_ms
+                || !has_successor && !self.awaits_eligible_leader(core, handover)
         };
         if self.handover.is_some_and(is_hopeless) {
             self.handover = None;
@@ -54,9 +63,7 @@ impl Leader {
     /// The successor to propose, once the in-sync followers have the log.
     pub(crate) fn ready_successor(&self, core: &Core) -> Option<BrokerId> {
         let handover = self.handover?;
-        let has_log = |follower: &Progress| {
-            follower.stored_offset(core.config.durability) >= handover.end_offset
-        };
+        let has_log = |follower: &Progress| handover.is_stored_by(follower, core);
         let mut in_sync = self.followers.iter().filter(|follower| follower.is_in_sync());
         let is_ready = in_sync.all(has_log) || core.now_ms >= handover.urgent_ms;
         let successor = self.successors(handover).find(|follower| is_ready && has_log(follower));
@@ -66,6 +73,23 @@ impl Leader {
     fn successors(&self, handover: Handover) -> impl Iterator<Item = &Progress> {
         let in_sync = self.followers.iter().filter(|it| it.is_in_sync() && it.broker.eligible);
         in_sync.filter(move |it| handover.successor.is_none_or(|id| id == it.broker.id))
+    }
+
+    /// Whether this broker stops, and an eligible leader replica that is up lacks some of the log.
+    fn awaits_eligible_leader(&self, core: &Core, handover: Handover) -> bool {
+        let is_awaited =
+            |it: &Progress| it.is_eligible_leader && it.is_up() && !handover.is_stored_by(it, core);
+        handover.successor.is_none()
+            && core.high_watermark < handover.end_offset
+            && self.followers.iter().any(is_awaited)
+    }
+
+    /// Follows a change of the replicas. One that has stopped stays missed while it starts again.
+    pub(crate) fn note_stopped_replicas(&mut self) {
+        let was_missed = self.misses_stopped_replica;
+        let is_missed =
+            |it: &Progress| it.is_eligible_leader && (it.broker.is_stopped || was_missed);
+        self.misses_stopped_replica = self.followers.iter().any(is_missed);
     }
 
     pub(crate) fn handover_state(&self) -> HandoverState {

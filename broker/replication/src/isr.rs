@@ -59,6 +59,7 @@ impl Leader {
             }
             self.followers.push(follower);
         }
+        self.note_stopped_replicas();
     }
 
     /// The number of in-sync replicas in the committed set.

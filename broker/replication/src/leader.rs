@@ -43,6 +43,8 @@ pub(crate) struct Leader {
     /// No change of the in-sync set is proposed before this time.
     pub(crate) propose_at_ms: u64,
     pub(crate) handover: Option<Handover>,
+    /// A controlled shutdown has left the ISR below its minimum, and it has not recovered since.
+    pub(crate) misses_stopped_replica: bool,
     parked: Parked,
 }
 
@@ -65,6 +67,7 @@ impl Leader {
             pending_isr: None,
             propose_at_ms: 0,
             handover: None,
+            misses_stopped_replica: false,
             parked: Parked::new(),
         };
         leader.set_replicas(core, assignment);
@@ -89,7 +92,12 @@ impl Leader {
     }
 
     pub(crate) fn admit(&self, core: &Core, acks: Acks) -> Result<(), ErrorCode> {
-        if acks == Acks::All && self.isr_size() < self.min_insync(core) {
+        let needs_minimum = match acks {
+            Acks::All => true,
+            Acks::Leader => self.misses_stopped_replica,
+            Acks::None => false,
+        };
+        if needs_minimum && self.isr_size() < self.min_insync(core) {
             return Err(ErrorCode::NotEnoughReplicas);
         }
         if acks != Acks::None && self.parked.len() >= PARKED_PRODUCES_MAX {

@@ -145,6 +145,11 @@ impl Progress {
         self.in_sync == InSync::Committed
     }
 
+    /// Whether it can be expected to fetch. A broker that stops does so until it closes its stream.
+    pub(crate) fn is_up(&self) -> bool {
+        self.broker.eligible || self.broker.is_stopped && self.mark.is_some()
+    }
+
     /// The proposed set is no longer valid.
     pub(crate) fn forget_proposal(&mut self) {
         if self.in_sync == InSync::Proposed {

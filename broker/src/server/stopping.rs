@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tidemark_node::{elections::replica::are_candidates_clean, handover};
 use tidemark_partitions::shard;
 use tidemark_protocol::{BrokerEpoch, messages::WantedState};
-use tidemark_runtime::disk::Disk;
+use tidemark_runtime::disk::{Disk, watch::DiskState};
 use tidemark_service::audit::writer;
 use tidemark_storage::{Checkpoints, DataDir, DiskError};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -47,6 +47,16 @@ impl Server {
                 broker.wanted.send_replace(WantedState::ShutDown);
                 let mut registration = broker.registration.clone();
                 drop(registration.wait_for(|state| state.may_shut_down).await);
+                // A disk that is full or has failed copies nothing.
+                if broker.disk_watch.state() == DiskState::Ok {
+                    let limit = broker.config.shutdown_timeout / 4;
+                    if timeout(limit, handover::finish_copying(broker)).await.is_err() {
+                        tracing::warn!(
+                            "stopping without the newest records of partitions that this broker may be elected \
+                             to lead; start their leaders first, or those acknowledged with acks=1 are lost"
+                        );
+                    }
+                }
             }
             self.hand_over_quorum().await;
         };

@@ -39,6 +39,8 @@ pub struct ReplicaBroker {
     pub broker_epoch: BrokerEpoch,
     /// Whether it may lead and be in sync.
     pub eligible: bool,
+    /// Whether it has begun a controlled shutdown, and has not started since.
+    pub is_stopped: bool,
 }
 
 /// The brokers of a partition's replicas, in order of preference.
@@ -49,6 +51,7 @@ pub fn replica_brokers(image: &Image, partition: &Partition) -> Vec<ReplicaBroke
             id: *id,
             broker_epoch: broker.map_or(0, |broker| broker.epoch),
             eligible: broker.is_some_and(Broker::is_eligible),
+            is_stopped: broker.is_some_and(|it| it.in_controlled_shutdown),
         }
     };
     partition.replicas.iter().map(member).collect()
@@ -131,7 +134,8 @@ fn changed_brokers(before: &Image, after: &Image) -> BTreeSet<BrokerId> {
     if Arc::ptr_eq(&before.brokers, &after.brokers) {
         return BTreeSet::new();
     }
-    let as_member = |broker: &Broker| (broker.epoch, broker.is_eligible());
+    let as_member =
+        |broker: &Broker| (broker.epoch, broker.is_eligible(), broker.in_controlled_shutdown);
     let ids = before.brokers().chain(after.brokers()).map(|broker| broker.id);
     ids.filter(|id| before.broker(*id).map(as_member) != after.broker(*id).map(as_member)).collect()
 }

@@ -12,6 +12,7 @@ pub(crate) fn assignment(image: &Image, partition: &Partition) -> Assignment {
         id: member.id,
         broker_epoch: member.broker_epoch,
         eligible: member.eligible,
+        is_stopped: member.is_stopped,
     };
     Assignment {
         leader: partition.leader,

@@ -133,7 +133,7 @@ impl World {
         let log = LogState { log_end_offset, flushed_offset: self.flushed, ..LogState::default() };
         // The other replicas are not in sync and never report. They only make a minimum above 1
         // possible.
-        let member = |id| ReplicaBroker { id, broker_epoch: 1, eligible: true };
+        let member = |id| ReplicaBroker { id, broker_epoch: 1, eligible: true, is_stopped: false };
         let assignment = Assignment {
             leader: Some(1),
             leader_epoch: self.epoch,

@@ -25,8 +25,8 @@ use crate::{
 };
 
 const CHECK_INTERVAL_US: Micros = 100 * MS;
-/// How long the cluster may take to complete a change.
-const SETTLE_US: Micros = 30 * SECOND;
+/// How long the cluster may take to complete a change. Without a quorum, a shutdown takes its whole timeout.
+const SETTLE_US: Micros = 40 * SECOND;
 /// A burst takes such a disk several times `stall_timeout`.
 const BYTES_PER_SECOND: u64 = 20_000;
 const BURST_US: Micros = 400 * MS;
@@ -35,6 +35,8 @@ const BACKLOG_US: Micros = 12 * SECOND;
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Restart,
+    /// Stops the brokers of a partition's replicas one after another, and starts them in the same order.
+    StopReplicas,
     PreferredElection,
     Transfer,
     Move,
@@ -43,8 +45,9 @@ enum Change {
     LeaderRacks,
 }
 
-const CHANGES: [(Change, &str); 7] = [
+const CHANGES: [(Change, &str); 8] = [
     (Change::Restart, "planned restart"),
+    (Change::StopReplicas, "replicas stopped in turn"),
     (Change::PreferredElection, "preferred election"),
     (Change::Transfer, "transfer"),
     (Change::Move, "move"),
@@ -105,6 +108,7 @@ impl World {
                 self.await_that("a restart", |world| world.nodes[&id].incarnation > incarnation)?;
                 self.await_full_isrs()?;
             }
+            Change::StopReplicas => self.stop_replicas(partition)?,
             Change::PreferredElection => self.request_election(Election::Preferred, None)?,
             Change::Transfer => self.request_election(Election::Transfer, Some(id))?,
             Change::Move | Change::CancelledMove => {
@@ -132,6 +136,25 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn stop_replicas(&mut self, partition: TopicPartition) -> Result<(), RunError> {
+        self.await_full_isrs()?;
+        let state = self.model.metadata.image.partition(partition).expect("it is in sync");
+        let replicas = state.replicas.clone();
+        for &id in &replicas {
+            self.scripts.held_down.insert(id);
+            self.with_process(id, |process, _| process.broker.terminate());
+            self.await_that("a shutdown", |world| !world.nodes[&id].is_up())?;
+            let pause_us = self.core.draw(0, 500 * MS);
+            self.wait(pause_us)?;
+        }
+        for id in replicas {
+            self.scripts.held_down.remove(&id);
+            self.start(id)?;
+            self.wait(3 * SECOND)?;
+        }
+        self.await_full_isrs()
     }
 
     fn move_to(&mut self, change: ReassignPartition) {

@@ -319,7 +319,7 @@ impl Pair {
         self.partition_epoch += 1;
         let member = |node: &Node| {
             let ReplicaId { broker_id: id, broker_epoch } = node.me;
-            ReplicaBroker { id, broker_epoch, eligible: self.eligible }
+            ReplicaBroker { id, broker_epoch, eligible: self.eligible, is_stopped: false }
         };
         let assignment = Assignment {
             leader: Some(leader),

@@ -29,7 +29,7 @@ impl Metadata {
     pub(crate) fn assignment(&self) -> Assignment {
         let member = |id: &BrokerId| {
             let Registration { epoch, fenced } = self.brokers[id];
-            ReplicaBroker { id: *id, broker_epoch: epoch, eligible: !fenced }
+            ReplicaBroker { id: *id, broker_epoch: epoch, eligible: !fenced, is_stopped: false }
         };
         Assignment {
             leader: self.leader,

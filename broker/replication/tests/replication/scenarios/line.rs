@@ -60,7 +60,12 @@ impl<'a> Line<'a> {
         let replicas = list("replicas").map(|word| {
             let replica = replica(word);
             let (id, broker_epoch) = (replica.broker_id, replica.broker_epoch);
-            ReplicaBroker { id, broker_epoch, eligible: !word.ends_with('!') }
+            ReplicaBroker {
+                id,
+                broker_epoch,
+                eligible: !word.ends_with('!'),
+                is_stopped: word.ends_with("!!"),
+            }
         });
         Assignment {
             leader: match self.text("leader") {

@@ -170,7 +170,7 @@ impl Bench {
         (isr, min_insync_replicas): (&[BrokerId], u16),
     ) {
         self.partition_epoch += 1;
-        let member = |id| ReplicaBroker { id, broker_epoch: 1, eligible: true };
+        let member = |id| ReplicaBroker { id, broker_epoch: 1, eligible: true, is_stopped: false };
         let assignment = Assignment {
             leader: Some(leader),
             leader_epoch,
