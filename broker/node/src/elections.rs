@@ -97,7 +97,8 @@ async fn gather(node: &Node, image: &Image, ids: &[TopicPartition]) -> Vec<Vec<L
     }
     let asked = hosted.into_iter().map(async |(broker, partitions)| {
         let count = partitions.len();
-        let logs = ask(node, image, broker, partitions).await;
+        let request = DescribeLogsRequest::new(image.metadata_index(), partitions);
+        let logs = ask(node, image, broker, request).await;
         (broker, logs.unwrap_or_else(|failure| vec![Err(failure); count]).into_iter())
     });
     let mut logs: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
@@ -108,17 +109,16 @@ async fn gather(node: &Node, image: &Image, ids: &[TopicPartition]) -> Vec<Vec<L
     ids.iter().map(|id| replicas(id).iter().map(&mut next).collect()).collect()
 }
 
-/// Asks a broker for the state of its logs, once it has applied `image`.
+/// Asks a broker for the state of its logs, unless `image` has it as down.
 pub(crate) async fn ask(
     node: &Node,
     image: &Image,
     broker: BrokerId,
-    partitions: Vec<TopicPartition>,
+    request: DescribeLogsRequest,
 ) -> Result<Vec<Result<ReplicaLog, Failure>>, Failure> {
     if !image.is_readable(broker) {
         return Err(Failure::new(ErrorCode::NotReady, "the broker is down or stopping"));
     }
-    let request = DescribeLogsRequest::new(image.metadata_index(), partitions);
     let response = if broker == node.id {
         replica::describe_logs(node, &request).await
     } else {

@@ -8,8 +8,8 @@ use tidemark_cluster::{controller::ControllerHandle, peers::pause};
 use tidemark_controller::{Image, Succession};
 use tidemark_partitions::shard::{Command, HandoverTerms};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TopicPartition,
-    messages::{ElectLeadersRequest, Election},
+    BrokerId, ErrorCode, Failure, Offset, TopicPartition,
+    messages::{DescribeLogsRequest, ElectLeadersRequest, Election},
     quantity::millis,
 };
 use tidemark_runtime::tasks::Shutdown;
@@ -161,26 +161,29 @@ pub async fn leave(node: &Node, limit: Duration) {
     }
 }
 
-/// Copies the rest of each log of which this broker's controlled shutdown has made it an eligible leader replica.
-/// It may be elected when it returns. The leaders take no more writes, but have acknowledged some that it lacks.
+/// Copies the rest of each log that this broker, which is about to stop, may be elected to lead when it returns. The
+/// leaders acknowledge nothing more without it, but have acknowledged records that it lacks.
 pub async fn finish_copying(node: &Node) {
     let image = node.image();
     let mut by_leader = BTreeMap::<_, Vec<_>>::new();
     for view in node.partitions.all() {
-        let partition = image.partition(view.id).filter(|it| it.elr.contains(&node.id));
-        if let Some(leader) = partition.and_then(|it| it.leader) {
-            by_leader.entry(leader).or_default().push(view);
+        let partition = image.partition(view.id).filter(|it| it.candidates().contains(&node.id));
+        if let Some(leader) = partition.and_then(|it| it.leader).filter(|id| *id != node.id) {
+            by_leader.entry(leader).or_default().push((view, Offset::MAX));
         }
     }
     let copying = by_leader.into_iter().map(async |(leader, mut views)| {
         // The leader is asked again each time, so that the wait ends if it has failed.
         while !views.is_empty() {
-            let ids = views.iter().map(|view| view.id).collect();
-            let Ok(logs) = elections::ask(node, &image, leader, ids).await else { return };
-            let lacking = views.into_iter().zip(logs).filter(|(view, log)| {
-                log.as_ref().is_ok_and(|log| view.reader.log_end_offset() < log.log_end_offset)
+            let ids = views.iter().map(|(view, _)| view.id).collect();
+            let mut request = DescribeLogsRequest::new(image.metadata_index(), ids);
+            request.stopping = Some(node.id);
+            let Ok(logs) = elections::ask(node, &image, leader, request).await else { return };
+            let lacking = views.into_iter().zip(logs).filter_map(|((view, end), log)| {
+                let end = end.min(log.ok()?.log_end_offset);
+                (view.reader.log_end_offset() < end).then_some((view, end))
             });
-            views = lacking.map(|(view, _)| view).collect();
+            views = lacking.collect();
             if !views.is_empty() {
                 sleep(COPY_CHECK_INTERVAL).await;
             }

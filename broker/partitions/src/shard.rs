@@ -326,7 +326,10 @@ impl Shard {
             Command::Trim { partition, trim, reply } => {
                 drop(reply.send(self.trim(partition, trim)));
             }
-            Command::DescribeLogs { partitions, reply } => {
+            Command::DescribeLogs { partitions, stopping, reply } => {
+                if let Some(follower) = stopping {
+                    self.follower_stops(follower, &partitions);
+                }
                 drop(reply.send(self.describe_logs(&partitions)));
             }
             Command::RaiseLogStart { partition, epoch, start, reply } => {

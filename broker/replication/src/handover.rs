@@ -10,7 +10,8 @@
 //!    lasts beyond the handover's deadline if the controller has not decided by then.
 //! 3. An eligible leader replica is elected without a handover, if it is up while the leader is not. So no record
 //!    is acknowledged while a controlled shutdown keeps one out of the ISR, and a leader that stops waits for
-//!    those that are copying its log.
+//!    those that are copying its log. Without a controller, a follower that stops stays in the ISR, and is
+//!    elected in the same way. So from its announcement on, no record is acknowledged before it is committed.
 
 use tidemark_protocol::{BrokerId, Offset};
 
@@ -84,11 +85,19 @@ impl Leader {
             && self.followers.iter().any(is_awaited)
     }
 
+    pub(crate) fn follower_stops(&mut self, id: BrokerId) {
+        if let Some(follower) = self.followers.iter_mut().find(|it| it.broker.id == id) {
+            follower.is_stopping = true;
+        }
+        self.note_stopped_replicas();
+    }
+
     /// Follows a change of the replicas. One that has stopped stays missed while it starts again.
     pub(crate) fn note_stopped_replicas(&mut self) {
         let was_missed = self.misses_stopped_replica;
-        let is_missed =
-            |it: &Progress| it.is_eligible_leader && (it.broker.is_stopped || was_missed);
+        let is_missed = |it: &Progress| {
+            it.is_eligible_leader && (it.broker.is_stopped || it.is_stopping || was_missed)
+        };
         self.misses_stopped_replica = self.followers.iter().any(is_missed);
     }
 
@@ -105,6 +114,7 @@ impl Leader {
     /// Whether another replica may be elected although this one works.
     pub(crate) fn may_be_replaced(&self, core: &Core) -> bool {
         let is_leaving = core.leave_by_ms.is_some() && !self.followers.is_empty();
-        is_leaving || self.handover_state() != HandoverState::None
+        let has_stopping_member = self.followers.iter().any(|it| it.is_stopping && it.is_in_sync());
+        is_leaving || has_stopping_member || self.handover_state() != HandoverState::None
     }
 }

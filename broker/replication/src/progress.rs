@@ -18,11 +18,14 @@ const LOG_START_REPORT_MS: u64 = 500;
 const DISTANT_MS: u64 = 3;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Progress {
     pub(crate) broker: ReplicaBroker,
     pub(crate) in_sync: InSync,
     /// In the ELR.
     pub(crate) is_eligible_leader: bool,
+    /// This run of its broker has said that it is about to stop.
+    pub(crate) is_stopping: bool,
     /// A position was accepted in this leader epoch: `log_end` and `flushed` are valid.
     pub(crate) is_known: bool,
     /// It was behind when it left the in-sync set, and has not reported since.
@@ -91,6 +94,7 @@ impl Progress {
             broker,
             in_sync: if in_isr { InSync::Committed } else { InSync::No },
             is_eligible_leader: false,
+            is_stopping: false,
             is_known: false,
             is_silent: false,
             log_end: 0,

@@ -62,6 +62,13 @@ impl Replica {
         }
     }
 
+    /// Notes that a follower is about to stop, which the controller may never learn.
+    pub fn follower_stops(&mut self, follower: BrokerId) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.follower_stops(follower);
+        }
+    }
+
     /// The number of in-sync replicas, and the fewest with which records are committed. `None` if
     /// this replica does not lead.
     pub fn in_sync(&self) -> Option<(usize, usize)> {

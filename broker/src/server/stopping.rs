@@ -35,39 +35,45 @@ impl CleanShutdown {
 
 impl Server {
     /// Transfers the leadership of partitions and of the quorum to other nodes, if any, within
-    /// `shutdown_timeout`.
+    /// `shutdown_timeout`. Copying the last records can take a quarter more.
     pub(super) async fn hand_over_leadership(&self) {
         let broker = &self.broker;
         let is_alone = broker.image().eligible_brokers().all(|other| other.id == broker.id);
         let deadline = Instant::now() + broker.config.shutdown_timeout;
         // The rest of the time is for the controller to move what is left.
         handover::leave(broker, broker.config.shutdown_timeout / 2).await;
-        let handing_over = async {
-            if !is_alone && broker.config.roles.is_broker() {
-                broker.wanted.send_replace(WantedState::ShutDown);
-                let mut registration = broker.registration.clone();
-                drop(registration.wait_for(|state| state.may_shut_down).await);
-                // A disk that is full or has failed copies nothing.
-                if broker.disk_watch.state() == DiskState::Ok {
-                    let limit = broker.config.shutdown_timeout / 4;
-                    if timeout(limit, handover::finish_copying(broker)).await.is_err() {
-                        tracing::warn!(
-                            "stopping without the newest records of partitions that this broker may be elected \
-                             to lead; start their leaders first, or those acknowledged with acks=1 are lost"
-                        );
-                    }
-                }
+        if !is_alone {
+            let is_confirmed = timeout_at(deadline, self.leave_isrs()).await.is_ok();
+            self.finish_copying().await;
+            if !is_confirmed || timeout_at(deadline, self.hand_over_quorum()).await.is_err() {
+                tracing::warn!(
+                    "stopping before the cluster has confirmed that other nodes lead everything"
+                );
             }
-            self.hand_over_quorum().await;
-        };
-        if !is_alone && timeout_at(deadline, handing_over).await.is_err() {
-            tracing::warn!(
-                "stopping before the cluster has confirmed that other nodes lead everything"
-            );
         }
         // Audit events that cannot be stored now are saved for the next start.
         drop(writer::flush(broker).await);
         broker.tasks.shutdown().start();
+    }
+
+    async fn leave_isrs(&self) {
+        if self.broker.config.roles.is_broker() {
+            self.broker.wanted.send_replace(WantedState::ShutDown);
+            drop(self.broker.registration.clone().wait_for(|state| state.may_shut_down).await);
+        }
+    }
+
+    async fn finish_copying(&self) {
+        let (broker, limit) = (&self.broker, self.broker.config.shutdown_timeout / 4);
+        // A disk that is full or has failed copies nothing.
+        if broker.disk_watch.state() == DiskState::Ok
+            && timeout(limit, handover::finish_copying(broker)).await.is_err()
+        {
+            tracing::warn!(
+                "stopping without the newest records of partitions that this broker may be elected to lead; \
+                 start their leaders first, or those acknowledged with acks=1 are lost"
+            );
+        }
     }
 
     /// Transfers the quorum's leadership, and retries until it has moved, because Raft messages may

@@ -12,11 +12,14 @@ pub struct DescribeLogsRequest {
     /// The broker responds once it has applied the metadata up to this index (exclusive).
     pub metadata_index: u64,
     pub partitions: Vec<TopicPartition>,
+    /// A follower that is about to stop. From now on, the leader acknowledges no record before it is committed.
+    #[serde(default)]
+    pub stopping: Option<BrokerId>,
 }
 
 impl DescribeLogsRequest {
     pub const fn new(metadata_index: u64, partitions: Vec<TopicPartition>) -> Self {
-        Self { metadata_index, partitions }
+        Self { metadata_index, partitions, stopping: None }
     }
 }
 

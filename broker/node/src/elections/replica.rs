@@ -32,8 +32,9 @@ pub async fn describe_logs(
     }
     let mut logs = BTreeMap::new();
     for (index, ids) in by_shard {
-        let partitions = ids.clone();
-        let described = node.shards[index].ask(|reply| Command::DescribeLogs { partitions, reply });
+        let (partitions, stopping) = (ids.clone(), request.stopping);
+        let described =
+            node.shards[index].ask(|reply| Command::DescribeLogs { partitions, stopping, reply });
         logs.extend(ids.into_iter().zip(described.await?));
     }
     let describe = |id: &TopicPartition| {

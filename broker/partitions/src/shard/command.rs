@@ -62,6 +62,8 @@ pub enum Command {
     /// Describe logs for an election.
     DescribeLogs {
         partitions: Vec<TopicPartition>,
+        /// A follower that is about to stop.
+        stopping: Option<BrokerId>,
         reply: oneshot::Sender<Vec<Option<ReplicaLog>>>,
     },
     /// Apply another replica's deletion, if the partition has no leader in this epoch.

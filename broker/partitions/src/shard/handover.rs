@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use tidemark_controller::Succession;
-use tidemark_protocol::{TopicPartition, quantity::millis};
+use tidemark_protocol::{BrokerId, TopicPartition, quantity::millis};
 use tidemark_replication::{Event, HandoverState};
 use tokio::sync::mpsc;
 
@@ -51,6 +51,14 @@ impl Shard {
         let deadline_ms = self.context.now_ms + millis(terms.limit);
         for id in self.partitions.keys().copied().collect::<Vec<_>>() {
             self.begin_handover(id, Event::Leave { deadline_ms }, terms);
+        }
+    }
+
+    pub(super) fn follower_stops(&mut self, follower: BrokerId, partitions: &[TopicPartition]) {
+        for id in partitions {
+            if let Some(partition) = self.partitions.get_mut(id) {
+                partition.replica.follower_stops(follower);
+            }
         }
     }
 

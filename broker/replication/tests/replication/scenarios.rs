@@ -92,6 +92,10 @@ impl Player {
                 self.replica.accept_loss(line.small("epoch"));
                 return Vec::new();
             }
+            "follower_stops" => {
+                self.replica.follower_stops(line.small("from"));
+                return Vec::new();
+            }
             "restore" => {
                 let committed = Committed::new(line.number("committed"), line.small("epoch"));
                 self.replica.restore_committed(committed);

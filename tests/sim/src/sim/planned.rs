@@ -35,7 +35,7 @@ const BACKLOG_US: Micros = 12 * SECOND;
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Restart,
-    /// Stops the brokers of a partition's replicas one after another, and starts them in the same order.
+    /// Stops the brokers of a partition's replicas one after another, sometimes after the controllers, and starts them in the same order.
     StopReplicas,
     PreferredElection,
     Transfer,
@@ -141,7 +141,11 @@ impl World {
     fn stop_replicas(&mut self, partition: TopicPartition) -> Result<(), RunError> {
         self.await_full_isrs()?;
         let state = self.model.metadata.image.partition(partition).expect("it is in sync");
-        let replicas = state.replicas.clone();
+        let mut replicas = state.replicas.clone();
+        if self.core.chance(300) {
+            replicas.retain(|id| !self.shape.controllers.contains(id));
+            replicas.splice(..0, self.shape.controllers.clone());
+        }
         for &id in &replicas {
             self.scripts.held_down.insert(id);
             self.with_process(id, |process, _| process.broker.terminate());
