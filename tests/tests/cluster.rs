@@ -221,6 +221,28 @@ fn dedicated_controllers_fail_over_and_report_the_quorums_health() -> Result<()>
 }
 
 #[test]
+fn a_restart_of_the_only_controller_moves_no_leader() -> Result<()> {
+    cluster::with(ClusterConfig::apart(1, 3), |cluster| {
+        cluster.create_topic(replicated("ledger", 3))?;
+        cluster.await_in_sync("ledger")?;
+        let controller = cluster.await_controller(None)?;
+        let epochs = |cluster: &Cluster| -> Result<Vec<_>> {
+            let metadata = cluster.metadata_of(controller)?;
+            let topic = view::find(&metadata, "ledger").context("the topic exists")?;
+            Ok(topic.partitions.iter().map(|it| it.leader_epoch).collect())
+        };
+        let before = epochs(cluster)?;
+        for _ in 0..3 {
+            cluster.terminate(controller)?;
+            cluster.start_node(controller)?;
+            cluster.await_formed()?;
+            assert_eq!(epochs(cluster)?, before);
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn the_active_controller_is_removed_and_added_again() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let workload = begin(cluster, "ledger")?;

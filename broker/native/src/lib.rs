@@ -89,7 +89,9 @@ pub struct NativeHandler {
 
 impl Drop for NativeHandler {
     fn drop(&mut self) {
+        // A node that shuts down closes its connections itself, which says nothing about the brokers.
         if self.has_heartbeats
+            && !self.broker.tasks.shutdown().has_started()
             && let Some(local) = self.broker.control.local()
         {
             local.connection_closed(self.connection);
