@@ -88,8 +88,7 @@ pub(super) fn run(
 /// Whether the effect waits for an fsync.
 fn blocks(effect: &Effect, partition: &Partition) -> bool {
     match *effect {
-        Effect::Truncate { .. } | Effect::StartAt { .. } => true,
-        Effect::SetLogStart { offset } => offset > partition.log.log_start_offset(),
+        Effect::Truncate { .. } | Effect::StartAt { .. } | Effect::SetLogStart { .. } => true,
         Effect::Append { removals_end, .. } => removals_end > partition.log.log_end_offset(),
         _ => false,
     }

@@ -87,7 +87,7 @@ impl LeaderAnswer {
             Some(ReplicaRefusal::Error { .. }) => self.unconfirmed_end.is_some(),
             None => {
                 removals_end > log.log_end_offset()
-                    || log_start_offset > log.log_start_offset()
+                    || log_start_offset > partition.replica.log_start_offset()
                     || partition.lacks_deletion(self.start())
                     || self.batches.as_ref().is_ok_and(writes)
             }
