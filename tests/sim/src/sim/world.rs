@@ -397,6 +397,10 @@ impl World {
             self.model.quorum_seen(id, &status)?;
         }
         self.model.appends.now_us = self.core.now_us();
+        if let Some(backup) = &mut self.backup {
+            // A paused node also runs when it is resumed, which is not an event.
+            backup.tiers.set_time(self.core.now_us());
+        }
         self.check_replicas(id, incarnation)?;
         self.note_closed_logs(id)?;
         self.observe_tiers(id)?;
