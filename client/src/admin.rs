@@ -33,7 +33,7 @@ use tidemark_protocol::{
     messages::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
         CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest,
-        DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
+        DeleteTopicResponse, DescribeBrokerRequest, DescribeBrokerResponse, DescribeHealthRequest,
         DescribeHealthResponse, DescribeTopicResponse, ListedOffset, MetadataRequest,
         MetadataResponse, TopicMetadata, TopicSettings,
     },
@@ -213,16 +213,16 @@ impl Admin {
         self.change(&request).await
     }
 
-    /// Deletes a topic and its records for good, and returns its id. With an `id`, deletes the
-    /// topic only if it still has that id.
+    /// Deletes a topic and its records. With an `id`, deletes the topic only if it still has that id. A cluster
+    /// with a bucket uploads it first, for up to half of the timeout, and the response says if that has failed.
     pub async fn delete_topic(
         &self,
         name: &str,
         id: Option<TopicId>,
-    ) -> Result<TopicId, AdminError> {
+    ) -> Result<DeleteTopicResponse, AdminError> {
         let request =
             DeleteTopicRequest { name: name.to_owned(), id, timeout_ms: self.timeout_ms() };
-        Ok(self.change(&request).await.map_err(|error| name_topic(error, name))?.id)
+        self.change(&request).await.map_err(|error| name_topic(error, name))
     }
 
     /// Changes settings of a topic. The answer has all settings that differ from the defaults

@@ -333,7 +333,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The consistent cut of the backup, taken by {{ $labels.instance }}, is {{ $value | humanizeDuration }} old"
-          description: A restore with --consistent would leave out the records of that time. `tidemark bucket status` gives the reason.
+          description: A consistent restore would leave out the records of that time. `tidemark bucket status` gives the reason.
 
       - alert: TidemarkBackupDamaged
         expr: tidemark_bucket_damaged_objects > 0

@@ -27,6 +27,8 @@ pub type TimestampMs = i64;
 /// "No timestamp", as Kafka writes it.
 pub const NO_TIMESTAMP: TimestampMs = -1;
 
+/// The internal topic of groups, their members and their offsets.
+pub const GROUPS_TOPIC: &str = "__groups";
 /// The internal topic of the schema registry. Users are unlikely to have chosen its name.
 pub const REGISTRY_TOPIC: &str = "__tidemark_registry";
 /// The internal topic of the audit log. No release lets a user create a topic with `+` in its name.

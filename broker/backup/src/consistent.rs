@@ -18,10 +18,10 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_bucket::consistent::ConsistentCut;
+use tidemark_bucket::consistent::{ConsistentCut, ConsistentCutWriter};
 use tidemark_controller::{Image, Topic};
 use tidemark_node::{
-    bucket::{CutStatus, is_copied, is_copyable},
+    bucket::{CutStatus, Timing, is_copied, is_copyable, millis},
     coordinators::{Coordinators, topics::TRANSACTIONS},
 };
 use tidemark_protocol::{
@@ -48,6 +48,8 @@ const COLLECT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SYNC_PATIENCE: Duration = Duration::from_secs(2);
 /// A replaced cut is kept at least this long.
 const KEPT_MIN: Duration = Duration::from_mins(10);
+/// An idle cluster repeats its cut no more often than this, unless an operator waits.
+const REPETITION_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 /// A round of the catalog and the cut that has succeeded.
 #[derive(Clone, Copy, Debug)]
@@ -62,18 +64,29 @@ pub(super) type Rounds = watch::Receiver<Option<Round>>;
 /// What each leader has to report.
 type Digests = BTreeMap<Option<BrokerId>, u64>;
 
-/// The last cut that this node has stored, to tell whether anything has changed since.
+/// The metadata that a cut depends on.
 #[derive(PartialEq, Eq)]
-struct Stored {
+struct Scope {
     digests: Digests,
     topics: Vec<TopicId>,
+}
+
+/// The last cut that this node has stored, to tell whether anything has changed since.
+struct Stored {
+    /// Of its attempt.
+    id: u64,
+    scope: Scope,
+    cut: ConsistentCut,
+    /// Every broker's clock had reached the cut's time by then.
+    taken_at: Instant,
 }
 
 struct Taker<'a> {
     context: Context<'a>,
     coordinators: &'a Coordinators,
     rounds: Rounds,
-    stored: Option<(u64, Stored)>,
+    writer: ConsistentCutWriter,
+    stored: Option<Stored>,
     /// How long the attempt in progress has paused appends.
     paused: Duration,
 }
@@ -81,13 +94,24 @@ struct Taker<'a> {
 /// Follows the rounds of the catalog, because a complete one shows that all leaders are ready.
 pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, rounds: Rounds) {
     let Context { node, handle } = context;
-    let mut taker = Taker { context, coordinators, rounds, stored: None, paused: Duration::ZERO };
+    let Timing { keep_deleted, grace, .. } = handle.timing;
+    let writer =
+        || ConsistentCutWriter::new(&node.cluster_id, keep_deleted.max(grace).max(KEPT_MIN), grace);
+    let mut taker = Taker {
+        context,
+        coordinators,
+        rounds,
+        writer: writer(),
+        stored: None,
+        paused: Duration::ZERO,
+    };
     // The next round may come this much later.
     let interval = handle.timing.upload.saturating_sub(handle.timing.commit);
     let mut schedule = Schedule::new(interval, handle.timing.commit);
     while taker.rounds.changed().await.is_ok() {
         let Some(round) = *taker.rounds.borrow_and_update() else {
             (schedule, taker.stored) = (Schedule::new(interval, handle.timing.commit), None);
+            taker.writer = writer();
             let mut state = handle.state();
             (state.consistent, state.consistent_problem) = (None, None);
             continue;
@@ -102,7 +126,7 @@ pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, round
             continue;
         }
         taker.paused = Duration::ZERO;
-        let outcome = Box::pin(taker.attempt()).await;
+        let outcome = Box::pin(taker.attempt(is_awaited)).await;
         let attempt =
             Attempt { began, paused: taker.paused, has_succeeded: outcome.is_ok(), is_awaited };
         let mut state = handle.state();
@@ -121,7 +145,7 @@ fn takes_part(topic: &Topic) -> bool {
     is_copied(topic) || &*topic.name == TRANSACTIONS
 }
 
-impl Stored {
+impl Scope {
     fn of(image: &Image) -> Self {
         let digests = long_scan(image.topic_count(), || digests(image, takes_part));
         Self { digests, topics: image.topics_by_id().map(|topic| topic.id).collect() }
@@ -131,16 +155,17 @@ impl Stored {
 type Responses = Vec<(BrokerId, ConsistentCutResponse)>;
 
 impl Taker<'_> {
-    /// Stores a cut, unless the last one is still current. The error says why it cannot.
-    async fn attempt(&mut self) -> Result<(), String> {
+    /// Stores a cut, without a pause if the last one is still current. The error says why it cannot.
+    async fn attempt(&mut self, is_awaited: bool) -> Result<(), String> {
         let Context { node, handle } = self.context;
         let image = committed_image(node).await.ok_or("this node is stopping")?;
-        let (expected, began) = (Stored::of(&image), node.clock.now());
-        let last = self.stored.as_ref().filter(|(_, it)| *it == expected).map(|(id, _)| *id);
+        let (expected, began) = (Scope::of(&image), node.clock.now());
+        let last = self.stored.as_ref().filter(|it| it.scope == expected).map(|it| it.id);
         let prepared = self.ask_all(&image, last.unwrap_or(0), CutStep::Prepare).await?;
         require_all(&expected.digests, &prepared)?;
         if last.is_some() && prepared.iter().all(|(_, it)| it.is_unchanged) {
-            return Ok(());
+            self.require_leaders(&image)?;
+            return self.repeat(began, is_awaited).await;
         }
         let round_trip = node.clock.since(began);
         let limit = schedule::pause_limit(round_trip).ok_or_else(|| {
@@ -148,9 +173,10 @@ impl Taker<'_> {
         })?;
         let id = node.tasks.random_seed();
         let paused = self.pause(&image, id, limit).await?;
+        let taken_at = node.clock.now();
         require_all(&expected.digests, &paused)?;
         let later = committed_image(node).await.ok_or("this node is stopping")?;
-        if Stored::of(&later).digests != expected.digests {
+        if Scope::of(&later).digests != expected.digests {
             return Err("a topic or a leader has changed during the last attempt".to_owned());
         }
         let at_ms = paused.iter().map(|(_, it)| it.wall_ms).min().unwrap_or(0) - 1;
@@ -166,10 +192,24 @@ impl Taker<'_> {
         }
         self.await_round().await?;
         self.require_leaders(&image)?;
-        let kept = handle.timing.grace.max(KEPT_MIN);
-        cut.store(&handle.bucket, &node.cluster_id, kept).await.map_err(|it| it.to_string())?;
-        self.stored = Some((id, expected));
+        cut.number = self.writer.store(&handle.bucket, &cut).await.map_err(|it| it.to_string())?;
+        self.stored = Some(Stored { id, scope: expected, cut, taken_at });
         Ok(())
+    }
+
+    /// Stores the last cut with the time up to which nothing has changed. A restore could otherwise not tell an idle
+    /// cluster from one that failed to take cuts.
+    async fn repeat(&mut self, unchanged_at: Instant, is_awaited: bool) -> Result<(), String> {
+        let stored = self.stored.as_mut().expect("the brokers have compared with it");
+        let passed = unchanged_at.saturating_duration_since(stored.taken_at);
+        if passed < REPETITION_INTERVAL_MIN && !is_awaited {
+            return Ok(());
+        }
+        let cut = &mut stored.cut;
+        (cut.at_ms, cut.repeats) = (cut.at_ms + millis(passed), Some(cut.identity()));
+        stored.taken_at = unchanged_at;
+        let storing = self.writer.store(&self.context.handle.bucket, cut);
+        storing.await.map(drop).map_err(|error| error.to_string())
     }
 
     /// Pauses all brokers at once, and returns their responses if every pause has lasted until the last began.

@@ -155,8 +155,12 @@ impl Copier {
     pub(super) fn is_upload_wanted(&self, context: Context<'_>) -> bool {
         let known = self.lead(|it| (it.progress.uncopied_since(), it.is_cut_awaiting_upload()));
         let (since, is_for_cut) = known.unwrap_or_default();
+        let is_closed = self.view.is_closed(context.node.clock.monotonic_ms());
         since.is_some()
-            && (is_for_cut || self.is_of_registry() || since <= context.handle.state().copy_asked)
+            && (is_for_cut
+                || is_closed
+                || self.is_of_registry()
+                || since <= context.handle.state().copy_asked)
     }
 
     pub(super) fn is_due(&self, context: Context<'_>) -> bool {

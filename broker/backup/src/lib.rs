@@ -32,8 +32,9 @@ use tidemark_node::{
     Node,
     bucket::{BucketHandle, is_copied, is_copyable},
     coordinators::Coordinators,
+    handover::catch_up,
 };
-use tidemark_protocol::TopicPartition;
+use tidemark_protocol::{Failure, TopicPartition};
 use tidemark_runtime::tasks::Shutdown;
 use tokio::{
     sync::{Notify, watch},
@@ -52,6 +53,7 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 const SCAN_PAUSE: Duration = Duration::from_millis(20);
 /// Between two proofs that this broker's metadata is current.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What all parts of the backup work with.
 #[derive(Clone, Copy)]
@@ -61,6 +63,13 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Precedes each deletion of objects that a listing has nominated. Afterwards, this node's metadata and its
+    /// leaderships are current, and its store is the right one.
+    async fn prepare_deletion(self) -> Result<(), Failure> {
+        catch_up(self.node, Instant::now() + CONTROLLER_TIMEOUT).await?;
+        Ok(wrong_store::recheck(self).await?)
+    }
+
     /// Notes the other clusters that keep objects which a sweep would have deleted.
     fn note_claimants(self, sweeper: &Sweeper) {
         let others = sweeper.claimants().filter(|id| *id != self.node.cluster_id);
@@ -81,7 +90,13 @@ async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
         check_store(context).await;
         let (report, rounds) = watch::channel(None);
         let cutting = consistent::run(context, &coordinators, rounds);
-        tokio::join!(biased; catalog::run(context, &report), cutting, space::run(context));
+        tokio::join!(
+            biased;
+            catalog::run(context, &report),
+            cutting,
+            space::run(context),
+            wrong_store::watch(context)
+        );
     };
     let backing_up = async {
         let lacks_producers = &Notify::new();

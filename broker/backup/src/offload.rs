@@ -43,6 +43,7 @@ impl Step<'_> {
                     self.last_intact(wanted.end).await?
             {
                 self.writer.confirm().await?;
+                wrong_store::recheck(self.context).await?;
                 self.require_shared(object).await?;
                 self.upload_producers(end).await?;
                 let floor = (end, last_epoch);

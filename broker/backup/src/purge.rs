@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use tidemark_bucket::{BucketError, Sweeper, layout};
+use tidemark_bucket::{Sweeper, layout};
 use tidemark_node::bucket::Timing;
-use tidemark_protocol::TopicId;
+use tidemark_protocol::{Failure, TopicId};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -43,7 +43,7 @@ async fn purge_once(
     context @ Context { node, handle }: Context<'_>,
     expired: &Expired,
     dirs: &mut BTreeMap<TopicId, (Instant, Sweeper)>,
-) -> Result<(), BucketError> {
+) -> Result<(), Failure> {
     let (bucket, timing) = (&handle.bucket, handle.timing);
     let listed = bucket.store().list_dirs(layout::topics(&node.cluster_id)).await?;
     let mut found: Vec<_> = listed.iter().filter_map(|dir| TopicId::parse(dir)).collect();
@@ -60,8 +60,11 @@ async fn purge_once(
             dirs.entry(id).or_insert_with(|| (Instant::now(), Sweeper::default()));
         let is_expired = expired.borrow().as_ref().is_some_and(|it| it.contains_key(&id));
         let is_stray = seen_at.elapsed() >= timing.keep_deleted + timing.grace * STRAY_GRACES;
-        let is_gone = is_in_charge(node) && node.image().topic_by_id(id).is_none();
-        if !is_gone || !sweeper.is_due(timing.grace) {
+        if !(is_expired || is_stray) || !sweeper.is_due(timing.grace) {
+            continue;
+        }
+        context.prepare_deletion().await?;
+        if !is_in_charge(node) || node.image().topic_by_id(id).is_some() {
             continue;
         }
         let dir = layout::topic(&node.cluster_id, id);
@@ -73,7 +76,7 @@ async fn purge_once(
                     *is_purged = count == 0;
                 }
             });
-        } else if is_stray {
+        } else {
             sweeper.purge_unlisted(bucket, &dir).await?;
         }
         context.note_claimants(sweeper);

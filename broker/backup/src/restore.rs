@@ -1,9 +1,9 @@
 //! Restores a backup. The client asks for one step after the other, and an interrupted restore is simply
 //! repeated. Its only state is the [`receipts`] in the bucket.
 //!
-//! Each partition gets all the records that its backup has. Group offsets, queue progress and log starts
-//! are restored as of the cut, which is no later than any partition's recovery point. Work may therefore
-//! be repeated, but none is skipped. A restore to a [`consistent`] cut takes everything from that instead.
+//! A restore to a [`consistent`] cut takes everything from that. Otherwise each partition gets all the records
+//! that its backup has. Group offsets, queue progress and log starts are then restored as of the cut, which is no
+//! later than any partition's recovery point, so work may be repeated, but none is skipped.
 
 mod access;
 mod consistent;
@@ -42,6 +42,7 @@ use tokio::sync::Semaphore;
 
 pub(super) use self::coverage::tolerance_ms;
 use self::{receipts::Items, report::Report, source::Source};
+use crate::{Context, wrong_store};
 
 /// Most topics in a page of the plan, and in one step.
 const TOPICS_MAX: usize = 1_000;
@@ -59,6 +60,8 @@ struct Restore<'a> {
     catalog: &'a Catalog,
     cut: &'a Cut,
     consistent: Option<&'a ConsistentCut>,
+    /// Without `consistent`: a cut that spares the search for open transactions the records before it.
+    earlier_cut: Option<&'a ConsistentCut>,
     report: &'a Report,
     in_flight: Semaphore,
 }
@@ -88,7 +91,12 @@ async fn restore_step(
         let report = &Report::new(request);
         let Source { cluster_id, catalog, cut } =
             &source::find(broker, bucket, request, report).await?;
+        access::refuse_open(broker, cluster_id, catalog, request)?;
+        if !request.step.only_reads() {
+            wrong_store::check(Context { node: broker, handle }).await?;
+        }
         let consistent = consistent::find(bucket, cluster_id, request, report).await?;
+        let earlier_cut = consistent::find_earlier(bucket, cluster_id, request).await?;
         let in_flight = Semaphore::new(PARTITIONS_IN_FLIGHT);
         let restore = Restore {
             broker,
@@ -99,11 +107,13 @@ async fn restore_step(
             catalog,
             cut,
             consistent: consistent.as_ref(),
+            earlier_cut: earlier_cut.as_ref(),
             report,
             in_flight,
         };
         let mut response = restore.run().await?;
         (response.shortfalls, response.warnings) = report.take();
+        response.is_cut_outdated = report.is_cut_outdated();
         Ok(response)
     };
     // Unlike other requests, it may ask for any time, because the check of a large topic cannot be divided.
@@ -151,7 +161,9 @@ impl Restore<'_> {
                 }
                 response.topics = Box::pin(topics::page(self, after)).await?;
             }
-            RestoreStep::PlanTopic { name } => response.topics.push(topics::find(self, name)?),
+            RestoreStep::PlanTopic { name } => {
+                response.topics.push(Box::pin(topics::find(self, name)).await?);
+            }
             RestoreStep::Survey { topics } if topics.len() <= TOPICS_MAX => {
                 (response.topics, response.cut_ms) = Box::pin(topics::survey(self, topics)).await?;
             }
@@ -169,6 +181,11 @@ impl Restore<'_> {
             }
             RestoreStep::Groups { partition, topic } => {
                 Box::pin(groups::restore(self, *partition, *topic, &mut response)).await?;
+            }
+            RestoreStep::SurveyGroups { partition, topic, groups } => {
+                let saved = Box::pin(groups::due(self, *partition, *topic)).await?;
+                response.active_groups =
+                    groups.iter().filter(|it| saved.contains(*it)).cloned().collect();
             }
             _ => {
                 let message = format!("a step of a restore has at most {TOPICS_MAX} topics");

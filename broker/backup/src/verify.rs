@@ -74,6 +74,14 @@ impl Step<'_> {
         inspected: &Inspected,
     ) -> Result<(), Stop> {
         let (bucket, dir) = (&self.context.handle.bucket, self.writer.dir().to_owned());
+        // A restore by release 0.5.0 or earlier has registered nothing.
+        bucket.register_claims(&dir, &manifest.borrowed).await?;
+        if self.copier.sweeper.has_candidates() {
+            self.context.prepare_deletion().await?;
+            if !self.copier.leads() {
+                return Err(Stop::Outdated);
+            }
+        }
         let mut needed = self.copier.jobs.uploaded();
         if inspected.damaged.is_empty() {
             // Every manifest page has just been read, and these are all their entries.

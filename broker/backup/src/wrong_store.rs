@@ -1,16 +1,20 @@
-//! Keeps a cluster's only broker from relying on an empty store that has taken the place of its bucket,
-//! such as a directory that is not mounted. What it wrote there would be missing later.
+//! Keeps a node from relying on an empty store that has taken the place of its bucket, such as a directory
+//! that is not mounted. What it wrote there would be missing later.
 //!
-//! With several brokers, the others notice that. A single one needs its own evidence. It creates an
-//! object in the first store that it finds at a URL, notes that in a file, and never creates it again.
+//! All nodes can lose the store together, so each needs its own evidence. It creates an object in the first
+//! store that it finds at a URL, notes that in a file, and never creates it again.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidemark_bucket::{BucketError, layout};
 use tidemark_protocol::batch::crc32c;
 use tidemark_storage::disk::Disk as _;
+use tokio::time::sleep;
 
-use crate::Context;
+use crate::{Context, catalog::is_in_charge};
 
+const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const FILE: &str = "bucket-in-use";
 const FILE_BYTES_MAX: usize = 64 << 10;
 const OBJECT_BYTES_MAX: u64 = 64 << 10;
@@ -19,12 +23,7 @@ const OBJECT_CONTENT: &[u8] = b"Tidemark knows its bucket by this object. Do not
 /// Fails if this node must not rely on the store.
 pub(super) async fn check(context: Context<'_>) -> Result<(), BucketError> {
     let Context { node, handle } = context;
-    let is_alone = is_alone(context);
-    let is_recorded = match is_recorded(context).await {
-        Err(error) if is_alone => return Err(error),
-        Ok(true) if !is_alone => return Ok(()),
-        read => read.unwrap_or(false),
-    };
+    let is_recorded = is_recorded(context).await?;
     let (store, name) = (handle.bucket.store(), layout::in_use(&node.cluster_id));
     if !is_recorded {
         store.create(name.clone(), Bytes::from_static(OBJECT_CONTENT)).await?;
@@ -42,13 +41,13 @@ pub(super) async fn check(context: Context<'_>) -> Result<(), BucketError> {
     Ok(())
 }
 
-/// Suspends the backup of a running broker for as long as its store is the wrong one. A store that
+/// Suspends the backup of a running node for as long as its store is the wrong one. A store that
 /// does not respond changes nothing.
 pub(super) async fn recheck(context: Context<'_>) -> Result<(), BucketError> {
     let Context { node, handle } = context;
     let name = layout::in_use(&node.cluster_id);
     // Unlike a request for its size, a refused download says why.
-    if is_alone(context) && handle.bucket.store().get(name, OBJECT_BYTES_MAX).await?.is_none() {
+    if handle.bucket.store().get(name, OBJECT_BYTES_MAX).await?.is_none() {
         handle.state().is_writable = false;
         check(context).await?;
     }
@@ -60,8 +59,14 @@ pub(super) async fn recheck(context: Context<'_>) -> Result<(), BucketError> {
     Ok(())
 }
 
-fn is_alone(context: Context<'_>) -> bool {
-    context.node.image().brokers().len() <= 1
+/// Checks the store for as long as this node runs. The active controller's does that in each of its rounds.
+pub(super) async fn watch(context @ Context { node, handle }: Context<'_>) {
+    loop {
+        sleep(handle.timing.commit.max(RECHECK_INTERVAL_MIN)).await;
+        let checked = if is_in_charge(node) { Ok(()) } else { recheck(context).await };
+        let mut state = handle.state();
+        state.check_problem = checked.err().filter(|_| !state.is_writable).map(|it| it.to_string());
+    }
 }
 
 /// Another URL or another cluster id begins another backup.

@@ -224,7 +224,7 @@ mod tests {
                 command,
                 Command::DeleteTopic(DeleteTopic { is_repeated: true, ..deletion })
             );
-            let answer = Answer::TopicDeleted(DeleteTopicResponse { id: TopicId::ZERO });
+            let answer = Answer::TopicDeleted(DeleteTopicResponse::new(TopicId::ZERO));
             reply.send(Ok(Committed { answer, metadata_index: 7 })).unwrap();
         });
         let command = Command::DeleteTopic(DeleteTopic::by_name("orders"));

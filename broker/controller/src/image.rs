@@ -282,6 +282,11 @@ impl Image {
 }
 
 impl Topic {
+    /// How many leader epochs its partitions have had together. Each new leader or partition raises it.
+    pub fn leaderships(&self) -> u64 {
+        self.partitions.iter().map(|partition| u64::from(partition.leader_epoch) + 1).sum()
+    }
+
     /// The settings that are in effect and differ from their built-in default, in the form that records,
     /// snapshots and metadata responses have. See [`crate::settings`].
     pub fn settings(&self) -> TopicSettings {

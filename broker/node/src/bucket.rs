@@ -1,5 +1,6 @@
 //! A node's bucket, and the status of its backup. The crate `tidemark-backup` copies and restores.
 
+pub mod closing;
 pub mod link;
 mod metered;
 pub mod original;

@@ -25,7 +25,6 @@ mod traffic;
 pub mod unconfirmed;
 pub mod view;
 
-/// The internal topic of groups, their members and their offsets.
-pub const GROUPS_TOPIC: &str = "__groups";
+pub use tidemark_protocol::ids::GROUPS_TOPIC;
 /// The internal topic of transactional ids and their transactions.
 pub const TRANSACTIONS_TOPIC: &str = "__transactions";

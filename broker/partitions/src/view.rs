@@ -88,6 +88,8 @@ pub struct PartitionView {
     in_sync: Mutex<Option<(usize, usize)>>,
     /// The number of segments that were repaired.
     repairs: AtomicU64,
+    /// Until when the topic's deletion keeps records out, on the monotonic clock.
+    closed_until_ms: AtomicU64,
     deleted: AtomicBool,
     waiters: Waiters,
 }
@@ -138,9 +140,19 @@ impl PartitionView {
             followers: Mutex::default(),
             in_sync: Mutex::default(),
             repairs: AtomicU64::new(0),
+            closed_until_ms: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
             waiters: Waiters::default(),
         }
+    }
+
+    /// Refuses records, from the shard's next command on, so that the bucket gets all before the topic is deleted.
+    pub fn close_until(&self, until_ms: u64) {
+        self.closed_until_ms.fetch_max(until_ms, Ordering::Release);
+    }
+
+    pub fn is_closed(&self, now_ms: u64) -> bool {
+        now_ms < self.closed_until_ms.load(Ordering::Acquire)
     }
 
     /// `topic/partition`.

@@ -90,7 +90,7 @@ pub async fn unknown_racks(admin: &Admin, settings: &TopicSettings) -> Vec<Strin
     unknown.map(|rack| format!("no broker has the rack {rack:?}; theirs are {known:?}")).collect()
 }
 
-/// Warns before a deletion, which ends the copying: a restore would never get what the backup lacks now.
+/// Warns before a deletion, which waits only briefly for the backup.
 pub async fn late_backup(admin: &Admin, topic: &TopicMetadata) -> Option<String> {
     let backup = admin.clone().with_timeout(BACKUP_TIMEOUT).describe_topic_backup(topic).await;
     let state = if backup.unprotected > 0 {
@@ -101,7 +101,7 @@ pub async fn late_backup(admin: &Admin, topic: &TopicMetadata) -> Option<String>
         return None;
     };
     Some(format!(
-        "the backup of {} {state}, so a restore could lack more than `bucket_lag` of its records; \
+        "the backup of {} {state}, so the upload before its deletion may fail; \
          `tidemark bucket status --sync` waits until the bucket has them",
         topic.name
     ))

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The internal topic whose partitions' leaders coordinate the groups.
-const TOPIC: &str = "__groups";
+const TOPIC: &str = tidemark_protocol::ids::GROUPS_TOPIC;
 
 /// The names of the groups that each broker has listed.
 type ListedBy = BTreeMap<BrokerId, Vec<String>>;

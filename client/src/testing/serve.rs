@@ -327,7 +327,7 @@ impl Connection {
                 let request: DeleteTopicRequest = decode(frame)?;
                 let deleted = locked(topics).delete(&request.name);
                 self.state.shared.changed();
-                head(frame, &deleted.map(|id| DeleteTopicResponse { id }))
+                head(frame, &deleted.map(DeleteTopicResponse::new))
             }
             Api::AddPartitions => {
                 let request: AddPartitionsRequest = decode(frame)?;

@@ -151,6 +151,18 @@ pub struct DeleteTopicRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteTopicResponse {
     pub id: TopicId,
+    /// Why the cluster's bucket may lack the topic's last records.
+    #[serde(default)]
+    pub backup_problem: Option<String>,
+    /// False from release 0.5.0, which neither uploads a topic nor says so.
+    #[serde(default)]
+    pub knows_backup: bool,
+}
+
+impl DeleteTopicResponse {
+    pub const fn new(id: TopicId) -> Self {
+        Self { id, backup_problem: None, knows_backup: false }
+    }
 }
 
 /// Changes settings of a topic, all or none.

@@ -67,6 +67,7 @@ pub struct DescribeBucketResponse {
 /// One step of a restore from the broker's bucket. Every step can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent fields of a message")]
 pub struct RestoreRequest {
     /// The id of the cluster whose backup is read, or its URL. `None`: this cluster when planning for
     /// one topic, and otherwise the only other cluster with topics in the bucket.
@@ -91,19 +92,34 @@ pub struct RestoreRequest {
     pub imports_subjects: bool,
     #[serde(default)]
     pub state: RestoredState,
+    /// Whether the backup of a cluster that enforced its ACLs may be restored although this one does not.
+    #[serde(default)]
+    pub allows_open: bool,
 }
 
 /// Which state of the backup is restored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RestoredState {
-    /// Like `Latest`, with a warning where that may be inconsistent.
+    /// Like `Latest`, with a shortfall where that may be inconsistent.
     #[default]
     Unspecified,
     /// Every record that was copied, or that of `at_ms`.
     Latest,
-    /// The consistent cut with this number, or the newest one.
+    /// The consistent cut with this number, or the newest one up to `at_ms`.
     Consistent { number: Option<u64> },
+}
+
+impl RestoreStep {
+    pub const fn only_reads(&self) -> bool {
+        matches!(
+            self,
+            Self::Plan { .. }
+                | Self::PlanTopic { .. }
+                | Self::Survey { .. }
+                | Self::SurveyGroups { .. }
+        )
+    }
 }
 
 impl RestoreRequest {
@@ -123,6 +139,7 @@ impl RestoreRequest {
             ignores_receipts: false,
             imports_subjects: false,
             state: RestoredState::Unspecified,
+            allows_open: false,
         }
     }
 }
@@ -146,6 +163,8 @@ pub enum RestoreStep {
     Schemas,
     /// Inspects the backups of these topics, as `Topics` would restore them. Changes nothing.
     Survey { topics: Vec<(TopicId, String)> },
+    /// Finds those of these groups that `Groups` would restore once the topics exist. Changes nothing.
+    SurveyGroups { partition: PartitionIndex, topic: Option<TopicId>, groups: Vec<String> },
 }
 
 /// Each step fills in its own fields.
@@ -163,7 +182,7 @@ pub struct RestoreResponse {
     pub missing_users: Vec<String>,
     /// How many ACLs and quotas, offsets, or schema versions were restored.
     pub restored: u64,
-    /// Groups whose offsets were not restored, because they have members.
+    /// Groups whose offsets were not restored, because they have members, or those that `SurveyGroups` has found.
     pub active_groups: Vec<String>,
     /// Always true. The CLI of 0.5.0 skips the step `Survey` without it.
     #[serde(default)]
@@ -186,6 +205,9 @@ pub struct RestoreResponse {
     /// The number of the consistent cut that the step has used.
     #[serde(default)]
     pub consistent_cut: Option<u64>,
+    /// Whether that cut is much earlier than `at_ms`, or without it, than records that the step has seen.
+    #[serde(default)]
+    pub is_cut_outdated: bool,
 }
 
 /// A topic of a backup.

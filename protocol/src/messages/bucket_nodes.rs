@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ProducerIdentity, QueuePage};
-use crate::{Offset, TimestampMs, TopicPartition};
+use crate::{Offset, TimestampMs, TopicId, TopicPartition};
 
 /// Asks a broker whether it sees an object, and how far the partitions that it leads are backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +69,8 @@ pub enum CutStep {
     Resume,
     /// Lists a page of the positions that follow this partition. An empty page is the last.
     Collect { after: Option<TopicPartition> },
+    /// Refuses the records of a topic that is about to be deleted, for at most this long, and uploads the rest.
+    Close { topic: TopicId, limit_ms: u32 },
 }
 
 /// Each step fills in its own fields.
@@ -85,6 +87,9 @@ pub struct ConsistentCutResponse {
     pub committing: Vec<i64>,
     /// `None`: the bucket does not reach all of them yet.
     pub positions: Option<Vec<(TopicPartition, CutPosition)>>,
+    /// From the active controller's node: the metadata index that the catalog has.
+    #[serde(default)]
+    pub cataloged_index: u64,
 }
 
 /// A partition at a consistent cut.

@@ -15,7 +15,8 @@ use futures_util::{
 use tidemark_protocol::Offset;
 
 use crate::{
-    BucketError, Entry, Intact, Listed, Manifest, Object, Store, chain, document, layout, manifest,
+    BucketError, Entry, Intact, Listed, Manifest, Object, Store, chain, claims::Registers,
+    document, layout, manifest,
 };
 
 /// Small enough for one request and for a cache in memory, large enough that requests cost little.
@@ -32,6 +33,7 @@ pub struct Bucket {
     random: Arc<dyn Fn() -> u64 + Send + Sync>,
     object_bytes: u64,
     pub(crate) page_entries: usize,
+    pub(crate) registers: Arc<Registers>,
 }
 
 impl fmt::Debug for Bucket {
@@ -43,7 +45,13 @@ impl fmt::Debug for Bucket {
 impl Bucket {
     pub fn new(store: Arc<dyn Store>) -> Self {
         let random = Arc::new(|| RandomState::new().hash_one(()));
-        Self { store, random, object_bytes: OBJECT_BYTES, page_entries: PAGE_ENTRIES }
+        Self {
+            store,
+            random,
+            object_bytes: OBJECT_BYTES,
+            page_entries: PAGE_ENTRIES,
+            registers: Arc::default(),
+        }
     }
 
     /// For simulations: a seeded source of names, and small objects and pages.

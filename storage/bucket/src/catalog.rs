@@ -160,7 +160,7 @@ impl CatalogTopic {
 
     /// When it was seen deleted, by the latest of the nodes' clocks, so that one that is behind cannot hide it
     /// from a restore. An earlier release has stored only the store's time.
-    fn gone_ms(&self) -> Option<TimestampMs> {
+    pub fn gone_ms(&self) -> Option<TimestampMs> {
         let latest_ms = self.deletion.map(|it| it.seen_ms.saturating_add(it.skew_ms));
         self.deleted_ms.map(|store_ms| latest_ms.unwrap_or(store_ms))
     }

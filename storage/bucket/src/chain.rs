@@ -84,6 +84,35 @@ pub(crate) async fn newest_intact<T>(
     Ok(intact)
 }
 
+/// The last intact document that satisfies a condition, which holds up to some point of the chain. Its `damage`
+/// concerns a later one that may have satisfied it too.
+pub(crate) async fn last_where<T>(
+    bucket: &Bucket,
+    dir: &str,
+    decode: fn(&str, &[u8]) -> Result<T, BucketError>,
+    holds: impl Fn(&T) -> bool,
+) -> Result<Intact<T>, BucketError> {
+    let mut open = bucket.list(dir).await?;
+    open.retain(|listed| layout::number_of(&listed.name).is_some());
+    let number = open.last().and_then(|it| layout::number_of(&it.name)).unwrap_or(0);
+    let (mut document, mut damaged) = (None, Vec::new());
+    while !open.is_empty() {
+        let Listed { name, modified_ms, .. } = open.remove(open.len() / 2);
+        match bucket.get(&name, document::BYTES_MAX).await.and_then(|it| decode(&name, &it)) {
+            Ok(found) => {
+                let is_wanted = holds(&found);
+                let is_open = |other: &String| (*other > name) == is_wanted;
+                open.retain(|listed| is_open(&listed.name));
+                damaged.retain(|(other, _)| is_open(other));
+                document = is_wanted.then_some((found, modified_ms)).or(document);
+            }
+            Err(error) if error.is_damage() => damaged.push((name, error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Intact { document, number, damage: damaged.pop().map(|(_, error)| error) })
+}
+
 /// One writer's position in a chain. After an error, load the chain again.
 #[derive(Debug)]
 pub(crate) struct Chain {

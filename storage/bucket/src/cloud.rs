@@ -4,10 +4,11 @@
 
 mod checksum;
 mod connect;
+mod listing;
 mod location;
 mod redact;
 
-use std::{fmt, sync::Arc};
+use std::{fmt, io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
@@ -84,6 +85,20 @@ impl CloudStore {
         }
         .boxed()
     }
+
+    /// Lists a directory of the `file://` bucket in `root`.
+    fn walk<T: Send + 'static>(
+        &self,
+        root: &std::path::Path,
+        dir: String,
+        list: fn(&std::path::Path, &str) -> io::Result<T>,
+    ) -> BoxFuture<'_, Result<T, BucketError>> {
+        let root = root.to_owned();
+        self.run("list", dir, |_, path| async move {
+            let listed = tokio::task::spawn_blocking(move || list(&root, path.as_ref())).await?;
+            listed.map_err(|error| Error::Generic { store: "directory", source: error.into() })
+        })
+    }
 }
 
 fn advice(error: &Error) -> &'static str {
@@ -141,6 +156,9 @@ impl Store for CloudStore {
     }
 
     fn list(&self, dir: String) -> BoxFuture<'_, Result<Vec<Listed>, BucketError>> {
+        if let Some(root) = self.url.directory() {
+            return self.walk(root, dir, listing::files);
+        }
         self.run("list", dir, |store, path| async move {
             let listed = store.list(Some(&path)).map_ok(|object| {
                 let modified_ms = object.last_modified.timestamp_millis();
@@ -151,6 +169,9 @@ impl Store for CloudStore {
     }
 
     fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, BucketError>> {
+        if let Some(root) = self.url.directory() {
+            return self.walk(root, dir, listing::directories);
+        }
         self.run("list", dir, |store, path| async move {
             let dirs = store.list_with_delimiter(Some(&path)).await?.common_prefixes;
             Ok(dirs.iter().filter_map(|dir| Some(dir.filename()?.to_owned())).collect())

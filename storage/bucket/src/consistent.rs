@@ -9,10 +9,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{TimestampMs, TopicId, TopicPartition, messages::CutPosition};
 
-use crate::{Bucket, BucketError, Intact, chain, document, layout};
+use tokio::time::Instant;
 
-/// Old cuts are deleted this many at a time, which saves requests.
-const DELETED_TOGETHER: usize = 8;
+use crate::{
+    Bucket, BucketError, Intact,
+    chain::{self, Chain},
+    document, layout,
+    manifest::is_default,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsistentCut {
@@ -25,12 +29,30 @@ pub struct ConsistentCut {
     pub topics: BTreeMap<String, Vec<CutPosition>>,
     /// The producers whose open transactions were decided as commits. All other open ones are aborted.
     pub committing: BTreeSet<i64>,
+    /// The number of the first cut with this state. An idle cluster repeats it with later times.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repeats: Option<u64>,
 }
 
 impl ConsistentCut {
-    /// The newest one of a cluster that can be read.
-    pub async fn newest(bucket: &Bucket, cluster_id: &str) -> Result<Intact<Self>, BucketError> {
-        chain::newest_intact(bucket, &layout::consistent_cuts(cluster_id), Self::decode).await
+    /// The newest one of a cluster that can be read, and that is not later than `at_ms`.
+    pub async fn newest(
+        bucket: &Bucket,
+        cluster_id: &str,
+        at_ms: Option<TimestampMs>,
+    ) -> Result<Intact<Self>, BucketError> {
+        let dir = layout::consistent_cuts(cluster_id);
+        match at_ms {
+            Some(at_ms) => {
+                chain::last_where(bucket, &dir, Self::decode, |it| it.at_ms <= at_ms).await
+            }
+            None => chain::newest_intact(bucket, &dir, Self::decode).await,
+        }
+    }
+
+    /// Equal for the cuts of a cluster that have the same state.
+    pub fn identity(&self) -> u64 {
+        self.repeats.unwrap_or(self.number)
     }
 
     pub async fn numbered(
@@ -68,28 +90,51 @@ impl ConsistentCut {
     pub fn position(&self, id: TopicPartition) -> Option<&CutPosition> {
         self.topic(id.topic_id)?.get(id.partition as usize)
     }
+}
 
-    /// Stores it as the newest one. An older one stays for `kept` after it was replaced, because a restore
-    /// from a running cluster reads it in every step.
+/// Stores the consistent cuts of one cluster, and deletes those that have expired.
+#[derive(Debug)]
+pub struct ConsistentCutWriter {
+    dir: String,
+    /// For how long a cut is kept after the next one was stored, by the store's clock.
+    kept: Duration,
+    sweep_interval: Duration,
+    /// With the time of the last listing. `None` at first and after a failure.
+    chain: Option<(Chain, Instant)>,
+}
+
+impl ConsistentCutWriter {
+    pub fn new(cluster_id: &str, kept: Duration, sweep_interval: Duration) -> Self {
+        Self { dir: layout::consistent_cuts(cluster_id), kept, sweep_interval, chain: None }
+    }
+
+    /// Makes it the newest cut, and returns its number.
     pub async fn store(
-        &self,
+        &mut self,
         bucket: &Bucket,
-        cluster_id: &str,
-        kept: Duration,
-    ) -> Result<(), BucketError> {
-        let dir = layout::consistent_cuts(cluster_id);
-        let mut listed = bucket.list(&dir).await?;
+        cut: &ConsistentCut,
+    ) -> Result<u64, BucketError> {
+        let known = self.chain.take().filter(|(_, at)| at.elapsed() < self.sweep_interval);
+        let (mut chain, swept_at) = match known {
+            Some(known) => known,
+            None => (self.sweep(bucket).await?, Instant::now()),
+        };
+        chain.append(bucket, document::encode(cut)).await?;
+        Ok(self.chain.insert((chain, swept_at)).0.number)
+    }
+
+    async fn sweep(&self, bucket: &Bucket) -> Result<Chain, BucketError> {
+        let mut listed = bucket.list(&self.dir).await?;
         listed.retain(|it| layout::number_of(&it.name).is_some());
-        let last = listed.last().and_then(|it| layout::number_of(&it.name));
-        chain::Chain::new(dir, last.unwrap_or(0)).append(bucket, document::encode(self)).await?;
-        let kept_ms = i64::try_from(kept.as_millis()).unwrap_or(i64::MAX);
+        let kept_ms = i64::try_from(self.kept.as_millis()).unwrap_or(i64::MAX);
         let expiry_ms = listed.last().map_or(0, |it| it.modified_ms).saturating_sub(kept_ms);
         let old = listed.windows(2).filter(|pair| pair[1].modified_ms < expiry_ms);
         let old: Vec<_> = old.map(|pair| pair[0].name.clone()).collect();
-        if old.len() >= DELETED_TOGETHER {
-            // A store that denies deletions must not fail the cut. Sweeps report it.
+        if !old.is_empty() {
+            // A store that denies deletions must not fail the cut. The sweeps of partitions report it.
             drop(bucket.store().delete(old).await);
         }
-        Ok(())
+        let last = listed.last().and_then(|it| layout::number_of(&it.name));
+        Ok(Chain::new(self.dir.clone(), last.unwrap_or(0)))
     }
 }

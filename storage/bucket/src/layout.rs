@@ -3,9 +3,11 @@
 //! ```text
 //! CLUSTER/in-use
 //! CLUSTER/catalog/NUMBER.json
+//! CLUSTER/claims/NUMBER.json
 //! CLUSTER/consistent-cuts/NUMBER.json
 //! CLUSTER/cuts/NUMBER.json
 //! CLUSTER/restored/SOURCE_CLUSTER/PART/RANDOM.json
+//! CLUSTER/topics/TOPIC_ID/closed.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/manifests/NUMBER.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/chapters/BASE-RANDOM.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/claims/CLUSTER+TOPIC_ID
@@ -39,6 +41,15 @@ pub fn catalog(cluster_id: &str) -> String {
 /// The object by which a broker recognizes the store that it has used before.
 pub fn in_use(cluster_id: &str) -> String {
     format!("{cluster_id}/in-use")
+}
+
+/// The register of the claims on the cluster's objects.
+pub fn claims(cluster_id: &str) -> String {
+    format!("{cluster_id}/claims")
+}
+
+pub(crate) fn closed(cluster_id: &str, topic_id: TopicId) -> String {
+    format!("{}/closed.json", topic(cluster_id, topic_id))
 }
 
 pub(crate) fn cuts(cluster_id: &str) -> String {
@@ -87,6 +98,11 @@ pub fn number_of(name: &str) -> Option<u64> {
 /// Whether the object is below the directory.
 pub fn is_in(name: &str, dir: &str) -> bool {
     name.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// The cluster that an object or a directory belongs to.
+pub(crate) fn cluster_of(name: &str) -> &str {
+    name.split_once('/').map_or(name, |(cluster_id, _)| cluster_id)
 }
 
 /// The directory of the partition that an object belongs to.

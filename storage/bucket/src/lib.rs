@@ -12,6 +12,8 @@ mod bucket;
 mod catalog;
 mod chain;
 mod check;
+mod claims;
+mod closed;
 mod cloud;
 pub mod consistent;
 mod cut;
@@ -37,6 +39,8 @@ pub use self::{
     bucket::Bucket,
     catalog::{Catalog, CatalogTopic, CatalogWriter},
     chain::Intact,
+    claims::Register,
+    closed::Closed,
     cloud::{BucketUrl, CloudStore},
     cut::{Cut, CutWriter, TopicCut, Trims},
     error::BucketError,

@@ -226,6 +226,11 @@ impl Manifest {
         Ok(())
     }
 
+    /// A time by which its newest record was committed, if that is known.
+    pub fn newest_mark_ms(&self) -> Option<TimestampMs> {
+        Some(self.entries.last()?.marks.last()?.until_ms)
+    }
+
     /// Removes the pages and entries that end at or below `offset`.
     pub(crate) fn forget_below(&mut self, offset: Offset) {
         self.chapters.retain(|page| page.end > offset);

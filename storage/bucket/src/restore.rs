@@ -2,6 +2,7 @@
 
 mod consistent;
 mod end;
+mod transactions;
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use tidemark_protocol::{Offset, TimestampMs, batch::Batch, messages::CutPosition};
 use tokio::time::Instant;
 
+use self::transactions::Ending;
 use crate::{
     Bucket, BucketError, Entry, Intact, Manifest, Moment, consistent::ConsistentCut, layout,
     old_data,
@@ -60,6 +62,11 @@ pub struct Plan {
     pub damage: Option<BucketError>,
     /// How many offsets the backup has after the consistent cut.
     pub left_out: u64,
+    /// A time by which the newest of them was committed.
+    pub left_out_until_ms: Option<TimestampMs>,
+    ending: Ending,
+    /// The last manifest whose records a later one has replaced, or 0.
+    replaced_number: u64,
     /// An object that continues the state, with the markers of its open transactions.
     markers: Option<(Entry, Bytes)>,
     /// When its manifest was read.
@@ -87,6 +94,9 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         history_ms: None,
         damage,
         left_out: 0,
+        left_out_until_ms: None,
+        ending: Ending::default(),
+        replaced_number: 0,
         markers: None,
         read_at,
         read_number: number,
@@ -100,6 +110,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
         Err(error) => return Err(error),
     }
     let state = &mut plan.state;
+    plan.replaced_number = state.superseded.last().map_or(0, |it| it.number);
     state.forget_below(state.start);
     (state.starts, state.superseded, state.history_ms) = (Vec::new(), Vec::new(), 0);
     Ok(plan)
@@ -198,6 +209,7 @@ impl Plan {
         (first.restored, first.verifying) = (Some(first.start..first.end), None);
         first.existed_at_index = None;
         bucket.create(&layout::numbered(&layout::manifests(to), 1), first.encode()).await?;
+        bucket.register_claims(to, &first.borrowed).await?;
         // A sweep sees a claim that is written within the grace period.
         let grace = Duration::from_millis(first.grace_ms);
         if first.entries.is_empty() || self.read_at.elapsed() < grace {

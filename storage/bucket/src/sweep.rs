@@ -2,6 +2,9 @@
 //!
 //! An object is deleted when two sweeps, a grace period apart, both found it unreferenced. That
 //! leaves time to readers with an older manifest, and to a restore that is about to claim it.
+//!
+//! Invariant: a listing only nominates objects. What spares them, manifests and the [register](crate::Register)
+//! of claims, is read by name, and a claimant whose manifest is not found spares the whole partition.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,6 +24,11 @@ impl Sweeper {
     /// Whether the grace period since the last sweep is over.
     pub fn is_due(&self, grace: Duration) -> bool {
         self.swept_at.is_none_or(|at| at.elapsed() >= grace)
+    }
+
+    /// Whether the next sweep may delete anything.
+    pub fn has_candidates(&self) -> bool {
+        !self.unreferenced.is_empty()
     }
 
     /// The clusters whose restored topics have kept the last sweep from deleting objects.
@@ -53,6 +61,9 @@ impl Sweeper {
     pub async fn purge(&mut self, bucket: &Bucket, dir: &str) -> Result<usize, BucketError> {
         let listed = bucket.list(dir).await?;
         let count = listed.len();
+        if count > 0 {
+            bucket.release_claims_of(dir).await?;
+        }
         let names = listed.iter().map(|listed| &listed.name);
         let manifests: Vec<_> = names.filter(|it| layout::is_manifest(it)).cloned().collect();
         if manifests.is_empty() {
@@ -81,33 +92,75 @@ impl Sweeper {
         listed: Vec<Listed>,
         referenced: BTreeSet<String>,
     ) -> Result<(), BucketError> {
-        let (mut is_restoring, mut kept, mut claimants) = (false, BTreeSet::new(), BTreeSet::new());
-        for Listed { name, .. } in &listed {
-            let Some(claimant) = layout::claimant(name) else { continue };
-            let Some(manifest) = bucket.manifest(&claimant).await? else {
-                is_restoring |= !self.unreferenced.contains(name);
-                continue;
-            };
-            let claimed = bucket.referenced(&claimant, &manifest).await?;
-            let dir = layout::partition_of(name).unwrap_or_default();
-            let here: Vec<_> = claimed.iter().filter(|it| layout::is_in(it, dir)).collect();
-            if here.iter().any(|object| !referenced.contains(*object)) {
-                claimants.extend(claimant.split('/').next().map(str::to_owned));
-            }
-            if !here.is_empty() {
-                kept.insert(name.clone());
-                kept.extend(claimed);
-            }
-        }
-        let names = listed.into_iter().map(|listed| listed.name);
-        let unreferenced = names.filter(|name| !referenced.contains(name) && !kept.contains(name));
-        let is_garbage = |name: &String| !is_restoring && self.unreferenced.contains(name);
-        let (garbage, marked): (Vec<_>, Vec<_>) = unreferenced.partition(is_garbage);
-        if !garbage.is_empty() {
+        let mut names: BTreeSet<_> = listed.into_iter().map(|listed| listed.name).collect();
+        names.retain(|name| !referenced.contains(name));
+        let claimed = self.examine_claims(bucket, &names, &referenced).await?;
+        names.retain(|name| !claimed.objects.contains(name));
+        let is_garbage = |name: &String| {
+            self.unreferenced.contains(name)
+                && layout::partition_of(name).is_none_or(|dir| !claimed.partitions.contains(dir))
+        };
+        let (garbage, marked): (Vec<_>, Vec<_>) = names.into_iter().partition(is_garbage);
+        if let Some(first) = garbage.first() {
+            bucket.release_claims(layout::cluster_of(first), claimed.obsolete).await?;
             bucket.store().delete(garbage).await?;
         }
         let (unreferenced, swept_at) = (marked.into_iter().collect(), Some(Instant::now()));
-        *self = Self { unreferenced, swept_at, claimants };
+        *self = Self { unreferenced, swept_at, claimants: claimed.claimants };
         Ok(())
     }
+
+    /// Finds what other partitions need of these objects, which their own does not.
+    async fn examine_claims(
+        &self,
+        bucket: &Bucket,
+        names: &BTreeSet<String>,
+        referenced: &BTreeSet<String>,
+    ) -> Result<Claimed, BucketError> {
+        let mut found = Claimed::default();
+        let Some(first) = names.first() else { return Ok(found) };
+        let register = bucket.claims(layout::cluster_of(first)).await?;
+        let dirs: BTreeSet<_> =
+            names.iter().filter_map(|name| layout::partition_of(name)).collect();
+        let registered: BTreeSet<_> = dirs.into_iter().flat_map(|dir| register.held(dir)).collect();
+        let listed: BTreeSet<_> = names.iter().map(String::as_str).collect();
+        for &claim in registered.union(&listed) {
+            let Some(claimant) = layout::claimant(claim) else { continue };
+            let (dir, cluster_id) =
+                (layout::partition_of(claim).unwrap_or_default(), layout::cluster_of(&claimant));
+            let Some(manifest) = bucket.manifest(&claimant).await? else {
+                // A restore may be about to write it. A backup that was deleted by hand has released nothing.
+                let is_held = registered.contains(claim)
+                    && bucket.store().size(layout::in_use(cluster_id)).await?.is_some();
+                if is_held || names.contains(claim) && !self.unreferenced.contains(claim) {
+                    found.partitions.insert(dir.to_owned());
+                }
+                continue;
+            };
+            let mut needed = bucket.referenced(&claimant, &manifest).await?;
+            needed.retain(|name| layout::is_in(name, dir));
+            if !needed.is_subset(referenced) {
+                found.claimants.insert(cluster_id.to_owned());
+            }
+            if needed.is_empty() {
+                found.obsolete.extend(registered.contains(claim).then(|| claim.to_owned()));
+            } else {
+                found.objects.insert(claim.to_owned());
+                found.objects.append(&mut needed);
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// What the claims on a directory spare.
+#[derive(Default)]
+struct Claimed {
+    objects: BTreeSet<String>,
+    /// The directories in which it is unknown what is needed.
+    partitions: BTreeSet<String>,
+    /// See [`Sweeper::claimants`].
+    claimants: BTreeSet<String>,
+    /// The registered claims whose claimants need nothing here any more.
+    obsolete: BTreeSet<String>,
 }

@@ -179,7 +179,7 @@ def disaster(site: Site) -> None:
     began = time.monotonic()
     with site.cluster("new", nodes=3, lag=f"{LAG_S}s", is_secured=True) as new:
         started = time.monotonic()
-        cut_ms = json.loads(new.restore("-o", "json"))["cut_ms"]
+        cut_ms = json.loads(new.restore("--latest", "-o", "json"))["cut_ms"]
         restore_s = time.monotonic() - started
         # The ACLs are restored, and the password is not.
         log_in(site, new)

@@ -63,7 +63,7 @@ fn records_progress_trims_and_topics_are_those_of_the_cut() -> Result<()> {
         assert_eq!(done(&cli, "consume progress -e").text(), "10\n");
         assert_eq!(done(&cli, "consume rows --group readers -e").text(), records(6..10));
         run(&cli, &format!("cluster restore {source} --latest --yes")).exits(4);
-        done(&cli, &format!("topic restore rows --from {source} --as newest"));
+        done(&cli, &format!("topic restore rows --from {source} --latest --as newest"));
         assert_holds(&cli, "newest", 12..20);
         Ok(())
     })

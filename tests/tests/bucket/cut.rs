@@ -44,7 +44,7 @@ fn progress_and_trims_are_restored_as_of_the_partition_that_is_furthest_behind()
     })?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        let report = done(&cli, "cluster restore --yes -o json").json();
+        let report = done(&cli, "cluster restore --latest --yes -o json").json();
         assert!(report["cut_ms"].is_i64() && report["topics"][0]["untrimmed"] == 100, "{report}");
         assert_holds(&cli, "out", 0..100);
         assert_holds(&cli, "in", 100..301);
@@ -83,7 +83,7 @@ fn a_group_reads_all_of_a_partition_whose_commits_were_not_copied() -> Result<()
 }
 
 #[test]
-fn a_restore_warns_of_a_compacted_topic_that_is_ahead_of_the_cut() -> Result<()> {
+fn only_the_latest_state_has_a_compacted_topic_that_is_ahead_of_the_cut() -> Result<()> {
     let store = Store::new()?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
@@ -106,9 +106,10 @@ fn a_restore_warns_of_a_compacted_topic_that_is_ahead_of_the_cut() -> Result<()>
     })?;
     store.with(1, |cluster| {
         let report = done(&cluster.cli(), "cluster restore --dry-run -o json").json();
-        assert!(report["warnings"].to_string().contains("can skip input"), "{report}");
+        let progress = &report["topics"][0];
+        assert!(progress["records"] == 0 && progress["left_out"] == 1, "{report}");
         let report = done(&cluster.cli(), "cluster restore --latest --dry-run -o json").json();
-        assert!(!report["warnings"].to_string().contains("can skip input"), "{report}");
+        assert_eq!(report["topics"][0]["records"], 1, "{report}");
         Ok(())
     })
 }
@@ -164,14 +165,22 @@ fn an_acknowledged_trim_survives_and_users_return_only_with_the_key() -> Result<
     done(&admin, "topic trim orders --before 60 --yes");
     lost.kill()?;
 
+    store.with(1, |open| {
+        for restore in ["cluster restore --dry-run", "cluster restore --latest --yes"] {
+            run(&open.cli(), restore).exits(4).says(&["security_dir", "--allow-open"]);
+        }
+        run(&open.cli(), "cluster restore --allow-open --dry-run").exits(0);
+        Ok(())
+    })?;
+
     let (admin, broker) = start("new", "wrong-key")?;
-    let report = run(&admin, "cluster restore --yes -o json").exits(PARTIAL).json();
+    let report = run(&admin, "cluster restore --latest --yes -o json").exits(PARTIAL).json();
     assert_eq!(report["missing_users"][0], "shop");
     assert_holds(&admin, "orders", 60..100);
     broker.stop()?;
 
     let (admin, broker) = start("new", "key")?;
-    done(&admin, "cluster restore --yes");
+    done(&admin, "cluster restore --latest --yes");
     let (login, address) = (path("shop/tidemark.toml"), broker.address());
     let read = ["--login", &login, "--brokers", &address, "consume", "orders", "-e"];
     assert_eq!(Cli::new(&broker).done(&read).text(), records(60..100));
@@ -179,7 +188,7 @@ fn an_acknowledged_trim_survives_and_users_return_only_with_the_key() -> Result<
     let before = done(&admin, "user list -o name").text().to_owned();
     done(&admin, "user delete shop --yes");
     let after = done(&admin, "user list -o json").json();
-    let report = done(&admin, "cluster restore --yes -o json").json();
+    let report = done(&admin, "cluster restore --latest --yes -o json").json();
     assert!(before.contains("shop") && report["acls_and_quotas"] == 0, "{report}");
     assert_eq!(done(&admin, "user list -o json").json(), after);
     Ok(())

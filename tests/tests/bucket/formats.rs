@@ -33,7 +33,7 @@ fn read(cli: &Cli, topic: &str) -> String {
 fn a_bucket_of_format_1_is_verified_read_and_restored() -> Result<()> {
     let store = Store::new()?;
     let (cli, _broker) = start_on("bucket-1.tar.gz", &store, &[])?;
-    let report = done(&cli, "cluster restore --yes --timeout 50s -o json").json();
+    let report = done(&cli, "cluster restore --latest --yes --timeout 50s -o json").json();
     let orders = "1b,2c,6d,7e,9f,";
     for (topic, records) in [("orders", orders), ("copy", orders), ("profiles", "0a,1b,2c,6d,7e,")]
     {
@@ -61,9 +61,10 @@ fn a_bucket_with_marks_and_a_cut_is_verified_and_restored() -> Result<()> {
     let store = Store::new()?;
     let key = store.dir.path().join("bucket.key").display().to_string();
     let (cli, _broker) = start_on("bucket-2.tar.gz", &store, &[("bucket-key-file", &key)])?;
-    let later = run(&cli, &format!("cluster restore --at {} --dry-run", EARLIER_MS + 7_200_000));
+    let later =
+        run(&cli, &format!("cluster restore --latest --at {} --dry-run", EARLIER_MS + 7_200_000));
     assert!(later.exits(PARTIAL).text().contains("whole topics"), "{}", later.describe());
-    let report = done(&cli, "cluster restore --yes --timeout 50s -o json").json();
+    let report = done(&cli, "cluster restore --latest --yes --timeout 50s -o json").json();
     assert!(report["cut_ms"] == 1_798_573_719_464_i64 && report["users"] == 1, "{report}");
     assert_eq!(read(&cli, "orders"), "2c,3d,4e,5f,");
     assert_eq!(done(&cli, "consume orders -e --group billing -f %v").text(), "cdef");

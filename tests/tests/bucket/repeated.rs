@@ -69,7 +69,8 @@ fn what_was_deleted_or_changed_stays_so_unless_everything_is_wanted_again() -> R
         assert!(report["acls_and_quotas"] == 0 && report["schema_versions"] == 0, "{report}");
 
         let receipts = store.dir.path().join(cluster_id(&cli)?).join("restored");
-        let topics = files(&files(&receipts, None)?[0].join("topics"), Some("json"))?;
+        let parts = files(&files(&receipts, None)?[0], None)?;
+        let topics = files(parts.last().expect("that of the topics sorts last"), Some("json"))?;
         fs::write(&topics[0], "{")?;
         run(&cli, "cluster restore --yes").exits_among(&[1, 2]).says(&["--again"]);
         assert_eq!(state(&cli), changed);
@@ -108,9 +109,9 @@ fn a_consistent_restore_is_not_repeated_as_another_kind() -> Result<()> {
         let cli = cluster.cli();
         done(&cli, "cluster restore --consistent --yes");
         done(&cli, "topic delete scratch --yes");
-        run(&cli, "cluster restore --yes").exits(4).says(&["--consistent", "--again"]);
+        run(&cli, "cluster restore --latest --yes").exits(4).says(&["--consistent", "--again"]);
         assert_eq!(done(&cli, "topic list -o name").text().trim(), "orders");
-        done(&cli, "cluster restore --again --yes");
+        done(&cli, "cluster restore --latest --again --yes");
         assert_holds(&cli, "scratch", 0..3);
         Ok(())
     })
@@ -170,9 +171,9 @@ fn a_consistent_restore_refuses_a_topic_that_was_restored_by_itself() -> Result<
         let cli = cluster.cli();
         done(&cli, "cluster restore --consistent --yes");
         done(&cli, "topic delete orders --yes");
-        done(&cli, &format!("topic restore orders --from {source}"));
+        done(&cli, &format!("topic restore orders --from {source} --latest"));
         run(&cli, "cluster restore --consistent --yes").exits(4).says(&["orders", "this cut"]);
-        run(&cli, "cluster restore --yes").exits(4).says(&["scratch", "consistent cut"]);
+        run(&cli, "cluster restore --latest --yes").exits(4).says(&["scratch", "consistent cut"]);
         sync(&cli);
         done(&cli, "topic delete orders --yes");
         done(&cli, "topic restore orders");

@@ -15,7 +15,7 @@ const ORDER: &str = "{\"price\":{\"cents\":5}}\n";
 
 /// Registers a schema that no other subject has, and returns its id.
 fn register(cli: &Cli, subject: &str) -> Result<u64> {
-    let schema = format!(r#"{{"type":"fixed","name":"{subject}","size":1}}"#);
+    let schema = format!(r#"{{"type":"fixed","name":"{}","size":1}}"#, subject.replace('-', "_"));
     let words = ["schema", "register", subject, "-", "--type", "avro"];
     cli.pipe(&words, schema.as_bytes()).exits(0);
     id_of(cli, subject)
@@ -133,7 +133,7 @@ fn a_schema_is_copied_without_waiting_for_the_lag() -> Result<()> {
         cluster.kill(1)
     })?;
     store.with(1, |cluster| {
-        done(&cluster.cli(), "cluster restore --yes");
+        done(&cluster.cli(), "cluster restore --latest --yes");
         assert_eq!(id_of(&cluster.cli(), "second")?, 2);
         Ok(())
     })
@@ -233,6 +233,25 @@ fn a_dry_run_finds_an_id_with_another_schema() -> Result<()> {
             refusal.exits(4).says(&["schema id 1", "another schema"]);
         }
         assert_eq!(done(&cli, "schema list -o name").text(), "unrelated\n");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restored_topic_gets_back_the_subject_that_was_deleted_with_it() -> Result<()> {
+    let store = Store::new()?;
+    cluster::with(store.copying_on_demand(), |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        let id = register(&cli, "orders-value")?;
+        sync(&cli);
+        done(&cli, "topic delete orders --yes");
+        moment(&cli)?;
+        done(&cli, "schema delete orders-value --yes");
+        done(&cli, "schema delete orders-value --permanent --yes");
+        id_of(&cli, "orders-value").unwrap_err();
+        done(&cli, "topic restore orders");
+        assert_eq!(id_of(&cli, "orders-value")?, id);
         Ok(())
     })
 }

@@ -314,3 +314,28 @@ fn a_single_broker_offloads_nothing_to_an_empty_store_in_the_place_of_its_bucket
         Ok(())
     })
 }
+
+#[test]
+fn brokers_that_all_restart_with_an_empty_store_offload_nothing_to_it() -> Result<()> {
+    let (store, away) = (Store::new()?, tempfile::tempdir()?);
+    store.with(3, |cluster| {
+        let cli = cluster.cli();
+        sync(&cli);
+        let backup = store.dir.path().join(cluster_id(&cli)?);
+        (1..=3).try_for_each(|node| cluster.kill(node))?;
+        fs::rename(&backup, away.path().join("backup"))?;
+        cluster.start_all()?;
+        create_with_local_retention(&cli, "1");
+        enable(&cli);
+        produce(&cli, "orders", 0..COUNT);
+        for node in 1..=3 {
+            await_problem(&cli, &format!("broker {node}: the store lacks"))?;
+        }
+        assert!(!fs::exists(&backup)?);
+
+        fs::rename(away.path().join("backup"), &backup)?;
+        sync(&cli);
+        assert_holds(&cli, "orders", 0..COUNT);
+        Ok(())
+    })
+}

@@ -195,13 +195,13 @@ fn a_restore_reports_a_backup_that_was_behind_at_that_time_or_at_the_deletion() 
         let age = || cluster.broker(1)?.metric("tidemark_bucket_cut_lag_seconds");
         eventually("an old cut", || Ok(age()? > Some(11.0)))?;
         let late_ms = UNIX_EPOCH.elapsed()?.as_millis();
-        done(&cli, "topic delete paused orders --yes");
+        run(&cli, "topic delete paused orders --yes --timeout 4s").exits(PARTIAL);
         cluster.pause(1)?;
         end_outage()?;
         cluster.resume(1)?;
         sync(&cli);
 
-        lacks(&run(&cli, "topic restore orders --as all"), "before its deletion");
+        lacks(&run(&cli, "topic restore orders --as all"), "its last records");
         lacks(&run(&cli, "topic restore paused"), "the backup was behind");
         let restore = |topic, at_ms| {
             run(&cli, &format!("topic restore {topic} --at {at_ms} --as {topic}-{at_ms}"))
@@ -238,7 +238,10 @@ fn a_restore_reports_a_period_without_copying_and_topics_that_have_expired() -> 
     })?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        lacks(&run(&cli, &format!("cluster restore {source} --at {at_ms} --yes")), "whole topics");
+        lacks(
+            &run(&cli, &format!("cluster restore {source} --at {at_ms} --latest --yes")),
+            "whole topics",
+        );
 
         done(&cli, "topic create paused --set copy_to_bucket=false");
         produce(&cli, "paused", 0..10);
@@ -273,7 +276,7 @@ fn a_cut_does_not_vouch_for_a_topic_that_was_not_copied_at_its_time() -> Result<
         done(&cli, "topic alter gone --unset copy_to_bucket --yes");
         let resumed = || Ok(store.topic(&cli, "gone")?.pauses().all(|it| it.end < i64::MAX));
         eventually("the catalog to have the setting", resumed)?;
-        done(&cli, "topic delete gone --yes");
+        run(&cli, "topic delete gone --yes --timeout 4s").exits(PARTIAL);
         eventually("the catalog to have the deletion", || Ok(store.topic(&cli, "gone").is_err()))?;
         cluster.kill(1)?;
         end_outage()?;
@@ -283,7 +286,7 @@ fn a_cut_does_not_vouch_for_a_topic_that_was_not_copied_at_its_time() -> Result<
         let cli = cluster.cli();
         let restore = |what: &str| run(&cli, &format!("topic restore {what} --from {source}"));
         lacks(&run(&cli, "cluster restore --consistent --dry-run"), "not being copied at the cut");
-        lacks(&restore("lost"), "until after its last cut");
+        lacks(&restore("lost --latest"), "until after its last cut");
         lacks(&restore("gone"), "until after its last cut");
         lacks(&restore(&format!("later --at {at_ms}")), "after that time");
         restore("caught-up").exits(0);
@@ -319,7 +322,9 @@ fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> 
     })?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        let all = |at_ms| run(&cli, &format!("cluster restore {source} --at {at_ms} --dry-run"));
+        let restore = format!("cluster restore {source} --dry-run --at");
+        run(&cli, &format!("{restore} {during_ms}")).exits(4).says(&["--consistent", "--latest"]);
+        let all = |at_ms| run(&cli, &format!("{restore} {at_ms} --latest"));
         lacks(&all(during_ms), "it was interrupted");
         lacks(&all(before_ms - 3_600_000), "its history of topics");
         all(before_ms).exits(0);
@@ -371,7 +376,7 @@ fn a_cut_by_a_clock_that_was_ahead_vouches_for_nothing() -> Result<()> {
         let restore =
             |flag: &str| run(&cluster.cli(), &format!("cluster restore {source} --dry-run {flag}"));
         lacks(&restore("--latest"), "may skip input");
-        lacks(&restore(&format!("--at {at_ms}")), "a wrong clock");
+        lacks(&restore(&format!("--at {at_ms} --latest")), "a wrong clock");
         restore("--consistent").exits(0);
         Ok(())
     })
@@ -402,7 +407,7 @@ fn a_sync_waits_for_commits_that_an_earlier_leader_has_dated_too_late() -> Resul
     })?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
-        done(&cli, "cluster restore --yes");
+        done(&cli, "cluster restore --latest --yes");
         assert_eq!(done(&cli, "consume orders --group billing -n 1 -f %o").text(), "15");
         Ok(())
     })

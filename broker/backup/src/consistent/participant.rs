@@ -6,7 +6,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidemark_coordinator::{TransactionCoordinator, transactions::TransactionState};
 use tidemark_node::{
     Node,
-    bucket::{BucketHandle, is_copied},
+    bucket::{BucketHandle, closing, is_copied},
     coordinators::{Coordinators, active::ActiveCoordinator, topics::TRANSACTIONS},
 };
 use tidemark_partitions::{
@@ -45,6 +45,9 @@ pub(crate) async fn take_part(
         CutStep::Pause { limit_ms } => part.pause(Duration::from_millis(limit_ms.into())).await?,
         CutStep::Resume => part.resume().await?,
         CutStep::Collect { after } => part.response.positions = part.collect(after)?,
+        CutStep::Close { topic, limit_ms } => {
+            return closing::take_part(node, handle, topic, limit_ms).await;
+        }
         _ => return Err(Failure::new(ErrorCode::InvalidRequest, "that step of a cut is unknown")),
     }
     Ok(part.response)

@@ -3,16 +3,39 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tidemark_bucket::Catalog;
 use tidemark_controller::{
     AccessChange, Command,
     access::{CHANGES_MAX, User},
 };
-use tidemark_protocol::{Failure, messagepack, messages::Operation};
+use tidemark_node::Node;
+use tidemark_protocol::{
+    ErrorCode, Failure, messagepack,
+    messages::{Operation, RestoreRequest},
+};
 use tidemark_security::access::CLUSTER;
 
 use super::{Restore, receipts::Items};
 
 const ENFORCEMENT: &str = "enforcement";
+
+/// Refuses to give everyone the records that another cluster has protected with ACLs.
+pub(super) fn refuse_open(
+    node: &Node,
+    source_id: &str,
+    catalog: &Catalog,
+    request: &RestoreRequest,
+) -> Result<(), Failure> {
+    let is_exposed = catalog.are_acls_enforced && !node.image().access().enforced;
+    if !is_exposed || request.allows_open || source_id == node.cluster_id {
+        return Ok(());
+    }
+    let message = format!(
+        "cluster {source_id} enforced its ACLs, but this one lets everyone read and change the restored topics; \
+         start its nodes with `security_dir`, or add --allow-open"
+    );
+    Err(Failure::new(ErrorCode::WrongCluster, message))
+}
 
 fn item(kind: &str, name: &impl Serialize) -> String {
     format!("{kind} {}", serde_json::to_string(name).expect("plain data encodes as JSON"))

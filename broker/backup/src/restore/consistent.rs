@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 
 use tidemark_bucket::{
-    Bucket, BucketError, CatalogTopic, Intact, consistent::ConsistentCut, restore::Plan,
+    Bucket, BucketError, CatalogTopic, Intact, consistent::ConsistentCut, layout,
 };
 use tidemark_controller::names::quote;
-use tidemark_coordinator::producer_state::Marker;
-use tidemark_partitions::shard::marker_batch;
 use tidemark_protocol::{
-    ErrorCode, Failure, is_internal_topic,
-    messages::{CutPosition, RestoreRequest, RestoredState},
+    ErrorCode, Failure, TopicPartition, is_internal_topic,
+    messages::{RestoreRequest, RestoreStep, RestoredState},
 };
 
-use super::{Restore, report::Report};
+use super::{Restore, coverage, report::Report};
 
 /// `None`: the request asks for another state.
 pub(super) async fn find(
@@ -24,33 +22,47 @@ pub(super) async fn find(
 ) -> Result<Option<ConsistentCut>, Failure> {
     let RestoredState::Consistent { number } = request.state else { return Ok(None) };
     let invalid = |message: String| Failure::new(ErrorCode::InvalidRequest, message);
-    if request.at_ms.is_some() {
-        return Err(invalid("a restore takes a time or a consistent cut, but not both".to_owned()));
-    }
     if let Some(number) = number {
         return match ConsistentCut::numbered(bucket, cluster_id, number).await {
             Err(BucketError::Missing { name }) => Err(invalid(format!(
-                "{name} has been deleted during the restore, probably because cluster {cluster_id} is \
-                 still running; delete the restored topics, and run the command again"
+                "{name} has been deleted during the restore, probably because it has expired; \
+                 delete the restored topics, and run the command again"
             ))),
             found => Ok(Some(found?)),
         };
     }
-    let Intact { document, damage, .. } = ConsistentCut::newest(bucket, cluster_id).await?;
+    let Intact { document, damage, .. } =
+        ConsistentCut::newest(bucket, cluster_id, request.at_ms).await?;
     let Some((cut, _)) = document else {
-        let why = damage.map_or_else(
-            || "an earlier release wrote it, or its partitions were never all available".to_owned(),
-            |damage| damage.to_string(),
-        );
-        return Err(invalid(format!(
-            "the backup of cluster {cluster_id} has no consistent cut: {why}; `--latest` restores every \
-             record that it has"
+        let why = match (damage, request.at_ms) {
+            (Some(damage), _) => damage.to_string(),
+            (None, Some(_)) => "all that it still has are later than that time".to_owned(),
+            (None, None) => {
+                "an earlier release wrote it, or its partitions were never all available".to_owned()
+            }
+        };
+        return Err(unavailable(&format!(
+            "the backup of cluster {cluster_id} has no consistent cut: {why}"
         )));
     };
     if let Some(damage) = damage {
         report.shortfall("an older consistent cut is restored", damage)?;
     }
     Ok(Some(cut))
+}
+
+/// See [`Restore::earlier_cut`].
+pub(super) async fn find_earlier(
+    bucket: &Bucket,
+    cluster_id: &str,
+    request: &RestoreRequest,
+) -> Result<Option<ConsistentCut>, Failure> {
+    let plans_partitions =
+        matches!(request.step, RestoreStep::Survey { .. } | RestoreStep::Topics { .. });
+    if !plans_partitions || matches!(request.state, RestoredState::Consistent { .. }) {
+        return Ok(None);
+    }
+    Ok(ConsistentCut::newest(bucket, cluster_id, request.at_ms).await?.document.map(|(cut, _)| cut))
 }
 
 /// The topics of the cut by name. The others are reported.
@@ -71,7 +83,7 @@ pub(super) fn topics<'a>(
         } else if !is_deleted && !is_internal_topic(&topic.name) {
             report.warn(format!(
                 "the topic {name} that was created after the cut is left out; `tidemark topic restore {} \
-                 --from {cluster_id} --as NAME` restores it",
+                 --from {cluster_id} --latest` restores it",
                 topic.id
             ));
         }
@@ -84,10 +96,46 @@ pub(super) fn topics<'a>(
     Ok(found)
 }
 
-pub(super) fn end_transactions(plan: &mut Plan, cut: &ConsistentCut, position: &CutPosition) {
-    plan.end_transactions(cut, position, |producer, commit| {
-        let marker = Marker { commit, coordinator_epoch: 0 };
-        let batch = marker_batch(producer, marker, cut.at_ms.max(0).cast_unsigned());
-        batch.expect("a marker is a small batch")
-    });
+/// Notes whether the topics that the cut lacks have records from long after it.
+pub(super) async fn check_later_topics(
+    restore: &Restore<'_>,
+    cut: &ConsistentCut,
+) -> Result<(), Failure> {
+    let later = restore
+        .catalog
+        .topics
+        .iter()
+        .filter(|it| it.deleted_ms.is_none() && cut.topic(it.id).is_none());
+    for topic in later {
+        for partition in 0..topic.partitions {
+            let dir = layout::partition(
+                restore.cluster_id,
+                TopicPartition { topic_id: topic.id, partition },
+            );
+            let newest = restore.bucket.intact_manifest(&dir).await?.document;
+            coverage::check_cut_age(
+                restore,
+                newest.and_then(|(manifest, _)| manifest.newest_mark_ms()),
+            );
+            if restore.report.is_cut_outdated() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless the restore's cut, if it has one, has the topic.
+pub(super) fn require_topic(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<(), Failure> {
+    if restore.consistent.is_none_or(|cut| cut.topic(topic.id).is_some()) {
+        return Ok(());
+    }
+    Err(unavailable(&format!("topic {} did not exist at the consistent cut", quote(&topic.name))))
+}
+
+fn unavailable(problem: &str) -> Failure {
+    let message = format!(
+        "{problem}; `--latest` restores every record that the backup has, which can split transactions"
+    );
+    Failure::new(ErrorCode::OffsetOutOfRange, message)
 }

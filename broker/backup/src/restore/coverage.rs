@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use tidemark_bucket::{Catalog, CatalogTopic, consistent::ConsistentCut, restore::Reach};
+use tidemark_bucket::{Catalog, CatalogTopic, Closed, consistent::ConsistentCut, restore::Reach};
 use tidemark_controller::names::quote;
-use tidemark_protocol::{TimestampMs, messages::RestoredState};
+use tidemark_protocol::{Failure, TimestampMs, messages::RestoredState};
 
 use super::{Restore, partition::Outline};
 
@@ -33,6 +33,9 @@ fn is_behind(restore: &Restore<'_>, known_ms: TimestampMs, wanted_ms: TimestampM
 /// after an interruption may have been different in it.
 pub(super) fn check_time(restore: &Restore<'_>) {
     let Some(at_ms) = restore.request.at_ms else { return };
+    if restore.consistent.is_some() {
+        return check_cut_age(restore, None);
+    }
     if restore.catalog.followed_since_ms.is_none_or(|since_ms| at_ms < since_ms) {
         restore.report.warn(
             "an earlier release kept the backup at that time, so topics and settings that existed only \
@@ -52,6 +55,39 @@ pub(super) fn check_time(restore: &Restore<'_>) {
     restore
         .report
         .doubt(format!("the backup may lack whole topics and settings of that time: {why}"));
+}
+
+/// Notes a consistent cut that is too old for the wanted time, or without one, for a record that it lacks.
+pub(super) fn check_cut_age(restore: &Restore<'_>, record_ms: Option<TimestampMs>) {
+    let both = restore.consistent.zip(restore.request.at_ms.or(record_ms));
+    if both.is_some_and(|(cut, wanted_ms)| is_behind(restore, cut.at_ms, wanted_ms)) {
+        restore.report.note_outdated_cut();
+    }
+}
+
+/// Checks a deleted topic that is wanted as it was at its deletion. Returns whether it is.
+pub(super) async fn check_deleted(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    outlines: &[Outline],
+) -> Result<bool, Failure> {
+    let is_wanted = |deleted_ms| restore.request.at_ms.is_none_or(|at_ms| deleted_ms <= at_ms);
+    if restore.consistent.is_some() || !topic.gone_ms().is_some_and(is_wanted) {
+        return Ok(false);
+    }
+    let is_whole = |Closed { ends }| {
+        ends.len() == outlines.len()
+            && ends.iter().zip(outlines).all(|(end, it)| it.offsets.end >= *end)
+    };
+    let why = match Closed::load(restore.bucket, restore.cluster_id, topic.id).await?.map(is_whole)
+    {
+        Some(true) => return Ok(true),
+        Some(false) => "the backup ends before the offsets that were uploaded for its deletion",
+        None => "its upload failed when it was deleted, or an earlier release deleted it",
+    };
+    restore.report.doubt(format!("topic {} may lack its last records: {why}", quote(&topic.name)));
+    check_pauses(restore, topic);
+    Ok(true)
 }
 
 /// Reports a topic without records that the backup did not know at the cut or at the wanted time.
@@ -121,9 +157,9 @@ pub(super) fn check(restore: &Restore<'_>, topic: &CatalogTopic, outlines: &[Out
         && restore.request.state == RestoredState::Unspecified
     {
         let kind = if is_compacted { "compacted" } else { "transactional" };
-        restore.report.warn(format!(
+        restore.report.doubt(format!(
             "{kind} topic {name} has records from after the cut, so an application such as Kafka Connect or \
-             Kafka Streams can skip input or count it twice; `cluster restore --consistent` prevents that"
+             Kafka Streams can skip input or count it twice; choose `--consistent` or `--latest`"
         ));
     }
     if let Some(text) = worst_lack(restore, topic, outlines) {
@@ -157,7 +193,6 @@ fn lack(
 ) -> Option<String> {
     let wanted_ms = match topic.deletion {
         Some(deletion) => deletion.seen_ms.min(at_ms.unwrap_or(i64::MAX)),
-        None if topic.deleted_ms.is_some_and(|it| Some(it) <= at_ms) => return None,
         None => at_ms?,
     };
     let cut_ms = last_cut_ms(restore, topic).unwrap_or(0);

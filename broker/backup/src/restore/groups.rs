@@ -7,10 +7,11 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
+use tidemark_bucket::CatalogTopic;
 use tidemark_cluster::peers::pause;
 use tidemark_controller::names::quote;
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, PartitionIndex, TopicId,
+    BrokerId, ErrorCode, Failure, PartitionIndex, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
         CommitOffsetsRequest, CoordinatorKind, FetchOffsetsRequest, FindCoordinatorRequest,
@@ -70,32 +71,47 @@ pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn restore(
+/// What the backup has of the groups in one partition of `__groups`.
+struct Progress {
+    at_cut: Saved,
+    /// Empty unless it is later than the cut.
+    later: Saved,
+    /// See [`positions::Commits::is_final`].
+    is_final: bool,
+}
+
+/// The topics of the source, or `only` one. One that is not restored yet has the id 0.
+fn targets(restore: &Restore<'_>, only: Option<TopicId>) -> Targets {
+    let image = restore.broker.image();
+    let wanted = restore.catalog.topics.iter().filter(|it| only.is_none_or(|id| id == it.id));
+    let target = |it: &CatalogTopic| Target {
+        id: restored_as(&image, &it.name, it.id).unwrap_or(TopicId::ZERO),
+        partitions: it.partitions,
+        is_deleted: it.deleted_ms.is_some() && restore.consistent.is_none(),
+    };
+    wanted.map(|it| (it.id, target(it))).collect()
+}
+
+async fn read_progress(
     restore: &Restore<'_>,
     partition: PartitionIndex,
     only: Option<TopicId>,
-    response: &mut RestoreResponse,
-) -> Result<(), Failure> {
-    let (image, at_ms) = (restore.broker.image(), restore.request.at_ms);
-    let wanted = restore.catalog.topics.iter().filter(|it| only.is_none_or(|id| id == it.id));
-    let targets = wanted.clone().filter_map(|it| {
-        let (id, is_deleted) = (restored_as(&image, &it.name, it.id)?, it.deleted_ms.is_some());
-        let is_deleted = is_deleted && restore.consistent.is_none();
-        Some((it.id, Target { id, partitions: it.partitions, is_deleted }))
-    });
-    let targets: Targets = targets.collect();
+    targets: &Targets,
+) -> Result<Progress, Failure> {
+    let at_ms = restore.request.at_ms;
     // Compaction removes the offsets of a deleted topic, but the backup from before still has them.
-    let deleted_ms = only.and_then(|_| wanted.clone().next()?.deleted_ms);
+    let deleted_ms =
+        restore.catalog.topics.iter().find(|it| Some(it.id) == only).and_then(|it| it.deleted_ms);
     let as_of_ms = restore.cut_ms().into_iter().chain(deleted_ms).min();
     let as_of = restore.consistent.map_or(as_of_ms.into(), AsOf::Cut);
-    let mut saved = Box::pin(read(restore, partition, &targets, as_of)).await?;
+    let mut saved = Box::pin(read(restore, partition, targets, as_of)).await?;
     if let Some(cut) = restore.consistent {
         saved.commit_pending(&cut.committing);
     }
-    let mut later = if as_of_ms == at_ms {
+    let later = if as_of_ms == at_ms {
         Saved::default()
     } else {
-        Box::pin(read(restore, partition, &targets, at_ms.into())).await?
+        Box::pin(read(restore, partition, targets, at_ms.into())).await?
     };
     let is_final = at_ms.is_none() && deleted_ms.is_some() && as_of_ms == deleted_ms;
     if is_final {
@@ -105,6 +121,49 @@ pub(crate) async fn restore(
         }
         saved.queues.update_from(&later.queues);
     }
+    Ok(Progress { at_cut: saved, later, is_final })
+}
+
+/// The groups that [`restore`] would give offsets or queue progress, once the topics exist.
+pub(super) async fn due(
+    restore: &Restore<'_>,
+    partition: PartitionIndex,
+    only: Option<TopicId>,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut targets = targets(restore, only);
+    // A cluster's restore leaves out the topics that were deleted by then.
+    let planned = restore.catalog.topics_at(restore.request.at_ms, false);
+    let planned: BTreeSet<_> = planned.into_values().map(|topic| topic.id).collect();
+    targets.retain(|id, _| {
+        only.is_some()
+            || restore.consistent.map_or(planned.contains(id), |cut| cut.topic(*id).is_some())
+    });
+    let Progress { at_cut, later, .. } = read_progress(restore, partition, only, &targets).await?;
+    let items = Items::load(restore, &format!("groups-{partition}")).await?;
+    let is_due =
+        |group: &str, id: &TopicPartition| items.is_due(&item(targets[&id.topic_id].id, group));
+    let mut groups = BTreeSet::new();
+    for Saved { offsets, queues, .. } in [&at_cut, &later] {
+        let consumers = offsets.iter().filter(|(group, it)| it.keys().any(|id| is_due(group, id)));
+        groups.extend(consumers.map(|(group, _)| group.clone()));
+        let workers = queues
+            .groups()
+            .filter(|group| queues.of_group(group).keys().any(|id| is_due(group, id)));
+        groups.extend(workers.map(str::to_owned));
+    }
+    Ok(groups)
+}
+
+pub(crate) async fn restore(
+    restore: &Restore<'_>,
+    partition: PartitionIndex,
+    only: Option<TopicId>,
+    response: &mut RestoreResponse,
+) -> Result<(), Failure> {
+    let mut targets = targets(restore, only);
+    targets.retain(|_, target| target.id != TopicId::ZERO);
+    let Progress { at_cut: mut saved, mut later, is_final } =
+        read_progress(restore, partition, only, &targets).await?;
     let mut items = Items::load(restore, &format!("groups-{partition}")).await?;
     for (group, offsets) in saved.offsets.iter_mut().chain(&mut later.offsets) {
         offsets.retain(|id, _| items.is_due(&item(targets[&id.topic_id].id, group)));
@@ -138,11 +197,15 @@ async fn commit_all(
     while committing.len() > 0 {
         let some: Vec<_> = committing.by_ref().take(GROUPS_IN_FLIGHT).collect();
         for (group, outcome) in try_join_all(some).await?.into_iter().flatten() {
-            let Committed::Offsets(count) = outcome else {
+            let Some(Committed { count, overtaken }) = outcome else {
                 response.active_groups.push(group.clone());
                 continue;
             };
             response.restored += count;
+            if !overtaken.is_empty() {
+                report_overtaken(restore, group, &overtaken);
+                continue;
+            }
             let topics: BTreeSet<_> =
                 offsets[group].iter().map(|it| it.partition.topic_id).collect();
             for topic_id in topics {
@@ -191,28 +254,43 @@ pub(super) fn is_transient(failure: &Failure) -> bool {
     is_worth_another_try(failure.code) || failure.code == ErrorCode::UnknownTopicOrPartition
 }
 
-enum Committed {
-    Offsets(u64),
-    HasMembers,
+#[derive(Default)]
+struct Committed {
+    count: u64,
+    /// The saved offsets that the group is already beyond, so that it may have skipped records.
+    overtaken: Vec<OffsetToCommit>,
 }
 
-/// Commits those offsets that the group does not have. The step's timeout ends the retries.
+fn report_overtaken(restore: &Restore<'_>, group: &str, saved: &[OffsetToCommit]) {
+    let image = restore.broker.image();
+    for &OffsetToCommit { partition: TopicPartition { topic_id, partition }, offset, .. } in saved {
+        let topic = image
+            .topic_by_id(topic_id)
+            .map_or_else(|| topic_id.to_string(), |it| it.name.to_string());
+        restore.report.doubt(format!(
+            "group {} may have skipped records of {topic}/{partition}: it has passed its saved offset {offset} \
+             without being given it; stop the group, and move it back with `tidemark group seek`",
+            quote(group)
+        ));
+    }
+}
+
+/// Commits those offsets that the group does not have. `None`: it has members. The step's timeout ends the retries.
 async fn commit(
     broker: &Guarded,
     group: &str,
     offsets: &[OffsetToCommit],
-) -> Result<Committed, Failure> {
-    let (mut count, mut failures) = (0, 0);
+) -> Result<Option<Committed>, Failure> {
+    let (mut all, mut failures) = (Committed::default(), 0);
     let mut rest = offsets.chunks(REQUEST_PARTITIONS_MAX).peekable();
     while let Some(some) = rest.peek() {
         match Box::pin(try_commit(broker, group, some)).await {
             Ok(committed) => {
-                count += committed;
+                all.count += committed.count;
+                all.overtaken.extend(committed.overtaken);
                 rest.next();
             }
-            Err(failure) if failure.code == ErrorCode::GroupNotEmpty => {
-                return Ok(Committed::HasMembers);
-            }
+            Err(failure) if failure.code == ErrorCode::GroupNotEmpty => return Ok(None),
             Err(failure) if is_transient(&failure) => {
                 failures += 1;
                 tokio::time::sleep(pause(failures, broker.id)).await;
@@ -220,14 +298,14 @@ async fn commit(
             Err(failure) => return Err(failure),
         }
     }
-    Ok(Committed::Offsets(count))
+    Ok(Some(all))
 }
 
 async fn try_commit(
     broker: &Guarded,
     group: &str,
     offsets: &[OffsetToCommit],
-) -> Result<u64, Failure> {
+) -> Result<Committed, Failure> {
     let (group, timeout_ms) = (group.to_owned(), ATTEMPT_TIMEOUT_MS);
     let partitions = Some(offsets.iter().map(|one| one.partition).collect());
     let fetch = FetchOffsetsRequest {
@@ -238,13 +316,17 @@ async fn try_commit(
         with_negative: false,
     };
     let existing = fetch_offsets_anywhere(broker.clone(), fetch).await?.partitions;
-    let mut missing = Vec::new();
-    for (offset, existing) in offsets.iter().zip(existing) {
-        missing.extend(existing.outcome?.is_none().then(|| offset.clone()));
+    let (mut missing, mut overtaken) = (Vec::new(), Vec::new());
+    for (saved, existing) in offsets.iter().zip(existing) {
+        match existing.outcome? {
+            None => missing.push(saved.clone()),
+            Some(existing) if existing.offset > saved.offset => overtaken.push(saved.clone()),
+            Some(_) => {}
+        }
     }
-    let count = missing.len() as u64;
-    if count == 0 {
-        return Ok(0);
+    let committed = Committed { count: missing.len() as u64, overtaken };
+    if missing.is_empty() {
+        return Ok(committed);
     }
     let coordinator = coordinator(broker, &group).await?;
     let request = CommitOffsetsRequest { group, member: None, offsets: missing, timeout_ms };
@@ -254,5 +336,5 @@ async fn try_commit(
         let wait = Duration::from_millis(timeout_ms.into());
         broker.control.peers().ask(coordinator, &request, wait).await?.0
     };
-    response.partitions.into_iter().collect::<Result<(), _>>().map(|()| count)
+    response.partitions.into_iter().collect::<Result<(), _>>().map(|()| committed)
 }

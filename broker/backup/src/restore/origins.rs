@@ -25,19 +25,18 @@ impl<'a> Origins<'a> {
         let id = TopicId(self.restore.broker.tasks.random_id().into_bytes());
         if let Some(cut) = self.restore.consistent {
             self.items.add(id.to_string());
-            self.items.add(format!("{id} {}", cut.number));
+            self.items.add(format!("{id} {}", cut.identity()));
         }
         id
     }
 
     pub(super) fn refuse_mixture(&self, name: &str, id: TopicId) -> Result<(), Failure> {
         let how = match self.restore.consistent {
-            Some(cut) if !self.items.was_restored(&format!("{id} {}", cut.number)) => {
-                "but not to this cut"
+            Some(cut) if !self.items.was_restored(&format!("{id} {}", cut.identity())) => {
+                "but not to this cut; repeat the flags of that restore, such as `--latest`"
             }
             None if !self.items.is_due(&id.to_string()) => {
-                "to a consistent cut; run `cluster restore` with `--consistent` to resume that, or with \
-                 `--again`"
+                "to a consistent cut; resume that with `--consistent`, or add `--again`"
             }
             _ => return Ok(()),
         };

@@ -7,11 +7,13 @@ use tidemark_bucket::{
     restore::{Plan, Reach, Wanted, plan},
     verify::{self, Inspected},
 };
+use tidemark_coordinator::producer_state::Marker;
+use tidemark_partitions::shard::marker_batch;
 use tidemark_protocol::{
     Failure, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition, messages::CutPosition,
 };
 
-use super::{Restore, consistent};
+use super::{Restore, coverage};
 
 /// What a partition is restored with.
 pub(super) struct Outline {
@@ -43,9 +45,10 @@ pub(super) async fn outline(
 ) -> Result<Outline, Failure> {
     let Restore { broker, bucket, request, cut, .. } = restore;
     let _turn = restore.in_flight.acquire().await;
-    // The search for a time downloads an object.
-    let bytes = if request.at_ms.is_some() { bucket.object_bytes() } else { 0 };
-    let _lease = broker.memory.bucket_writes.claim(bytes.try_into().unwrap_or(usize::MAX)).await;
+    // The searches for a time and for open transactions download one object at a time.
+    let claim_object = || {
+        broker.memory.bucket_writes.claim(bucket.object_bytes().try_into().unwrap_or(usize::MAX))
+    };
     let id = TopicPartition { topic_id: topic.id, partition };
     let (from, name) =
         (layout::partition(restore.cluster_id, id), format!("{}/{partition}", topic.name));
@@ -57,11 +60,29 @@ pub(super) async fn outline(
         number_min: topic.expected_manifest(cut, partition),
         consistent: restore.consistent.map(|cut| (cut, cut.position(id).unwrap_or(&empty))),
     };
+    let lease = if request.at_ms.is_some() { Some(claim_object().await) } else { None };
     let mut plan = Box::pin(plan(bucket, &from, wanted)).await?;
+    drop(lease);
+    coverage::check_cut_age(restore, plan.left_out_until_ms);
     Box::pin(check(restore, &name, &from, &mut plan, is_imported)).await?;
-    if let Some((cut, position)) = wanted.consistent {
-        consistent::end_transactions(&mut plan, cut, position);
+    // An import leaves no trace of transactions.
+    if restore.consistent.is_none() && !is_imported {
+        let (_lease, known) =
+            (claim_object().await, restore.earlier_cut.and_then(|cut| cut.position(id)));
+        match Box::pin(plan.find_open_transactions(bucket, &from, known)).await {
+            Err(error) if error.is_damage() => {
+                restore
+                    .report
+                    .shortfall(format_args!("{name} may end within a transaction"), error)?;
+            }
+            found => found?,
+        }
     }
+    plan.end_transactions(|producer, commit, at_ms| {
+        let marker = Marker { commit, coordinator_epoch: 0 };
+        marker_batch(producer, marker, at_ms.max(0).cast_unsigned())
+            .expect("a marker is a small batch")
+    });
     let Manifest { start, end, .. } = plan.state;
     let until_ms = restore.consistent.map(|cut| cut.at_ms).or(request.at_ms);
     let outline = Outline {
@@ -72,7 +93,7 @@ pub(super) async fn outline(
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
         complete_ms: plan.complete_ms,
         reach: plan.reach,
-        newest_ms: plan.state.entries.last().and_then(|it| Some(it.marks.last()?.until_ms)),
+        newest_ms: plan.state.newest_mark_ms(),
         was_restored: plan.state.restored.is_some(),
     };
     if let Some(topic_id) = to {

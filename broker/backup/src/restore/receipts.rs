@@ -34,7 +34,7 @@ impl<'a> Items<'a> {
         part: &str,
     ) -> Result<Self, Failure> {
         let time = match (restore.consistent, restore.request.at_ms) {
-            (Some(cut), _) => format!("-cut-{}", cut.number),
+            (Some(cut), _) => format!("-cut-{}", cut.identity()),
             (None, Some(at_ms)) => format!("-at-{at_ms}"),
             (None, None) => String::new(),
         };

@@ -3,13 +3,13 @@
 use std::{
     collections::BTreeSet,
     fmt::Display,
-    sync::{Mutex, MutexGuard},
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
-use tidemark_protocol::{
-    ErrorCode, Failure,
-    messages::{RestoreRequest, RestoreStep},
-};
+use tidemark_protocol::{ErrorCode, Failure, messages::RestoreRequest};
 
 /// Most shortfalls, and most warnings, in one response.
 const LISTED_MAX: usize = 1_000;
@@ -17,6 +17,7 @@ const LISTED_MAX: usize = 1_000;
 pub(super) struct Report {
     accepts_shortfalls: bool,
     lists: Mutex<(List, List)>,
+    is_cut_outdated: AtomicBool,
 }
 
 #[derive(Default)]
@@ -43,13 +44,10 @@ impl List {
 
 impl Report {
     pub(super) fn new(request: &RestoreRequest) -> Self {
-        let only_reads = matches!(
-            request.step,
-            RestoreStep::Plan { .. } | RestoreStep::PlanTopic { .. } | RestoreStep::Survey { .. }
-        );
         Self {
-            accepts_shortfalls: request.accepts_shortfalls || only_reads,
+            accepts_shortfalls: request.accepts_shortfalls || request.step.only_reads(),
             lists: Mutex::default(),
+            is_cut_outdated: AtomicBool::default(),
         }
     }
 
@@ -75,6 +73,15 @@ impl Report {
 
     pub(super) fn warn(&self, text: impl Into<String>) {
         self.lists().1.add(text.into());
+    }
+
+    /// Notes that the consistent cut is much older than what the operator expects.
+    pub(super) fn note_outdated_cut(&self) {
+        self.is_cut_outdated.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_cut_outdated(&self) -> bool {
+        self.is_cut_outdated.load(Ordering::Relaxed)
     }
 
     /// Turns a failure that would only repeat itself into a shortfall, if those are accepted.

@@ -9,7 +9,7 @@ use tidemark_coordinator::{Record, RegistryLoader, registry::RegistryState};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
     ids::REGISTRY_TOPIC,
-    messages::{RegistryCall, RegistryResponse, SchemaId, SchemaVersion},
+    messages::{RegistryCall, RegistryResponse, SchemaId, SchemaKey, SchemaVersion},
     subject::context_of,
 };
 use tokio::time::Instant;
@@ -123,6 +123,43 @@ pub(super) async fn restore_of_topics(
         ));
     }
     items.store().await
+}
+
+/// Imports the schemas that topics of this cluster had then, and that have been deleted permanently since.
+pub(super) async fn restore_deleted(
+    restore: &Restore<'_>,
+    topics: &[(&CatalogTopic, &str)],
+) -> Result<(), Failure> {
+    for (source, name) in topics {
+        let then_ms = restore.request.at_ms.into_iter().chain(source.gone_ms()).min();
+        let Some(as_of) = restore.consistent.map(AsOf::Cut).or(then_ms.map(AsOf::Time)) else {
+            continue;
+        };
+        let Some(Backup { state, .. }) = read(restore, as_of).await? else { continue };
+        for (SchemaVersion { subject, version, id, .. }, addition) in
+            state.imports_of_topic(&source.name, name)
+        {
+            let lookup = RegistryCall::Schema {
+                key: SchemaKey::Id(id),
+                subject: context_of(&subject).to_owned(),
+            };
+            let outcome = match call(restore, lookup).await {
+                Err(failure) if failure.code == ErrorCode::UnknownSchema => {
+                    restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await
+                }
+                outcome => outcome,
+            };
+            report_refusal(restore, outcome, || {
+                format!(
+                    "records of topic {} with schema id {id} cannot be decoded, because version {version} of {} \
+                     was deleted and cannot be imported",
+                    quote(name),
+                    quote(&subject)
+                )
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// A failure that another attempt could cure ends the step instead.

@@ -58,7 +58,7 @@ pub(super) async fn find(
     if cut.is_ahead && !is_own && !matches!(request.state, RestoredState::Consistent { .. }) {
         report.doubt(
             "groups may skip input whose output is missing: the source's clock was set back after its last \
-             cut; `cluster restore --consistent` does not depend on clocks"
+             cut; a restore without `--latest` does not depend on clocks"
                 .to_owned(),
         );
     }

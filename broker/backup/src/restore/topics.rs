@@ -1,7 +1,7 @@
 //! Finds, surveys and creates the topics of a restore.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
-use tidemark_bucket::CatalogTopic;
+use tidemark_bucket::{CatalogTopic, layout};
 use tidemark_controller::{
     BucketConfig, ChangeTiering, CreateTopic, Image, Tiering, TopicConfig,
     names::{check_topic_name, quote},
@@ -48,15 +48,17 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
         Some(cut) => consistent::topics(restore, cut)?,
         None => restore.catalog.topics_at(restore.request.at_ms, false),
     };
-    if restore.request.at_ms.is_some_and(|at_ms| restore.catalog.has_expired_since(at_ms)) {
+    if let Some(cut) = restore.consistent {
+        Origins::load(restore).await?.refuse_others(&image)?;
+        if after.is_empty() {
+            consistent::check_later_topics(restore, cut).await?;
+        }
+    } else if restore.request.at_ms.is_some_and(|at_ms| restore.catalog.has_expired_since(at_ms)) {
         restore.report.doubt(
             "the restore may lack whole topics of that time: the backup no longer has those that were \
              deleted longer ago than `bucket_keep_deleted`"
                 .to_owned(),
         );
-    }
-    if restore.consistent.is_some() {
-        Origins::load(restore).await?.refuse_others(&image)?;
     }
     let topics =
         topics.into_values().filter(|it| *it.name > *after && !is_internal_topic(&it.name));
@@ -77,7 +79,7 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
 }
 
 /// The topic with this name or id.
-pub(super) fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopic, Failure> {
+pub(super) async fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopic, Failure> {
     let Restore { broker, catalog, request, report, .. } = restore;
     let Some(topic) = catalog.topics_at(request.at_ms, true).remove(name) else {
         let id = TopicId::parse(name).ok_or_else(|| no_topic(restore, &quote(name)))?;
@@ -86,8 +88,10 @@ pub(super) fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopic, Fai
     };
     let others = catalog.topics.iter().filter(|it| it.name == name && it.id != topic.id);
     let others = others.filter(|it| it.deleted_ms.is_some() && !it.is_expired).rev();
-    let ids: Vec<_> = others.take(NAMESAKES_MAX).map(|it| it.id.to_string()).collect();
-    if !ids.is_empty() {
+    let others: Vec<_> = others.take(NAMESAKES_MAX).collect();
+    if !others.is_empty() {
+        refuse_small_successor(restore, topic, &others).await?;
+        let ids: Vec<_> = others.iter().map(|it| it.id.to_string()).collect();
         report.warn(format!(
             "the backup also has deleted topics named {}; to restore one of them, give its id instead \
              of the name: {}",
@@ -96,6 +100,43 @@ pub(super) fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopic, Fai
         ));
     }
     Ok(shown(&broker.image(), topic, name))
+}
+
+/// A running client creates a deleted topic again, and that one is hardly what the operator wants.
+async fn refuse_small_successor(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    earlier: &[&CatalogTopic],
+) -> Result<(), Failure> {
+    let records = count_records(restore, topic).await?;
+    if restore.request.at_ms.is_some() || topic.deleted_ms.is_none() && records > 0 {
+        return Ok(());
+    }
+    for other in earlier {
+        let more = count_records(restore, other).await?;
+        if more > records {
+            let message = format!(
+                "several topics were named {}; give an id instead of the name: {} for the last one, with {records} \
+                 records, or {} for an earlier one with {more}",
+                quote(&topic.name),
+                topic.id,
+                other.id
+            );
+            return Err(Failure::new(ErrorCode::TopicExists, message));
+        }
+    }
+    Ok(())
+}
+
+async fn count_records(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<u64, Failure> {
+    let mut count = 0;
+    for partition in 0..topic.partitions {
+        let dir =
+            layout::partition(restore.cluster_id, TopicPartition { topic_id: topic.id, partition });
+        let newest = restore.bucket.intact_manifest(&dir).await?.document;
+        count += newest.map_or(0, |(manifest, _)| manifest.end - manifest.start);
+    }
+    Ok(count)
 }
 
 fn by_id<'a>(restore: &Restore<'a>, id: TopicId) -> Result<&'a CatalogTopic, Failure> {
@@ -132,14 +173,18 @@ pub(super) async fn create_all(
 ) -> Result<Vec<BackupTopic>, Failure> {
     let mut items = Items::load_for_time(restore, PART).await?;
     let has_cluster = items.was_restored(BEGUN);
-    if !restore.is_own_backup() && (!has_cluster || restore.request.imports_subjects) {
+    if !has_cluster || restore.request.imports_subjects {
         let image = restore.broker.image();
         let sources = topics.iter().map(|(id, name)| Ok((by_id(restore, *id)?, name.as_str())));
         let mut sources = sources.collect::<Result<Vec<_>, Failure>>()?;
         sources.retain(|(source, name)| {
             !shown(&image, source, name).is_name_taken && check_topic_name(name).is_ok()
         });
-        Box::pin(schemas::restore_of_topics(restore, &sources)).await?;
+        if restore.is_own_backup() {
+            Box::pin(schemas::restore_deleted(restore, &sources)).await?;
+        } else {
+            Box::pin(schemas::restore_of_topics(restore, &sources)).await?;
+        }
     }
     let created = for_all(restore, topics, true).await?;
     for Restored { shown, .. } in created.iter().filter(|_| has_cluster) {
@@ -169,7 +214,12 @@ async fn for_all(
     let mut new_ids = Vec::new();
     for (id, name) in topics {
         let existing = restored_as(&image, name, *id);
-        existing.map_or(Ok(()), |existing| origins.refuse_mixture(name, existing))?;
+        // Under another name, a topic gets no offsets, and only its records have to be the same.
+        if let Some(existing) = existing
+            && by_id(restore, *id)?.name == *name
+        {
+            origins.refuse_mixture(name, existing)?;
+        }
         new_ids.push((creates && existing.is_none()).then(|| origins.new_id()));
     }
     origins.store().await?;
@@ -194,6 +244,7 @@ async fn one(
     if shown.is_name_taken {
         return Err(name_taken(restore, image, name));
     }
+    consistent::require_topic(restore, source)?;
     check_topic_name(name)?;
     refuse_internal(name, "restored")?;
     require_disk(broker)?;
@@ -217,8 +268,11 @@ async fn one(
     // A topic that did not exist yet is right if it is empty, unless it continues another one.
     let is_later = request.at_ms.is_some_and(|at_ms| at_ms.max(0) < source.absent_ms);
     if !is_later || shown.records > 0 || outlines.iter().any(|it| it.was_restored) {
-        let check = if not_copied.is_some() { coverage::report_uncopied } else { coverage::check };
-        check(restore, source, &outlines);
+        if not_copied.is_some() {
+            coverage::report_uncopied(restore, source, &outlines);
+        } else if !coverage::check_deleted(restore, source, &outlines).await? {
+            coverage::check(restore, source, &outlines);
+        }
     }
     // Records from before copying was turned off need the bucket.
     given.extend(not_copied.filter(|_| shown.records == 0));

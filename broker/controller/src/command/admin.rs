@@ -36,12 +36,15 @@ pub struct DeleteTopic {
     pub known: Option<TopicId>,
     /// See [`Command::mark_repeated`](super::Command::mark_repeated).
     pub is_repeated: bool,
+    /// If given, the topic is deleted only while it has these [leaderships](crate::Topic::leaderships).
+    #[serde(default)]
+    pub leaderships: Option<u64>,
 }
 
 impl DeleteTopic {
     /// Deletes the topic that has the name now.
     pub fn by_name(name: &str) -> Self {
-        Self { name: name.to_owned(), id: None, known: None, is_repeated: false }
+        Self { name: name.to_owned(), id: None, known: None, is_repeated: false, leaderships: None }
     }
 }
 

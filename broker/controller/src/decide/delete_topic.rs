@@ -14,7 +14,7 @@ pub(super) fn decide(image: &Image, command: &DeleteTopic) -> Result<Decision, F
         && image.topic_by_id(id).is_none()
     {
         // The first attempt has deleted it. A topic that has the name now is newer, and stays.
-        return Ok((Vec::new(), Answer::TopicDeleted(DeleteTopicResponse { id })));
+        return Ok((Vec::new(), Answer::TopicDeleted(DeleteTopicResponse::new(id))));
     }
     let topic = image.require_topic(&command.name)?;
     if let Some(id) = command.id.filter(|id| *id != topic.id) {
@@ -24,7 +24,11 @@ pub(super) fn decide(image: &Image, command: &DeleteTopic) -> Result<Decision, F
         );
         return Err(Failure::new(ErrorCode::UnknownTopicOrPartition, message));
     }
+    if command.leaderships.is_some_and(|expected| expected != topic.leaderships()) {
+        let message = format!("a leader of topic {:?} has changed since it was closed", topic.name);
+        return Err(Failure::new(ErrorCode::InvalidUpdateVersion, message));
+    }
     let mut records = vec![Record::TopicDeleted { topic_id: topic.id }];
     records.extend(image.remember_deletion(topic));
-    Ok((records, Answer::TopicDeleted(DeleteTopicResponse { id: topic.id })))
+    Ok((records, Answer::TopicDeleted(DeleteTopicResponse::new(topic.id))))
 }

@@ -154,6 +154,7 @@ impl Standby {
     fn delete(&mut self, name: &str) {
         let name = name.to_owned();
         self.run(&Command::DeleteTopic(DeleteTopic {
+            leaderships: None,
             name,
             id: None,
             known: None,

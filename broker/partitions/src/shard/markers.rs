@@ -91,7 +91,7 @@ impl Partition {
     ) -> Result<impl FnOnce(u64) -> Event + use<>, Failure> {
         let WriteMarker { partition: id, producer, marker, origin, deadline_ms, .. } = *write;
         let disk = context.disk_watch.state_for_coordinators();
-        let epoch = self.may_append(disk, Acks::All, None, context)?;
+        let epoch = self.may_append_marker(disk, Acks::All, None, context)?;
         let origin = self.admit_unconfirmed(producer, marker, origin)?;
         let repeated = self.producers.admit_marker(id, producer, marker, origin)?;
         let is_new = repeated.is_none();

@@ -269,6 +269,10 @@ impl Partition {
         context: &mut ShardContext,
     ) -> Result<Taken, Failure> {
         let disk = self.disk_state(context);
+        if produce.transactional_id.is_some() {
+            // The deletion waits for the transaction, so its producer must abort instead of retrying.
+            self.require_open(ErrorCode::InvalidRequest, context)?;
+        }
         let epoch = self.may_append(disk, produce.acks, produce.leader_epoch, context)?;
         let log_end = self.log.log_end_offset();
         if let Some(expected) = produce.base_offset.filter(|expected| *expected != log_end) {
@@ -390,11 +394,33 @@ impl Partition {
         believed: Option<LeaderEpoch>,
         context: &ShardContext,
     ) -> Result<LeaderEpoch, Failure> {
+        self.require_open(ErrorCode::NotReady, context)?;
+        self.may_append_marker(disk, acks, believed, context)
+    }
+
+    fn require_open(&self, code: ErrorCode, context: &ShardContext) -> Result<(), Failure> {
+        if !self.view.is_closed(context.now_ms) {
+            return Ok(());
+        }
+        Err(Failure::new(
+            code,
+            format!("{} is being deleted; nothing was appended", self.view.name()),
+        ))
+    }
+
+    /// Like [`Self::may_append`], also while the topic is closed.
+    pub(super) fn may_append_marker(
+        &self,
+        disk: DiskState,
+        acks: Acks,
+        believed: Option<LeaderEpoch>,
+        context: &ShardContext,
+    ) -> Result<LeaderEpoch, Failure> {
         let epoch = self.may_write(disk, acks, believed, context)?;
         self.view.require_imported(self.log.log_end_offset()).map(|()| epoch)
     }
 
-    /// Like [`Self::may_append`], also while the log is being restored.
+    /// Like [`Self::may_append_marker`], also while the log is being restored.
     pub(super) fn may_write(
         &self,
         disk: DiskState,

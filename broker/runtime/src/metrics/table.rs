@@ -325,7 +325,7 @@ metrics! {
     BUCKET_CUT_LAG = Kind::Gauge, "tidemark_bucket_cut_lag_seconds" []
         "On the active controller's node: a restore would set group offsets and queue progress back by this much.";
     BUCKET_CONSISTENT_LAG = Kind::Gauge, "tidemark_bucket_consistent_cut_lag_seconds" []
-        "On the active controller's node: a restore with --consistent would leave out at most this much.";
+        "On the active controller's node: a consistent restore would leave out at most this much.";
     BUCKET_CUT_PAUSE = Kind::Gauge, "tidemark_bucket_consistent_cut_pause_seconds" []
         "On the active controller's node: how long writes have waited for the last consistent cut.";
     BUCKET_DAMAGED = Kind::Gauge, "tidemark_bucket_damaged_objects" []

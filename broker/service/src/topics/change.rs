@@ -1,9 +1,12 @@
 //! Changes a topic's settings, adds partitions to it, and deletes it.
 
 use tidemark_controller::{AddPartitions, AlterTopic, Answer, Command, DeleteTopic, settings};
-use tidemark_node::coordinators::topics::required_instead;
+use tidemark_node::{
+    bucket::{closing, is_copied},
+    coordinators::topics::required_instead,
+};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure,
+    BrokerId, ErrorCode, Failure, TopicId,
     ids::AUDIT_TOPIC,
     is_internal_topic,
     messages::{
@@ -12,9 +15,10 @@ use tidemark_protocol::{
     },
 };
 use tidemark_security::access::CLUSTER;
+use tokio::time::Instant;
 
 use crate::{
-    Guarded, audit, refuse_internal, require_bucket_for, require_disk, topic, wrong_answer,
+    Guarded, audit, refuse_internal, require_bucket_for, require_disk, timeout, topic, wrong_answer,
 };
 
 /// Changes a topic's settings. Responds once the topic's logs use them.
@@ -124,11 +128,51 @@ async fn delete(
 ) -> Result<DeleteTopicResponse, Failure> {
     broker.require_request(Operation::Delete, topic(&request.name))?;
     refuse_internal(broker.image().real_name(&request.name), "deleted")?;
-    let known = broker.image().topic(&request.name).map(|topic| topic.id);
-    let command = DeleteTopic { id: request.id, known, ..DeleteTopic::by_name(&request.name) };
-    let command = Command::DeleteTopic(command);
-    match broker.change_topic(&request.name, command, request.timeout_ms).await? {
-        Answer::TopicDeleted(response) => Ok(response),
+    let known = broker.image().topic(&request.name).map(|topic| (topic.id, is_copied(topic)));
+    let deletion = DeleteTopic {
+        id: request.id,
+        known: known.map(|(id, _)| id),
+        ..DeleteTopic::by_name(&request.name)
+    };
+    let is_backed_up = |(id, is_copied): &(TopicId, bool)| {
+        *is_copied && broker.bucket.is_some() && request.id.is_none_or(|wanted| wanted == *id)
+    };
+    let Some((id, _)) = known.filter(is_backed_up) else {
+        return submit_deletion(&broker, deletion, request.timeout_ms).await;
+    };
+    let deadline = Instant::now() + timeout(request.timeout_ms) / 2;
+    let (mut response, backup) = loop {
+        let uploaded = closing::close(&broker, id, deadline).await?;
+        let leaderships = uploaded.as_ref().ok().map(|it| it.leaderships);
+        let deletion = DeleteTopic { id: Some(id), leaderships, ..deletion.clone() };
+        match (submit_deletion(&broker, deletion, request.timeout_ms).await, uploaded) {
+            // A new leader may have taken records.
+            (Err(failure), _) if failure.code == ErrorCode::InvalidUpdateVersion => {}
+            (deleted, Ok(uploaded)) => break (deleted?, uploaded.record(&broker).await),
+            (deleted, Err(why)) => break (deleted?, Err(why)),
+        }
+    };
+    if let Err(why) = backup {
+        tracing::warn!(
+            topic = request.name,
+            why,
+            "the backup may lack a deleted topic's last records"
+        );
+        response.backup_problem = Some(why);
+    }
+    Ok(response)
+}
+
+async fn submit_deletion(
+    broker: &Guarded,
+    deletion: DeleteTopic,
+    timeout_ms: u32,
+) -> Result<DeleteTopicResponse, Failure> {
+    let name = deletion.name.clone();
+    match broker.change_topic(&name, Command::DeleteTopic(deletion), timeout_ms).await? {
+        Answer::TopicDeleted(response) => {
+            Ok(DeleteTopicResponse { knows_backup: true, ..response })
+        }
         other => Err(wrong_answer(&other)),
     }
 }

@@ -14,7 +14,10 @@ use tidemark_protocol::{
     messages::{BackupTopic, RestoreRequest, RestoreResponse, RestoreStep, RestoredState},
 };
 
-use self::report::{Restored, Topic};
+use self::{
+    catch_up::Wanted,
+    report::{Restored, Topic},
+};
 use crate::{
     confirm::{Consent, Question},
     exit::{CliError, Exit},
@@ -40,17 +43,18 @@ const TOPIC_TAKEN_HINT: &str = "choose another name with --as; for a deleted top
 /// waits for that at its end. If it is interrupted, run it again: what you have changed or deleted
 /// since it was restored stays so.
 ///
-/// Without --consistent, each partition gets all its records, and group offsets, queue progress and log
-/// starts are restored as of one time, the cut, so consumers may repeat work. Users are restored only if the brokers have the key that the backup was
-/// written with; otherwise the command lists the users to create again.
+/// It restores a consistent cut: one moment, as a crash could have left it. Kafka Connect then skips nothing,
+/// and exactly-once applications count nothing twice. If there is no recent cut, it exits with 4 and changes
+/// nothing. Users are restored only if the brokers have the key that the backup was written with; otherwise the
+/// command lists the users to create again.
 ///
 /// Damage in the backup does not stop the rest. The command lists every shortfall, and then exits
 /// with 7. So does --dry-run, for the damage that it finds.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  tidemark cluster restore --consistent --dry-run
-  tidemark cluster restore --consistent
+  tidemark cluster restore --dry-run
+  tidemark cluster restore
   tidemark cluster restore --latest
   tidemark cluster restore s3://acme/tidemark/CLUSTER_ID --at 2026-02-14T10:30:00Z")]
 pub(crate) struct ClusterArgs {
@@ -62,17 +66,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long)]
     again: bool,
 
-    /// Restore one moment, as a crash could have left it, and leave out the records after it. Kafka Connect
-    /// then skips nothing, and exactly-once applications count nothing twice
-    #[arg(long, conflicts_with_all = ["at", "latest"])]
-    consistent: bool,
-
-    /// Restore every record in the bucket. That is the default, but without the warnings about consistency
-    #[arg(long, conflicts_with = "at")]
-    latest: bool,
-
     #[command(flatten)]
-    time: Time,
+    choice: Choice,
 
     #[command(flatten)]
     consent: Consent,
@@ -84,7 +79,10 @@ pub(crate) struct ClusterArgs {
 /// its groups' offsets and queue progress back. With --at, it gets the settings of that time, and its
 /// retention is suspended until you set it again.
 ///
-/// From another cluster, it also imports the subjects TOPIC-key and TOPIC-value with their ids.
+/// A topic that still exists is restored from a consistent cut. --at implies --latest, unless --consistent is
+/// given. The subjects TOPIC-key and TOPIC-value are imported with their ids, if this cluster lacks them.
+///
+/// Exits with 4 before any change if a group that would get offsets has members.
 ///
 /// Exits with 7 if the backup lacks a part of the topic, or if its schemas conflict with those here.
 #[derive(Debug, Args)]
@@ -106,15 +104,28 @@ pub(crate) struct TopicArgs {
     from: Option<String>,
 
     #[command(flatten)]
-    time: Time,
+    choice: Choice,
 }
 
+/// The flags that both commands have.
 #[derive(Debug, Args)]
-struct Time {
-    /// As of this time: -1h, 2026-02-14T10:30:00Z (UTC without a zone) or Unix milliseconds [default:
-    /// everything that was copied]
+struct Choice {
+    /// As of this time: -1h, 2026-02-14T10:30:00Z (UTC without a zone) or Unix milliseconds [default: the
+    /// newest state]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_time)]
     at: Option<TimestampMs>,
+
+    /// Restore the last consistent cut, however old it is
+    #[arg(long, conflicts_with = "latest")]
+    consistent: bool,
+
+    /// Restore every record in the bucket, or up to --at. Consumers may repeat work, and transactions may be split
+    #[arg(long)]
+    latest: bool,
+
+    /// Restore although the source enforced its ACLs and this cluster does not, so that everyone can read it
+    #[arg(long)]
+    allow_open: bool,
 }
 
 fn parse_time(text: &str) -> Result<TimestampMs, String> {
@@ -133,6 +144,8 @@ struct Restore {
     /// What the next step is sent with: the source's id once a step has found it, and the cut once the
     /// survey is complete.
     request: RestoreRequest,
+    /// Whether the operator accepts a consistent cut of any age.
+    accepts_any_cut: bool,
     report: Restored,
     /// The partitions that serve only once they are downloaded.
     downloads: Vec<(String, PartitionIndex)>,
@@ -147,15 +160,18 @@ impl Restore {
     async fn begin(
         session: &Session,
         source: Option<String>,
-        time: &Time,
+        choice: &Choice,
         name_taken_hint: &'static str,
     ) -> Result<Self, CliError> {
         let step_timeout = session.timeout.unwrap_or(STEP_TIMEOUT);
+        let mut request = RestoreRequest::new(source, choice.at, RestoreStep::Access, 0);
+        (request.state, request.allows_open) = (RestoredState::Latest, choice.allow_open);
         Ok(Self {
             admin: session.admin().await?.with_timeout(step_timeout),
             step_timeout,
-            request: RestoreRequest::new(source, time.at, RestoreStep::Access, 0),
-            report: Restored { at_ms: time.at, ..Restored::default() },
+            request,
+            accepts_any_cut: choice.consistent,
+            report: Restored { at_ms: choice.at, ..Restored::default() },
             downloads: Vec::new(),
             group_partitions: 0,
             has_begun: false,
@@ -163,9 +179,13 @@ impl Restore {
         })
     }
 
+    fn choose_consistent_cut(&mut self) {
+        (self.request.state, self.report.consistent) =
+            (RestoredState::Consistent { number: None }, true);
+    }
+
     async fn step(&mut self, step: RestoreStep) -> Result<RestoreResponse, CliError> {
-        use RestoreStep::{Plan, PlanTopic, Survey};
-        self.has_begun |= !matches!(step, Plan { .. } | PlanTopic { .. } | Survey { .. });
+        self.has_begun |= !step.only_reads();
         let mut request = self.request.clone();
         (request.step, request.accepts_shortfalls) = (step, true);
         let response = send(&self.admin, &request, self.step_timeout).await.map_err(|error| {
@@ -177,6 +197,9 @@ impl Restore {
             let unnamed = || CliError::error("the broker has not named the cut that it restores");
             let used = response.consistent_cut.ok_or_else(unnamed)?;
             *number = Some(used);
+        }
+        if response.is_cut_outdated && !self.accepts_any_cut && !self.has_begun {
+            return Err(outdated_cut(response.cut_ms.unwrap_or(0)));
         }
         self.request.source = Some(response.cluster_id.clone());
         self.group_partitions = response.group_partitions;
@@ -211,6 +234,27 @@ impl Restore {
             self.report.topics.extend(restored.topics.into_iter().map(Topic::from));
         }
         Ok(())
+    }
+
+    /// A running group would jump to the end of a restored topic before it could be given its offsets.
+    async fn refuse_running_groups(&mut self, topic: Option<TopicId>) -> Result<(), CliError> {
+        let all = self.admin.list_groups().await?.groups;
+        let groups: Vec<_> =
+            all.into_iter().filter(|it| it.members > 0).map(|it| it.group).collect();
+        let mut affected = Vec::new();
+        for partition in (0..self.group_partitions).filter(|_| !groups.is_empty()) {
+            let step = RestoreStep::SurveyGroups { partition, topic, groups: groups.clone() };
+            affected.extend(self.step(step).await?.active_groups);
+        }
+        if affected.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "these groups have members, so they cannot get their offsets: {}; nothing was restored",
+            affected.join(", ")
+        );
+        Err(CliError::new(Exit::Conflict, message)
+            .with_hint("stop their consumers and workers, and run the command again"))
     }
 
     async fn groups(&mut self, topic: Option<TopicId>) -> Result<(), CliError> {
@@ -286,6 +330,17 @@ fn explain(error: AdminError, name_taken_hint: &str, has_begun: bool) -> CliErro
     CliError { hint: hint.map(str::to_owned), ..error.into() }
 }
 
+fn outdated_cut(cut_ms: TimestampMs) -> CliError {
+    let message = format!(
+        "the last consistent cut is from {}, much earlier than the wanted state; nothing was restored",
+        quantity::timestamp(cut_ms)
+    );
+    CliError::new(Exit::Conflict, message).with_hint(
+        "--consistent restores that cut, and --latest restores the later records too, which can split \
+         transactions",
+    )
+}
+
 fn warn_of_fewer_replicas(planned: &[BackupTopic]) {
     let mut fewer = planned.iter().filter(|it| it.replication_factors.1 < it.replication_factors.0);
     if let Some(BackupTopic { name, replication_factors: (before, now), .. }) = fewer.next() {
@@ -300,12 +355,11 @@ fn warn_of_fewer_replicas(planned: &[BackupTopic]) {
 }
 
 pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit, CliError> {
-    let mut restore = Restore::begin(session, args.source, &args.time, CLUSTER_TAKEN_HINT).await?;
-    (restore.request.ignores_receipts, restore.report.consistent) = (args.again, args.consistent);
-    if args.consistent {
-        restore.request.state = RestoredState::Consistent { number: None };
-    } else if args.latest {
-        restore.request.state = RestoredState::Latest;
+    let mut restore =
+        Restore::begin(session, args.source, &args.choice, CLUSTER_TAKEN_HINT).await?;
+    restore.request.ignores_receipts = args.again;
+    if !args.choice.latest {
+        restore.choose_consistent_cut();
     }
     let mut planned: Vec<BackupTopic> = Vec::new();
     let (catalog_ms, latest_cut_ms) = loop {
@@ -322,6 +376,7 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
     }
     warn_of_fewer_replicas(&planned);
     let mut surveyed = restore.survey(&planned).await?;
+    restore.refuse_running_groups(None).await?;
     if args.consent.dry_run {
         // An earlier cut undoes more trims than the first survey has counted.
         if restore.request.cut_ms != latest_cut_ms {
@@ -356,10 +411,35 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
 }
 
 pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, CliError> {
-    let mut restore = Restore::begin(session, args.from, &args.time, TOPIC_TAKEN_HINT).await?;
+    let Choice { at, consistent, latest, .. } = args.choice;
+    let mut restore =
+        Restore::begin(session, args.from.clone(), &args.choice, TOPIC_TAKEN_HINT).await?;
+    let metadata = restore.admin.newest_metadata(None).await?;
+    let is_own =
+        args.from.is_none_or(|from| from.trim_end_matches('/').ends_with(&metadata.cluster_id));
+    let exists =
+        metadata.topics.iter().any(|it| it.name == args.name || it.id.to_string() == args.name);
+    let prefers_cut = !latest && at.is_none();
+    let wanted = match (exists, consistent || prefers_cut && exists) {
+        (_, true) => Wanted::ConsistentCut,
+        (true, false) => Wanted::Records,
+        (false, false) => Wanted::Offsets,
+    };
+    let caught_up =
+        if is_own { catch_up::await_state(&restore.admin, wanted, at).await } else { Ok(()) };
     let mut planned = restore.step(RestoreStep::PlanTopic { name: args.name }).await?.topics;
+    let is_gone = |id| is_own && !metadata.topics.iter().any(|topic| topic.id == id);
+    let is_deleted = planned.iter().any(|topic| topic.is_deleted || is_gone(topic.id));
+    if consistent || prefers_cut && !is_deleted {
+        restore.choose_consistent_cut();
+    }
     let keeps_name = |it: &&BackupTopic| args.new_name.as_ref().is_none_or(|name| *name == it.name);
     let with_groups = planned.first().filter(keeps_name).map(|topic| topic.id);
+    // A deletion has uploaded the records, or the broker reports that.
+    if let Some(why) = caught_up.err().filter(|_| !is_deleted || with_groups.is_some()) {
+        let what = if is_deleted { "group offsets and queue progress" } else { "the records" };
+        restore.report.shortfalls.push(format!("{what} may be older ones: {why}"));
+    }
     if let (Some(topic), Some(name)) = (planned.first_mut(), args.new_name) {
         topic.name = name;
     }
@@ -368,11 +448,8 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     // Unless this resumes a restore, the topic is wanted whatever became of an earlier copy.
     restore.request.ignores_receipts = !surveyed.iter().any(|topic| topic.is_restored);
     restore.request.imports_subjects = true;
-    if with_groups.is_some()
-        && planned.iter().any(|topic| topic.is_deleted)
-        && restore.admin.metadata(Some(Vec::new())).await?.cluster_id == restore.report.source
-    {
-        catch_up::await_offsets(&restore.admin, &mut restore.report).await;
+    if with_groups.is_some() {
+        restore.refuse_running_groups(with_groups).await?;
     }
     restore.topics(&planned).await?;
     if with_groups.is_some() && !restore.report.topics.is_empty() {

@@ -261,7 +261,7 @@ fn topics(all: &mut Vec<Sample>) {
     };
     api(all, &create, created);
     let delete = DeleteTopicRequest { name: name.clone(), id: Some(TOPIC), timeout_ms };
-    api(all, &delete, DeleteTopicResponse { id: TOPIC });
+    api(all, &delete, DeleteTopicResponse::new(TOPIC));
     let alter = AlterTopicRequest {
         name: name.clone(),
         set: settings(),

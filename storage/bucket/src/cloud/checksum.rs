@@ -12,7 +12,7 @@ use object_store::{
 use reqwest::header::{AUTHORIZATION, DATE, HeaderName, HeaderValue};
 use tidemark_protocol::{batch::crc32c, scram::to_text};
 
-use super::location::Place;
+use super::{listing, location::Place};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Header {
@@ -45,7 +45,7 @@ impl Header {
     }
 }
 
-/// An HTTP client that turns a [`Checksum`] into its header.
+/// An HTTP client that turns a [`Checksum`] into its header, and checks the responses to listings.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) inner: reqwest::Client,
@@ -84,7 +84,9 @@ impl HttpService for Client {
                 let signed = self.sign_again(&mut request).await;
                 signed.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
             }
-            HttpService::call(&self.inner, request).await
+            let is_listing = listing::is_listing(&request);
+            let response = HttpService::call(&self.inner, request).await?;
+            if is_listing { listing::check_response(response).await } else { Ok(response) }
         })
     }
 }

@@ -1,6 +1,12 @@
 //! The cut, and what the catalog knows of earlier times.
 
-use tidemark_bucket::{BucketError, Catalog, CatalogTopic, Cut, CutWriter, Manifest, TopicCut};
+use std::time::Duration;
+
+use tidemark_bucket::{
+    BucketError, Catalog, CatalogTopic, Closed, Cut, CutWriter, Manifest, TopicCut,
+    consistent::{ConsistentCut, ConsistentCutWriter},
+    layout,
+};
 use tidemark_protocol::{TopicId, TopicPartition, messages::TopicSettings};
 
 use crate::rig::{bucket, pass};
@@ -200,5 +206,40 @@ fn a_topic_belongs_to_the_times_at_which_it_may_have_existed_by_any_nodes_clock(
         catalog.topics.push(deleted);
         let counts = [9, 10, 29, 30].map(|at_ms| catalog.topics_at(Some(at_ms), false).len());
         assert_eq!(counts, [0, 1, 1, 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claims_and_closed_topics_keep_their_formats() {
+    let (bucket, _store) = bucket();
+    let closed = format!("{}/closed.json", layout::topic("old", TopicId::ZERO));
+    for (name, fixture) in [
+        (
+            "old/claims/00000000000000000001.json",
+            include_str!("../../../../tests/data/claims-1.json"),
+        ),
+        (&closed, include_str!("../../../../tests/data/closed-1.json")),
+    ] {
+        bucket.store().create(name.to_owned(), fixture.into()).await.unwrap();
+    }
+    let register = bucket.claims("old").await.unwrap();
+    assert_eq!(Vec::from_iter(register.held("old")), ["old/topics/a/0/claims/new+b"]);
+    assert_eq!(Closed::load(&bucket, "old", TopicId::ZERO).await.unwrap().unwrap().ends, [7, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_consistent_cut_of_a_time_is_found_and_a_corrupt_one_that_may_be_later_is_reported() {
+    let (bucket, store) = bucket();
+    let mut writer =
+        ConsistentCutWriter::new("old", Duration::from_hours(1), Duration::from_hours(1));
+    for at_ms in (10..=90).step_by(10) {
+        writer.store(&bucket, &ConsistentCut { at_ms, ..ConsistentCut::default() }).await.unwrap();
+    }
+    store.edit("old/consistent-cuts/00000000000000000005.json", Vec::clear);
+    for at_ms in 0..100 {
+        let found = ConsistentCut::newest(&bucket, "old", Some(at_ms)).await.unwrap();
+        let expected = if at_ms / 10 == 5 { 40 } else { at_ms / 10 * 10 };
+        assert_eq!(found.document.map_or(0, |(cut, _)| cut.at_ms), expected);
+        assert_eq!(found.damage.is_some(), expected == 40, "{at_ms}");
     }
 }

@@ -176,8 +176,10 @@ impl Store for Memory {
         std::future::ready(Ok(listed.collect())).boxed()
     }
 
-    fn list_dirs(&self, _: String) -> Reply<'_, Vec<String>> {
-        unreachable!("only the contract of real stores lists directories")
+    fn list_dirs(&self, dir: String) -> Reply<'_, Vec<String>> {
+        assert!(dir.is_empty(), "only the clusters are listed");
+        let names = ["old", "new", "newer"].into_iter().filter(|id| !self.names(id).is_empty());
+        Box::pin(std::future::ready(Ok(names.map(str::to_owned).collect())))
     }
 
     fn delete(&self, names: Vec<String>) -> Reply<'_, ()> {

@@ -199,3 +199,46 @@ async fn reading_all_pages_takes_far_fewer_round_trips_than_there_are_pages() {
     let round_trips = (store.now_ms() - began_ms).cast_unsigned() / LATENCY_MS;
     assert!(round_trips < manifest.chapters.len() as u64, "{round_trips} for three passes");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_registered_claim_holds_although_no_listing_shows_it_or_its_claimant() {
+    for hides_claimant in [false, true] {
+        let (bucket, store) = bucket();
+        append(&bucket, &mut lead(&bucket, DIR, 1).await, 20).await;
+        borrow(&bucket, DIR, CHILD, None).await.unwrap();
+        bucket.store().create(layout::in_use("new"), "".into()).await.unwrap();
+        let data = || store.names(DIR).iter().filter(|it| layout::is_data(it)).count();
+        let claimants = store.names(CHILD).into_iter().filter(|_| hides_claimant);
+        store
+            .names(&format!("{DIR}/claims"))
+            .into_iter()
+            .chain(claimants)
+            .for_each(|it| store.remove(&it));
+        purge(&bucket, DIR).await;
+        assert_eq!(data(), 20);
+
+        if hides_claimant {
+            // Its whole backup has been deleted by hand.
+            store.remove(&layout::in_use("new"));
+        } else {
+            purge(&bucket, "new/topics/b").await;
+        }
+        purge(&bucket, DIR).await;
+        assert_eq!(data(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_claims_share_documents_and_every_process_reads_them() {
+    let (bucket, store) = bucket();
+    let (other, borrowed) = (Bucket::new(store.clone()), [DIR.to_owned()].into());
+    store.delay_reads(10);
+    let claimants: Vec<_> = (0..40).map(|number| format!("new/topics/{number}/0")).collect();
+    let registering = claimants
+        .iter()
+        .zip([&bucket, &other].into_iter().cycle())
+        .map(|(it, by)| by.register_claims(it, &borrowed));
+    futures_util::future::try_join_all(registering).await.unwrap();
+    assert!(store.names("old/claims").len() <= 4);
+    assert_eq!(Bucket::new(store).claims("old").await.unwrap().held(DIR).count(), 40);
+}

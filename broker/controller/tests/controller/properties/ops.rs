@@ -211,7 +211,7 @@ fn topics() -> impl Strategy<Value = Command> {
             }),
         1 => (name(), prop::option::weighted(0.2, any::<[u8; 16]>()), any::<bool>()).prop_map(|(name, id, is_repeated)| {
             let known = Some(TopicId([1; 16]));
-            Command::DeleteTopic(DeleteTopic { name, id: id.map(TopicId), known, is_repeated })
+            Command::DeleteTopic(DeleteTopic { name, id: id.map(TopicId), known, is_repeated, leaderships: None })
         }),
         2 => (name(), some_settings(), prop::collection::vec(name_of_setting(), 0..2), any::<bool>())
             .prop_map(|(name, set, unset, validate_only)| {

@@ -51,7 +51,7 @@ pub(crate) async fn delete(session: Session, body: Bytes) -> Outcome {
     let admin = session.admin().await?.with_timeout(CHANGE_TIMEOUT);
     // The controller compares the id, so a topic that was created again in the meantime stays.
     match admin.delete_topic(&topic.name, Some(topic.id()?)).await {
-        Ok(id) => respond(&json!({ "id": id.to_string() })),
+        Ok(deleted) => respond(&json!({ "id": deleted.id.to_string() })),
         Err(AdminError::UnknownTopic { .. }) => Err(topic.gone()),
         Err(error) => Err(Failure::of_change(error)),
     }

@@ -132,8 +132,7 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
         (report.kept_objects, report.kept_bytes) =
             measure(bucket, &layout::topics(cluster_id)).await?;
         if report.kept_objects == 0 {
-            let rest = bucket.list(cluster_id).await?.into_iter().map(|listed| listed.name);
-            bucket.store().delete(rest.collect()).await?;
+            delete_documents(bucket, cluster_id).await?;
         }
     }
     session.output.print(&report)?;
@@ -144,7 +143,8 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
 fn is_of_backup(name: &str) -> bool {
     match name.split('/').skip(1).collect::<Vec<_>>()[..] {
         ["in-use"] | ["restored", _, _, _, ..] => true,
-        ["catalog" | "cuts" | "consistent-cuts", _] => layout::number_of(name).is_some(),
+        ["catalog" | "claims" | "cuts" | "consistent-cuts", _] => layout::number_of(name).is_some(),
+        ["topics", topic, "closed.json"] => TopicId::parse(topic).is_some(),
         ["topics", topic, partition, _, ..] => {
             TopicId::parse(topic).is_some() && partition.parse::<PartitionIndex>().is_ok()
         }
@@ -215,6 +215,18 @@ async fn delete(
         sweeper.purge(bucket, &layout::topics(cluster_id)).await?;
     }
     Ok(())
+}
+
+/// Deletes what is left once no topic seems to be. That listing may have been incomplete, so this spares the
+/// topics, and the register for as long as it has claims.
+async fn delete_documents(bucket: &Bucket, cluster_id: &str) -> Result<(), CliError> {
+    let is_claimed = bucket.claims(cluster_id).await?.held(cluster_id).next().is_some();
+    let is_spared = |name: &String| {
+        layout::is_in(name, &layout::topics(cluster_id))
+            || is_claimed && layout::is_in(name, &layout::claims(cluster_id))
+    };
+    let names = bucket.list(cluster_id).await?.into_iter().map(|listed| listed.name);
+    Ok(bucket.store().delete(names.filter(|name| !is_spared(name)).collect()).await?)
 }
 
 #[cfg(test)]

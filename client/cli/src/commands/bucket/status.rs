@@ -21,7 +21,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_mins(10);
 /// Show the recovery point: up to when the bucket has everything
 ///
 /// Also shows the cut, as of which a restore gives group offsets and queue progress, the consistent cut,
-/// which `cluster restore --consistent` gives, and the result of the continuous verification. Exits with
+/// which `cluster restore` gives, and the result of the continuous verification. Exits with
 /// 6 if copying fails, or if objects are missing or corrupt.
 #[derive(Debug, Args)]
 #[command(after_help = "\

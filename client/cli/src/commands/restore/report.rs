@@ -127,7 +127,7 @@ impl Restored {
         let rest = match left_out {
             0 => "the bucket has no later records of these topics".to_owned(),
             count => format!(
-                "it leaves out {}, which `tidemark topic restore TOPIC --from {} --as NAME` can still restore",
+                "it leaves out {}, which `tidemark topic restore TOPIC --from {} --latest --as NAME` can still restore",
                 quantity::counted(count, "later record"),
                 self.source
             ),

@@ -1,18 +1,23 @@
 //! `tidemark topic delete`: delete topics with all their records.
 
+use std::time::Duration;
+
 use clap::Args;
 use futures_util::future::join_all;
 use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_formats::{dependents::Dependents, topic_changes::late_backup};
-use tidemark_protocol::{TopicId, messages::TopicMetadata};
+use tidemark_protocol::{
+    TopicId,
+    messages::{DeleteTopicResponse, TopicMetadata},
+};
 
 use super::Described;
 use crate::{
     confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
-        output::{self, Page, Report, Rows},
+        output::{self, Page, Report, Rows, Tone},
         quantity,
     },
     pattern,
@@ -21,14 +26,17 @@ use crate::{
 
 /// Most topics whose groups are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
+/// The broker may wait for half of it, which is longer than the usual timeout of a transaction.
+const DELETION_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Permanently delete topics and all their records
 ///
 /// Shows what will be deleted, and which groups, queues and mirrors use it, and asks for confirmation.
 /// Without a terminal, --yes is required.
 ///
-/// A cluster with a bucket keeps their backup for `bucket_keep_deleted`; see `tidemark topic restore`.
-/// The command warns if that backup is behind.
+/// A cluster with a bucket uploads their last records first, and keeps the backup for `bucket_keep_deleted`;
+/// see `tidemark topic restore`. If that upload fails for 30 s, they are deleted all the same, and the
+/// command exits with 7. If a transaction stays open in one for 90 s, that topic is not deleted.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
@@ -68,6 +76,8 @@ struct DeletedTopic {
     deleted: bool,
     /// Whether it may have been deleted although no response has said so.
     is_unknown: bool,
+    /// Why the bucket may lack its last records.
+    backup_problem: Option<String>,
 }
 
 fn as_text<S: serde::Serializer>(id: &TopicId, serializer: S) -> Result<S::Ok, S::Error> {
@@ -95,6 +105,14 @@ impl Report for Deleted {
             ]);
         }
         page.table(&rows);
+        for DeletedTopic { name, backup_problem, .. } in &self.topics {
+            if let Some(why) = backup_problem {
+                page.line(
+                    &format!("the backup of {name} may lack its last records: {why}"),
+                    Tone::Bad,
+                );
+            }
+        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -112,6 +130,7 @@ impl DeletedTopic {
             size_bytes: topic.size_bytes(),
             deleted: false,
             is_unknown: false,
+            backup_problem: None,
         }
     }
 
@@ -161,9 +180,13 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
             .after_all(losses)
             .after_all(warnings);
         args.consent.obtain(&question)?;
+        let admin = admin.with_timeout(session.timeout.unwrap_or(DELETION_TIMEOUT));
         for topic in &mut report.topics {
             match admin.delete_topic(&topic.name, Some(topic.id)).await {
-                Ok(_) => topic.deleted = true,
+                Ok(response) => {
+                    (topic.deleted, topic.backup_problem) =
+                        (true, backup_problem(&admin, response).await);
+                }
                 Err(error) => {
                     topic.is_unknown = error.is_indeterminate();
                     errors.push(error.into());
@@ -173,7 +196,17 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     }
     session.output.print(&report)?;
     let done = report.topics.iter().filter(|topic| topic.deleted || report.dry_run).count();
-    super::conclude(done, &errors)
+    let exit = super::conclude(done, &errors)?;
+    let is_backed_up = report.topics.iter().all(|topic| topic.backup_problem.is_none());
+    Ok(if is_backed_up { exit } else { Exit::Partial })
+}
+
+async fn backup_problem(admin: &Admin, response: DeleteTopicResponse) -> Option<String> {
+    if response.knows_backup {
+        return response.backup_problem;
+    }
+    let has_bucket = admin.describe_backup(false).await.is_ok_and(|backup| backup.url.is_some());
+    has_bucket.then(|| "a broker of release 0.5.0 has deleted it without an upload".to_owned())
 }
 
 async fn dependents(admin: &Admin, topics: &[TopicMetadata]) -> Vec<String> {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tidemark_bucket::consistent::ConsistentCut;
+use tidemark_bucket::{consistent::ConsistentCut, layout};
 use tidemark_protocol::TopicPartition;
 
-use super::Source;
+use super::{CLUSTER_ID, Source};
 use crate::{
     oracle::Verdict,
     sim::{core::Micros, world::World},
@@ -47,10 +47,18 @@ impl World {
         Ok(())
     }
 
-    /// Makes the epilogue restore the source's consistent cut, unless the history that it needs has expired.
+    /// Makes the epilogue restore one of the source's consistent cuts, unless the history that it needs has expired.
     pub(super) fn choose_consistent_cut(&mut self, source: &Source) -> Verdict {
         let backup = self.backup.as_mut().expect("the run has a bucket");
-        let Some(cut) = source.chains.consistent.clone() else { return Ok(()) };
+        let Some(mut cut) = source.chains.consistent.clone() else { return Ok(()) };
+        if !is_during_commit(&cut) && self.core.chance(500) {
+            let (objects, dir) =
+                (&backup.store.lock().objects, format!("{CLUSTER_ID}/consistent-cuts"));
+            let retained: Vec<_> =
+                objects.iter().filter(|(name, _)| layout::is_in(name, &dir)).collect();
+            let (name, (content, _)) = *self.core.random.pick(&retained);
+            cut = Arc::new(ConsistentCut::decode(name, content).expect("a broker has encoded it"));
+        }
         backup.restored_cut = Some(Arc::clone(&cut));
         let catalog = source.chains.catalog(&backup.store.lock().objects).unwrap_or_default();
         for topic in catalog.topics.iter().filter(|it| !it.is_expired && cut.topic(it.id).is_some())

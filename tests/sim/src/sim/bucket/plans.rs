@@ -2,6 +2,7 @@
 //! check hundreds of them, at any moment.
 
 use std::{
+    collections::BTreeSet,
     future::{Future, ready},
     pin::pin,
     sync::Arc,
@@ -16,7 +17,11 @@ use tidemark_bucket::{
     restore::{self, Plan, Wanted},
 };
 use tidemark_controller::Topic;
-use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::CutPosition};
+use tidemark_protocol::{
+    Offset, TimestampMs, TopicPartition,
+    batch::{Batch, BatchHeader},
+    messages::CutPosition,
+};
 
 use super::{
     Backup, CLUSTER_ID, Source,
@@ -29,6 +34,26 @@ use crate::{
         world::{EPOCH_MS, World},
     },
 };
+
+/// The producers whose last batch was no marker.
+#[derive(Debug, Default)]
+pub(super) struct OpenTransactions(BTreeSet<i64>);
+
+impl OpenTransactions {
+    pub(super) fn follow(&mut self, batches: impl Iterator<Item = Batch>) {
+        for header in batches.map(|batch| batch.header).filter(BatchHeader::is_transactional) {
+            if header.is_control() {
+                self.0.remove(&header.producer_id);
+            } else {
+                self.0.insert(header.producer_id);
+            }
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
 
 impl Backup {
     /// Plans the restore of a partition of the original cluster.
@@ -53,6 +78,20 @@ impl Backup {
 
     pub(super) fn entries(&self, plan: &Plan) -> Result<Vec<Entry>, Violation> {
         at_once(self.direct().entries(&plan.state))
+    }
+
+    /// Reads all of a plan's objects, whereas a broker begins at a consistent cut.
+    pub(super) fn open_transactions(
+        &self,
+        id: TopicPartition,
+        plan: &Plan,
+    ) -> Result<OpenTransactions, Violation> {
+        let (mut open, dir) = (OpenTransactions::default(), layout::partition(CLUSTER_ID, id));
+        for entry in self.entries(plan)? {
+            let object = at_once(self.direct().object(&dir, &entry))?;
+            open.follow(object.batches(entry.base.max(plan.state.start), entry.end));
+        }
+        Ok(open)
     }
 
     /// B15, B16: checks a restore to a time, from the bucket as it was at `copied_us`.

@@ -30,6 +30,7 @@ impl World {
                 source: id,
                 id,
                 offsets,
+                markers: 0,
                 gaps: Vec::new(),
                 is_beyond_history: false,
             })?;

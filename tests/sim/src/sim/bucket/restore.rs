@@ -3,10 +3,10 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use tidemark_controller::{Command, DeleteTopic, FeatureLevel, Submission};
+use tidemark_controller::{BucketConfig, Command, DeleteTopic, FeatureLevel, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId, Offset, TimestampMs, TopicId, TopicPartition,
-    batch::{BatchBuilder, Record},
+    batch::{BatchBuilder, Record, batches},
     compression::Compression,
     messages::{
         Acks, ControllerCommandRequest, Durability, FetchPartition, InitProducerIdRequest,
@@ -15,7 +15,10 @@ use tidemark_protocol::{
     },
 };
 
-use super::{CLUSTER_ID, Source, consistent::is_during_commit, store::StoreCondition};
+use super::{
+    CLUSTER_ID, Source, consistent::is_during_commit, plans::OpenTransactions,
+    store::StoreCondition,
+};
 use crate::{
     oracle::{
         Verdict, Violation,
@@ -42,6 +45,8 @@ pub(super) struct Restored {
     pub(super) source: TopicPartition,
     pub(super) id: TopicPartition,
     pub(super) offsets: Range<Offset>,
+    /// How many of the last offsets are markers that the restore adds. The source has other records there.
+    pub(super) markers: u64,
     /// Records that were deleted before they were copied.
     pub(super) gaps: Vec<Range<Offset>>,
     /// The partition is compacted, and the restore reports that its state of that time is gone.
@@ -195,10 +200,13 @@ impl World {
         // A restore by time may ask for a time before the retained history. The oracles allow for
         // that.
         (request.cut_ms, request.accepts_shortfalls) = (cut_ms, at_ms.is_some());
-        if self.backup().restored_cut.is_some() && source == Some(CLUSTER_ID) {
+        (request.state, request.allows_open) = (RestoredState::Latest, true);
+        if let Some(cut) =
+            self.backup().restored_cut.as_ref().filter(|_| source == Some(CLUSTER_ID))
+        {
             // Records that were deleted before their upload are a shortfall, and B12 knows those gaps.
             (request.state, request.accepts_shortfalls) =
-                (RestoredState::Consistent { number: None }, true);
+                (RestoredState::Consistent { number: Some(cut.number) }, true);
         }
         self.retry(None, |world, node| world.call(node, &request))
     }
@@ -248,11 +256,11 @@ impl World {
         let (backup, cut) =
             (self.backup.as_ref().expect("the run has a bucket"), source.chains.cut());
         let plan = backup.plan(from, times, cut)?;
-        let mut offsets = plan.state.start..plan.state.end;
+        let (mut offsets, mut markers) = (plan.state.start..plan.state.end, 0);
         if let Some(consistent) = &backup.restored_cut {
             let position = consistent.position(from).cloned().unwrap_or_default();
-            let markers = if position.start < position.end { position.open.len() } else { 0 };
-            offsets = position.start..position.end + markers as u64;
+            markers = if position.start < position.end { position.open.len() as u64 } else { 0 };
+            offsets = position.start..position.end;
         } else if let Some(at_ms) = times.0 {
             backup.check_by_time(&self.model, (from, at_ms), (cut, source.taken_us))?;
         } else {
@@ -266,11 +274,20 @@ impl World {
             })?;
         }
         let topic = self.model.metadata.image.topic_by_id(from.topic_id);
+        let is_imported = backup
+            .chains
+            .image()
+            .topic_by_id(id.topic_id)
+            .is_some_and(|it| !BucketConfig::of(&it.given).may_offload);
+        if backup.restored_cut.is_none() && !is_imported {
+            markers = backup.open_transactions(from, &plan)?.len() as u64;
+        }
+        offsets.end += markers;
         let is_beyond_history = topic.is_some_and(|it| it.config.cleanup_policy.compact)
             && plan.history_ms.is_some()
             && plan.complete_ms.is_none();
         let gaps = gaps(&backup.entries(&plan)?);
-        Ok(Restored { source: from, id, offsets, gaps, is_beyond_history })
+        Ok(Restored { source: from, id, offsets, markers, gaps, is_beyond_history })
     }
 
     pub(super) fn has_retention(&mut self, id: TopicPartition) -> bool {
@@ -281,10 +298,11 @@ impl World {
 
     /// Compares what a `read_committed` consumer gets with what was committed in the source.
     pub(super) fn read_back(&mut self, restored: &Restored) -> Result<(), RunError> {
-        let Restored { source, id: partition, offsets, gaps, .. } = restored.clone();
+        let Restored { source, id: partition, offsets, markers, gaps, .. } = restored.clone();
         let (mut start, mut offset, mut records) =
             (offsets.start, offsets.start, Vec::<Record>::new());
-        let has_retention = self.has_retention(partition);
+        let (has_retention, mut open) =
+            (self.has_retention(partition), OpenTransactions::default());
         while offset < offsets.end {
             let fetched = self.retry(Some(partition), |world, node| {
                 let wanted =
@@ -307,14 +325,24 @@ impl World {
                     let read = delivered(&bytes, &aborted, &(offset..offsets.end));
                     let (some, next) = read.map_err(RunError::Safety)?;
                     records.extend(some);
+                    open.follow(batches(bytes).flatten().filter(|it| it.header.base_offset < next));
                     offset = next;
                 }
-                Err(earliest) => (start, offset, records) = (earliest, earliest, Vec::new()),
+                Err(earliest) => {
+                    (start, offset, records) = (earliest, earliest, Vec::new());
+                    open = OpenTransactions::default();
+                }
             }
         }
+        // A gap may have had the marker.
+        require(open.len() == 0 || !gaps.is_empty(), "B30", || {
+            format!("{partition} is restored with {offsets:?}, and has no marker for {open:?}")
+        })
+        .map_err(RunError::Safety)?;
         let Self { backup: Some(backup), model, core, .. } = self else { return Ok(()) };
         core.figures.happened_times("restored records", records.len() as u64);
-        let offsets = start.min(offsets.end)..offsets.end;
+        let source_end = offsets.end - markers;
+        let offsets = start.min(source_end)..source_end;
         backup
             .tiers
             .restored(model, (source, &offsets), (&records, &gaps))
@@ -379,6 +407,9 @@ impl World {
         )?;
         let step = RestoreStep::Topics { topics: vec![(topic.id, "again".to_owned())] };
         self.restore_step(Some(RESTORED_ID), (None, None), step)?;
+        let hides_claims = self.core.chance(500);
+        self.core.figures.fault_times("incomplete listings", hides_claims.into());
+        self.backup().store.lock().hides_claims = hides_claims;
         let command = Command::DeleteTopic(DeleteTopic::by_name(&topic.name));
         let command = Submission::Command(command).encode();
         let request = ControllerCommandRequest { command, timeout_ms: TIMEOUT_MS };

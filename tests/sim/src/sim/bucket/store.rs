@@ -92,6 +92,8 @@ pub(super) struct State {
     /// The data objects that a broker has read while they were intact.
     pub(super) confirmed: BTreeSet<String>,
     pub(super) condition: StoreCondition,
+    /// Whether listings succeed without the claims.
+    pub(super) hides_claims: bool,
     /// Each node's upload bandwidth for data objects in bytes per second, and the time at which its
     /// link becomes free.
     pub(super) bandwidth: Option<u64>,
@@ -121,6 +123,7 @@ impl SimStore {
             damaged: BTreeMap::new(),
             confirmed: BTreeSet::new(),
             condition: StoreCondition::Healthy,
+            hides_claims: false,
             bandwidth: None,
             busy_until: BTreeMap::new(),
             throttled: None,
@@ -399,8 +402,11 @@ impl Store for Access {
         Box::pin(async move {
             self.await_turn(&dir).await;
             self.read(|state| {
-                let is_shown =
-                    |name| state.condition != StoreCondition::Blank || !layout::is_manifest(name);
+                let is_shown = |name: &str| {
+                    let is_blanked =
+                        state.condition == StoreCondition::Blank && layout::is_manifest(name);
+                    !(is_blanked || state.hides_claims && name.contains("/claims/"))
+                };
                 let shown = state.below(&dir).filter(|(name, ..)| is_shown(name));
                 let listed = shown.filter_map(|(name, _, (_, ms))| {
                     Some(Listed::new(name.into(), state.found(name)?.len() as u64, *ms))
