@@ -14,6 +14,7 @@ use tidemark_controller::Topic;
 use tidemark_partitions::{shard::Command, view::PartitionView};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicId, TopicPartition,
+    backoff::Schedule,
     messages::{ConsistentCutRequest, ConsistentCutResponse, CutPosition, CutStep},
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -26,9 +27,8 @@ const CLOSED_MS: u32 = 5_000;
 /// How long a deletion waits for a store or a leader that fails.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first and the longest pause between two requests.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses between two requests.
+const PAUSES: Schedule = Schedule::doubling(Duration::from_millis(10), Duration::from_millis(500));
 
 /// A topic that is closed, and whole in the bucket.
 #[derive(Debug)]
@@ -54,13 +54,15 @@ pub async fn close(
     id: TopicId,
     deadline: Instant,
 ) -> Result<Result<Uploaded, String>, Failure> {
-    let (index, mut pause) = (node.image().metadata_index(), PAUSE_MIN);
+    let (index, mut attempts) = (node.image().metadata_index(), 0);
     let mut unblocked_at = Instant::now();
     loop {
         let image = node.image();
         let Some(topic) = image.topic_by_id(id) else {
             return Ok(Err("another request has deleted it meanwhile".to_owned()));
         };
+        attempts += 1;
+        let pause = PAUSES.step(attempts);
         let is_in_time = || Instant::now() + pause < deadline;
         match attempt(node, topic, index).await {
             Ok(uploaded) => return Ok(Ok(uploaded)),
@@ -79,7 +81,6 @@ pub async fn close(
             Err(Obstacle::Passing(why) | Obstacle::Lasting(why)) => return Ok(Err(why)),
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
