@@ -1,6 +1,6 @@
 //! Segment files change under a running broker, or under a response that waits for its consumer.
 
-use std::{fs::File, os::unix::fs::FileExt as _, path::Path, time::Duration};
+use std::{fs::File, num::NonZeroU64, os::unix::fs::FileExt as _, path::Path, time::Duration};
 
 use bytes::Bytes;
 use rustix::fs::Advice;
@@ -26,6 +26,8 @@ const SEGMENT: &str = "topics/orders/0/00000000000000000000.log";
 const VALUE_BYTES: usize = 256 << 10;
 /// Three times what the buffers of a socket hold at most by default.
 const LONG_BATCHES: u64 = 48;
+/// The page cache evicts only whole folios.
+const FOLIO_BYTES_MAX: u64 = 2 << 20;
 
 /// Creates a directory beside the test executable. The temporary directory may be a tmpfs, which evicts nothing.
 pub(super) fn on_disk() -> TempDir {
@@ -50,15 +52,18 @@ pub(super) fn corrupt(dir: &Path, offset: u64) -> File {
     file
 }
 
-/// Changes the record at `offset` only on disk. The kernel ignores the advice for a page that is busy.
+/// Changes the record at `offset` only on disk, and evicts the file. The kernel ignores the advice for a page that
+/// is busy or mapped. The record's page goes first, because a broker that misses other pages maps their neighbours.
 async fn corrupt_and_evict(dir: &Path, offset: u64) {
     let (file, at) = (corrupt(dir, offset), corrupt_position(offset));
     let mapped = RealDisk::new().open(&dir.join(SEGMENT), file.metadata().unwrap().len()).unwrap();
+    let evict = |from, bytes| rustix::fs::fadvise(&file, from, bytes, Advice::DontNeed).unwrap();
     let is_evicted = || {
-        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+        evict(at - at % FOLIO_BYTES_MAX, NonZeroU64::new(FOLIO_BYTES_MAX));
         !mapped.is_resident(at..at + 1)
     };
     until("the page is evicted", is_evicted).await;
+    evict(0, None);
 }
 
 fn corrupt_position(offset: u64) -> u64 {
