@@ -15,6 +15,19 @@ pub(super) fn quick(broker: &FakeBroker) -> ClientConfig {
     }
 }
 
+/// A timeout that expires only if a test [skips](skip) it, however slow the machine is.
+pub(super) const LONG: Duration = Duration::from_mins(10);
+
+/// Moves the clock ahead, once the condition holds.
+pub(super) async fn skip(time: Duration, is_ready: impl Fn() -> bool) {
+    while !is_ready() {
+        tokio::task::yield_now().await;
+    }
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
+}
+
 /// One broker and a topic `t`.
 pub(super) async fn with_topic(partitions: u32) -> (FakeBroker, Client) {
     let broker = FakeBroker::start().await.unwrap();

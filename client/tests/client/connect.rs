@@ -10,7 +10,7 @@ use tidemark_client::{
 };
 use tokio::{io::AsyncWriteExt, net::TcpListener};
 
-use super::common::{quick, with_topic};
+use super::common::{LONG, quick, skip, with_topic};
 
 async fn write(client: &Client, count: u32) {
     let producer = client.producer(ProducerConfig::default());
@@ -29,8 +29,11 @@ async fn topics(admin: &Admin) -> Result<usize, AdminError> {
 #[tokio::test]
 async fn each_problem_with_an_address_has_its_own_error() {
     let connect = |bootstrap: Vec<String>| {
-        let connect_timeout = Duration::from_millis(200);
-        Client::connect(ClientConfig { bootstrap, connect_timeout, ..ClientConfig::default() })
+        Client::connect(ClientConfig {
+            bootstrap,
+            connect_timeout: LONG,
+            ..ClientConfig::default()
+        })
     };
     assert!(matches!(connect(vec![]).await, Err(ConnectError::NoBootstrap)));
     let no_port = connect(vec!["localhost".into()]).await;
@@ -38,10 +41,13 @@ async fn each_problem_with_an_address_has_its_own_error() {
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let silent = connect(vec![address.clone()]).await;
+    let silence = async {
+        let stream = listener.accept().await.unwrap();
+        skip(LONG, || true).await;
+        stream
+    };
+    let (silent, _stream) = tokio::join!(connect(vec![address.clone()]), silence);
     assert!(matches!(silent, Err(ConnectError::TimedOut { .. })), "{silent:?}");
-    // The attempt above is still in the listener's queue.
-    drop(listener.accept().await.unwrap());
     let other_server = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.write_all(b"HTTP/1.1 400 Bad Request").await.unwrap();
@@ -122,18 +128,20 @@ async fn a_starting_broker_is_not_taken_for_an_old_one() {
 #[tokio::test]
 async fn requests_to_a_silent_broker_are_retried_on_a_new_connection() {
     let broker = FakeBroker::start().await.unwrap();
-    let request_timeout = Duration::from_millis(50);
-    let quick = ClientConfig { request_timeout, ..quick(&broker) };
-    let client = Client::connect(quick).await.unwrap();
-    let admin = client.admin().with_timeout(Duration::from_mins(1));
+    let request_timeout = quick(&broker).request_timeout;
+    let client = Client::connect(quick(&broker)).await.unwrap();
+    let admin = client.admin().with_timeout(LONG);
     broker.inject(Api::DescribeBroker, Fault::Swallow);
-    broker.inject(Api::Metadata, Fault::Delay(Duration::from_mins(1)));
+    broker.inject(Api::Metadata, Fault::Delay(LONG));
     // The broker never answers the first request, and the second one waits behind it. Both are
     // retried on another connection.
-    let (described, listed) = tokio::join!(admin.describe_broker(None, false), topics(&admin));
+    let counts = || (broker.requests(Api::DescribeBroker), broker.requests(Api::Metadata));
+    let expiry = skip(request_timeout, || counts() == (1, 2));
+    let (described, listed, ()) =
+        tokio::join!(admin.describe_broker(None, false), topics(&admin), expiry);
     assert_eq!(described.unwrap_err().code(), Some(ErrorCode::UnsupportedApi));
     assert_eq!(listed.unwrap(), 0);
-    assert_eq!((broker.requests(Api::DescribeBroker), broker.requests(Api::Metadata)), (2, 3));
+    assert_eq!(counts(), (2, 3));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use tidemark_client::{
 };
 use tokio::time::timeout;
 
-use super::common::{self, quick, send_numbers, sequence, written};
+use super::common::{self, quick, send_numbers, sequence, skip, written};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -71,13 +71,12 @@ async fn a_refused_batch_frees_its_sequence_numbers() {
 #[tokio::test]
 async fn after_an_unknown_outcome_counting_continues_or_starts_a_new_epoch() {
     let (broker, _second, client) = cluster().await;
-    // The next record waits for the rest of a delayed answer.
-    let delivery_timeout = Duration::from_millis(300);
+    let (delivery_timeout, rest) = (Duration::from_secs(10), Duration::from_secs(5));
     let producer = client.producer(ProducerConfig { delivery_timeout, ..Default::default() });
     for (fault, number) in [
         (Fault::BreakBefore, 1),
         // Carried out, but answered after the delivery has timed out.
-        (Fault::Delay(Duration::from_millis(400)), 2),
+        (Fault::Delay(delivery_timeout + rest), 2),
         // Never carried out: the next sequence number leaves a gap.
         (Fault::Swallow, 3),
     ] {
@@ -86,11 +85,16 @@ async fn after_an_unknown_outcome_counting_continues_or_starts_a_new_epoch() {
         let is_known = matches!(fault, Fault::BreakBefore);
         broker.inject(Api::Produce, fault);
         let record = ProducerRecord::to("t").value(number.to_string());
-        let delivered = timeout(SOON, producer.send(record).await.unwrap()).await.unwrap();
-        match delivered {
+        let sent = broker.requests(Api::Produce);
+        let delivery = producer.send(record).await.unwrap();
+        if !is_known {
+            skip(delivery_timeout, || broker.requests(Api::Produce) > sent).await;
+        }
+        match timeout(SOON, delivery).await.unwrap() {
             Ok(_) => assert!(is_known),
             Err(error) => assert!(!is_known && error.is_indeterminate(), "{error}"),
         }
+        skip(rest, || true).await;
         drop(producer.flush().await);
         if let 3 = number {
             // The producer would wait for the answer until the broker's timeout.

@@ -12,7 +12,7 @@ use tidemark_client::{
     testing::{FakeBroker, Fault},
 };
 
-use super::common::{self, quick, send_numbers, sequence, with_topic, written};
+use super::common::{self, LONG, quick, send_numbers, sequence, skip, with_topic, written};
 
 /// The values stored in a partition, in order.
 fn values(broker: &FakeBroker, partition: u32) -> Vec<String> {
@@ -136,13 +136,11 @@ async fn a_restarted_broker_gets_all_records_in_order() {
 #[tokio::test]
 async fn a_delivery_that_times_out_says_whether_the_record_may_be_written() {
     let (mut broker, client) = with_topic(1).await;
-    let config = ProducerConfig {
-        delivery_timeout: Duration::from_millis(100),
-        ..ProducerConfig::default()
-    };
+    let config = ProducerConfig { delivery_timeout: LONG, ..ProducerConfig::default() };
     broker.inject(Api::Produce, Fault::Swallow);
     let producer = client.producer(config.clone());
     let delivery = producer.send(ProducerRecord::to("t").value("x")).await.unwrap();
+    skip(LONG, || broker.requests(Api::Produce) == 1).await;
     let error = delivery.await.unwrap_err();
     assert!(matches!(error, ProduceError::DeliveryTimedOut { indeterminate: true, .. }), "{error}");
 
@@ -152,8 +150,9 @@ async fn a_delivery_that_times_out_says_whether_the_record_may_be_written() {
     consumer.assign_topic("t", Position::Offset(0)).await.unwrap();
     broker.stop().await;
     let producer = client.producer(config);
-    let refused = producer.send(ProducerRecord::to("t").value("x")).await.unwrap().await;
-    let error = refused.unwrap_err();
+    let delivery = producer.send(ProducerRecord::to("t").value("x")).await.unwrap();
+    skip(LONG, || producer.obstacle().is_some()).await;
+    let error = delivery.await.unwrap_err();
     assert!(
         matches!(error, ProduceError::DeliveryTimedOut { indeterminate: false, .. }),
         "{error}"

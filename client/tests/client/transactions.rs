@@ -92,16 +92,18 @@ async fn a_list_waits_for_coordinators_that_are_loading() {
 #[tokio::test]
 async fn lists_name_partitions_without_a_coordinator() {
     let (_broker, client, _producer) = cluster().await;
-    let admin = client.admin().with_timeout(Duration::from_millis(300));
+    let admin = client.admin();
     let complete = admin.list_groups().await.unwrap().unavailable;
     assert!(complete.is_empty(), "{complete:?}");
     for topic in ["__groups", "__transactions"] {
         admin.create_topic(NewTopic::new(topic).partitions(2)).await.unwrap();
     }
-    let groups = admin.list_groups().await.unwrap().unavailable;
+    // Both lists wait for the coordinators until then.
+    let admin = admin.with_timeout(Duration::from_secs(3));
+    let (groups, ids) = tokio::join!(admin.list_groups(), admin.list_transactions());
+    let (groups, ids) = (groups.unwrap().unavailable, ids.unwrap().unavailable);
     let groups: Vec<_> = groups.iter().map(|one| one.partition.partition).collect();
     assert_eq!(groups, [0, 1]);
-    let ids = admin.list_transactions().await.unwrap().unavailable;
     let ids: Vec<_> = ids.iter().map(|one| one.partition.partition).collect();
     assert_eq!(ids, [0, 1]);
 }
