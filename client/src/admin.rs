@@ -214,14 +214,25 @@ impl Admin {
     }
 
     /// Deletes a topic and its records. With an `id`, deletes the topic only if it still has that id. A cluster
-    /// with a bucket uploads it first, for up to half of the timeout, and the response says if that has failed.
+    /// with a bucket uploads it first, for up to half of the timeout, and keeps it if that fails.
     pub async fn delete_topic(
         &self,
         name: &str,
         id: Option<TopicId>,
     ) -> Result<DeleteTopicResponse, AdminError> {
-        let request =
-            DeleteTopicRequest { name: name.to_owned(), id, timeout_ms: self.timeout_ms() };
+        let request = DeleteTopicRequest::new(name.to_owned(), id, self.timeout_ms());
+        self.change(&request).await.map_err(|error| name_topic(error, name))
+    }
+
+    /// Like [`Self::delete_topic`], but a failed upload does not prevent the deletion. Check the response's
+    /// `backup_problem`.
+    pub async fn delete_topic_despite_backup(
+        &self,
+        name: &str,
+        id: Option<TopicId>,
+    ) -> Result<DeleteTopicResponse, AdminError> {
+        let mut request = DeleteTopicRequest::new(name.to_owned(), id, self.timeout_ms());
+        request.accepts_backup_problem = true;
         self.change(&request).await.map_err(|error| name_topic(error, name))
     }
 

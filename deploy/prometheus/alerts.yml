@@ -324,16 +324,8 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "The cut of the backup, written by {{ $labels.instance }}, is {{ $value | humanizeDuration }} old"
-          description: After a restore, consumers and queues would repeat the work of that time. One partition that is not copied is enough. See `tidemark bucket status`.
-
-      - alert: TidemarkBackupConsistentCutBehind
-        expr: tidemark_bucket_consistent_cut_lag_seconds > 2 * tidemark_bucket_target_lag_seconds + 30
-        for: 30m
-        labels: {severity: ticket}
-        annotations:
           summary: "The consistent cut of the backup, taken by {{ $labels.instance }}, is {{ $value | humanizeDuration }} old"
-          description: A consistent restore would leave out the records of that time. `tidemark bucket status` gives the reason.
+          description: A restore would leave out the records of that time, or repeat its work. One partition that is not copied is enough. `tidemark bucket status` gives the reason.
 
       - alert: TidemarkBackupDamaged
         expr: tidemark_bucket_damaged_objects > 0

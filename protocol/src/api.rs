@@ -232,8 +232,7 @@ apis! {
     DescribeNode = 130, "describe_node": DescribeNodeRequest => DescribeNodeResponse;
     /// How far a broker's partitions are backed up.
     BackupProgress = 131, "backup_progress": BackupProgressRequest => BackupProgressResponse;
-    /// Store trims in the bucket.
-    RecordTrims = 132, "record_trims": RecordTrimsRequest => RecordTrimsResponse;
+    // 132 must stay unknown: a leader of 0.5.0 sends it, and falls back when it is refused.
     /// Store a share group's restored progress.
     RestoreQueue = 133, "restore_queue": RestoreQueueRequest => RestoreQueueResponse;
     /// The group offsets in a mirror's topics.

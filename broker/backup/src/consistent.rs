@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_bucket::consistent::{ConsistentCut, ConsistentCutWriter};
+use tidemark_bucket::consistent::{ConsistentCut, ConsistentCutWriter, CutMetadata};
 use tidemark_controller::{Image, Topic};
 use tidemark_node::{
     bucket::{CutStatus, Timing, is_copied, is_copyable, millis},
@@ -35,34 +35,30 @@ use tokio::{sync::watch, time::sleep};
 pub(crate) use self::participant::take_part;
 use crate::{
     Context,
-    catalog::{committed_image, is_in_charge},
-    cut::digests,
+    catalog::{committed_image, cut_metadata, is_in_charge},
+    poll::{Digests, digests, running},
 };
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first and the longest interval at which brokers are asked whether the bucket has the cut.
 const COLLECT_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const COLLECT_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// How much longer an operator waits for the consistent cut than for the other. It may wait for a transaction
-/// that began after the request.
-const SYNC_PATIENCE: Duration = Duration::from_secs(2);
 /// A replaced cut is kept at least this long.
 const KEPT_MIN: Duration = Duration::from_mins(10);
 /// An idle cluster repeats its cut no more often than this, unless an operator waits.
 const REPETITION_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
-/// A round of the catalog and the cut that has succeeded.
+/// A round of the catalog that has succeeded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Round {
     pub(super) began: Instant,
+    /// Whether its metadata was current, and all leaders were ready.
     pub(super) is_complete: bool,
+    pub(super) catalog_index: u64,
 }
 
 /// The last round. `None`: this node is not the active controller's.
 pub(super) type Rounds = watch::Receiver<Option<Round>>;
-
-/// What each leader has to report.
-type Digests = BTreeMap<Option<BrokerId>, u64>;
 
 /// The metadata that a cut depends on.
 #[derive(PartialEq, Eq)]
@@ -112,31 +108,30 @@ pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, round
         let Some(round) = *taker.rounds.borrow_and_update() else {
             (schedule, taker.stored) = (Schedule::new(interval, handle.timing.commit), None);
             taker.writer = writer();
-            let mut state = handle.state();
-            (state.consistent, state.consistent_problem) = (None, None);
+            handle.state().cut_problem = None;
             continue;
         };
         let began = node.clock.now();
         let is_awaited = {
-            let mut state = handle.state();
-            state.consistent.get_or_insert(CutStatus { current_at: began, covered_at: None });
-            state.awaits_check(state.consistent_checked, began)
+            let state = handle.state();
+            state.awaits_check(state.cut_checked, began)
         };
         if !round.is_complete || !(is_awaited || schedule.is_due(began)) {
             continue;
         }
         taker.paused = Duration::ZERO;
-        let outcome = Box::pin(taker.attempt(is_awaited)).await;
+        let outcome = Box::pin(taker.attempt(round, is_awaited)).await;
         let attempt =
             Attempt { began, paused: taker.paused, has_succeeded: outcome.is_ok(), is_awaited };
         let mut state = handle.state();
         if schedule.end(attempt) {
-            state.consistent_checked = state.consistent_checked.max(Some(began));
+            state.cut_checked = Some(began);
         }
-        if outcome.is_ok() {
-            state.consistent = Some(CutStatus { current_at: began, covered_at: Some(began) });
+        if let Some(stored) = taker.stored.as_ref().filter(|_| outcome.is_ok()) {
+            state.cut = Some(CutStatus { current_at: began, is_stored: true });
+            state.cut_ms = state.cut_ms.max(stored.cut.at_ms);
         }
-        state.consistent_problem = outcome.err();
+        state.cut_problem = outcome.err();
     }
 }
 
@@ -156,7 +151,7 @@ type Responses = Vec<(BrokerId, ConsistentCutResponse)>;
 
 impl Taker<'_> {
     /// Stores a cut, without a pause if the last one is still current. The error says why it cannot.
-    async fn attempt(&mut self, is_awaited: bool) -> Result<(), String> {
+    async fn attempt(&mut self, round: Round, is_awaited: bool) -> Result<(), String> {
         let Context { node, handle } = self.context;
         let image = committed_image(node).await.ok_or("this node is stopping")?;
         let (expected, began) = (Scope::of(&image), node.clock.now());
@@ -165,7 +160,8 @@ impl Taker<'_> {
         require_all(&expected.digests, &prepared)?;
         if last.is_some() && prepared.iter().all(|(_, it)| it.is_unchanged) {
             self.require_leaders(&image)?;
-            return self.repeat(began, is_awaited).await;
+            let metadata = cut_metadata(self.context, &image, round.catalog_index);
+            return self.repeat(began, metadata, is_awaited).await;
         }
         let round_trip = node.clock.since(began);
         let limit = schedule::pause_limit(round_trip).ok_or_else(|| {
@@ -190,7 +186,8 @@ impl Taker<'_> {
             let all = all.ok_or("a leader has abandoned the last attempt")?;
             cut.topics.insert(topic.id.to_string(), all);
         }
-        self.await_round().await?;
+        cut.metadata =
+            Some(cut_metadata(self.context, &image, self.await_round().await?.catalog_index));
         self.require_leaders(&image)?;
         cut.number = self.writer.store(&handle.bucket, &cut).await.map_err(|it| it.to_string())?;
         self.stored = Some(Stored { id, scope: expected, cut, taken_at });
@@ -199,17 +196,23 @@ impl Taker<'_> {
 
     /// Stores the last cut with the time up to which nothing has changed. A restore could otherwise not tell an idle
     /// cluster from one that failed to take cuts.
-    async fn repeat(&mut self, unchanged_at: Instant, is_awaited: bool) -> Result<(), String> {
+    async fn repeat(
+        &mut self,
+        unchanged_at: Instant,
+        metadata: CutMetadata,
+        is_awaited: bool,
+    ) -> Result<(), String> {
         let stored = self.stored.as_mut().expect("the brokers have compared with it");
         let passed = unchanged_at.saturating_duration_since(stored.taken_at);
-        if passed < REPETITION_INTERVAL_MIN && !is_awaited {
+        let is_same = stored.cut.metadata.as_ref().is_some_and(|it| it.has_settings_of(&metadata));
+        if passed < REPETITION_INTERVAL_MIN && is_same && !is_awaited {
             return Ok(());
         }
-        let cut = &mut stored.cut;
+        let mut cut = ConsistentCut { metadata: Some(metadata), ..stored.cut.clone() };
         (cut.at_ms, cut.repeats) = (cut.at_ms + millis(passed), Some(cut.identity()));
-        stored.taken_at = unchanged_at;
-        let storing = self.writer.store(&self.context.handle.bucket, cut);
-        storing.await.map(drop).map_err(|error| error.to_string())
+        self.writer.store(&self.context.handle.bucket, &cut).await.map_err(|it| it.to_string())?;
+        (stored.cut, stored.taken_at) = (cut, unchanged_at);
+        Ok(())
     }
 
     /// Pauses all brokers at once, and returns their responses if every pause has lasted until the last began.
@@ -236,7 +239,7 @@ impl Taker<'_> {
         image: &Image,
         id: u64,
     ) -> Result<BTreeMap<TopicPartition, CutPosition>, String> {
-        let (mut positions, mut synced_at) = (BTreeMap::new(), None);
+        let mut positions = BTreeMap::new();
         for broker in running(image) {
             let (mut after, mut interval) = (None, COLLECT_INTERVAL_MIN);
             loop {
@@ -250,7 +253,6 @@ impl Taker<'_> {
                     }
                     // An open transaction can delay the upload for minutes.
                     None => {
-                        self.release_operator(&mut synced_at);
                         sleep(interval).await;
                         interval = (interval * 2).min(COLLECT_INTERVAL_MAX);
                     }
@@ -260,25 +262,14 @@ impl Taker<'_> {
         Ok(positions)
     }
 
-    /// Ends the wait of `--sync` if it has waited only for this cut since `synced_at`, and for long enough.
-    fn release_operator(&self, synced_at: &mut Option<Instant>) {
-        let (now, mut state) = (self.context.node.clock.now(), self.context.handle.state());
-        let is_synced = state.awaits_check(state.consistent_checked, now)
-            && state.cut.and_then(|cut| cut.covered_at) >= state.check_asked;
-        *synced_at = is_synced.then(|| synced_at.unwrap_or(now));
-        if synced_at.is_some_and(|at| now.duration_since(at) >= SYNC_PATIENCE) {
-            state.consistent_checked = Some(now);
-        }
-    }
-
     /// A complete round shows that the catalog has the cut's topics, and that all leaders use this store.
-    async fn await_round(&mut self) -> Result<(), String> {
+    async fn await_round(&mut self) -> Result<Round, String> {
         let Context { node, handle } = self.context;
         let asked = node.clock.now();
         handle.wake_catalog.notify_one();
         let next = self.rounds.wait_for(|round| round.is_none_or(|it| it.began >= asked)).await;
-        let is_complete = next.is_ok_and(|it| it.is_some_and(|it| it.is_complete));
-        if is_complete { Ok(()) } else { Err("a leader has not confirmed its backup".to_owned()) }
+        let complete = next.ok().and_then(|round| *round).filter(|round| round.is_complete);
+        complete.ok_or_else(|| "a leader has not confirmed its backup".to_owned())
     }
 
     /// Fails if a partition of the cut has had another leader since, or is no longer copied.
@@ -325,10 +316,6 @@ impl Taker<'_> {
         };
         outcome.map_err(|failure| format!("broker {broker}: {}", failure.message))
     }
-}
-
-fn running(image: &Image) -> Vec<BrokerId> {
-    image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id).collect()
 }
 
 /// Fails unless each broker reports exactly the leaderships that the metadata gives it.

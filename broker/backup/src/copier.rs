@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tidemark_bucket::{BucketError, Intact, Manifest, Moment, Sweeper, Writer, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
-use tidemark_node::bucket::{GROUPS_TOPIC, millis};
+use tidemark_node::bucket::millis;
 use tidemark_partitions::{
     remote::{Extract, Leadership, Source},
     view::{PartitionView, unknown_partition},
@@ -47,7 +47,7 @@ pub(super) struct Copier {
     awaits_check: bool,
     pub(super) stepped_at: Instant,
     housekeeping_at: Instant,
-    /// The last loss of the cut that has made a sweep due.
+    /// The last loss of the catalog that has made a sweep due.
     lost_at: Option<std::time::Instant>,
     /// When limits of age and size were last applied, and when records were last dropped for space.
     pub(super) retained_at: Option<Instant>,
@@ -153,14 +153,14 @@ impl Copier {
 
     /// Whether it has records that must not wait for the regular upload.
     pub(super) fn is_upload_wanted(&self, context: Context<'_>) -> bool {
-        let known = self.lead(|it| (it.progress.uncopied_since(), it.is_cut_awaiting_upload()));
-        let (since, is_for_cut) = known.unwrap_or_default();
-        let is_closed = self.view.is_closed(context.node.clock.monotonic_ms());
+        let is_awaited = |it: &Leadership| {
+            it.is_cut_awaiting_upload()
+                || it.progress.copied_end() < it.awaited_end.min(it.progress.decided_end())
+        };
+        let known = self.lead(|it| (it.progress.uncopied_since(), is_awaited(it)));
+        let (since, is_awaited) = known.unwrap_or_default();
         since.is_some()
-            && (is_for_cut
-                || is_closed
-                || self.is_of_registry()
-                || since <= context.handle.state().copy_asked)
+            && (is_awaited || self.is_of_registry() || since <= context.handle.state().copy_asked)
     }
 
     pub(super) fn is_due(&self, context: Context<'_>) -> bool {
@@ -312,11 +312,7 @@ impl Copier {
     /// Shows a manifest to readers and in the status.
     fn publish(&self, context: Context<'_>, dir: &str, manifest: Arc<Manifest>) {
         let (dir, cache, start) = (dir.into(), Arc::clone(&context.handle.cache), manifest.start);
-        // Only the records of groups are restored as of the cut.
-        let written_ms = if &*self.view.topic == GROUPS_TOPIC { manifest.changed_ms() } else { 0 };
-        let listed_ms = manifest.trimmed_ms().max(written_ms);
         let before = self.lead(|it| {
-            it.listed_ms = listed_ms;
             if self.is_reconciled {
                 it.progress.copied(manifest.end);
                 it.trimmed.forget_below(manifest.end);
@@ -445,7 +441,6 @@ impl Step<'_> {
         }
         let mut first = Manifest::clone(self.writer.manifest());
         first.topic = self.topic.name.to_string();
-        first.existed_at_index.get_or_insert(self.image.metadata_index());
         first.grace_ms = millis(self.context.handle.timing.grace).cast_unsigned();
         if first.number == 0 && self.config.is_copied {
             first.complete_ms = self.complete_ms(&first);

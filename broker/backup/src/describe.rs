@@ -106,20 +106,19 @@ fn ask_to_copy(
     request: DescribeBucketRequest,
     status: &mut Status,
 ) {
-    // The caller waits until a restore would have everything, which takes the next cut too.
     let (now, controller) = (broker.clock.now(), broker.control.leader());
-    let covered_at = bucket.state().cut.and_then(|cut| cut.covered_at);
-    let is_reported_elsewhere = controller.is_some_and(|id| id != broker.id);
-    status.unprotected += u32::from(!is_reported_elsewhere && covered_at.is_none());
-    let cut_lag = covered_at.map(|at| now.duration_since(at)).max(status.cut_lag);
-    status.lag = status.lag.max(cut_lag.unwrap_or_default());
     let within = request.checked_within_ms.map(Duration::from_millis);
     let wanted = within.and_then(|within| now.checked_sub(within));
     let mut state = bucket.state();
     let is_in_charge = controller == Some(broker.id);
-    let own = [&state.metadata_checked, &state.consistent_checked];
-    let checks = status.swept_at.iter().chain(own.into_iter().filter(|_| is_in_charge));
+    let checks = status.swept_at.iter().chain(is_in_charge.then_some(&state.metadata_checked));
     status.unprotected += checks.map(|at| u32::from(*at < wanted)).sum::<u32>();
+    status.unprotected += u32::from(is_in_charge && state.cataloged.is_none());
+    // The caller waits until a restore would have everything, which takes the next cut too.
+    if within.is_some() && (is_in_charge || controller.is_none()) {
+        status.unprotected += u32::from(!state.cut.is_some_and(|cut| cut.is_stored));
+        status.lag = status.lag.max(status.cut_lag.unwrap_or_default());
+    }
     (state.copy_asked, state.check_asked) = (Some(now), state.check_asked.max(wanted));
     drop(state);
     bucket.wake.notify_one();

@@ -7,12 +7,12 @@ mod catalog;
 mod compacted;
 mod consistent;
 mod copier;
-mod cut;
 mod describe;
 pub mod entry;
 mod import;
 mod offload;
 mod outdated;
+mod poll;
 mod producers;
 mod progress;
 mod purge;
@@ -27,7 +27,7 @@ use std::{
     collections::BTreeMap, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration,
 };
 
-use tidemark_bucket::{BucketError, Cut, Sweeper};
+use tidemark_bucket::{BucketError, Sweeper, consistent::ConsistentCut};
 use tidemark_node::{
     Node,
     bucket::{BucketHandle, is_copied, is_copyable},
@@ -135,10 +135,11 @@ async fn check_store(context: Context<'_>) {
         sleep(CHECK_INTERVAL).await;
     }
     // Without it, the records that a failover leaves uncopied only seem older than they are.
-    let cut = Cut::load(&handle.bucket, &node.cluster_id).await.ok().and_then(|it| it.document);
+    let cut = ConsistentCut::newest(&handle.bucket, &node.cluster_id, None).await;
+    let cut_ms = cut.ok().and_then(|it| it.document).map_or(0, |(cut, _)| cut.at_ms);
     {
         let mut state = handle.state();
-        state.cut_ms = state.cut_ms.max(cut.and_then(|(cut, _)| cut.at_ms).unwrap_or(0));
+        state.cut_ms = state.cut_ms.max(cut_ms);
         node.clock.date_events_from(state.cut_ms);
         (state.check_problem, state.is_writable) = (None, true);
     }

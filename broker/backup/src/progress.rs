@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidemark_bucket::{BackupKey, Cut, layout};
+use tidemark_bucket::{BackupKey, layout};
 use tidemark_node::{
     Node,
     bucket::{BucketHandle, is_copied},
@@ -13,9 +13,6 @@ use tidemark_protocol::{
     random::Random,
 };
 use tidemark_runtime::long_scan::long_scan;
-
-/// Most partitions whose trims a response lists. Leaders batch the trims of half as many.
-const TRIMMED_MAX: usize = 10_000;
 
 /// Serves [`BackupProgressRequest`].
 pub(crate) async fn report(
@@ -28,14 +25,14 @@ pub(crate) async fn report(
     }
     if let Some(handle) = &node.bucket {
         if let Some(cut_ms) = request.cut_ms {
-            response.sees_object = sees_cut(node, handle, request).await?;
+            response.sees_object = sees_catalog(node, handle, request).await?;
             let mut state = handle.state();
             // A cut in another store says nothing about what this one has.
-            if response.sees_object && state.cut_writer == request.cut_writer {
+            if response.sees_object && state.catalog_writer == request.writer {
                 state.cut_ms = state.cut_ms.max(cut_ms);
             }
             drop(state);
-            add_partitions(node, handle, request.lists_manifests, &mut response);
+            add_partitions(node, handle, &mut response);
         } else {
             response.sees_object =
                 handle.bucket.store().size(request.object.clone()).await?.is_some();
@@ -43,39 +40,38 @@ pub(crate) async fn report(
         response.key = handle.key().map(BackupKey::fingerprint);
     }
     response.wall_ms = node.clock.wall_ms();
-    // The next cut can be as late as this, so no later event may be dated before it.
-    node.clock.event_ms();
+    response.changed_ms = node.clock.event_ms();
     Ok(response)
 }
 
-/// Whether this node's store has the controller's cut. Cuts are numbered, so the name alone proves
+/// Whether this node's store has the controller's catalog. Catalogs are numbered, so the name alone proves
 /// nothing until the content of one has shown who wrote it.
-async fn sees_cut(
+async fn sees_catalog(
     node: &Node,
     handle: &BucketHandle,
     request: &BackupProgressRequest,
 ) -> Result<bool, Failure> {
-    let (name, writer) = (&request.object, &request.cut_writer);
-    let is_known = handle.state().cut_writer == *writer;
-    let seen_at = handle.state().cut_seen_at.filter(|_| is_known);
+    let (name, writer) = (&request.object, &request.writer);
+    let is_known = handle.state().catalog_writer == *writer;
+    let seen_at = handle.state().catalog_seen_at.filter(|_| is_known);
     if seen_at.is_some_and(|at| node.clock.since(at) < handle.timing.lag / 2) {
         return Ok(true);
     }
-    // An unreadable cut must not fail the response, which also reports a wrong key.
+    // An unreadable catalog must not fail the response, which also reports a wrong key.
     let is_by_writer =
-        if is_known { None } else { Cut::is_by(&handle.bucket, name, writer).await.ok() };
+        if is_known { None } else { handle.bucket.is_written_by(name, writer).await.ok() };
     let is_seen = match is_by_writer {
         Some(is_by_writer) => is_by_writer,
         None => handle.bucket.store().size(name.clone()).await?.is_some(),
     };
     let mut state = handle.state();
     if is_by_writer == Some(true) {
-        state.cut_writer.clone_from(writer);
+        state.catalog_writer.clone_from(writer);
     }
-    if !is_seen && state.cut_seen_at.is_some() {
+    if !is_seen && state.catalog_seen_at.is_some() {
         state.lost_at = Some(node.clock.now());
     }
-    state.cut_seen_at = is_seen.then(|| node.clock.now());
+    state.catalog_seen_at = is_seen.then(|| node.clock.now());
     state.sharing_problem = (!is_seen).then(|| {
         "this node does not see what the active controller writes to the bucket, so the backup is \
          scattered or was deleted; all nodes need the same store, and a `file://` directory must be \
@@ -85,12 +81,7 @@ async fn sees_cut(
     Ok(is_seen)
 }
 
-fn add_partitions(
-    node: &Node,
-    handle: &BucketHandle,
-    lists_manifests: bool,
-    response: &mut BackupProgressResponse,
-) {
+fn add_partitions(node: &Node, handle: &BucketHandle, response: &mut BackupProgressResponse) {
     let (image, views, mut lag) = (node.image(), node.partitions.all(), Duration::ZERO);
     long_scan(views.len(), || {
         for view in &views {
@@ -99,29 +90,17 @@ fn add_partitions(
             handle.observe(view, &node.clock);
             view.remote.lead(Some(epoch), |it| {
                 response.is_outdated |= it.is_outdated;
-                let trims = it.deletions.trims();
-                let is_listed = trims.is_empty() || response.trims.len() < TRIMMED_MAX;
-                response.trims.extend((is_listed && !trims.is_empty()).then_some((view.id, trims)));
-                if !(it.is_protected() && is_listed) {
-                    return;
+                if it.is_protected() {
+                    response.digest = response.digest.wrapping_add(digest(view.id, epoch));
+                    let since = it.progress.uncopied_since();
+                    let age = since.map(|at| node.clock.since(at).max(Duration::from_millis(1)));
+                    lag = lag.max(age.unwrap_or_default());
                 }
-                response.digest = response.digest.wrapping_add(digest(view.id, epoch));
-                let since = it.progress.uncopied_since();
-                let age = since.map(|since| node.clock.since(since).max(Duration::from_millis(1)));
-                // If the clock has jumped ahead, the cut must still stay before the dates of those records.
-                let dated_ms = it.progress.uncopied_since_ms().map(|ms| node.clock.wall_ms() - ms);
-                let dated = Duration::from_millis(dated_ms.unwrap_or(0).max(0).cast_unsigned());
-                lag = lag.max(age.unwrap_or_default()).max(dated);
-                response.changed_ms = response.changed_ms.max(it.changed_ms());
-                response.not_before_ms = response.not_before_ms.max(it.not_before_ms);
-                let source = it.source.as_ref().filter(|_| lists_manifests);
-                response.manifests.extend(source.map(|it| (view.id, it.manifest.number)));
             });
         }
     });
     // Rounded up, so that 0 means that nothing is missing.
     response.lag_ms = u64::try_from(lag.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
-    handle.state().trimmed_partitions = response.trims.len();
 }
 
 /// Sums of these tell sets of leaderships apart.

@@ -39,7 +39,6 @@ impl Step<'_> {
             self.copier.lead(|it| {
                 if it.deletions.pending().last().is_none_or(|last| last.start < start) {
                     it.note_deletion(Deletion { start, at_ms: now.wall_ms, is_trim: true });
-                    it.not_before_ms = now.wall_ms;
                 }
             });
         }

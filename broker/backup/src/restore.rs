@@ -1,47 +1,50 @@
 //! Restores a backup. The client asks for one step after the other, and an interrupted restore is simply
 //! repeated. Its only state is the [`receipts`] in the bucket.
 //!
-//! A restore to a [`consistent`] cut takes everything from that. Otherwise each partition gets all the records
-//! that its backup has. Group offsets, queue progress and log starts are then restored as of the cut, which is no
-//! later than any partition's recovery point, so work may be repeated, but none is skipped.
+//! The [`plan`] says which state is restored, and the [`verdict`] what that lacks. The other files carry it out.
 
 mod access;
-mod consistent;
-mod coverage;
 mod groups;
 mod internal;
 mod leader_racks;
+mod listing;
 mod origins;
 mod partition;
+mod plan;
 mod positions;
 pub(crate) mod queues;
 mod receipts;
 mod report;
+mod retention;
 mod saved;
 mod schema_ids;
 mod schemas;
 mod source;
 mod topic_defaults;
 mod topics;
+mod verdict;
 
 use std::time::Duration;
 
-use tidemark_bucket::{Bucket, Catalog, CatalogTopic, Cut, consistent::ConsistentCut};
+use tidemark_bucket::{Bucket, Catalog, CatalogTopic, consistent::ConsistentCut};
 use tidemark_node::{
     bucket::{GROUPS_TOPIC, Timing},
     inventory::State,
     membership::readiness::reach_active_controller,
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs,
+    ErrorCode, Failure, TimestampMs, TopicId,
     messages::{Operation, RestoreRequest, RestoreResponse, RestoreStep},
 };
 use tidemark_security::access::CLUSTER;
 use tidemark_service::{Guarded, audit, timeout};
 use tokio::sync::Semaphore;
 
-pub(super) use self::coverage::tolerance_ms;
-use self::{receipts::Items, report::Report, source::Source};
+use self::{
+    plan::{Basis, Plan},
+    receipts::Items,
+    report::Report,
+};
 use crate::{Context, wrong_store};
 
 /// Most topics in a page of the plan, and in one step.
@@ -57,11 +60,9 @@ struct Restore<'a> {
     timing: Timing,
     request: &'a RestoreRequest,
     cluster_id: &'a str,
+    plan: &'a Plan,
+    /// That of the plan.
     catalog: &'a Catalog,
-    cut: &'a Cut,
-    consistent: Option<&'a ConsistentCut>,
-    /// Without `consistent`: a cut that spares the search for open transactions the records before it.
-    earlier_cut: Option<&'a ConsistentCut>,
     report: &'a Report,
     in_flight: Semaphore,
 }
@@ -89,14 +90,12 @@ async fn restore_step(
         broker.await_current(request.timeout_ms).await?;
         await_latest_metadata(broker, request).await?;
         let report = &Report::new(request);
-        let Source { cluster_id, catalog, cut } =
-            &source::find(broker, bucket, request, report).await?;
+        let (cluster_id, plan) = &Box::pin(source::find(broker, bucket, request, report)).await?;
+        let catalog = &plan.backup.catalog;
         access::refuse_open(broker, cluster_id, catalog, request)?;
         if !request.step.only_reads() {
             wrong_store::check(Context { node: broker, handle }).await?;
         }
-        let consistent = consistent::find(bucket, cluster_id, request, report).await?;
-        let earlier_cut = consistent::find_earlier(bucket, cluster_id, request).await?;
         let in_flight = Semaphore::new(PARTITIONS_IN_FLIGHT);
         let restore = Restore {
             broker,
@@ -104,10 +103,8 @@ async fn restore_step(
             timing: handle.timing,
             request,
             cluster_id,
+            plan,
             catalog,
-            cut,
-            consistent: consistent.as_ref(),
-            earlier_cut: earlier_cut.as_ref(),
             report,
             in_flight,
         };
@@ -149,9 +146,11 @@ impl Restore<'_> {
         self.cluster_id.clone_into(&mut response.cluster_id);
         (response.catalog_ms, response.can_survey) = (self.catalog.written_ms, true);
         response.group_partitions = self.groups_topic().map_or(0, |topic| topic.partitions);
-        (response.cut_ms, response.consistent_cut) =
-            (self.cut_ms(), self.consistent.map(|it| it.number));
-        coverage::check_time(self);
+        response.cut_ms = self.plan.basis().at_ms();
+        response.consistent_cut = self.plan.cut.as_ref().map(|cut| cut.number);
+        if self.plan.choice.is_consistent && self.plan.lacks_cut_at_time() {
+            self.report.note_outdated_cut();
+        }
         match &self.request.step {
             RestoreStep::Plan { after } => {
                 topic_defaults::announce(self);
@@ -159,13 +158,18 @@ impl Restore<'_> {
                     Box::pin(schemas::survey(self)).await?;
                     Box::pin(groups::survey(self)).await?;
                 }
-                response.topics = Box::pin(topics::page(self, after)).await?;
+                response.topics = Box::pin(listing::page(self, after)).await?;
             }
             RestoreStep::PlanTopic { name } => {
-                response.topics.push(Box::pin(topics::find(self, name)).await?);
+                response.topics.push(Box::pin(listing::find(self, name)).await?);
             }
             RestoreStep::Survey { topics } if topics.len() <= TOPICS_MAX => {
-                (response.topics, response.cut_ms) = Box::pin(topics::survey(self, topics)).await?;
+                response.topics = Box::pin(topics::survey(self, topics)).await?;
+                // Such a topic has a cut of its own.
+                let is_deleted = |(id, _): &(TopicId, String)| {
+                    listing::by_id(self, *id).is_ok_and(|topic| self.is_wanted_as_deleted(topic))
+                };
+                response.cut_ms.take_if(|_| topics.iter().any(is_deleted));
             }
             RestoreStep::Topics { topics } if topics.len() <= TOPICS_MAX => {
                 response.topics = Box::pin(topics::create_all(self, topics)).await?;
@@ -231,29 +235,49 @@ impl Restore<'_> {
     }
 
     fn is_own_backup(&self) -> bool {
-        self.cluster_id == self.broker.cluster_id
+        self.plan.choice.is_own
     }
 
-    /// A time up to which the backup has all records, unless it is damaged, or restored at a time.
-    fn latest_cut_ms(&self) -> Option<TimestampMs> {
-        // In its own cluster, a topic is restored beside others that have lost nothing.
-        let copied_ms = self.cut.at_ms.filter(|_| !self.is_own_backup());
-        copied_ms.into_iter().chain(self.request.at_ms).min()
-    }
-
-    /// The time as of which offsets, queue progress and log starts are restored. `None`: the newest.
-    fn cut_ms(&self) -> Option<TimestampMs> {
-        if let Some(consistent) = self.consistent {
-            return Some(consistent.at_ms);
+    /// Notes a consistent cut that is too old for a record that it lacks, unless a time is wanted.
+    fn note_left_out(&self, record_ms: Option<TimestampMs>) {
+        let both = self.plan.consistent().zip(record_ms).filter(|_| self.request.at_ms.is_none());
+        if both.is_some_and(|(cut, record_ms)| self.plan.is_behind(cut.at_ms, record_ms)) {
+            self.report.note_outdated_cut();
         }
-        let RestoreRequest { at_ms, cut_ms, step, .. } = self.request;
-        let lag_ms =
-            self.catalog.lag_ms.filter(|_| self.cut.at_ms.is_some() && !self.is_own_backup());
-        let is_survey = matches!(step, RestoreStep::Survey { .. });
-        let without_survey = at_ms.zip(lag_ms).filter(|_| !is_survey);
-        let without_survey =
-            without_survey.map(|(at_ms, lag_ms)| at_ms.saturating_sub_unsigned(lag_ms));
-        cut_ms.or(without_survey).into_iter().chain(self.latest_cut_ms()).min()
+    }
+
+    /// This cluster knows of its own deletions before its catalog does.
+    fn is_deleted(&self, topic: &CatalogTopic) -> bool {
+        topic.deleted_ms.is_some()
+            || self.is_own_backup() && self.broker.image().topic_by_id(topic.id).is_none()
+    }
+
+    /// Whether the topic is wanted as it was at its deletion.
+    fn is_wanted_as_deleted(&self, topic: &CatalogTopic) -> bool {
+        let at_ms = self.request.at_ms;
+        let is_gone =
+            plan::is_deleted_by(topic, at_ms) || at_ms.is_none() && self.is_deleted(topic);
+        is_gone && !self.plan.choice.is_consistent
+    }
+
+    /// The cut that was stored when the topic was deleted.
+    async fn closed(&self, topic: &CatalogTopic) -> Result<Option<ConsistentCut>, Failure> {
+        if self.plan.choice.is_consistent || !self.is_deleted(topic) {
+            return Ok(None);
+        }
+        Ok(ConsistentCut::of_deleted(self.bucket, self.cluster_id, topic.id).await?)
+    }
+
+    /// What a topic is restored from. `closed` is its [own cut](Self::closed).
+    fn basis_of<'a>(
+        &'a self,
+        topic: &CatalogTopic,
+        closed: Option<&'a ConsistentCut>,
+    ) -> Basis<'a> {
+        if !self.is_wanted_as_deleted(topic) {
+            return self.plan.basis();
+        }
+        closed.map(Basis::Cut).or(topic.gone_ms().map(Basis::Time)).unwrap_or(Basis::Newest)
     }
 
     fn groups_topic(&self) -> Option<&CatalogTopic> {

@@ -257,7 +257,7 @@ impl Step<'_> {
         if !upload.may_skip.contains(&from) || end <= from {
             return Err(Stop::Outdated);
         }
-        self.copier.lead(|it| it.note_gap(from, self.now().wall_ms));
+        self.copier.lead(|it| it.note_gap(from..end));
         Ok(Source::Gap(end))
     }
 }

@@ -94,10 +94,9 @@ pub(crate) fn advice(evidence: &Evidence<'_>, facts: &[(NodeId, &NodeFacts)]) ->
     };
     let lag = backups.clone().map(|backup| backup.lag_ms).max().unwrap_or(0).div_ceil(1000);
     let mut notes = vec![format!("backup in {url}: the recovery point is {lag} s ago{except}")];
-    if let Some(lag) = backups.clone().filter_map(|backup| backup.cut_lag_ms).max().map(span) {
-        notes.push(format!(
-            "backup: a restore gives group offsets and queue progress as of {lag} ago"
-        ));
+    if let Some(lag) = backups.clone().filter_map(|backup| backup.consistent_lag_ms).max().map(span)
+    {
+        notes.push(format!("backup: a restore gives the consistent cut of {lag} ago"));
     }
     let copying = backups.clone().filter(|backup| backup.partitions > 0);
     let ages: Option<Vec<_>> = copying.map(|backup| backup.verified_age_ms).collect();

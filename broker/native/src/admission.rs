@@ -183,7 +183,6 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::ReportLoad
         | Api::BackupProgress
         | Api::ConsistentCut
-        | Api::RecordTrims
         | Api::RestoreQueue
         | Api::ExportQueues
         | Api::MirrorQueues => (Senders::Nodes, Needs::Acls),

@@ -9,12 +9,9 @@ use tidemark_node::repair::read_replica;
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    messages::{
-        FetchMetadataRequest, HeartbeatRequest, QuorumMessageRequest, ReadReplicaRequest,
-        RecordTrimsRequest, RecordTrimsResponse,
-    },
+    messages::{FetchMetadataRequest, HeartbeatRequest, QuorumMessageRequest, ReadReplicaRequest},
 };
-use tidemark_service::{broker::Broker, cluster::internode};
+use tidemark_service::cluster::internode;
 
 use crate::{
     NativeHandler,
@@ -85,14 +82,4 @@ pub(super) fn read_replica(handler: &NativeHandler, frame: &Frame, replier: Repl
         let outcome = read.map(|(response, bytes)| (response, vec![bytes.into()]));
         replier.reply_with_payload::<ReadReplicaRequest>(outcome)
     })
-}
-
-/// Queues trims for the backup's catalog at once. The future completes when they are stored.
-pub(super) fn record_trims(
-    broker: &Broker,
-    request: RecordTrimsRequest,
-) -> impl Future<Output = Result<RecordTrimsResponse, Failure>> + use<> {
-    let no_bucket = || Failure::new(ErrorCode::InvalidRequest, "this node has no bucket");
-    let recorded = broker.bucket.as_ref().map(|it| it.record_trims(request)).ok_or_else(no_bucket);
-    async { recorded?.await.map(|()| RecordTrimsResponse::default()) }
 }

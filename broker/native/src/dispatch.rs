@@ -250,9 +250,6 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::Restore => replier.respond(&frame, backup::restore),
         Api::BackupProgress => replier.respond(&frame, backup::local_progress),
         Api::ConsistentCut => replier.respond(&frame, backup::take_part_in_cut),
-        Api::RecordTrims => {
-            replier.respond(&frame, |broker, request| cluster::record_trims(&broker, request))
-        }
         Api::RestoreQueue => replier.respond(&frame, backup::restore_queue),
 
         // Mirrors

@@ -19,10 +19,7 @@ use std::{
 use tidemark_bucket::{BackupKey, Bucket, CloudStore};
 use tidemark_controller::{BucketConfig, Image, Topic};
 use tidemark_partitions::remote::Cache;
-use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic,
-    messages::RecordTrimsRequest,
-};
+use tidemark_protocol::{BrokerId, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic};
 use tidemark_runtime::{
     config::NodeConfig, disk::Disk, memory::Memory, metrics::Metrics, tasks::Tasks,
 };
@@ -34,8 +31,6 @@ use self::{
     metered::{Metered, Unusable},
 };
 
-/// Most trims that wait for the next cut.
-const TRIMS_WAITING_MAX: usize = 100_000;
 const KEY_BYTES_MAX: u64 = 64 << 10;
 
 /// The only internal topic that is copied. A restore begins without open transactions.
@@ -75,35 +70,30 @@ pub struct NodeState {
     /// Why this node or another seems to have a different bucket or key.
     pub sharing_problem: Option<String>,
     pub key_problem: Option<String>,
-    /// When this node last saw the controller's cut in its bucket.
-    pub cut_seen_at: Option<Instant>,
-    /// The id of the last cut writer that is known to use this node's store.
-    pub cut_writer: String,
-    /// When a cut that this node had seen was last found missing. All sweeps are due then.
+    /// When this node last saw the controller's catalog in its bucket.
+    pub catalog_seen_at: Option<Instant>,
+    /// The id of the last writer of catalogs that is known to use this node's store.
+    pub catalog_writer: String,
+    /// When a catalog that this node had seen was last found missing. All sweeps are due then.
     pub lost_at: Option<Instant>,
     /// When each broker last saw an object of this one.
     pub shared_at: BTreeMap<BrokerId, Instant>,
     /// When a sweep last found that a restored topic of each other cluster keeps deleted objects.
     pub claimants: BTreeMap<String, Instant>,
-    /// The cluster's cut, as far as this node knows it.
+    /// The time of the newest cut, as far as this node knows it.
     pub cut_ms: TimestampMs,
     /// No partition that this broker leads had a later leader at this time.
     pub unreplaced_ms: TimestampMs,
     /// On the active controller's node.
     pub cut: Option<CutStatus>,
-    /// The same for the consistent cut, with the reason why its last attempt has failed.
-    pub consistent: Option<CutStatus>,
-    pub consistent_problem: Option<String>,
+    /// Why the last attempt at a cut has failed.
+    pub cut_problem: Option<String>,
     /// How long the last consistent cut has paused appends.
     pub cut_pause: Duration,
-    /// When the last attempt began that an operator need not wait beyond.
-    pub consistent_checked: Option<Instant>,
+    /// When the last attempt began that has answered an operator's request, or given it up.
+    pub cut_checked: Option<Instant>,
     /// The id of the consistent cut for which this broker is paused, and the commits of its decisions.
     pub cut_commits: (u64, Vec<oneshot::Receiver<()>>),
-    /// The trims for the next cut, each with the response to its leader.
-    pub trims: Vec<(RecordTrimsRequest, oneshot::Sender<()>)>,
-    /// Partitions led here with trims that their manifests lack.
-    pub trimmed_partitions: usize,
     /// A time before the last scan, which has sampled or skipped every partition that was led here.
     pub scanned_ms: TimestampMs,
     /// On the active controller's node: the metadata index that the catalog has, and when that was the
@@ -113,7 +103,7 @@ pub struct NodeState {
     pub copy_asked: Option<Instant>,
     /// An operator waits for a check of all objects that begins after this.
     pub check_asked: Option<Instant>,
-    /// On the active controller's node: when it last began to write the catalog and the cut for that.
+    /// On the active controller's node: when it last began to write the catalog for that.
     pub metadata_checked: Option<Instant>,
 }
 
@@ -127,11 +117,10 @@ impl NodeState {
 
 #[derive(Clone, Copy, Debug)]
 pub struct CutStatus {
-    /// When the clock showed the time of the cut in the bucket, or later if nothing has changed since. Until
-    /// the first cut, this is when the node became the active controller.
+    /// The newest cut has all that was committed before this. Until the first cut, this is when the node became the
+    /// active controller.
     pub current_at: Instant,
-    /// A restore has all that was committed before this, whichever clock has dated it.
-    pub covered_at: Option<Instant>,
+    pub is_stored: bool,
 }
 
 /// The intervals that follow from `bucket_lag`.
@@ -145,8 +134,6 @@ pub struct Timing {
     pub upload: Duration,
     /// Between a partition's regular commits.
     pub commit: Duration,
-    /// Between the cuts of an idle cluster, which a restore could otherwise not tell from a stalled one.
-    pub idle_cut: Duration,
     /// Between sweeps, and so for how long an unreferenced object is kept at least.
     pub grace: Duration,
     pub keep_deleted: Duration,
@@ -161,7 +148,6 @@ impl Timing {
             tick: (lag / 16).clamp(Duration::from_millis(20), Duration::from_secs(1)),
             upload: lag.saturating_sub((lag / 4).min(Duration::from_secs(50).max(lag / 6))),
             commit: (lag / 8).min(Duration::from_secs(10)),
-            idle_cut: lag.clamp(Duration::from_secs(5), grace),
             grace,
             keep_deleted: config.bucket_keep_deleted,
         }
@@ -214,20 +200,6 @@ impl BucketHandle {
 
     pub fn key(&self) -> Option<&BackupKey> {
         self.key.as_ref()?.as_ref().ok()
-    }
-
-    /// Has the next cut include these trims. The future ends when the bucket has it.
-    pub fn record_trims(
-        &self,
-        request: RecordTrimsRequest,
-    ) -> impl Future<Output = Result<(), Failure>> + use<> {
-        let (mut state, (done, recorded)) = (self.state(), oneshot::channel());
-        if state.cut.is_some() && state.trims.len() < TRIMS_WAITING_MAX {
-            state.trims.push((request, done));
-            self.wake_catalog.notify_one();
-        }
-        let failed = |_| Failure::new(ErrorCode::NotReady, "this node cannot write the cut now");
-        async move { recorded.await.map_err(failed) }
     }
 
     pub fn state(&self) -> MutexGuard<'_, NodeState> {

@@ -85,8 +85,8 @@ impl Clock {
         self.agreed_ms().filter(|ms| ms.abs_diff(system_ms) > OFFSET_MS_MAX).unwrap_or(system_ms)
     }
 
-    /// The wall time for commits and deletions, which a restore compares with the backup's cut. It waits
-    /// out a short step back, because a cut would seem to cover an event that is dated before it.
+    /// The wall time for commits and deletions, which a restore to a time goes by. It waits out a short step
+    /// back, so that they stay in order.
     pub fn event_ms(&self) -> TimestampMs {
         let now_ms = self.wall_ms();
         let next = |last_ms| if is_just_ahead(last_ms, now_ms) { last_ms } else { now_ms };

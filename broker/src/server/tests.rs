@@ -457,7 +457,7 @@ async fn deleting_a_topic_ends_its_fetches_and_subscriptions_and_frees_its_name(
     let correlation = subscriber.send(&request, Bytes::new()).await;
     subscriber.receive::<SubscribeRequest>().await.0.unwrap();
 
-    let request = DeleteTopicRequest { name: "orders".into(), id: None, timeout_ms: 10_000 };
+    let request = DeleteTopicRequest::new("orders".into(), None, 10_000);
     admin.call(&request, Bytes::new()).await.0.unwrap();
     let (response, _) = fetcher.receive::<FetchRequest>().await;
     let ended = response.unwrap().partitions.remove(0).unwrap_err();

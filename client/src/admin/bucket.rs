@@ -44,9 +44,6 @@ pub struct Backup {
     pub size_bytes: u64,
     /// Why copying fails, each in a sentence that names a broker.
     pub problems: Vec<String>,
-    /// A restore would give group offsets and queue progress as they were this long ago. `None`: no
-    /// broker has reported it.
-    pub cut_lag: Option<Duration>,
     /// The newest consistent cut has everything up to this long ago. `None`: the active controller has taken
     /// none yet.
     pub consistent_lag: Option<Duration>,
@@ -117,8 +114,8 @@ impl Admin {
         }
     }
 
-    /// Like [`Self::describe_backup`] with `copy_now`. Brokers also check that their objects exist, and
-    /// a partition is `unprotected` until that has happened after `began`. Repeat the call until none is.
+    /// Like [`Self::describe_backup`] with `copy_now`. Brokers also check that their objects exist, and take a
+    /// consistent cut. Repeat the call until no partition is `unprotected`, and `lag` ends after `began`.
     pub async fn sync_backup(&self, began: Instant) -> Result<Backup, AdminError> {
         let (call, mut request) = (self.begin_call(), DescribeBucketRequest::new(true));
         let metadata = call.whole_cluster().await?;
@@ -180,7 +177,6 @@ impl Backup {
                 unreported = unreported.saturating_sub(response.led_partitions.into());
             }
             backup.problems.extend(response.problems.iter().map(|it| format!("broker {id}: {it}")));
-            backup.cut_lag = backup.cut_lag.max(response.cut_lag_ms.map(Duration::from_millis));
             let consistent_lag = response.consistent_lag_ms.map(Duration::from_millis);
             backup.consistent_lag = backup.consistent_lag.max(consistent_lag);
             backup.damaged_objects += response.damaged_objects;

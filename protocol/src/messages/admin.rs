@@ -146,6 +146,15 @@ pub struct DeleteTopicRequest {
     pub name: String,
     pub id: Option<TopicId>,
     pub timeout_ms: u32,
+    /// Whether the topic is deleted although its upload to the cluster's bucket fails.
+    #[serde(default)]
+    pub accepts_backup_problem: bool,
+}
+
+impl DeleteTopicRequest {
+    pub fn new(name: String, id: Option<TopicId>, timeout_ms: u32) -> Self {
+        Self { name, id, timeout_ms, accepts_backup_problem: false }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

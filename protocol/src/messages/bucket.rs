@@ -11,7 +11,7 @@ pub struct DescribeBucketRequest {
     /// Whether to start copying everything now, without waiting for `bucket_lag`.
     pub copy_now: bool,
     /// With `copy_now`: partitions and metadata count as `unprotected` until their objects have been
-    /// looked for in the bucket within this time.
+    /// looked for in the bucket within this time. A cut is taken too, and `lag_ms` is at least its age.
     #[serde(default)]
     pub checked_within_ms: Option<u64>,
     /// Asks only for `target_lag_ms`, `lag_ms`, `led_partitions` and `unprotected` of this topic, which the
@@ -47,7 +47,7 @@ pub struct DescribeBucketResponse {
     pub size_bytes: u64,
     /// Some of the reasons why copying fails.
     pub problems: Vec<String>,
-    /// From the active controller's node: group offsets would be restored as they were this long ago.
+    /// The same as `consistent_lag_ms`.
     #[serde(default)]
     pub cut_lag_ms: Option<u64>,
     /// Every object of its partitions was uploaded or read back within this time.
@@ -76,10 +76,8 @@ pub struct RestoreRequest {
     pub at_ms: Option<TimestampMs>,
     pub step: RestoreStep,
     pub timeout_ms: u32,
-    /// Restores group offsets and log starts as of this time: the least `cut_ms` of the survey. `None`:
-    /// the broker chooses a time that is safe without one.
     #[serde(default)]
-    pub cut_ms: Option<TimestampMs>,
+    unused: Option<TimestampMs>,
     /// Whether a step continues after damage, and lists it in `shortfalls`. Otherwise it fails.
     #[serde(default)]
     pub accepts_shortfalls: bool,
@@ -95,6 +93,9 @@ pub struct RestoreRequest {
     /// Whether the backup of a cluster that enforced its ACLs may be restored although this one does not.
     #[serde(default)]
     pub allows_open: bool,
+    /// The number of the cut that `Latest` extends, or 0 for none. `None`: the newest one up to `at_ms`.
+    #[serde(default)]
+    pub base_cut: Option<u64>,
 }
 
 /// Which state of the backup is restored.
@@ -104,7 +105,7 @@ pub enum RestoredState {
     /// Like `Latest`, with a shortfall where that may be inconsistent.
     #[default]
     Unspecified,
-    /// Every record that was copied, or that of `at_ms`.
+    /// The starts and the group progress of a cut, with every later record that was copied, or those up to `at_ms`.
     Latest,
     /// The consistent cut with this number, or the newest one up to `at_ms`.
     Consistent { number: Option<u64> },
@@ -134,12 +135,13 @@ impl RestoreRequest {
             at_ms,
             step,
             timeout_ms,
-            cut_ms: None,
+            unused: None,
             accepts_shortfalls: false,
             ignores_receipts: false,
             imports_subjects: false,
             state: RestoredState::Unspecified,
             allows_open: false,
+            base_cut: None,
         }
     }
 }

@@ -11,12 +11,12 @@ use crate::{Offset, TimestampMs, TopicId, TopicPartition};
 pub struct BackupProgressRequest {
     /// The name of an object that the sender has written.
     pub object: String,
-    /// The cluster's cut, from the active controller's node. Without it, the response has only
-    /// `sees_object`.
+    /// The time of the newest cut, from the active controller's node. Without it, the response says nothing about
+    /// partitions.
     pub cut_ms: Option<TimestampMs>,
-    pub lists_manifests: bool,
-    /// With `cut_ms`: identifies the writer of the cut. Another store can have an object of that name.
-    pub cut_writer: String,
+    unused: bool,
+    /// With `cut_ms`: identifies the writer of the object. Another store can have one of that name.
+    pub writer: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,14 +29,11 @@ pub struct BackupProgressResponse {
     pub digest: u64,
     /// The bucket has all that was committed in them this long ago.
     pub lag_ms: u64,
-    /// When one of them last got records or was trimmed.
+    /// No record of them is later than this. A controller of 0.5.0 needs that.
     pub changed_ms: TimestampMs,
-    /// Trims until this time cannot be undone.
-    pub not_before_ms: TimestampMs,
-    /// The trims that manifests lack: when each happened, and the new log start.
-    pub trims: Vec<(TopicPartition, Vec<(TimestampMs, Offset)>)>,
-    /// The numbers of the newest manifests.
-    pub manifests: Vec<(TopicPartition, u64)>,
+    unused_time: TimestampMs,
+    unused_trims: Vec<(TopicPartition, Vec<(TimestampMs, Offset)>)>,
+    unused_numbers: Vec<(TopicPartition, u64)>,
     /// The fingerprint of the broker's `bucket_key_file`.
     pub key: Option<String>,
     /// Whether the bucket has a later state of some partition than the broker.
@@ -69,7 +66,8 @@ pub enum CutStep {
     Resume,
     /// Lists a page of the positions that follow this partition. An empty page is the last.
     Collect { after: Option<TopicPartition> },
-    /// Refuses the records of a topic that is about to be deleted, for at most this long, and uploads the rest.
+    /// Refuses the records of a topic that is about to be deleted, for at most this long. Uploads its log, and
+    /// those of groups and schemas.
     Close { topic: TopicId, limit_ms: u32 },
 }
 
@@ -90,6 +88,9 @@ pub struct ConsistentCutResponse {
     /// From the active controller's node: the metadata index that the catalog has.
     #[serde(default)]
     pub cataloged_index: u64,
+    /// From `Close`: where the logs end. `positions` then has what the bucket has of them.
+    #[serde(default)]
+    pub log_ends: Vec<(TopicPartition, Offset)>,
 }
 
 /// A partition at a consistent cut.
@@ -103,25 +104,6 @@ pub struct CutPosition {
     /// The transactions without a marker below `end`, each with its first offset.
     pub open: Vec<(ProducerIdentity, Offset)>,
 }
-
-/// A leader has the active controller's node store trims in the bucket, together with those of others.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RecordTrimsRequest {
-    pub partition: TopicPartition,
-    /// When each happened, and the new log start.
-    pub trims: Vec<(TimestampMs, Offset)>,
-}
-
-impl RecordTrimsRequest {
-    pub fn new(partition: TopicPartition, trims: Vec<(TimestampMs, Offset)>) -> Self {
-        Self { partition, trims }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RecordTrimsResponse {}
 
 /// Gives a share group's coordinator a part of the group's progress in a restored partition. Progress
 /// that the group has made in this cluster is kept.

@@ -11,10 +11,16 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tidemark_bucket::{
-    BackupKey, Bucket, BucketError, Catalog, Cut, Entry, Listed, Manifest, Moment, Object,
-    Retention, Store, Sweeper, Writer, consistent::ConsistentCut, import, layout, restore, verify,
+    BackupKey, Bucket, BucketError, Catalog, Entry, Listed, Manifest, Moment, Object, Retention,
+    Store, Sweeper, TimeCut, Writer,
+    consistent::ConsistentCut,
+    import, layout,
+    restore::{self, End, Start, Wanted},
+    verify,
 };
-use tidemark_protocol::{Offset, TopicId, TopicPartition, batch::crc32c, messages::AbortedRecords};
+use tidemark_protocol::{
+    Offset, TopicId, TopicPartition, batch::crc32c, messages::AbortedRecords, messages::CutPosition,
+};
 
 const DIR: &str = "c/topics/t/0";
 /// The names of the documents in an input of [`manifest`], which has one in each line.
@@ -60,9 +66,16 @@ async fn read(bucket: &Bucket, manifest: &Manifest) {
         let to = format!("d/topics/t{index}/0");
         drop(restore::borrow(bucket, DIR, &to, Some(at_ms)).await);
         drop(bucket.manifest(&to).await);
-        let mut wanted = restore::Wanted::default();
-        (wanted.cut_ms, wanted.trims) = (Some(at_ms), &[(10_000, 15), (50_000, 1_000)]);
-        drop(restore::plan(bucket, DIR, wanted).await);
+        let start = Start::Time { at_ms, trims: &[(10_000, 15), (50_000, 1_000)] };
+        drop(restore::plan(bucket, DIR, Wanted { start, ..Wanted::default() }).await);
+        let (cut, mut position) = (ConsistentCut::default(), CutPosition::default());
+        (position.start, position.end, position.manifest) = (3, 9, 1);
+        for start in [Start::Cut(&cut, Some(&position)), Start::Cut(&cut, None)] {
+            drop(
+                restore::plan(bucket, DIR, Wanted { start, end: End::Time(at_ms), number_min: 0 })
+                    .await,
+            );
+        }
     }
 }
 
@@ -105,49 +118,42 @@ pub fn catalog(data: &[u8]) -> bool {
     for at_ms in TIMES.map(Some).into_iter().chain([None]) {
         assert!(catalog.topics_at(at_ms, false).len() <= catalog.topics_at(at_ms, true).len());
     }
-    for (topic, at_ms) in catalog.topics.iter().flat_map(|it| TIMES.map(|at_ms| (it, at_ms))) {
-        let mut next = topic.clone();
-        next.partitions += 1;
-        let next = next.following(Some(topic), (NOW_MS, at_ms));
-        assert_eq!(next.version_at(NOW_MS).map(|(count, _)| count), Some(next.partitions));
-        std::hint::black_box((
-            topic.settings_at(at_ms),
-            topic.expected_manifest(&Cut::default(), 0),
-        ));
-    }
     let key = BackupKey::new(&[b'k'; 32]).expect("it is long enough");
     assert_eq!(catalog.credentials.and_then(|text| key.decrypt("c", &text)), None);
     true
 }
 
-/// The content of a cut of either kind, as a restore and the next active controller use it.
+/// The content of a cut of either kind, as a restore uses it.
 pub fn cut(data: &[u8]) -> bool {
-    drop(Cut::decode("cut", data));
+    drop((TimeCut::decode("cut", data), ConsistentCut::decode("cut", data)));
     if let Ok(cut) = ConsistentCut::decode("cut", &sealed(data)) {
-        for position in cut.topics.values().flatten() {
-            let consistent = Some((&cut, position));
-            let wanted = restore::Wanted { consistent, ..restore::Wanted::default() };
+        for (position, end) in
+            cut.topics.values().flatten().flat_map(|it| [(it, End::Cut), (it, End::Time(NOW_MS))])
+        {
+            let wanted = Wanted { start: Start::Cut(&cut, Some(position)), end, number_min: 0 };
             let bucket = Bucket::new(Arc::new(Objects(Mutex::default())));
             let plan = now(restore::plan(&bucket, DIR, wanted)).expect("this store never fails");
             assert!(plan.damage.is_some() || position.start == position.end, "no record is there");
         }
         return true;
     }
-    let Ok(cut) = Cut::decode("cut", &sealed(data)) else { return false };
-    let topics = cut.topics.iter().filter_map(|(id, topic)| Some((TopicId::parse(id)?, topic)));
-    for (topic_id, topic) in topics {
-        for partition in topic.trims.keys().copied().chain([0, u32::MAX]) {
+    let Ok(cut) = TimeCut::decode("cut", &sealed(data)) else { return false };
+    // The corpus has this topic.
+    for topic_id in
+        TopicId::parse("00000001-0000-4000-8000-000000000000").into_iter().chain([TopicId::ZERO])
+    {
+        for partition in [0, 1, u32::MAX] {
             let id = TopicPartition { topic_id, partition };
-            let mut wanted = restore::Wanted::default();
-            (wanted.cut_ms, wanted.trims) = (cut.at_ms, cut.trims(id));
-            wanted.number_min = cut.manifest_number(id).unwrap_or(0);
+            let start = Start::Time { at_ms: cut.at_ms().unwrap_or(0), trims: cut.trims(id) };
+            let wanted = Wanted {
+                start,
+                end: End::Newest,
+                number_min: cut.manifest_number(id).unwrap_or(0),
+            };
             let bucket = Bucket::new(Arc::new(Objects(Mutex::default())));
             let plan = now(restore::plan(&bucket, DIR, wanted)).expect("this store never fails");
             now(plan.commit(&bucket, DIR, "d/topics/t/0")).expect("it has no objects to lose");
             now(bucket.manifest("d/topics/t/0")).expect("a restore writes a valid manifest");
-            let mut next = cut.clone();
-            next.add_trims(id, &[(NOW_MS, 10)]);
-            assert!((1..=2).contains(&next.trims(id).len()), "a cut stays small");
         }
     }
     true

@@ -1,140 +1,208 @@
 //! Decides what a cluster's directory in a bucket holds. Restores and the CLI share this verdict.
 //!
 //! Invariants:
-//! - A directory with any object of a partition, or with a cut that follows a catalog, is a backup. If it has no
-//!   catalog, that is damage.
+//! - A directory with a cut, or with any object of a partition, is a backup. If it has no catalog, that is damage.
 //! - A backup that is damaged, or has records that its catalog does not account for, may have any topic, so it is
 //!   never passed over for another.
-//! - The records of a topic that the catalog lacks count as lost, unless their manifest shows that the topic
-//!   existed in metadata that the catalog has followed, and so was deleted. That depends on no clock.
-//! - The first catalog and the first cut only fence other writers. They never pass for those of a cluster
-//!   without topics, or of an earlier release. Nor does the catalog that `bucket clean` leaves.
+//! - A topic that the catalog lacks counts as missing, unless it had records well before a cut that lacks it too, and so
+//!   was deleted.
+//! - The first catalog only fences other writers. It never passes for that of a cluster without topics. Nor does
+//!   the catalog that `bucket clean` leaves.
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::TopicId;
+use tidemark_protocol::{
+    TimestampMs, TopicId, TopicPartition, limits::TOPIC_PARTITIONS_MAX, messages::TopicSettings,
+};
 
-use crate::{Bucket, BucketError, Catalog, Cut, Intact, Listed, Manifest, layout, old_data};
+use crate::{
+    Bucket, BucketError, Catalog, CatalogTopic, Intact, Listed, Manifest, TimeCut,
+    consistent::ConsistentCut, layout,
+};
 
-/// The newest catalog and cut of one cluster that can be read.
+/// Brokers keep their clocks at least this close to each other.
+const CLOCK_OFFSET_MS: i64 = 30_000;
+
+/// The newest documents of one cluster that can be read.
 #[derive(Debug, Default)]
 pub struct Backup {
-    /// `None` only with `catalog_damage`.
-    pub catalog: Option<Catalog>,
+    /// Empty if none can be read.
+    pub catalog: Catalog,
     /// Why the newest catalog cannot be read.
     pub catalog_damage: Option<BucketError>,
-    pub cut: Cut,
-    /// Why the newest cut, or the catalog that it follows, cannot be read.
+    pub cut: Option<ConsistentCut>,
+    /// Empty unless 0.4.0 or 0.5.0 has written the catalog.
+    pub time_cut: TimeCut,
+    /// Why the newest cut cannot be read.
     pub cut_damage: Option<BucketError>,
-    /// The directory of a topic with records that is newer than the catalog. The next catalog
-    /// is lost, or was not written yet.
-    pub unlisted: Option<String>,
+    pub uncataloged: Vec<Uncataloged>,
+}
+
+/// A topic with records that the catalog lacks.
+#[derive(Clone, Debug)]
+pub struct Uncataloged {
+    /// As its directory describes it.
+    pub topic: CatalogTopic,
+    /// False if it came and went between two catalogs. Otherwise the next catalog is lost, or was not written yet.
+    pub is_missing: bool,
+    /// A time by which its newest record was committed, if that is known.
+    pub newest_ms: Option<TimestampMs>,
 }
 
 impl Backup {
     /// `None`: the directory is no backup, or nothing has been copied to it yet.
     pub async fn load(bucket: &Bucket, cluster_id: &str) -> Result<Option<Self>, BucketError> {
-        let Intact { document, damage, .. } = Catalog::load_intact(bucket, cluster_id).await?;
-        let catalog = document.map(|(catalog, _)| catalog).filter(|it| it.metadata_index > 0);
-        let Some(catalog) = catalog else {
-            if damage.is_none() && !has_traces(bucket, cluster_id).await? {
+        // A running cluster stores a cut after its catalog, so the cuts are read first.
+        let cut = ConsistentCut::newest(bucket, cluster_id, None).await?;
+        let time_cut = TimeCut::load(bucket, cluster_id).await?;
+        let Intact { document, damage, number } = Catalog::load_intact(bucket, cluster_id).await?;
+        let mut backup = Self {
+            catalog: document.map_or_default(|(catalog, _)| catalog),
+            catalog_damage: damage,
+            cut: cut.document.map(|(cut, _)| cut),
+            cut_damage: cut.damage,
+            ..Self::default()
+        };
+        if backup.catalog.has_time_cut() || !backup.has_catalog() {
+            backup.time_cut = time_cut.document.map_or_default(|(cut, _)| cut);
+            backup.cut_damage = backup.cut_damage.or(time_cut.damage);
+        }
+        if backup.is_cleaned() {
+            return Ok(Some(Self { catalog: backup.catalog, ..Self::default() }));
+        }
+        if !backup.has_catalog() {
+            if !backup.has_traces(bucket, cluster_id).await? {
                 return Ok(None);
             }
-            let catalog_damage =
-                damage.or_else(|| Some(BucketError::missing(&layout::catalog(cluster_id))));
-            return Ok(Some(Self { catalog_damage, ..Self::default() }));
-        };
-        let mut backup = Self { catalog_damage: damage, ..Self::default() };
-        if !is_cleaned(&catalog) {
-            (backup.cut, backup.cut_damage) = catalog.cut(bucket, cluster_id).await?;
-            let is_first_cut = backup.cut.catalog_index == 0 && catalog.lag_ms.is_some();
-            if is_first_cut && !catalog.has_undated_topics() {
-                backup.cut.at_ms.get_or_insert(0);
-            }
-            backup.unlisted = find_unlisted(bucket, cluster_id, &catalog, &backup.cut).await?;
+            let missing = BucketError::missing(&layout::catalog(cluster_id));
+            backup.catalog_damage.get_or_insert(missing);
+        } else if backup.catalog.metadata_index < backup.catalog_index_min() {
+            let next = layout::numbered(&layout::catalog(cluster_id), number.saturating_add(1));
+            backup.catalog_damage.get_or_insert(BucketError::missing(&next));
         }
-        backup.catalog = Some(catalog);
+        backup.uncataloged = backup.find_uncataloged(bucket, cluster_id).await?;
         Ok(Some(backup))
+    }
+
+    pub fn has_catalog(&self) -> bool {
+        self.catalog.metadata_index > 0
     }
 
     /// Whether `bucket clean` has deleted it, except for the objects that restored topics use.
     pub fn is_cleaned(&self) -> bool {
-        self.catalog_damage.is_none() && self.catalog.as_ref().is_some_and(is_cleaned)
+        self.catalog_damage.is_none() && self.has_catalog() && self.catalog.interval_ms == 0
+    }
+
+    /// A time up to which it has all partitions. 0.3.0 stored none.
+    pub fn cut_ms(&self) -> Option<TimestampMs> {
+        self.cut.as_ref().map(|cut| cut.at_ms).or(self.time_cut.at_ms())
+    }
+
+    /// Whether the cluster has not completed its first backup, or all its cuts are lost.
+    pub fn lacks_cut(&self) -> bool {
+        self.catalog.lag_ms.is_some() && self.cut_ms().is_none()
     }
 
     pub fn damage(&self) -> impl Iterator<Item = &BucketError> {
         self.catalog_damage.iter().chain(&self.cut_damage)
     }
 
+    pub fn missing_topics(&self) -> impl Iterator<Item = &Uncataloged> {
+        self.uncataloged.iter().filter(|it| it.is_missing)
+    }
+
     /// Whether it may have a topic whose name counts.
     pub fn may_have(&self, counts: impl Fn(&str) -> bool) -> bool {
-        let mut topics = self.catalog.iter().flat_map(|catalog| &catalog.topics);
         self.damage().next().is_some()
-            || self.unlisted.is_some()
-            || topics.any(|topic| counts(&topic.name))
+            || self.missing_topics().next().is_some()
+            || self.catalog.topics.iter().any(|topic| counts(&topic.name))
     }
-}
 
-fn is_cleaned(catalog: &Catalog) -> bool {
-    catalog.interval_ms == 0
-}
-
-/// Whether the directory shows that the cluster had more than its first catalog.
-async fn has_traces(bucket: &Bucket, cluster_id: &str) -> Result<bool, BucketError> {
-    let Intact { document, damage, .. } = Cut::load(bucket, cluster_id).await?;
-    if damage.is_some() || document.is_some_and(|(cut, _)| cut.catalog_index > 0) {
-        return Ok(true);
+    /// The least number that the newest manifest of a partition must have; 0 if it may have none.
+    pub fn expected_manifest(&self, id: TopicPartition) -> u64 {
+        let position = self.cut.as_ref().and_then(|cut| cut.position(id));
+        position.map(|it| it.manifest).max(self.time_cut.manifest_number(id)).unwrap_or(0)
     }
-    let listed = bucket.list(&layout::topics(cluster_id)).await?;
-    Ok(listed.iter().any(|it| layout::is_manifest(&it.name) || layout::is_data(&it.name)))
-}
 
-/// See [`Backup::unlisted`].
-pub async fn find_unlisted(
-    bucket: &Bucket,
-    cluster_id: &str,
-    catalog: &Catalog,
-    cut: &Cut,
-) -> Result<Option<String>, BucketError> {
-    let known: BTreeSet<_> = catalog.topics.iter().map(|topic| topic.id).collect();
-    let dirs = bucket.store().list_dirs(layout::topics(cluster_id)).await?;
-    for id in dirs.iter().filter_map(|dir| TopicId::parse(dir)).filter(|id| !known.contains(id)) {
-        let dir = layout::topic(cluster_id, id);
-        let listed = bucket.list(&dir).await?;
-        for objects in listed.chunk_by(|a, b| partition_of(a) == partition_of(b)) {
-            let signs: Vec<_> = objects.iter().filter(|it| may_show_records(it)).collect();
-            let Some(first) = signs.first() else { continue };
-            let newest = bucket.intact_manifest(partition_of(first)).await?.document;
-            if newest.is_none_or(|(manifest, _)| has_later_records(&manifest, &signs, catalog, cut))
-            {
-                return Ok(Some(dir));
+    fn catalog_index_min(&self) -> u64 {
+        let metadata = self.cut.as_ref().and_then(|cut| cut.metadata.as_ref());
+        metadata.map_or(0, |it| it.catalog_index).max(self.time_cut.catalog_index)
+    }
+
+    /// Whether the directory shows that the cluster had more than its first catalog.
+    async fn has_traces(&self, bucket: &Bucket, cluster_id: &str) -> Result<bool, BucketError> {
+        if self.damage().next().is_some() || self.cut.is_some() || self.catalog_index_min() > 0 {
+            return Ok(true);
+        }
+        let listed = bucket.list(&layout::topics(cluster_id)).await?;
+        Ok(listed.iter().any(|it| layout::is_manifest(&it.name) || layout::is_data(&it.name)))
+    }
+
+    /// Finds the topics with records that the catalog lacks.
+    pub async fn find_uncataloged(
+        &self,
+        bucket: &Bucket,
+        cluster_id: &str,
+    ) -> Result<Vec<Uncataloged>, BucketError> {
+        let known: BTreeSet<_> = self.catalog.topics.iter().map(|topic| topic.id).collect();
+        let dirs = bucket.store().list_dirs(layout::topics(cluster_id)).await?;
+        let ids: BTreeSet<_> = dirs.iter().filter_map(|dir| TopicId::parse(dir)).collect();
+        let mut found = Vec::new();
+        for id in ids.difference(&known) {
+            found.extend(self.examine(bucket, cluster_id, *id).await?);
+        }
+        Ok(found)
+    }
+
+    /// `None`: the topic has no records.
+    async fn examine(
+        &self,
+        bucket: &Bucket,
+        cluster_id: &str,
+        topic_id: TopicId,
+    ) -> Result<Option<Uncataloged>, BucketError> {
+        let listed = bucket.list(&layout::topic(cluster_id, topic_id)).await?;
+        let count = listed.iter().filter_map(partition_index).max().map_or(0, |last| last + 1);
+        let (mut described, mut oldest_ms, mut newest_ms) = (None, TimestampMs::MAX, None);
+        for objects in listed.chunk_by(|one, next| partition_index(one) == partition_index(next)) {
+            let Some(partition) = partition_index(&objects[0]) else { continue };
+            let dir = layout::partition(cluster_id, TopicPartition { topic_id, partition });
+            let (manifest, written_ms) =
+                bucket.intact_manifest(&dir).await?.document.unwrap_or_default();
+            if has_records(&manifest, objects) {
+                oldest_ms = oldest_ms.min(first_commit_ms(&manifest).unwrap_or(oldest_ms));
+                newest_ms = newest_ms.max(manifest.newest_mark_ms());
+                described.get_or_insert((manifest.topic, written_ms));
             }
         }
+        let Some((name, written_ms)) = described else { return Ok(None) };
+        let mut topic = CatalogTopic::new(topic_id, name, (count, 1), TopicSettings::new());
+        topic.deleted_ms = Some(written_ms);
+        let is_missing = self.cut.as_ref().is_some_and(|cut| cut.topic(topic_id).is_some())
+            || self
+                .cut_ms()
+                .is_none_or(|cut_ms| cut_ms.saturating_sub(CLOCK_OFFSET_MS) < oldest_ms)
+            || self.catalog_damage.is_some();
+        Ok(Some(Uncataloged { topic, is_missing, newest_ms }))
     }
-    Ok(None)
 }
 
-/// A first manifest does not: a leader's is empty, and a restore writes its own before the topic exists.
-fn may_show_records(Listed { name, .. }: &Listed) -> bool {
-    layout::is_data(name) || (layout::is_manifest(name) && layout::number_of(name) > Some(1))
+fn partition_index(object: &Listed) -> Option<u32> {
+    object.name.split('/').nth(3)?.parse().ok().filter(|index| *index < TOPIC_PARTITIONS_MAX)
 }
 
-/// Whether a partition that the catalog lacks has records, and nothing shows that its topic was deleted.
-/// `signs` are its objects that [may show records](may_show_records).
-fn has_later_records(manifest: &Manifest, signs: &[&Listed], catalog: &Catalog, cut: &Cut) -> bool {
-    if let Some(index) = manifest.existed_at_index {
-        let has_records =
-            !manifest.entries.is_empty() || signs.iter().any(|it| layout::is_data(&it.name));
-        return has_records && index > catalog.metadata_index.max(cut.compared_index);
-    }
-    let last = manifest.entries.last();
-    if manifest.number == 1 && manifest.restored.is_some() {
-        // A restore uploads at most the markers that end its transactions. The rest is a leader's.
-        return signs.iter().any(|it| last.is_none_or(|last| last.object != it.name));
-    }
-    old_data::has_later_records(manifest, signs, catalog, cut)
+/// Whether a leader has had records in the partition. A restore writes the first manifest, and the object with its
+/// markers, before the topic exists.
+fn has_records(manifest: &Manifest, objects: &[Listed]) -> bool {
+    let is_unborn = manifest.number == 1 && manifest.restored.is_some();
+    let markers = manifest.entries.last().filter(|_| is_unborn).map(|last| &last.object);
+    objects.iter().any(|it| layout::is_data(&it.name) && Some(&it.name) != markers)
+        || !is_unborn && manifest.start < manifest.end
 }
 
-fn partition_of(object: &Listed) -> &str {
-    layout::partition_of(&object.name).unwrap_or_default()
+/// A time at which the topic existed. Restored records keep the times of their source.
+fn first_commit_ms(manifest: &Manifest) -> Option<TimestampMs> {
+    let restored_end = manifest.restored.as_ref().map_or(0, |offsets| offsets.end);
+    let own = manifest.spans().flat_map(|span| &span.marks).find(|mark| mark.end > restored_end);
+    own.map(|mark| mark.until_ms)
 }

@@ -120,6 +120,18 @@ impl Bucket {
         found.ok_or_else(|| BucketError::missing(name))
     }
 
+    /// Whether the document exists, and the writer with this id has written it.
+    pub async fn is_written_by(&self, name: &str, writer_id: &str) -> Result<bool, BucketError> {
+        #[derive(serde::Deserialize)]
+        struct Signed {
+            writer: String,
+        }
+        match self.get(name, document::BYTES_MAX).await {
+            Err(BucketError::Missing { .. }) => Ok(false),
+            bytes => Ok(document::decode::<Signed>(name, &bytes?)?.writer.starts_with(writer_id)),
+        }
+    }
+
     /// Uploads the content of an [`crate::ObjectBuilder`] under a new name.
     pub async fn put_object(
         &self,

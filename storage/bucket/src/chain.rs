@@ -1,8 +1,6 @@
 //! A chain of numbered documents, of which the newest counts. Each number is created once, so of two
 //! writers that continue from the same document only one succeeds.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use tidemark_protocol::TimestampMs;
 use tokio::time::Instant;
@@ -170,10 +168,6 @@ impl Chain {
     /// The name of the newest document.
     pub(crate) fn name(&self) -> String {
         layout::numbered(&self.dir, self.number)
-    }
-
-    pub(crate) fn since_append(&self) -> Duration {
-        self.appended_at.elapsed()
     }
 
     pub(crate) fn is_confirmed(&self) -> bool {

@@ -1,5 +1,7 @@
 //! A consistent cut: where all logs began and ended at one moment. It is stored only once the bucket has
 //! those records, and it never changes.
+//!
+//! A deleted topic has a cut of its own, with the logs of groups and schemas as they were when it was closed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,12 +9,14 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{TimestampMs, TopicId, TopicPartition, messages::CutPosition};
-
+use tidemark_protocol::{
+    TimestampMs, TopicId, TopicPartition,
+    messages::{CutPosition, TopicSettings},
+};
 use tokio::time::Instant;
 
 use crate::{
-    Bucket, BucketError, Intact,
+    Bucket, BucketError, CatalogTopic, Intact,
     chain::{self, Chain},
     document, layout,
     manifest::is_default,
@@ -32,6 +36,27 @@ pub struct ConsistentCut {
     /// The number of the first cut with this state. An idle cluster repeats it with later times.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repeats: Option<u64>,
+    /// `None` in a cut of 0.5.0, and in that of a deleted topic.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub metadata: Option<CutMetadata>,
+}
+
+/// The settings at a cut.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutMetadata {
+    /// The [`crate::Catalog::metadata_index`] that the newest catalog has at least.
+    pub catalog_index: u64,
+    /// These are as in a [`crate::Catalog`], without deleted topics.
+    pub lag_ms: u64,
+    pub topics: Vec<CatalogTopic>,
+    pub topic_defaults: TopicSettings,
+    pub dynamic_topic_defaults: BTreeSet<String>,
+}
+
+impl CutMetadata {
+    pub fn has_settings_of(&self, other: &Self) -> bool {
+        self.topics == other.topics && self.topic_defaults == other.topic_defaults
+    }
 }
 
 impl ConsistentCut {
@@ -64,6 +89,30 @@ impl ConsistentCut {
         Self::decode(&name, &bucket.get(&name, document::BYTES_MAX).await?)
     }
 
+    /// The cut of a deleted topic. `None`: it was not uploaded before its deletion, or the document is corrupt.
+    pub async fn of_deleted(
+        bucket: &Bucket,
+        cluster_id: &str,
+        topic_id: TopicId,
+    ) -> Result<Option<Self>, BucketError> {
+        let name = layout::closed(cluster_id, topic_id);
+        let content = bucket.get(&name, document::BYTES_MAX).await;
+        match content.and_then(|content| Self::decode(&name, &content)) {
+            Err(error) if error.is_damage() => Ok(None),
+            loaded => loaded.map(Some),
+        }
+    }
+
+    /// Stores it as the cut of a topic that has just been deleted. It is purged with the topic.
+    pub async fn store_for_deleted(
+        &self,
+        bucket: &Bucket,
+        cluster_id: &str,
+        topic_id: TopicId,
+    ) -> Result<(), BucketError> {
+        bucket.create(&layout::closed(cluster_id, topic_id), document::encode(self)).await
+    }
+
     /// Decodes and validates the object of that name. The bytes may be anything.
     pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, BucketError> {
         let mut cut: Self = document::decode(name, bytes)?;
@@ -78,12 +127,18 @@ impl ConsistentCut {
         if !cut.topics.values().flatten().all(is_possible) {
             return Err(BucketError::corrupt(name, "a partition has impossible offsets"));
         }
+        CatalogTopic::check(cut.metadata.as_ref().map_or(&[], |it| &it.topics), name)?;
         Ok(cut)
     }
 
     /// `None`: the topic did not exist.
     pub fn topic(&self, id: TopicId) -> Option<&[CutPosition]> {
         self.topics.get(&id.to_string()).map(Vec::as_slice)
+    }
+
+    /// Whether the topic existed, but was not being copied.
+    pub fn leaves_out(&self, id: TopicId) -> bool {
+        self.topic(id).is_some_and(<[_]>::is_empty)
     }
 
     /// `None`: the partition did not exist, or was not being copied.

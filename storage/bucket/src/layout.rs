@@ -5,7 +5,6 @@
 //! CLUSTER/catalog/NUMBER.json
 //! CLUSTER/claims/NUMBER.json
 //! CLUSTER/consistent-cuts/NUMBER.json
-//! CLUSTER/cuts/NUMBER.json
 //! CLUSTER/restored/SOURCE_CLUSTER/PART/RANDOM.json
 //! CLUSTER/topics/TOPIC_ID/closed.json
 //! CLUSTER/topics/TOPIC_ID/PARTITION/manifests/NUMBER.json
@@ -50,10 +49,6 @@ pub fn claims(cluster_id: &str) -> String {
 
 pub(crate) fn closed(cluster_id: &str, topic_id: TopicId) -> String {
     format!("{}/closed.json", topic(cluster_id, topic_id))
-}
-
-pub(crate) fn cuts(cluster_id: &str) -> String {
-    format!("{cluster_id}/cuts")
 }
 
 pub(crate) fn consistent_cuts(cluster_id: &str) -> String {

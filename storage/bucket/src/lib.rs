@@ -2,8 +2,8 @@
 //!
 //! A partition is a set of immutable data objects, and a numbered chain of [`Manifest`]s that say
 //! which of them count. A number can be created only once, which is all that keeps two leaders apart.
-//! The [`Catalog`] lists a cluster's topics in a chain of its own, and the [`Cut`] says up to when all
-//! partitions are complete.
+//! The [`Catalog`] lists a cluster's topics in a chain of its own, and each [`consistent`] cut says where all
+//! partitions began and ended at one moment.
 //!
 //! Reading order: [`Store`], [`layout`], [`Manifest`], [`Writer`], [`Sweeper`], [`restore`].
 
@@ -13,10 +13,8 @@ mod catalog;
 mod chain;
 mod check;
 mod claims;
-mod closed;
 mod cloud;
 pub mod consistent;
-mod cut;
 mod document;
 mod error;
 pub mod import;
@@ -40,14 +38,13 @@ pub use self::{
     catalog::{Catalog, CatalogTopic, CatalogWriter},
     chain::Intact,
     claims::Register,
-    closed::Closed,
     cloud::{BucketUrl, CloudStore},
-    cut::{Cut, CutWriter, TopicCut, Trims},
     error::BucketError,
     key::BackupKey,
     manifest::{Entry, Manifest, Moment},
     marks::Mark,
     object::{Object, ObjectBuilder},
+    old_data::TimeCut,
     retention::Retention,
     store::{Listed, Store},
     sweep::Sweeper,

@@ -95,6 +95,9 @@ pub struct Manifest {
     /// By the leader's clock, what was deleted or replaced before this time is forgotten.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) history_ms: TimestampMs,
+    /// The highest number of a superseded manifest that is forgotten. Unlike that time, it depends on no clock.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) forgotten: u64,
     /// By the store's clock, when the last pass began that read all objects.
     #[serde(default, skip_serializing_if = "is_default")]
     pub verified_ms: TimestampMs,
@@ -107,9 +110,6 @@ pub struct Manifest {
     /// The offsets with which a restore created the partition.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restored: Option<Range<Offset>>,
-    /// The index of metadata that had the topic. `None` until a leader of this release has taken over.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub existed_at_index: Option<u64>,
 }
 
 impl Entry {
@@ -165,7 +165,7 @@ impl Manifest {
     }
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        let first = self.spans().next().map_or(self.end, |first| first.base);
+        let first = self.first_offset();
         if first > self.start || self.start > self.end {
             return Err("its start is outside its entries");
         }

@@ -1,9 +1,11 @@
-//! Interprets the documents of 0.3.0 and 0.4.0, which lack fields that are always written now.
-//! `docs/data-directory.md` lists those fields.
+//! Interprets the documents of 0.3.0 to 0.5.0. `docs/data-directory.md` lists how they differ from today's.
 
-use tidemark_protocol::TimestampMs;
+use std::collections::BTreeMap;
 
-use crate::{Catalog, Cut, Listed, Manifest, layout};
+use serde::Deserialize;
+use tidemark_protocol::{Offset, PartitionIndex, TimestampMs, TopicPartition};
+
+use crate::{Bucket, BucketError, Intact, chain, document};
 
 /// How far a time by the store's clock may be behind: stores report whole seconds.
 const CLOCK_SLACK_MS: TimestampMs = 2_000;
@@ -18,29 +20,57 @@ pub(crate) fn latest_ms(wall_ms: TimestampMs, store_ms: TimestampMs) -> Timestam
     if wall_ms == 0 { store_time_max(store_ms) } else { wall_ms }
 }
 
-/// Whether the writer of the catalog kept no cut, so that any cut in the bucket is outdated.
-pub(crate) fn lacks_cut(catalog: &Catalog) -> bool {
-    catalog.lag_ms.is_none()
+/// What 0.4.0 and 0.5.0 stored in `cuts/`: a time up to which the bucket had all partitions. A restore goes by it
+/// only if it has no consistent cut.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct TimeCut {
+    /// `None` or 0: the first copy was not complete.
+    at_ms: Option<TimestampMs>,
+    #[serde(default)]
+    pub(crate) catalog_index: u64,
+    /// By topic id.
+    topics: BTreeMap<String, TopicAtCut>,
 }
 
-/// Whether the writer of the catalog did not record the periods in which it missed changes of the metadata.
-pub(crate) fn lacks_interruptions(catalog: &Catalog) -> bool {
-    catalog.followed_since_ms.is_none() && catalog.metadata_index > 0
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+struct TopicAtCut {
+    #[serde(default)]
+    manifests: Vec<u64>,
+    #[serde(default)]
+    trims: BTreeMap<PartitionIndex, Vec<(TimestampMs, Offset)>>,
 }
 
-/// Whether a partition has records that are newer than the catalog, if its manifest has no
-/// [`Manifest::existed_at_index`]. Marks are preferred, because a copy of the bucket may not keep the
-/// store's times.
-pub(crate) fn has_later_records(
-    manifest: &Manifest,
-    objects: &[&Listed],
-    catalog: &Catalog,
-    cut: &Cut,
-) -> bool {
-    let last_mark = manifest.entries.last().and_then(|it| it.marks.last());
-    let is_later = |it: &&Listed| layout::is_data(&it.name) && it.modified_ms >= catalog.written_ms;
-    match last_mark.zip(cut.at_ms) {
-        Some((mark, cut_ms)) => mark.until_ms > cut_ms,
-        None => objects.iter().any(is_later),
+impl TimeCut {
+    pub(crate) async fn load(
+        bucket: &Bucket,
+        cluster_id: &str,
+    ) -> Result<Intact<Self>, BucketError> {
+        chain::newest_intact(bucket, &format!("{cluster_id}/cuts"), Self::decode).await
+    }
+
+    /// Decodes and validates the object of that name. The bytes may be anything.
+    pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, BucketError> {
+        let cut: Self = document::decode(name, bytes)?;
+        let mut trims = cut.topics.values().flat_map(|topic| topic.trims.values()).flatten();
+        if trims.any(|(_, start)| i64::try_from(*start).is_err()) {
+            return Err(BucketError::corrupt(name, "a trim has an impossible offset"));
+        }
+        Ok(cut)
+    }
+
+    /// `None`: there is no such time.
+    pub fn at_ms(&self) -> Option<TimestampMs> {
+        self.at_ms.filter(|ms| *ms > 0)
+    }
+
+    /// The trims that the partition's manifest may lack: when each happened, and the new start.
+    pub fn trims(&self, id: TopicPartition) -> &[(TimestampMs, Offset)] {
+        let topic = self.topics.get(&id.topic_id.to_string());
+        topic.and_then(|topic| topic.trims.get(&id.partition)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The least number that the partition's newest manifest has, if that is known.
+    pub fn manifest_number(&self, id: TopicPartition) -> Option<u64> {
+        self.topics.get(&id.topic_id.to_string())?.manifests.get(id.partition as usize).copied()
     }
 }

@@ -19,16 +19,44 @@ use crate::{
 /// Which state of a partition is wanted. The default is everything that its manifest has.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted<'a> {
-    /// The records end as of this time.
-    pub at_ms: Option<TimestampMs>,
-    /// Later trims are undone. With `at_ms`, so is later retention.
-    pub cut_ms: Option<TimestampMs>,
-    /// See [`crate::Cut::trims`].
-    pub trims: &'a [(TimestampMs, Offset)],
-    /// See [`crate::CatalogTopic::expected_manifest`].
+    pub start: Start<'a>,
+    pub end: End,
+    /// The least number that its newest manifest must have.
     pub number_min: u64,
-    /// Instead of the times: a consistent cut, and the partition's position in it.
-    pub consistent: Option<(&'a ConsistentCut, &'a CutPosition)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Start<'a> {
+    /// As in the manifest.
+    #[default]
+    Newest,
+    /// As at this cut, in which the partition has this position, or else none.
+    Cut(&'a ConsistentCut, Option<&'a CutPosition>),
+    /// As at this time, for a backup without a cut. See [`crate::TimeCut::trims`].
+    Time { at_ms: TimestampMs, trims: &'a [(TimestampMs, Offset)] },
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum End {
+    /// As in the manifest.
+    #[default]
+    Newest,
+    /// As at the cut of [`Start::Cut`].
+    Cut,
+    /// As at this time, but never before the cut of [`Start::Cut`], whose groups have counted on its records.
+    Time(TimestampMs),
+}
+
+impl Wanted<'_> {
+    /// The records of a time, or else the newest.
+    pub fn at(at_ms: Option<TimestampMs>) -> Self {
+        let at = |at_ms| Self {
+            start: Start::Time { at_ms, trims: &[] },
+            end: End::Time(at_ms),
+            number_min: 0,
+        };
+        at_ms.map_or_default(at)
+    }
 }
 
 /// Until when a plan has every committed record. A time is 0 if none is known.
@@ -48,9 +76,6 @@ pub enum Reach {
 pub struct Plan {
     /// It has no history.
     pub state: Manifest,
-    /// Records that were committed from this time on may be left out. `None`: the plan has all that
-    /// the partition had at the cluster's cut.
-    pub complete_ms: Option<TimestampMs>,
     pub reach: Reach,
     /// The start after the trims that it undoes.
     pub undone_to: Option<Offset>,
@@ -60,7 +85,9 @@ pub struct Plan {
     pub history_ms: Option<TimestampMs>,
     /// A manifest is missing or corrupt, so the state is an older one, or empty.
     pub damage: Option<BucketError>,
-    /// How many offsets the backup has after the consistent cut.
+    /// Whether it ends at the cut's position.
+    pub is_at_cut: bool,
+    /// How many offsets the backup has after that.
     pub left_out: u64,
     /// A time by which the newest of them was committed.
     pub left_out_until_ms: Option<TimestampMs>,
@@ -85,14 +112,13 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
     }
     let state = document.map_or_default(|(manifest, _)| manifest);
     let mut plan = Plan {
-        // A partition of which nothing is left cannot hold back the others.
-        complete_ms: damage.as_ref().and(Some(state.complete_ms)).filter(|_| state.number > 0),
         reach: Reach::Copied(state.complete_ms),
         state,
         undone_to: None,
         is_approximate: false,
         history_ms: None,
         damage,
+        is_at_cut: false,
         left_out: 0,
         left_out_until_ms: None,
         ending: Ending::default(),
@@ -104,7 +130,7 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
     match Box::pin(plan.narrow(bucket, dir, wanted)).await {
         Ok(()) => {}
         Err(error) if error.is_damage() => {
-            (plan.state, plan.complete_ms, plan.undone_to) = (Manifest::default(), None, None);
+            (plan.state, plan.undone_to) = (Manifest::default(), None);
             plan.damage = Some(error);
         }
         Err(error) => return Err(error),
@@ -112,7 +138,8 @@ pub async fn plan(bucket: &Bucket, dir: &str, wanted: Wanted<'_>) -> Result<Plan
     let state = &mut plan.state;
     plan.replaced_number = state.superseded.last().map_or(0, |it| it.number);
     state.forget_below(state.start);
-    (state.starts, state.superseded, state.history_ms) = (Vec::new(), Vec::new(), 0);
+    (state.starts, state.superseded) = (Vec::new(), Vec::new());
+    (state.history_ms, state.forgotten) = (0, 0);
     Ok(plan)
 }
 
@@ -128,28 +155,53 @@ impl Plan {
         dir: &str,
         wanted: Wanted<'_>,
     ) -> Result<(), BucketError> {
-        if let Some((cut, position)) = wanted.consistent {
-            self.note_undone_trims(position, wanted.trims);
-            return self.rewind(bucket, dir, cut, position).await;
-        }
-        let Some(at_ms) = wanted.at_ms else {
-            self.choose_start(wanted);
-            return Ok(());
+        let empty = CutPosition::default();
+        let base = match wanted.start {
+            Start::Cut(cut, position) => Some((cut, position.unwrap_or(&empty))),
+            Start::Newest | Start::Time { .. } => None,
         };
+        match (wanted.end, base) {
+            (End::Cut, Some((cut, position))) => {
+                self.undone_to =
+                    self.trimmed_to(TimestampMs::MAX).filter(|to| *to > position.start);
+                self.rewind(bucket, dir, cut, position).await
+            }
+            (End::Cut, None) => panic!("only a cut has an end of its own: {wanted:?}"),
+            (End::Newest, _) => {
+                self.choose_start(wanted);
+                Ok(())
+            }
+            (End::Time(at_ms), _) => {
+                let newest = self.state.clone();
+                self.end_at(bucket, dir, wanted, at_ms).await?;
+                let Some((cut, position)) = base.filter(|(_, it)| self.state.end < it.end) else {
+                    return Ok(());
+                };
+                let dated_ms = if let Reach::Before(ms) = self.reach { ms } else { 0 };
+                self.reach = Reach::Before(dated_ms.max(cut.at_ms));
+                (self.state, self.is_approximate) = (newest, false);
+                self.rewind(bucket, dir, cut, position).await
+            }
+        }
+    }
+
+    async fn end_at(
+        &mut self,
+        bucket: &Bucket,
+        dir: &str,
+        wanted: Wanted<'_>,
+        at_ms: TimestampMs,
+    ) -> Result<(), BucketError> {
         self.history_ms = Some(self.state.history_ms).filter(|history_ms| at_ms < *history_ms);
         let mut replaced = self.state.superseded.iter().copied();
         let superseded = replaced.find(|it| is_later(it.wall_ms, it.at_ms, at_ms));
         if let Some(superseded) = superseded {
             self.state = bucket.manifest_numbered(dir, superseded.number).await?;
-            self.complete_ms = Some(superseded.complete_ms).filter(|ms| *ms > 0);
         }
         // Entries below the start can have the end, if they were deleted after that time.
         self.choose_start(wanted);
         let end = end::find(bucket, dir, &self.state, at_ms).await?;
         self.is_approximate = end.is_approximate;
-        // If compaction has moved the end back by an unknown time, `history_ms` reports that instead.
-        let of_manifest = self.complete_ms.filter(|_| end.compacted_until_ms.is_none());
-        self.complete_ms = end.next_since_ms.or(of_manifest);
         // What a replaced manifest lacks is only in its successor. Earlier releases stored no time for that.
         let superseded = superseded.filter(|it| it.wall_ms > 0 && end.offset == self.state.end);
         let since_ms = end.left_out_since_ms().or(superseded.map(|it| it.complete_ms));
@@ -159,22 +211,41 @@ impl Plan {
         self.state.truncate(bucket, end.offset).await
     }
 
-    fn choose_start(&mut self, Wanted { at_ms, cut_ms, trims, .. }: Wanted<'_>) {
+    /// The start after the last trim up to a time.
+    fn trimmed_to(&self, at_ms: TimestampMs) -> Option<Offset> {
+        let Manifest { starts, start, .. } = &self.state;
+        let ends = starts.iter().skip(1).map(|past| past.start).chain([*start]);
+        let trims = starts.iter().zip(ends).filter(|(past, _)| past.is_trim);
+        trims
+            .filter(|(past, _)| !is_later(past.wall_ms, past.until_ms, at_ms))
+            .map(|(_, end)| end)
+            .max()
+    }
+
+    /// Also notes the trims that this start undoes.
+    fn choose_start(&mut self, wanted: Wanted<'_>) {
+        let end_ms = if let End::Time(at_ms) = wanted.end { at_ms } else { TimestampMs::MAX };
+        let mut trimmed_to = self.trimmed_to(end_ms);
         let state = &mut self.state;
-        let cut_ms = cut_ms.unwrap_or(TimestampMs::MAX);
-        let trimmed_by = |ms: TimestampMs| {
-            let earlier = trims.iter().filter(|(trim_ms, _)| *trim_ms <= ms);
-            earlier.map(|(_, start)| *start).max().unwrap_or(0)
+        let first = state.first_offset();
+        let start = match wanted.start {
+            Start::Newest => return,
+            Start::Cut(_, Some(position)) => position.start.clamp(first, state.end),
+            Start::Cut(_, None) => state.oldest_start().max(first),
+            Start::Time { at_ms, trims } => {
+                let trimmed_by = |ms: TimestampMs| {
+                    trims.iter().filter(|(trim_ms, _)| *trim_ms <= ms).map(|(_, to)| *to).max()
+                };
+                trimmed_to = trimmed_to.max(trimmed_by(end_ms));
+                // Retention would delete its records again, unless the end is earlier too.
+                let undoes_retention = wanted.end != End::Newest;
+                let mut past = state.starts.iter().filter(|past| past.is_trim || undoes_retention);
+                let past = past.find(|past| is_later(past.wall_ms, past.until_ms, at_ms));
+                let listed = past.map_or(state.start, |past| past.start.clamp(first, state.start));
+                listed.max(trimmed_by(at_ms).unwrap_or(0))
+            }
         };
-        let start_at = |ms: TimestampMs| {
-            let mut past = state.starts.iter().filter(|past| past.is_trim || at_ms.is_some());
-            let past = past.find(|past| is_later(past.wall_ms, past.until_ms, ms));
-            let first = state.spans().next().map_or(state.end, |first| first.base);
-            past.map_or(state.start, |past| past.start.clamp(first, state.start))
-                .max(trimmed_by(ms))
-        };
-        let (start, newest) = (start_at(cut_ms), start_at(at_ms.unwrap_or(TimestampMs::MAX)));
-        self.undone_to = Some(newest).filter(|newest| *newest > start);
+        self.undone_to = trimmed_to.filter(|to| *to > start);
         if start > state.end {
             state.start_over(start, Moment::default());
         }
@@ -207,7 +278,6 @@ impl Plan {
         }
         (first.number, first.epoch, first.writer) = (1, 0, bucket.unique());
         (first.restored, first.verifying) = (Some(first.start..first.end), None);
-        first.existed_at_index = None;
         bucket.create(&layout::numbered(&layout::manifests(to), 1), first.encode()).await?;
         bucket.register_claims(to, &first.borrowed).await?;
         // A sweep sees a claim that is written within the grace period.
@@ -255,7 +325,7 @@ pub async fn borrow(
     to: &str,
     at_ms: Option<TimestampMs>,
 ) -> Result<Manifest, BucketError> {
-    let mut plan = plan(bucket, from, Wanted { at_ms, cut_ms: at_ms, ..Wanted::default() }).await?;
+    let mut plan = plan(bucket, from, Wanted::at(at_ms)).await?;
     if let Some(damage) = plan.damage.take() {
         return Err(damage);
     }

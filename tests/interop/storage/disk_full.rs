@@ -76,7 +76,7 @@ fn a_full_disk_allows_reads_and_administration_and_recovers_after_a_deletion() -
     assert_eq!(raw.call(&MetadataRequest::default(), &[])?.0?.topics.len(), 2);
     assert_eq!(http::get(broker.http_address(), "/health/live")?.status, 200);
 
-    let delete = DeleteTopicRequest { name: "filler".to_owned(), id: None, timeout_ms: TIMEOUT_MS };
+    let delete = DeleteTopicRequest::new("filler".to_owned(), None, TIMEOUT_MS);
     raw.call(&delete, &[])?.0?;
     assert_eq!(produce_again(&mut raw, kept)?, 1);
     Ok(())
@@ -116,7 +116,7 @@ fn topics_can_be_deleted_when_not_a_byte_is_left() -> Result<()> {
     while file.write_all(&[1; 4096]).is_ok() {}
     while file.write_all(&[1]).is_ok() {}
     for name in names {
-        let delete = DeleteTopicRequest { name, id: None, timeout_ms: TIMEOUT_MS };
+        let delete = DeleteTopicRequest::new(name, None, TIMEOUT_MS);
         raw.call(&delete, &[])?.0?;
     }
     // The file is truncated rather than removed, because a process that another test is starting

@@ -52,7 +52,7 @@ OTHERS = {
 
         quorum_message quorum_hello controller_command heartbeat fetch_metadata introduce replicate replica_positions
         measure_lag join_transaction probe_address mirror_progress mirror_offsets registry_store open_queue write_queues
-        measure_queues describe_logs raise_log_starts read_replica backup_progress record_trims restore_queue
+        measure_queues describe_logs raise_log_starts read_replica backup_progress restore_queue
         list_mirror_offsets export_queues mirror_queues audit_store report_load node_status consistent_cut""",
     ),
     *names(

@@ -22,7 +22,7 @@ fn work(cli: &Cli, first: u64) {
 }
 
 #[test]
-fn progress_and_trims_are_restored_as_of_the_partition_that_is_furthest_behind() -> Result<()> {
+fn progress_and_trims_are_restored_as_of_the_cut() -> Result<()> {
     let store = Store::new()?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
@@ -144,9 +144,8 @@ fn dead_letters_are_redriven_after_the_restore_of_a_restored_cluster() -> Result
     Ok(())
 }
 
-/// With the default `bucket_lag`, no manifest is written between the trim and the loss.
 #[test]
-fn an_acknowledged_trim_survives_and_users_return_only_with_the_key() -> Result<()> {
+fn users_return_only_with_the_key() -> Result<()> {
     let (store, dir) = (Store::new()?, tempfile::tempdir()?);
     let path = |name: &str| dir.path().join(name).display().to_string();
     fs::write(path("key"), "0123456789abcdef".repeat(2))?;
@@ -161,8 +160,8 @@ fn an_acknowledged_trim_survives_and_users_return_only_with_the_key() -> Result<
     done(&admin, "topic create orders");
     produce(&admin, "orders", 0..100);
     admin.done(&["user", "create", "shop", "--consume", "orders", "--save", &path("shop")]);
-    sync(&admin);
     done(&admin, "topic trim orders --before 60 --yes");
+    sync(&admin);
     lost.kill()?;
 
     store.with(1, |open| {
@@ -192,4 +191,26 @@ fn an_acknowledged_trim_survives_and_users_return_only_with_the_key() -> Result<
     assert!(before.contains("shop") && report["acls_and_quotas"] == 0, "{report}");
     assert_eq!(done(&admin, "user list -o json").json(), after);
     Ok(())
+}
+
+#[test]
+fn a_trim_does_not_wait_for_the_bucket() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        produce(&cli, "orders", 0..10);
+        sync(&cli);
+        let end_outage = refuse(&store.dir.path().join(cluster_id(&cli)?), cluster)?;
+        done(&cli, "topic trim orders --before 6 --yes");
+        cluster.pause(1)?;
+        end_outage()?;
+        cluster.resume(1)?;
+        sync(&cli);
+        assert_eq!(
+            done(&cli, &format!("consume orders --from {}", store.url)).text(),
+            records(6..10)
+        );
+        Ok(())
+    })
 }

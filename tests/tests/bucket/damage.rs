@@ -213,7 +213,7 @@ fn a_sync_replaces_what_the_bucket_has_lost_before_it_succeeds() -> Result<()> {
         produce(&cli, "orders", 0..10);
         let backup = store.dir.path().join(cluster_id(&cli)?);
         sync(&cli);
-        for lost in ["topics", "catalog", "cuts", ""] {
+        for lost in ["topics", "catalog", "consistent-cuts", ""] {
             // A directory cannot be removed while the broker writes to it.
             cluster.pause(1)?;
             fs::remove_dir_all(backup.join(lost))?;

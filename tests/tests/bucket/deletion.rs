@@ -1,10 +1,12 @@
 //! A topic that is deleted by mistake, and restored while its applications run.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use tidemark_client::{Client, ProducerConfig, ProducerRecord, TransactionalConfig};
 use tidemark_tests::{
     cluster::{self, ClusterConfig},
-    rigs::bucket::{PARTIAL, Store, assert_holds, done, produce, records, run, sync},
+    rigs::bucket::{PARTIAL, Store, assert_holds, cluster_id, done, produce, records, run, sync},
     wait::eventually,
 };
 use tokio::runtime::Runtime;
@@ -48,6 +50,16 @@ fn a_deletion_that_cannot_upload_says_so_and_so_does_its_restore() -> Result<()>
         sync(&cli);
         let accept = store.refuse_partitions(cluster)?;
         produce(&cli, "orders", 5..9);
+        // Other clients could not be told.
+        let refusal = cluster.ask(async |admin| {
+            Ok(admin
+                .clone()
+                .with_timeout(Duration::from_secs(4))
+                .delete_topic("orders", None)
+                .await
+                .err())
+        })?;
+        assert!(refusal.is_some_and(|it| it.to_string().contains("nothing was deleted")));
         let deletion = run(&cli, "topic delete orders --yes --timeout 4s");
         assert!(deletion.exits(PARTIAL).text().contains("may lack its last records"));
         accept()?;
@@ -124,6 +136,30 @@ fn a_topic_that_a_client_has_created_again_is_not_taken_for_the_deleted_one() ->
         run(&cli, "topic restore orders").exits(CONFLICT).says(&[id]);
         done(&cli, &format!("topic restore {id}"));
         assert_holds(&cli, "orders", 0..10);
+        Ok(())
+    })
+}
+
+#[test]
+fn the_offsets_of_a_deleted_topic_are_in_the_bucket_when_the_deletion_returns() -> Result<()> {
+    let store = Store::new()?;
+    let source = cluster::with(store.copying_on_demand(), |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        sync(&cli);
+        produce(&cli, "orders", 0..10);
+        done(&cli, "consume orders --group billing -n 4");
+        done(&cli, "topic trim orders --before 2 --yes");
+        let (source, id) = (cluster_id(&cli)?, store.topic(&cli, "orders")?.id);
+        done(&cli, "topic delete orders --yes");
+        cluster.kill(1)?;
+        Ok(format!("{id} --from {source}"))
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, &format!("topic restore {source}"));
+        assert_holds(&cli, "orders", 2..10);
+        assert_eq!(done(&cli, "consume orders --group billing -e").text(), records(4..10));
         Ok(())
     })
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use tidemark_bucket::Manifest;
 use tidemark_tests::{
     cluster::{self, ClusterConfig},
     rigs::bucket::{PARTIAL, Store, cluster_id, done, files, produce, records, run, sync},
@@ -73,7 +74,8 @@ fn no_reader_succeeds_with_a_first_backup_that_has_no_records_yet() -> Result<()
     let store = Store::new()?;
     let source = back_up_late(&store)?;
     let (dir, url) = (store.dir.path().join(&source), format!("{}/{source}", store.url));
-    let (catalogs, cuts) = (Chain::read(&dir.join("catalog"))?, Chain::read(&dir.join("cuts"))?);
+    let (catalogs, cuts) =
+        (Chain::read(&dir.join("catalog"))?, Chain::read(&dir.join("consistent-cuts"))?);
     let readers = [
         format!("cluster restore {source} --dry-run"),
         format!("bucket verify {url} --deep"),
@@ -103,8 +105,10 @@ fn a_backup_that_has_lost_catalogs_is_not_passed_over_for_an_older_one() -> Resu
     back_up_late(&store)?;
     let newer = back_up_successor(&store)?;
     let (dir, url) = (store.dir.path().join(&newer), format!("{}/{newer}", store.url));
-    let (catalogs, cuts) = (Chain::read(&dir.join("catalog"))?, Chain::read(&dir.join("cuts"))?);
-    let readers = [format!("cluster restore {newer} --dry-run"), format!("bucket verify {url}")];
+    let (catalogs, cuts) =
+        (Chain::read(&dir.join("catalog"))?, Chain::read(&dir.join("consistent-cuts"))?);
+    let readers =
+        [format!("cluster restore {newer} --latest --dry-run"), format!("bucket verify {url}")];
     store.with(1, |cluster| {
         let cli = cluster.cli();
         for cut_count in (0..=cuts.0.len()).rev().step_by(3) {
@@ -137,6 +141,19 @@ fn copy_with_time(from: &Path, to: &Path, time: Duration) -> Result<()> {
         } else {
             fs::copy(from, &to)?;
             fs::File::open(to)?.set_modified(UNIX_EPOCH + time)?;
+        }
+    }
+    Ok(())
+}
+
+/// Dates the records of a topic a minute earlier, which is more than the clocks of brokers can differ.
+fn backdate(topic: &Path) -> Result<()> {
+    for partition in files(topic, None)? {
+        for path in files(&partition.join("manifests"), Some("json"))? {
+            let mut manifest = Manifest::decode("manifest", &fs::read(&path)?)?;
+            let marks = manifest.entries.iter_mut().flat_map(|entry| &mut entry.marks);
+            marks.for_each(|mark| mark.until_ms -= 60_000);
+            fs::write(path, manifest.encode())?;
         }
     }
     Ok(())
@@ -181,13 +198,16 @@ fn a_topic_whose_catalog_is_lost_is_reported_however_it_was_made_and_copied() ->
             done(&cli, &verify);
             loop {
                 for time in [PAST, FUTURE] {
-                    for chain in ["catalog", "cuts"] {
+                    for chain in ["catalog", "consistent-cuts"] {
                         fs::remove_dir_all(dir.join(chain))?;
                         copy_with_time(&earlier.path().join(chain), &dir.join(chain), time)?;
                     }
                     let report = run(&cli, &verify).exits(1).text().to_owned();
                     assert!(report.contains(&format!("{topic}, but no catalog names")), "{report}");
-                    run(&cli, &format!("cluster restore {source} --dry-run")).exits(PARTIAL);
+                    let restore = format!("cluster restore {source} --dry-run");
+                    run(&cli, &format!("{restore} --latest")).exits(PARTIAL);
+                    // That cut is whole, and was taken before the topic was made.
+                    assert!(run(&cli, &restore).text().contains("no catalog names it"));
                 }
                 if !has_own_objects || !lose_newest_manifests(&dir.join("topics").join(&topic))? {
                     return Ok(());
@@ -219,13 +239,14 @@ fn a_deleted_topic_whose_catalogs_are_lost_is_still_named_and_readable() -> Resu
         assert_eq!(done(&cli, &consume).text(), records(0..10));
 
         cluster.terminate(1)?;
-        for chain in ["catalog", "cuts"] {
+        for chain in ["catalog", "consistent-cuts"] {
             fs::remove_dir_all(dir.join(chain))?;
             copy_with_time(&earlier.path().join(chain), &dir.join(chain), PAST)?;
         }
         run(&cli, &format!("consume invoices --from {}", store.url))
             .exits(1)
             .says(&["no catalog names"]);
+        backdate(&dir.join("topics").join(id.to_string()))?;
         cluster.start_all()?;
         sync(&cli);
         let verified = done(&cli, &format!("bucket verify {} -o json", store.url)).json();
@@ -254,14 +275,15 @@ fn the_objects_of_a_topic_that_was_gone_before_the_cut_are_no_damage() -> Result
     for (topic, at) in files(&topics, None)?.iter().zip(1..) {
         let stray = topics.join(format!("00000000-0000-4000-8000-{at:012}"));
         copy_with_time(topic, &stray, FUTURE)?;
+        backdate(&stray)?;
         // Some partitions were deleted during their first upload.
-        for partition in files(&stray, None)?.iter().step_by(2) {
+        for partition in files(&stray, None)?.iter().skip(1).step_by(2) {
             Chain::read(&partition.join("manifests"))?.keep(1)?;
         }
     }
     store.with(1, |cluster| {
         done(&cluster.cli(), &format!("bucket verify {}/{source}", store.url));
-        done(&cluster.cli(), "cluster restore --dry-run");
+        done(&cluster.cli(), "cluster restore --latest --dry-run");
         Ok(())
     })
 }
@@ -300,7 +322,7 @@ fn the_parent_of_a_bucket_named_topics_is_not_cleaned_as_a_cluster() -> Result<(
         sync(&cli);
         let clean = format!("bucket clean {} --yes --force", store.url);
         run(&cli, &clean).exits(3);
-        for sibling in ["cuts", "catalog"] {
+        for sibling in ["consistent-cuts", "catalog"] {
             fs::create_dir(store.dir.path().join(sibling))?;
             run(&cli, &clean).exits(4).says(&["no part of a cluster's backup"]);
         }

@@ -1,15 +1,14 @@
 //! `tidemark topic restore --at`, after the mistakes that it is meant to undo.
 
-use std::{fs, path::PathBuf, time::UNIX_EPOCH};
+use std::{fs, time::UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
-use tidemark_bucket::{Cut, Manifest};
+use tidemark_bucket::{Manifest, consistent::ConsistentCut};
 use tidemark_client::OffsetSpec;
-use tidemark_protocol::batch::crc32c;
 use tidemark_tests::{
     cli::{Cli, CommandResult},
-    cluster::{self, Cluster, ClusterConfig},
+    cluster::{self, Cluster},
     rigs::bucket::{
         PARTIAL, Store, assert_holds, cluster_id, done, files, moment, produce, refuse, run, sync,
     },
@@ -43,10 +42,7 @@ fn a_restore_reports_the_records_that_were_trimmed_before_their_backup_began() -
         done(&cli, "topic create orders");
         produce(&cli, "orders", 0..10);
         let at_ms = UNIX_EPOCH.elapsed()?.as_millis();
-        eventually("the trim, which the bucket cannot confirm", || {
-            run(&cli, "topic trim orders --before 5 --yes --timeout 1s");
-            Ok(run(&cli, "consume orders -n 1 -f %o").text() == "5")
-        })?;
+        done(&cli, "topic trim orders --before 5 --yes");
         // A running leader would still upload the trimmed records.
         cluster.kill(1)?;
         fs::remove_file(&topics)?;
@@ -188,21 +184,19 @@ fn a_restore_reports_a_backup_that_was_behind_at_that_time_or_at_the_deletion() 
             done(&cli, &format!("topic create {topic}"));
             produce(&cli, topic, 0..10);
         }
-        done(&cli, "topic create paused --set copy_to_bucket=false");
         let early_ms = moment(&cli)?;
         let end_outage = store.refuse_partitions(cluster)?;
         produce(&cli, "orders", 10..100);
         let age = || cluster.broker(1)?.metric("tidemark_bucket_cut_lag_seconds");
         eventually("an old cut", || Ok(age()? > Some(11.0)))?;
         let late_ms = UNIX_EPOCH.elapsed()?.as_millis();
-        run(&cli, "topic delete paused orders --yes --timeout 4s").exits(PARTIAL);
+        run(&cli, "topic delete orders --yes --timeout 4s").exits(PARTIAL);
         cluster.pause(1)?;
         end_outage()?;
         cluster.resume(1)?;
         sync(&cli);
 
         lacks(&run(&cli, "topic restore orders --as all"), "its last records");
-        lacks(&run(&cli, "topic restore paused"), "the backup was behind");
         let restore = |topic, at_ms| {
             run(&cli, &format!("topic restore {topic} --at {at_ms} --as {topic}-{at_ms}"))
         };
@@ -274,7 +268,7 @@ fn a_cut_does_not_vouch_for_a_topic_that_was_not_copied_at_its_time() -> Result<
         let (source, end_outage) = (cluster_id(&cli)?, store.refuse_partitions(cluster)?);
         done(&cli, "topic alter lost --unset copy_to_bucket --yes");
         done(&cli, "topic alter gone --unset copy_to_bucket --yes");
-        let resumed = || Ok(store.topic(&cli, "gone")?.pauses().all(|it| it.end < i64::MAX));
+        let resumed = || Ok(store.topic(&cli, "gone")?.is_copied());
         eventually("the catalog to have the setting", resumed)?;
         run(&cli, "topic delete gone --yes --timeout 4s").exits(PARTIAL);
         eventually("the catalog to have the deletion", || Ok(store.topic(&cli, "gone").is_err()))?;
@@ -285,10 +279,11 @@ fn a_cut_does_not_vouch_for_a_topic_that_was_not_copied_at_its_time() -> Result<
     store.with(1, |cluster| {
         let cli = cluster.cli();
         let restore = |what: &str| run(&cli, &format!("topic restore {what} --from {source}"));
-        lacks(&run(&cli, "cluster restore --consistent --dry-run"), "not being copied at the cut");
-        lacks(&restore("lost --latest"), "until after its last cut");
-        lacks(&restore("gone"), "until after its last cut");
-        lacks(&restore(&format!("later --at {at_ms}")), "after that time");
+        lacks(&run(&cli, "cluster restore --consistent --dry-run"), "copy_to_bucket=false");
+        lacks(&restore("lost --latest"), "first upload was not complete");
+        lacks(&restore("gone"), "its last records");
+        restore(&format!("later --at {at_ms}")).exits(0);
+        assert_holds(&cli, "later", 0..10);
         restore("caught-up").exits(0);
         assert_holds(&cli, "caught-up", 0..10);
         Ok(())
@@ -311,29 +306,22 @@ fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> 
         cluster.pause(1)?;
         end_outage()?;
         cluster.resume(1)?;
-        let after_ms = moment(&cli)?;
-        // The catalog notes that the next topic was absent at a later time.
-        moment(&cli)?;
-        done(&cli, "topic create later unseen");
-        sync(&cli);
-        done(&cli, "topic delete later --yes");
-        sync(&cli);
-        Ok((source, [before_ms, during_ms, after_ms]))
+        Ok((source, [before_ms, during_ms, moment(&cli)?]))
     })?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
         let restore = format!("cluster restore {source} --dry-run --at");
         run(&cli, &format!("{restore} {during_ms}")).exits(4).says(&["--consistent", "--latest"]);
         let all = |at_ms| run(&cli, &format!("{restore} {at_ms} --latest"));
-        lacks(&all(during_ms), "it was interrupted");
-        lacks(&all(before_ms - 3_600_000), "its history of topics");
+        for at_ms in [during_ms, before_ms - 3_600_000] {
+            lacks(&all(at_ms), "whole topics");
+        }
         all(before_ms).exits(0);
-        assert!(!all(after_ms).exits(0).text().contains("later"));
+        all(after_ms).exits(0);
         let one =
             |name| run(&cli, &format!("topic restore {name} --from {source} --at {during_ms}"));
-        for name in ["kept", "unseen"] {
-            lacks(&one(name), "it was interrupted");
-        }
+        one("kept").exits(0);
+        one("unseen").says(&["has no topic"]);
         Ok(())
     })
 }
@@ -342,48 +330,21 @@ fn a_restore_reports_a_time_whose_topics_the_catalog_has_missed() -> Result<()> 
 #[test]
 fn an_idle_cluster_stores_cuts() -> Result<()> {
     let store = Store::new()?;
-    // With this lag, the cut that accompanies a sweep would come too late.
-    let config = ClusterConfig::nodes(1).flag("bucket-url", &store.url).flag("bucket-lag", "7s");
-    cluster::with(config, |cluster| {
+    store.with(1, |cluster| {
         let cli = cluster.cli();
         done(&cli, "topic create orders");
         let (at_ms, source) = (i64::try_from(moment(&cli)?)?, cluster_id(&cli)?);
         eventually("a cut without a change", || {
-            Ok(newest_cut(&store, &source)?.1.at_ms > Some(at_ms + 5_000))
+            let dir = store.dir.path().join(&source).join("consistent-cuts");
+            let newest = files(&dir, Some("json"))?.pop().context("no cut")?;
+            Ok(ConsistentCut::decode("cut", &fs::read(newest)?)?.at_ms > at_ms + 1_000)
         })
     })
 }
 
+/// An earlier leader has dated the commits an hour too late.
 #[test]
-fn a_cut_by_a_clock_that_was_ahead_vouches_for_nothing() -> Result<()> {
-    let store = Store::new()?;
-    let (source, at_ms) = store.with(1, |cluster| {
-        let cli = cluster.cli();
-        done(&cli, "topic create orders");
-        let (before_ms, source) = (i64::try_from(moment(&cli)?)?, cluster_id(&cli)?);
-        cluster.kill(1)?;
-        let (newest, mut cut) = newest_cut(&store, &source)?;
-        cut.at_ms = Some(before_ms + 3_600_000);
-        let content = serde_json::to_string(&cut)?;
-        let crc = crc32c(content.as_bytes());
-        fs::write(newest, format!(r#"{{"version":1,"crc32c":{crc},"content":{content}}}"#))?;
-        cluster.start_all()?;
-        eventually("the cut to be marked", || Ok(newest_cut(&store, &source)?.1.is_ahead))?;
-        cluster.kill(1)?;
-        Ok((source, UNIX_EPOCH.elapsed()?.as_millis()))
-    })?;
-    store.with(1, |cluster| {
-        let restore =
-            |flag: &str| run(&cluster.cli(), &format!("cluster restore {source} --dry-run {flag}"));
-        lacks(&restore("--latest"), "may skip input");
-        lacks(&restore(&format!("--at {at_ms} --latest")), "a wrong clock");
-        restore("--consistent").exits(0);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_sync_waits_for_commits_that_an_earlier_leader_has_dated_too_late() -> Result<()> {
+fn a_restore_without_a_time_depends_on_no_clock() -> Result<()> {
     let store = Store::new()?;
     store.with(1, |cluster| {
         let cli = cluster.cli();
@@ -398,7 +359,7 @@ fn a_sync_waits_for_commits_that_an_earlier_leader_has_dated_too_late() -> Resul
                 files(&dir.join("manifests"), Some("json"))?.pop().context("no manifest")?;
             let mut manifest = Manifest::decode("manifest", &fs::read(&newest)?)?;
             let marks = manifest.entries.iter_mut().flat_map(|entry| &mut entry.marks);
-            marks.for_each(|mark| mark.until_ms += 8_000);
+            marks.for_each(|mark| mark.until_ms += 3_600_000);
             fs::write(newest, manifest.encode())?;
         }
         cluster.start_all()?;
@@ -413,14 +374,6 @@ fn a_sync_waits_for_commits_that_an_earlier_leader_has_dated_too_late() -> Resul
     })
 }
 
-fn newest_cut(store: &Store, source: &str) -> Result<(PathBuf, Cut)> {
-    let newest = files(&store.dir.path().join(source).join("cuts"), Some("json"))?
-        .pop()
-        .context("no cut")?;
-    let cut = Cut::decode("cut", &fs::read(&newest)?)?;
-    Ok((newest, cut))
-}
-
 #[test]
 fn a_restore_reports_an_end_among_records_from_before_their_backup() -> Result<()> {
     let store = Store::new()?;
@@ -431,7 +384,7 @@ fn a_restore_reports_an_end_among_records_from_before_their_backup() -> Result<(
         produce(&cli, "orders", 0..10);
         let (at_ms, end_outage) = (moment(&cli)?, store.refuse_partitions(cluster)?);
         done(&cli, "topic alter orders --unset copy_to_bucket --yes");
-        let resumed = || Ok(store.topic(&cli, "orders")?.pauses().all(|it| it.end < i64::MAX));
+        let resumed = || Ok(store.topic(&cli, "orders")?.is_copied());
         eventually("the catalog to have the setting", resumed)?;
         let copied_ms = UNIX_EPOCH.elapsed()?.as_millis();
         let backdated = json!({"value": "", "timestamp_ms": at_ms}).to_string();
@@ -443,7 +396,8 @@ fn a_restore_reports_an_end_among_records_from_before_their_backup() -> Result<(
         let later_ms = moment(&cli)?;
         let restore =
             |at_ms| run(&cli, &format!("topic restore orders --at {at_ms} --as t{at_ms}"));
-        lacks(&restore(copied_ms), "or have later ones");
+        // The cut before that time has left the topic out, and a restore has its settings.
+        lacks(&restore(copied_ms), "copy_to_bucket=false");
         restore(later_ms).exits(0);
         Ok(())
     })

@@ -102,9 +102,7 @@ fn credentials(restore: &Restore<'_>) -> Result<BTreeMap<String, User>, Failure>
     let cure = "start the nodes with the source's `bucket_key_file`, and run the restore again";
     // A client that reports no shortfalls does report the missing users.
     if restore.request.accepts_shortfalls {
-        restore
-            .report
-            .shortfall("cannot restore the users' passwords", format!("{why}; {cure}"))?;
+        restore.report.refused("cannot restore the users' passwords", format!("{why}; {cure}"))?;
     }
     Ok(BTreeMap::new())
 }

@@ -34,6 +34,7 @@ use super::{
     receipts::Items,
     saved::Saved,
     topics::restored_as,
+    verdict::{Internal, Lack, Shortfall},
 };
 
 /// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
@@ -41,8 +42,6 @@ const GROUPS_IN_FLIGHT: usize = 30;
 pub(super) const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
 /// Most groups with members that a response names.
 const NAMED_MAX: usize = 100;
-const CONSEQUENCE: &str =
-    "some groups may lack their offsets or queue progress, or have older ones";
 
 /// What a topic of the source was restored as.
 #[derive(Clone, Copy)]
@@ -64,9 +63,8 @@ pub(super) type Targets = BTreeMap<TopicId, Target>;
 /// Reports what [`restore`] would find, and changes nothing.
 pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
     let Some(topic) = restore.groups_topic() else { return Ok(()) };
-    let at_cut = restore.consistent.map_or(restore.latest_cut_ms().into(), AsOf::Cut);
-    for as_of in [at_cut, restore.request.at_ms.into()] {
-        internal::survey(restore, topic, as_of, CONSEQUENCE).await?;
+    for as_of in [AsOf::basis(restore.plan.basis()), AsOf::wanted_time(restore)] {
+        internal::survey(restore, topic, as_of, Internal::Groups).await?;
     }
     Ok(())
 }
@@ -87,7 +85,7 @@ fn targets(restore: &Restore<'_>, only: Option<TopicId>) -> Targets {
     let target = |it: &CatalogTopic| Target {
         id: restored_as(&image, &it.name, it.id).unwrap_or(TopicId::ZERO),
         partitions: it.partitions,
-        is_deleted: it.deleted_ms.is_some() && restore.consistent.is_none(),
+        is_deleted: restore.is_deleted(it) && !restore.plan.choice.is_consistent,
     };
     wanted.map(|it| (it.id, target(it))).collect()
 }
@@ -98,22 +96,32 @@ async fn read_progress(
     only: Option<TopicId>,
     targets: &Targets,
 ) -> Result<Progress, Failure> {
-    let at_ms = restore.request.at_ms;
+    let Restore { catalog, plan, report, .. } = restore;
+    let topic = catalog.topics.iter().find(|it| Some(it.id) == only);
     // Compaction removes the offsets of a deleted topic, but the backup from before still has them.
-    let deleted_ms =
-        restore.catalog.topics.iter().find(|it| Some(it.id) == only).and_then(|it| it.deleted_ms);
-    let as_of_ms = restore.cut_ms().into_iter().chain(deleted_ms).min();
-    let as_of = restore.consistent.map_or(as_of_ms.into(), AsOf::Cut);
-    let mut saved = Box::pin(read(restore, partition, targets, as_of)).await?;
-    if let Some(cut) = restore.consistent {
+    let deleted = topic.filter(|topic| restore.is_wanted_as_deleted(topic));
+    let closed = if let Some(topic) = deleted { restore.closed(topic).await? } else { None };
+    let basis = deleted.map_or(plan.basis(), |topic| restore.basis_of(topic, closed.as_ref()));
+    let mut saved = Box::pin(read(restore, partition, targets, AsOf::basis(basis))).await?;
+    if let Some(cut) = basis.cut() {
         saved.commit_pending(&cut.committing);
     }
-    let later = if as_of_ms == at_ms {
+    let is_final = deleted.is_some();
+    let last = if is_final { AsOf::NEWEST } else { AsOf::wanted_time(restore) };
+    let later = if last == AsOf::basis(basis) {
         Saved::default()
     } else {
-        Box::pin(read(restore, partition, targets, at_ms.into())).await?
+        Box::pin(read(restore, partition, targets, last)).await?
     };
-    let is_final = at_ms.is_none() && deleted_ms.is_some() && as_of_ms == deleted_ms;
+    let has_groups = !later.offsets.is_empty() || later.queues.groups().next().is_some();
+    if topic.is_some()
+        && !is_final
+        && !plan.choice.is_consistent
+        && plan.lacks_cut_at_time()
+        && has_groups
+    {
+        report.add(&Shortfall::Internal { state: Internal::Groups, lack: Lack::OldCut })?;
+    }
     if is_final {
         // Nothing has happened in the topic after the cut, so the last state counts.
         for (group, offsets) in &later.offsets {
@@ -132,12 +140,8 @@ pub(super) async fn due(
 ) -> Result<BTreeSet<String>, Failure> {
     let mut targets = targets(restore, only);
     // A cluster's restore leaves out the topics that were deleted by then.
-    let planned = restore.catalog.topics_at(restore.request.at_ms, false);
-    let planned: BTreeSet<_> = planned.into_values().map(|topic| topic.id).collect();
-    targets.retain(|id, _| {
-        only.is_some()
-            || restore.consistent.map_or(planned.contains(id), |cut| cut.topic(*id).is_some())
-    });
+    let planned: BTreeSet<_> = restore.plan.topics().into_values().map(|topic| topic.id).collect();
+    targets.retain(|id, _| only.is_some() || planned.contains(id));
     let Progress { at_cut, later, .. } = read_progress(restore, partition, only, &targets).await?;
     let items = Items::load(restore, &format!("groups-{partition}")).await?;
     let is_due =
@@ -203,7 +207,7 @@ async fn commit_all(
             };
             response.restored += count;
             if !overtaken.is_empty() {
-                report_overtaken(restore, group, &overtaken);
+                report_overtaken(restore, group, &overtaken)?;
                 continue;
             }
             let topics: BTreeSet<_> =
@@ -222,11 +226,11 @@ async fn read(
     targets: &Targets,
     as_of: AsOf<'_>,
 ) -> Result<Saved, Failure> {
-    let (Restore { broker, report, .. }, mut saved) = (restore, Saved::default());
+    let (Restore { broker, .. }, mut saved) = (restore, Saved::default());
     let Some(topic) = restore.groups_topic().filter(|_| !targets.is_empty()) else {
         return Ok(saved);
     };
-    let mut reader = Reader::open(restore, topic, partition, as_of, CONSEQUENCE).await?;
+    let mut reader = Reader::open(restore, topic, partition, as_of, Internal::Groups).await?;
     while let Some((object, offsets)) = reader.next().await? {
         if reader.has_skipped {
             saved.queues.distrust();
@@ -236,8 +240,7 @@ async fn read(
         let outcome;
         (outcome, saved) = broker.memory.decompress(&broker.tasks, replaying).await?;
         if let Err(why) = outcome {
-            report.shortfall(CONSEQUENCE, why)?;
-            reader.has_skipped = true;
+            reader.skip(why)?;
         }
     }
     Ok(saved)
@@ -261,18 +264,20 @@ struct Committed {
     overtaken: Vec<OffsetToCommit>,
 }
 
-fn report_overtaken(restore: &Restore<'_>, group: &str, saved: &[OffsetToCommit]) {
+fn report_overtaken(
+    restore: &Restore<'_>,
+    group: &str,
+    saved: &[OffsetToCommit],
+) -> Result<(), Failure> {
     let image = restore.broker.image();
     for &OffsetToCommit { partition: TopicPartition { topic_id, partition }, offset, .. } in saved {
         let topic = image
             .topic_by_id(topic_id)
             .map_or_else(|| topic_id.to_string(), |it| it.name.to_string());
-        restore.report.doubt(format!(
-            "group {} may have skipped records of {topic}/{partition}: it has passed its saved offset {offset} \
-             without being given it; stop the group, and move it back with `tidemark group seek`",
-            quote(group)
-        ));
+        let partition = format!("{topic}/{partition}");
+        restore.report.add(&Shortfall::Overtaken { group: group.to_owned(), partition, offset })?;
     }
+    Ok(())
 }
 
 /// Commits those offsets that the group does not have. `None`: it has members. The step's timeout ends the retries.

@@ -4,34 +4,45 @@ use std::ops::Range;
 
 use futures_util::{StreamExt as _, stream};
 use tidemark_bucket::{
-    CatalogTopic, Entry, Object,
-    consistent::ConsistentCut,
-    layout,
-    restore::{Plan, Wanted, plan},
+    CatalogTopic, Entry, Object, layout,
+    restore::{End, Plan, plan},
     verify,
 };
-use tidemark_protocol::{
-    Failure, Offset, PartitionIndex, TimestampMs, TopicPartition, messages::CutPosition,
-};
+use tidemark_protocol::{Failure, Offset, PartitionIndex, TopicPartition};
 use tidemark_runtime::memory::Lease;
 
-use super::{Restore, coverage};
+use super::{
+    Restore,
+    plan::Basis,
+    verdict::{self, Extent, Internal, Lack, Shortfall},
+};
 
 /// One step probes the objects of all partitions, so one at a time could take longer than its timeout.
 const PROBES_IN_FLIGHT: usize = 30;
 
 /// Which state of a partition is read.
-#[derive(Clone, Copy)]
-pub(super) enum AsOf<'a> {
-    Newest,
-    Time(TimestampMs),
-    Cut(&'a ConsistentCut),
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct AsOf<'a> {
+    basis: Basis<'a>,
+    end: End,
 }
 
-impl From<Option<TimestampMs>> for AsOf<'_> {
-    fn from(at_ms: Option<TimestampMs>) -> Self {
-        at_ms.map_or(Self::Newest, Self::Time)
+impl<'a> AsOf<'a> {
+    pub(super) const NEWEST: Self = Self { basis: Basis::Newest, end: End::Newest };
+
+    pub(super) fn basis(basis: Basis<'a>) -> Self {
+        Self { basis, end: basis.end() }
     }
+
+    /// As of the wanted time, or else the newest.
+    pub(super) fn wanted_time(restore: &Restore<'a>) -> Self {
+        let at_time = |_| Self { basis: restore.plan.basis(), end: restore.plan.extended_end() };
+        restore.request.at_ms.map_or(Self::NEWEST, at_time)
+    }
+}
+
+fn report(restore: &Restore<'_>, state: Internal, lack: Lack) -> Result<(), Failure> {
+    restore.report.add(&Shortfall::Internal { state, lack })
 }
 
 /// Reports what reading this topic as of a time or cut would find, except corrupt content.
@@ -39,16 +50,18 @@ pub(super) async fn survey(
     restore: &Restore<'_>,
     topic: &CatalogTopic,
     as_of: AsOf<'_>,
-    consequence: &str,
+    kind: Internal,
 ) -> Result<(), Failure> {
     for partition in 0..topic.partitions {
-        let entries = Reader::open(restore, topic, partition, as_of, consequence).await?.entries;
+        let entries = Reader::open(restore, topic, partition, as_of, kind).await?.entries;
         let probing = stream::iter(entries)
             .map(|entry| async move { verify::probe(restore.bucket, &entry).await });
         let mut probed = probing.buffered(PROBES_IN_FLIGHT);
         while let Some(outcome) = probed.next().await {
             match outcome {
-                Err(error) if error.is_damage() => restore.report.shortfall(consequence, error)?,
+                Err(error) if error.is_damage() => {
+                    report(restore, kind, Lack::Damage(error.to_string()))?;
+                }
                 outcome => outcome?,
             }
         }
@@ -59,8 +72,7 @@ pub(super) async fn survey(
 /// The objects of a partition, oldest first.
 pub(super) struct Reader<'a> {
     restore: &'a Restore<'a>,
-    /// What is missing if the partition is damaged.
-    consequence: String,
+    kind: Internal,
     dir: String,
     start: Offset,
     entries: std::vec::IntoIter<Entry>,
@@ -77,62 +89,44 @@ impl<'a> Reader<'a> {
         topic: &CatalogTopic,
         partition: PartitionIndex,
         as_of: AsOf<'_>,
-        consequence: &str,
+        kind: Internal,
     ) -> Result<Self, Failure> {
-        let Restore { broker, bucket, cluster_id, cut, report, .. } = restore;
+        let Restore { broker, bucket, cluster_id, request, .. } = restore;
         let id = TopicPartition { topic_id: topic.id, partition };
         let dir = layout::partition(cluster_id, id);
         let bytes = bucket.object_bytes().try_into().unwrap_or(usize::MAX);
         let lease = broker.memory.bucket_writes.claim(bytes).await;
-        let (mut wanted, empty) = (Wanted::default(), CutPosition::default());
-        match as_of {
-            AsOf::Newest => {}
-            AsOf::Time(at_ms) => (wanted.at_ms, wanted.cut_ms) = (Some(at_ms), Some(at_ms)),
-            AsOf::Cut(cut) => wanted.consistent = Some((cut, cut.position(id).unwrap_or(&empty))),
-        }
-        let is_uncopied = match as_of {
-            AsOf::Cut(cut) => coverage::is_left_out_of(cut, topic),
-            AsOf::Newest | AsOf::Time(_) => coverage::was_paused(restore, topic, wanted.at_ms),
-        };
-        if is_uncopied {
-            report.doubt(format!("{consequence}: {} had `copy_to_bucket=false`", topic.name));
-        }
-        wanted.number_min = topic.expected_manifest(cut, partition);
+        let wanted = restore.plan.wanted(id, as_of.basis, as_of.end);
         let Plan { state, damage, history_ms, reach, .. } =
             Box::pin(plan(bucket, &dir, wanted)).await?;
-        match (as_of, history_ms) {
-            (AsOf::Cut(_), Some(_)) => {
-                report.shortfall(consequence, "the cut is older than `bucket_keep_deleted`")?;
-            }
-            (AsOf::Time(_), Some(_)) => report.doubt(format!(
-                "{consequence}: the backup's history does not reach that far; see `bucket_keep_deleted`"
-            )),
-            // Otherwise the time is that of a cut, or of a topic's deletion.
-            (AsOf::Time(at_ms), None) if restore.request.at_ms.is_some() => {
-                coverage::check_internal(restore, topic, at_ms, reach, consequence);
-            }
-            _ => {}
-        }
-        // Compaction never moves the log start, so state was deleted: by the retention of a release up to
-        // 0.4.0, or by a trim of corrupt records.
-        if state.start > 0 {
-            report
-                .doubt(format!("{consequence}: the oldest records of {} were deleted", topic.name));
-        }
-        let mut has_damaged_manifest = damage.is_some();
-        if let Some(damage) = damage {
-            report.shortfall(consequence, damage)?;
-        }
+        let (cut, mut has_damaged_manifest) = (as_of.basis.cut(), damage.is_some());
+        let lack = if let Some(damage) = damage {
+            Some(Lack::Damage(damage.to_string()))
+        } else if !topic.is_copied() || cut.is_some_and(|cut| cut.leaves_out(topic.id)) {
+            Some(Lack::NotCopied)
+        } else if history_ms.is_some() {
+            Some(Lack::History)
+        } else if state.start > 0 {
+            // Compaction never moves the log start.
+            Some(Lack::OldestDeleted)
+        } else if as_of.end == restore.plan.end() && as_of.end != End::Cut {
+            let extent = Extent { id, end: state.end, reach, has_manifest: state.number > 0 };
+            let reach = extent.reach(restore.plan, cut.or(restore.plan.cut.as_ref()), None);
+            verdict::of_reaches(restore.plan, request.at_ms, [reach].into_iter())
+        } else {
+            None
+        };
+        lack.map_or(Ok(()), |lack| report(restore, kind, lack))?;
         let entries = match bucket.entries(&state).await {
             Err(error) if error.is_damage() => {
                 has_damaged_manifest = true;
-                report.shortfall(consequence, error).map(|()| Vec::new())?
+                report(restore, kind, Lack::Damage(error.to_string())).map(|()| Vec::new())?
             }
             outcome => outcome?,
         };
         Ok(Self {
             restore,
-            consequence: consequence.to_owned(),
+            kind,
             dir,
             start: state.start,
             entries: entries.into_iter(),
@@ -142,14 +136,19 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Reports that an object is left out.
+    pub(super) fn skip(&mut self, why: String) -> Result<(), Failure> {
+        self.has_skipped = true;
+        report(self.restore, self.kind, Lack::Damage(why))
+    }
+
     /// The next intact object, and the offsets in it that count.
     pub(super) async fn next(&mut self) -> Result<Option<(Object, Range<Offset>)>, Failure> {
-        for entry in self.entries.by_ref() {
+        while let Some(entry) = self.entries.next() {
             match self.restore.bucket.object(&self.dir, &entry).await {
                 Ok(object) => return Ok(Some((object, entry.base.max(self.start)..entry.end))),
                 Err(error) if error.is_damage() => {
-                    self.restore.report.shortfall(&self.consequence, error)?;
-                    self.has_skipped = true;
+                    self.skip(error.to_string())?;
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -23,7 +23,7 @@ impl<'a> Origins<'a> {
     /// The id of a topic that is about to be created. It is never the source's, so they share no manifest.
     pub(super) fn new_id(&mut self) -> TopicId {
         let id = TopicId(self.restore.broker.tasks.random_id().into_bytes());
-        if let Some(cut) = self.restore.consistent {
+        if let Some(cut) = self.restore.plan.consistent() {
             self.items.add(id.to_string());
             self.items.add(format!("{id} {}", cut.identity()));
         }
@@ -31,7 +31,7 @@ impl<'a> Origins<'a> {
     }
 
     pub(super) fn refuse_mixture(&self, name: &str, id: TopicId) -> Result<(), Failure> {
-        let how = match self.restore.consistent {
+        let how = match self.restore.plan.consistent() {
             Some(cut) if !self.items.was_restored(&format!("{id} {}", cut.identity())) => {
                 "but not to this cut; repeat the flags of that restore, such as `--latest`"
             }

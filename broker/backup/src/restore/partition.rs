@@ -3,17 +3,32 @@
 use std::ops::Range;
 
 use tidemark_bucket::{
-    BucketError, CatalogTopic, Entry, Manifest, layout,
-    restore::{Plan, Reach, Wanted, plan},
+    BucketError, CatalogTopic, Entry, Manifest,
+    consistent::ConsistentCut,
+    layout,
+    restore::{End, Plan, Reach, plan},
     verify::{self, Inspected},
 };
 use tidemark_coordinator::producer_state::Marker;
 use tidemark_partitions::shard::marker_batch;
-use tidemark_protocol::{
-    Failure, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition, messages::CutPosition,
+use tidemark_protocol::{Failure, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition};
+
+use super::{
+    Restore,
+    verdict::{Extent, Loss, Shortfall},
 };
 
-use super::{Restore, coverage};
+/// What is done with the partitions of one topic.
+#[derive(Clone, Copy)]
+pub(super) struct Task<'a> {
+    pub(super) topic: &'a CatalogTopic,
+    /// See [`Restore::closed`].
+    pub(super) closed: Option<&'a ConsistentCut>,
+    /// The new topic, whose first manifests are written. `None`: the backup is only examined.
+    pub(super) to: Option<TopicId>,
+    /// Whether a leader downloads all its records before it serves any.
+    pub(super) is_imported: bool,
+}
 
 /// What a partition is restored with.
 pub(super) struct Outline {
@@ -23,27 +38,21 @@ pub(super) struct Outline {
     pub(super) untrimmed: u64,
     /// See [`Plan::left_out`].
     pub(super) left_out: u64,
-    /// See [`Plan::complete_ms`].
-    pub(super) complete_ms: Option<TimestampMs>,
     pub(super) reach: Reach,
-    /// A time by which all its records were committed.
-    pub(super) newest_ms: Option<TimestampMs>,
+    /// Whether it has records from after the cut.
+    pub(super) is_ahead: bool,
     /// Whether the source is itself the result of a restore.
     pub(super) was_restored: bool,
     /// Whether its newest objects have transactions.
     pub(super) is_transactional: bool,
 }
 
-/// Examines the backup of a partition. With `to`, also writes the first manifest of the new topic's
-/// partition. `is_imported`: whether its leader downloads all its records before it serves any.
 pub(super) async fn outline(
     restore: &Restore<'_>,
-    topic: &CatalogTopic,
+    Task { topic, closed, to, is_imported }: Task<'_>,
     partition: PartitionIndex,
-    to: Option<TopicId>,
-    is_imported: bool,
 ) -> Result<Outline, Failure> {
-    let Restore { broker, bucket, request, cut, .. } = restore;
+    let Restore { broker, bucket, request, .. } = restore;
     let _turn = restore.in_flight.acquire().await;
     // The searches for a time and for open transactions download one object at a time.
     let claim_object = || {
@@ -52,28 +61,25 @@ pub(super) async fn outline(
     let id = TopicPartition { topic_id: topic.id, partition };
     let (from, name) =
         (layout::partition(restore.cluster_id, id), format!("{}/{partition}", topic.name));
-    let empty = CutPosition::default();
-    let wanted = Wanted {
-        at_ms: request.at_ms,
-        cut_ms: restore.cut_ms(),
-        trims: cut.trims(id),
-        number_min: topic.expected_manifest(cut, partition),
-        consistent: restore.consistent.map(|cut| (cut, cut.position(id).unwrap_or(&empty))),
-    };
+    let basis = restore.basis_of(topic, closed);
+    let end = if restore.is_wanted_as_deleted(topic) { End::Newest } else { restore.plan.end() };
     let lease = if request.at_ms.is_some() { Some(claim_object().await) } else { None };
-    let mut plan = Box::pin(plan(bucket, &from, wanted)).await?;
+    let mut plan = Box::pin(plan(bucket, &from, restore.plan.wanted(id, basis, end))).await?;
     drop(lease);
-    coverage::check_cut_age(restore, plan.left_out_until_ms);
+    restore.note_left_out(plan.left_out_until_ms);
+    let extent =
+        Extent { id, end: plan.state.end, reach: plan.reach, has_manifest: plan.state.number > 0 };
     Box::pin(check(restore, &name, &from, &mut plan, is_imported)).await?;
     // An import leaves no trace of transactions.
-    if restore.consistent.is_none() && !is_imported {
-        let (_lease, known) =
-            (claim_object().await, restore.earlier_cut.and_then(|cut| cut.position(id)));
-        match Box::pin(plan.find_open_transactions(bucket, &from, known)).await {
+    if !plan.is_at_cut && !is_imported {
+        let earlier =
+            basis.cut().or(restore.plan.backup.cut.as_ref().filter(|_| end == End::Newest));
+        let _lease = claim_object().await;
+        match Box::pin(plan.find_open_transactions(bucket, &from, earlier.map(|cut| (cut, id))))
+            .await
+        {
             Err(error) if error.is_damage() => {
-                restore
-                    .report
-                    .shortfall(format_args!("{name} may end within a transaction"), error)?;
+                report_loss(restore, &name, Loss::Transactions(error))?;
             }
             found => found?,
         }
@@ -84,16 +90,19 @@ pub(super) async fn outline(
             .expect("a marker is a small batch")
     });
     let Manifest { start, end, .. } = plan.state;
-    let until_ms = restore.consistent.map(|cut| cut.at_ms).or(request.at_ms);
+    let until_ms = restore.plan.consistent().map(|cut| cut.at_ms).or(request.at_ms);
     let outline = Outline {
         offsets: start..plan.end(),
-        left_out: plan.left_out,
+        left_out: if restore.plan.choice.is_consistent { plan.left_out } else { 0 },
         is_transactional: plan.state.entries.iter().any(|it| it.is_transactional),
         max_timestamp: plan.state.max_timestamp().min(until_ms.unwrap_or(TimestampMs::MAX)),
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
-        complete_ms: plan.complete_ms,
-        reach: plan.reach,
-        newest_ms: plan.state.newest_mark_ms(),
+        reach: extent.reach(restore.plan, basis.cut(), closed),
+        is_ahead: plan
+            .state
+            .newest_mark_ms()
+            .zip(basis.at_ms())
+            .is_some_and(|(ms, cut_ms)| ms > cut_ms),
         was_restored: plan.state.restored.is_some(),
     };
     if let Some(topic_id) = to {
@@ -101,6 +110,10 @@ pub(super) async fn outline(
         Box::pin(plan.commit(bucket, &from, &to)).await?;
     }
     Ok(outline)
+}
+
+fn report_loss(restore: &Restore<'_>, name: &str, loss: Loss) -> Result<(), Failure> {
+    restore.report.add(&Shortfall::Partition { name: name.to_owned(), loss })
 }
 
 async fn check(
@@ -114,12 +127,8 @@ async fn check(
     let listed = bucket.list(dir).await?;
     let lost = || verify::lost_manifest(dir, (state.number, 0), &listed);
     if let Some(damage) = plan.damage.take().or_else(lost) {
-        let rest = if state.start == state.end {
-            "is empty".to_owned()
-        } else {
-            format!("ends at offset {}, as in an older manifest", state.end)
-        };
-        report.shortfall(format_args!("{name} {rest}"), damage)?;
+        let end = Some(state.end).filter(|end| state.start < *end);
+        report_loss(restore, name, Loss::Manifest(end, damage))?;
     }
     if plan.is_approximate && plan.reach != Reach::Unknown {
         report.warn(
@@ -128,11 +137,7 @@ async fn check(
         );
     }
     if plan.history_ms.is_some() {
-        let why = "the backup's history does not reach that far; see `bucket_keep_deleted`";
-        report.shortfall(
-            format_args!("{name} lacks what was deleted or compacted soon after that time"),
-            why,
-        )?;
+        report_loss(restore, name, Loss::History)?;
     }
     let Inspected { present, mut damaged, .. } = verify::inspect(bucket, state, &listed).await?;
     for entry in present.into_iter().filter(|entry| entry.end > state.start) {
@@ -148,8 +153,8 @@ async fn check(
     damaged.retain(|(entry, _)| entry.end > state.start);
     damaged.sort_by_key(|(entry, _)| entry.base);
     if let Some((first, error)) = damaged.first().filter(|_| is_imported) {
-        let (base, end) = (first.base.max(state.start), state.end);
-        report.shortfall(format_args!("{name} lacks offsets {base} to {}", end - 1), error)?;
+        let base = first.base.max(state.start);
+        report_loss(restore, name, Loss::Tail(base..state.end, error.clone()))?;
         if base == state.start {
             *state = Manifest::default();
         } else {
@@ -158,23 +163,23 @@ async fn check(
         return Ok(());
     }
     for (Entry { base, end, .. }, error) in damaged {
-        let (first, last) = (base.max(state.start), end - 1);
-        report
-            .shortfall(format_args!("offsets {first} to {last} of {name} cannot be read"), error)?;
+        report_loss(restore, name, Loss::Unreadable(base.max(state.start)..end, error))?;
     }
     Ok(())
 }
 
-/// Records from after the cut are beyond the recovery point, and may be absent.
+/// Records from after the cut are beyond the recovery point, and may be absent unless a much later time is wanted.
 fn check_gap(restore: &Restore<'_>, name: &str, gap: &Entry) -> Result<(), Failure> {
-    let since_ms = gap.marks.first().map_or(0, |mark| mark.until_ms);
-    let what = format!("{name} lacks offsets {} to {}", gap.base, gap.end - 1);
-    let why = "they were deleted before they were copied";
-    if restore.consistent.is_none() && restore.cut_ms().is_some_and(|cut_ms| since_ms > cut_ms) {
-        restore.report.warn(format!("{what}, which were written after the cut: {why}"));
-        return Ok(());
+    let (plan, since_ms) = (restore.plan, gap.marks.first().map_or(0, |mark| mark.until_ms));
+    let is_later = plan.basis().at_ms().is_some_and(|cut_ms| since_ms > cut_ms);
+    let is_due = plan.choice.at_ms.is_some_and(|at_ms| plan.is_behind(since_ms, at_ms));
+    let shortfall =
+        Shortfall::Partition { name: name.to_owned(), loss: Loss::Gap(gap.base..gap.end) };
+    if plan.choice.is_consistent || !is_later || is_due {
+        return restore.report.add(&shortfall);
     }
-    restore.report.shortfall(what, why)
+    restore.report.warn(format!("{shortfall}, and were written after the cut"));
+    Ok(())
 }
 
 /// Reads an object that the source has found damaged, in case it has been put back since.

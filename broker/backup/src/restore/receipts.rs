@@ -33,7 +33,7 @@ impl<'a> Items<'a> {
         restore: &'a Restore<'a>,
         part: &str,
     ) -> Result<Self, Failure> {
-        let time = match (restore.consistent, restore.request.at_ms) {
+        let time = match (restore.plan.consistent(), restore.request.at_ms) {
             (Some(cut), _) => format!("-cut-{}", cut.identity()),
             (None, Some(at_ms)) => format!("-at-{at_ms}"),
             (None, None) => String::new(),

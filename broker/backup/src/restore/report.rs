@@ -11,6 +11,8 @@ use std::{
 
 use tidemark_protocol::{ErrorCode, Failure, messages::RestoreRequest};
 
+use super::verdict::Shortfall;
+
 /// Most shortfalls, and most warnings, in one response.
 const LISTED_MAX: usize = 1_000;
 
@@ -55,20 +57,30 @@ impl Report {
         self.lists.lock().expect("no holder panics")
     }
 
-    /// Notes that something is not restored as it was. Fails if the client would not report that.
-    pub(super) fn shortfall(&self, what: impl Display, why: impl Display) -> Result<(), Failure> {
-        let text = format!("{what}: {why}");
-        if !self.accepts_shortfalls {
-            return Err(Failure::new(ErrorCode::CorruptData, text));
+    /// A client that would not report a shortfall gets an error instead, or a warning if it is only a doubt.
+    pub(super) fn add(&self, shortfall: &Shortfall) -> Result<(), Failure> {
+        let (shortfalls, warnings) = &mut *self.lists();
+        match (self.accepts_shortfalls, shortfall.is_certain()) {
+            (true, _) => shortfalls.add(shortfall.to_string()),
+            (false, false) => warnings.add(shortfall.to_string()),
+            (false, true) => {
+                return Err(Failure::new(ErrorCode::CorruptData, shortfall.to_string()));
+            }
         }
-        self.lists().0.add(text);
         Ok(())
     }
 
-    /// Notes that something may be missing. A client that would not report that still gets its restore.
-    pub(super) fn doubt(&self, text: String) {
-        let (shortfalls, warnings) = &mut *self.lists();
-        if self.accepts_shortfalls { shortfalls } else { warnings }.add(text);
+    pub(super) fn add_all(&self, shortfalls: &[Shortfall]) -> Result<(), Failure> {
+        shortfalls.iter().try_for_each(|shortfall| self.add(shortfall))
+    }
+
+    /// Adds a [`Shortfall::Refused`].
+    pub(super) fn refused(
+        &self,
+        consequence: impl Display,
+        why: impl Display,
+    ) -> Result<(), Failure> {
+        self.add(&Shortfall::Refused { consequence: consequence.to_string(), why: why.to_string() })
     }
 
     pub(super) fn warn(&self, text: impl Into<String>) {
@@ -100,7 +112,7 @@ impl Report {
                 message,
                 ..
             }) if self.accepts_shortfalls => {
-                self.shortfall(format_args!("cannot restore {what}"), message).map(|()| None)
+                self.refused(format_args!("cannot restore {what}"), message).map(|()| None)
             }
             outcome => outcome.map(Some),
         }

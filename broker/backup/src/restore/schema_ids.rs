@@ -105,7 +105,7 @@ impl<'a> SourceIds<'a> {
         }
         match lost.reservation(cluster_id) {
             Ok(max_id) => Ok(Some(max_id)),
-            Err(why) => report.shortfall(CONSEQUENCE, why).map(|()| None),
+            Err(why) => report.refused(CONSEQUENCE, why).map(|()| None),
         }
     }
 

@@ -17,9 +17,11 @@ use tokio::time::Instant;
 use super::{
     Restore,
     internal::{AsOf, Reader},
+    plan::Basis,
     receipts::Items,
     schema_ids::{SourceIds, Taken},
     topics::restored_as,
+    verdict::Internal,
 };
 
 /// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
@@ -37,7 +39,7 @@ pub(super) struct Backup {
 
 /// Reports what [`restore`] would find, and changes nothing.
 pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
-    let (newest, ids) = (read(restore, AsOf::Newest).await?, SourceIds::load(restore).await?);
+    let (newest, ids) = (read(restore, AsOf::NEWEST).await?, SourceIds::load(restore).await?);
     ids.reservation(newest.as_ref()).await?;
     drop(newest);
     if let Some(as_of) = earlier_state(restore) {
@@ -47,13 +49,14 @@ pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
 }
 
 fn earlier_state<'a>(restore: &Restore<'a>) -> Option<AsOf<'a>> {
-    restore.consistent.map(AsOf::Cut).or(restore.request.at_ms.map(AsOf::Time))
+    let at_cut = restore.plan.consistent().map(|cut| AsOf::basis(Basis::Cut(cut)));
+    at_cut.or(restore.request.at_ms.map(|_| AsOf::wanted_time(restore)))
 }
 
 /// Returns the number of versions. A schema of this cluster is never replaced.
 pub(crate) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<u64, Failure> {
     // Whatever the time to restore to, the source's applications have seen all of its ids.
-    let mut backup = read(restore, AsOf::Newest).await?;
+    let mut backup = read(restore, AsOf::NEWEST).await?;
     let ids = SourceIds::load(restore).await?;
     if let Some(max_id) = ids.reservation(backup.as_ref()).await? {
         ids.take_all().await?;
@@ -75,7 +78,7 @@ pub(super) async fn restore_of_topics(
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
     // The newest state has all versions that the records of any time can use.
-    let Some(Backup { state, .. }) = read(restore, AsOf::Newest).await? else { return Ok(()) };
+    let Some(Backup { state, .. }) = read(restore, AsOf::NEWEST).await? else { return Ok(()) };
     let ids = SourceIds::load(restore).await?;
     let taken = ids.taken(&state).await?;
     ids.take_free(&state).await?;
@@ -131,10 +134,10 @@ pub(super) async fn restore_deleted(
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
     for (source, name) in topics {
-        let then_ms = restore.request.at_ms.into_iter().chain(source.gone_ms()).min();
-        let Some(as_of) = restore.consistent.map(AsOf::Cut).or(then_ms.map(AsOf::Time)) else {
-            continue;
-        };
+        let closed = restore.closed(source).await?;
+        let at_deletion = || AsOf::basis(restore.basis_of(source, closed.as_ref()));
+        let as_of = restore.is_wanted_as_deleted(source).then(at_deletion);
+        let Some(as_of) = as_of.or(earlier_state(restore)) else { continue };
         let Some(Backup { state, .. }) = read(restore, as_of).await? else { continue };
         for (SchemaVersion { subject, version, id, .. }, addition) in
             state.imports_of_topic(&source.name, name)
@@ -170,7 +173,7 @@ fn report_refusal(
 ) -> Result<(), Failure> {
     match outcome {
         Err(failure) if !matches!(failure.code, ErrorCode::NotReady | ErrorCode::Timeout) => {
-            restore.report.shortfall(consequence(), failure.message)
+            restore.report.refused(consequence(), failure.message)
         }
         outcome => outcome.map(drop),
     }
@@ -236,7 +239,7 @@ async fn load(
     let corrupt = |why: String| {
         Failure::new(ErrorCode::CorruptData, format!("the backup of the schema registry: {why}"))
     };
-    let mut reader = Reader::open(restore, topic, 0, as_of, "schemas may be missing").await?;
+    let mut reader = Reader::open(restore, topic, 0, as_of, Internal::Schemas).await?;
     let mut loader = RegistryLoader::default();
     while let Some((object, offsets)) = reader.next().await? {
         let replaying = move || replay(&object, offsets, loader);

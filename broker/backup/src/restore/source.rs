@@ -1,6 +1,9 @@
-//! Finds the backup that a restore reads.
+//! Finds the backup that a restore reads, and its cut.
 
-use tidemark_bucket::{Bucket, BucketUrl, Catalog, Cut, backup::Backup, layout};
+use tidemark_bucket::{
+    Bucket, BucketError, BucketUrl, CatalogTopic, Intact, backup::Backup,
+    consistent::ConsistentCut, layout,
+};
 use tidemark_controller::names::quote;
 use tidemark_node::Node;
 use tidemark_protocol::{
@@ -10,82 +13,125 @@ use tidemark_protocol::{
     messages::{RestoreRequest, RestoreStep, RestoredState},
 };
 
-use super::report::Report;
+use super::{
+    plan::{Choice, Plan},
+    report::Report,
+    verdict::{self, Shortfall},
+};
 
 /// Most clusters that an error lists.
 const NAMED_MAX: usize = 20;
 
-/// The backup of one cluster.
-pub(super) struct Source {
-    pub(super) cluster_id: String,
-    pub(super) catalog: Catalog,
-    pub(super) cut: Cut,
-}
-
-/// The source with its newest intact catalog and cut.
+/// The id of the source, and the plan for its newest intact documents.
 pub(super) async fn find(
     node: &Node,
     bucket: &Bucket,
     request: &RestoreRequest,
     report: &Report,
-) -> Result<Source, Failure> {
-    let (cluster_id, backup) = choose(node, bucket, request).await?;
-    let Backup { catalog, catalog_damage, cut, cut_damage, unlisted, .. } = backup;
-    let Some(mut catalog) = catalog else {
-        return Err(catalog_damage.expect("a backup without a catalog is damaged").into());
+) -> Result<(String, Plan), Failure> {
+    let (cluster_id, mut backup) = choose(node, bucket, request).await?;
+    if !backup.has_catalog() {
+        return Err(backup.catalog_damage.expect("a backup without a catalog is damaged").into());
+    }
+    note_deletions(bucket, &cluster_id, &mut backup, &request.step).await?;
+    let choice = Choice {
+        is_consistent: matches!(request.state, RestoredState::Consistent { .. }),
+        at_ms: request.at_ms,
+        is_own: cluster_id == node.cluster_id,
     };
-    if let Some(damage) = catalog_damage {
-        report.shortfall("the newest topics, settings and ACLs may be missing", damage)?;
+    let (cut, damage) = find_cut(bucket, &cluster_id, &backup, request).await?;
+    if cut.is_none() && choice.is_consistent {
+        let why = match (damage, request.at_ms) {
+            (Some(damage), _) => damage.to_string(),
+            (None, Some(_)) => "all that it still has are later than that time".to_owned(),
+            (None, None) => {
+                "an earlier release wrote it, or its partitions were never all available".to_owned()
+            }
+        };
+        return Err(needs_latest(&format!(
+            "the backup of cluster {cluster_id} has no consistent cut: {why}"
+        )));
     }
-    let is_own = cluster_id == node.cluster_id;
-    if let Some(dir) = unlisted.filter(|_| !is_own) {
-        report.doubt(format!(
-            "the newest topics are missing: {dir} has records, but the catalog that names it was lost or never written"
-        ));
-    }
-    match (cut_damage, cut.at_ms) {
-        (Some(damage), _) => report.shortfall("topics, settings, offsets and log starts may be older ones", damage)?,
-        (None, None) if !is_own => report.warn(
+    if backup.catalog.lag_ms.is_none() && !choice.is_own {
+        report.warn(
             "an earlier release wrote this backup, so it has no cut; a group's offsets may be newer \
              than the records that it had written to other topics",
-        ),
-        (None, Some(0)) => report.doubt(
-            "the source had not completed its first backup, so partitions may lack any number of \
-             their newest records".to_owned(),
-        ),
-        _ => {}
-    }
-    if cut.is_ahead && !is_own && !matches!(request.state, RestoredState::Consistent { .. }) {
-        report.doubt(
-            "groups may skip input whose output is missing: the source's clock was set back after its last \
-             cut; a restore without `--latest` does not depend on clocks"
-                .to_owned(),
         );
     }
-    if catalog.lag_ms.is_none() && request.at_ms.is_some() {
-        report
-            .warn("an earlier release wrote this backup, so it has only the topics' last settings");
-    }
-    if is_own {
-        add_recent_deletions(node, &mut catalog);
-    }
-    Ok(Source { cluster_id, catalog, cut })
+    let plan = Plan::new(backup, cut, choice);
+    report.add_all(&verdict::of_backup(&plan))?;
+    damage.map_or(Ok(()), |damage| report.add(&Shortfall::DamagedCut(damage)))?;
+    Ok((cluster_id, plan))
 }
 
-/// The tombstones of a deleted topic's offsets can reach the bucket before the catalog records the
-/// deletion. The restore would then take them for deletions by the groups, and restore no offsets.
-fn add_recent_deletions(node: &Node, catalog: &mut Catalog) {
-    let (image, now_ms) = (node.image(), node.clock.wall_ms());
-    let cut_ms = node.bucket.as_ref().map_or(0, |handle| handle.state().cut_ms);
-    // A newer catalog has all deletions that this node knows, and may have topics that it does not know.
-    if catalog.metadata_index < image.metadata_index() {
-        for topic in catalog.topics.iter_mut().filter(|it| image.topic_by_id(it.id).is_none()) {
-            if topic.deleted_ms.is_none() {
-                topic.deleted_ms = Some(now_ms);
-                topic.set_deletion(cut_ms, now_ms);
-            }
+/// A topic's own cut shows its deletion before the next catalog does. Only a step about one topic looks for it.
+async fn note_deletions(
+    bucket: &Bucket,
+    cluster_id: &str,
+    backup: &mut Backup,
+    step: &RestoreStep,
+) -> Result<(), BucketError> {
+    let is_meant = |topic: &CatalogTopic| match step {
+        RestoreStep::PlanTopic { name } => *name == topic.name || *name == topic.id.to_string(),
+        RestoreStep::Survey { topics } | RestoreStep::Topics { topics } => {
+            matches!(topics[..], [(id, _)] if id == topic.id)
+        }
+        RestoreStep::Groups { topic: id, .. } | RestoreStep::SurveyGroups { topic: id, .. } => {
+            *id == Some(topic.id)
+        }
+        _ => false,
+    };
+    for topic in
+        backup.catalog.topics.iter_mut().filter(|it| it.deleted_ms.is_none() && is_meant(it))
+    {
+        if let Some(cut) = ConsistentCut::of_deleted(bucket, cluster_id, topic.id).await? {
+            (topic.deleted_ms, topic.deleted_wall_ms) = (Some(cut.at_ms), cut.at_ms);
         }
     }
+    Ok(())
+}
+
+/// The cut that an earlier step has used, or else the newest up to the wanted time, with why a later one cannot be read.
+async fn find_cut(
+    bucket: &Bucket,
+    cluster_id: &str,
+    backup: &Backup,
+    request: &RestoreRequest,
+) -> Result<(Option<ConsistentCut>, Option<BucketError>), Failure> {
+    let used = match request.state {
+        RestoredState::Consistent { number } => number,
+        _ => request.base_cut,
+    };
+    let is_wanted = |cut: &&ConsistentCut| match used {
+        Some(number) => cut.number == number,
+        None => request.at_ms.is_none_or(|at_ms| cut.at_ms <= at_ms),
+    };
+    match (backup.cut.as_ref().filter(is_wanted), used) {
+        (Some(newest), _) => Ok((Some(newest.clone()), None)),
+        (None, Some(0)) => Ok((None, None)),
+        (None, Some(number)) => match ConsistentCut::numbered(bucket, cluster_id, number).await {
+            Err(BucketError::Missing { name }) => {
+                let message = format!(
+                    "{name} has been deleted during the restore, probably because it has expired; \
+                     delete the restored topics, and run the command again"
+                );
+                Err(Failure::new(ErrorCode::InvalidRequest, message))
+            }
+            found => Ok((Some(found?), None)),
+        },
+        (None, None) => {
+            let Intact { document, damage, .. } =
+                ConsistentCut::newest(bucket, cluster_id, request.at_ms).await?;
+            Ok((document.map(|(cut, _)| cut), damage))
+        }
+    }
+}
+
+pub(super) fn needs_latest(problem: &str) -> Failure {
+    let message = format!(
+        "{problem}; `--latest` restores every record that the backup has, which can split transactions"
+    );
+    Failure::new(ErrorCode::OffsetOutOfRange, message)
 }
 
 async fn choose(

@@ -13,7 +13,7 @@ use super::{Restore, leader_racks, receipts::Items};
 
 /// Names the defaults in the plan, which a dry run shows too.
 pub(super) fn announce(restore: &Restore<'_>) {
-    let theirs = restore.catalog.topic_defaults_at(restore.request.at_ms);
+    let theirs = &restore.catalog.topic_defaults;
     if !restore.is_own_backup() && !theirs.is_empty() {
         let all: Vec<_> = theirs.iter().map(|(name, value)| format!("{name}={value}")).collect();
         restore.report.warn(format!(
@@ -27,7 +27,7 @@ pub(super) fn announce(restore: &Restore<'_>) {
 /// source is kept, and so are the records of its topics.
 pub(crate) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Result<(), Failure> {
     let Restore { broker, catalog, request, report, .. } = restore;
-    let theirs = catalog.topic_defaults_at(request.at_ms);
+    let theirs = &catalog.topic_defaults;
     if restore.is_own_backup() || theirs.is_empty() {
         return Ok(());
     }
@@ -88,7 +88,7 @@ pub(super) fn preserve(
     {
         given.entry(MIN_INSYNC_REPLICAS.to_owned()).or_insert_with(|| majority.to_string());
     }
-    // The catalog tells only of the latest values whether they were inherited.
+    // The restore may have changed values.
     let mut inherited = source.inherited.clone();
     inherited.retain(|name| source.settings.get(name) == given.get(name));
     let has_effect = |name: &str| TopicDefaults::settings_with_effect().any(|it| it.name == name);

@@ -1,36 +1,39 @@
-//! Finds, surveys and creates the topics of a restore.
+//! Surveys and creates the topics of a restore.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
-use tidemark_bucket::{CatalogTopic, layout};
+use tidemark_bucket::{CatalogTopic, consistent::ConsistentCut};
 use tidemark_controller::{
-    BucketConfig, ChangeTiering, CreateTopic, Image, Tiering, TopicConfig,
+    BucketConfig, ChangeTiering, CreateTopic, Image, Tiering,
     names::{check_topic_name, quote},
     settings,
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs, TopicId, TopicPartition, is_internal_topic,
-    messages::{BackupTopic, TopicSettings},
+    ErrorCode, Failure, TopicId, TopicPartition,
+    messages::{BackupTopic, RestoredState, TopicSettings},
 };
 use tidemark_service::{refuse_internal, require_disk, timeout};
 use tokio::time::Instant;
 
 use super::{
-    PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX, consistent, coverage, leader_racks,
+    PARTITIONS_IN_FLIGHT, Restore, leader_racks,
+    listing::by_id,
     origins::Origins,
-    partition::{self, Outline},
+    partition::{self, Outline, Task},
     receipts::Items,
-    schemas, topic_defaults,
+    retention::{self, Age},
+    schemas,
+    source::needs_latest,
+    topic_defaults,
+    verdict::{self, Lack, Shortfall},
 };
 use crate::purge;
 
 /// The source may have allocated producer ids after its last catalog. Its producers may still be
 /// running, and must not share an id with a new one.
 const PRODUCER_ID_JUMP: u64 = 1 << 32;
-/// Most other topics of the same name that a warning lists.
-const NAMESAKES_MAX: usize = 10;
 
 /// The part of the receipts that has the topics of a cluster's restore, and the item that it begins with.
-const PART: &str = "topics";
+pub(super) const PART: &str = "topics";
 const BEGUN: &str = "cluster";
 
 /// Only from now on do topics get receipts. One that was restored by itself, and then deleted, must not be
@@ -41,130 +44,12 @@ pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> 
     items.store().await
 }
 
-/// The topics whose names sort after this one.
-pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<BackupTopic>, Failure> {
-    let (items, image) = (Items::load_for_time(restore, PART).await?, restore.broker.image());
-    let topics = match restore.consistent {
-        Some(cut) => consistent::topics(restore, cut)?,
-        None => restore.catalog.topics_at(restore.request.at_ms, false),
-    };
-    if let Some(cut) = restore.consistent {
-        Origins::load(restore).await?.refuse_others(&image)?;
-        if after.is_empty() {
-            consistent::check_later_topics(restore, cut).await?;
-        }
-    } else if restore.request.at_ms.is_some_and(|at_ms| restore.catalog.has_expired_since(at_ms)) {
-        restore.report.doubt(
-            "the restore may lack whole topics of that time: the backup no longer has those that were \
-             deleted longer ago than `bucket_keep_deleted`"
-                .to_owned(),
-        );
-    }
-    let topics =
-        topics.into_values().filter(|it| *it.name > *after && !is_internal_topic(&it.name));
-    let topics = topics.map(|topic| shown(&image, topic, &topic.name)).filter(|topic| {
-        let is_wanted = topic.is_restored || items.is_due(&topic.id.to_string());
-        if !is_wanted {
-            restore.report.warn(format!(
-                "topic {} is left out, because it was deleted after its restore; `tidemark topic \
-                 restore {} --from {}` brings it back",
-                quote(&topic.name),
-                topic.name,
-                restore.cluster_id
-            ));
-        }
-        is_wanted
-    });
-    Ok(topics.take(TOPICS_MAX).collect())
-}
-
-/// The topic with this name or id.
-pub(super) async fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopic, Failure> {
-    let Restore { broker, catalog, request, report, .. } = restore;
-    let Some(topic) = catalog.topics_at(request.at_ms, true).remove(name) else {
-        let id = TopicId::parse(name).ok_or_else(|| no_topic(restore, &quote(name)))?;
-        let topic = by_id(restore, id)?;
-        return Ok(shown(&broker.image(), topic, &topic.name));
-    };
-    let others = catalog.topics.iter().filter(|it| it.name == name && it.id != topic.id);
-    let others = others.filter(|it| it.deleted_ms.is_some() && !it.is_expired).rev();
-    let others: Vec<_> = others.take(NAMESAKES_MAX).collect();
-    if !others.is_empty() {
-        refuse_small_successor(restore, topic, &others).await?;
-        let ids: Vec<_> = others.iter().map(|it| it.id.to_string()).collect();
-        report.warn(format!(
-            "the backup also has deleted topics named {}; to restore one of them, give its id instead \
-             of the name: {}",
-            quote(name),
-            ids.join(", ")
-        ));
-    }
-    Ok(shown(&broker.image(), topic, name))
-}
-
-/// A running client creates a deleted topic again, and that one is hardly what the operator wants.
-async fn refuse_small_successor(
-    restore: &Restore<'_>,
-    topic: &CatalogTopic,
-    earlier: &[&CatalogTopic],
-) -> Result<(), Failure> {
-    let records = count_records(restore, topic).await?;
-    if restore.request.at_ms.is_some() || topic.deleted_ms.is_none() && records > 0 {
-        return Ok(());
-    }
-    for other in earlier {
-        let more = count_records(restore, other).await?;
-        if more > records {
-            let message = format!(
-                "several topics were named {}; give an id instead of the name: {} for the last one, with {records} \
-                 records, or {} for an earlier one with {more}",
-                quote(&topic.name),
-                topic.id,
-                other.id
-            );
-            return Err(Failure::new(ErrorCode::TopicExists, message));
-        }
-    }
-    Ok(())
-}
-
-async fn count_records(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<u64, Failure> {
-    let mut count = 0;
-    for partition in 0..topic.partitions {
-        let dir =
-            layout::partition(restore.cluster_id, TopicPartition { topic_id: topic.id, partition });
-        let newest = restore.bucket.intact_manifest(&dir).await?.document;
-        count += newest.map_or(0, |(manifest, _)| manifest.end - manifest.start);
-    }
-    Ok(count)
-}
-
-fn by_id<'a>(restore: &Restore<'a>, id: TopicId) -> Result<&'a CatalogTopic, Failure> {
-    let found = restore.catalog.topics.iter().find(|topic| topic.id == id && !topic.is_expired);
-    found.ok_or_else(|| no_topic(restore, &id.to_string()))
-}
-
-fn no_topic(restore: &Restore<'_>, name: &str) -> Failure {
-    let message = format!(
-        "the backup of cluster {} has no topic {name}, or it was deleted longer ago than \
-         `bucket_keep_deleted`; `tidemark bucket list` shows what it has",
-        restore.cluster_id
-    );
-    Failure::new(ErrorCode::UnknownTopicOrPartition, message)
-}
-
-/// What restoring these topics would give, and the latest cut that they allow.
+/// What restoring these topics would give.
 pub(super) async fn survey(
     restore: &Restore<'_>,
     topics: &[(TopicId, String)],
-) -> Result<(Vec<BackupTopic>, Option<TimestampMs>), Failure> {
-    let surveyed = for_all(restore, topics, false).await?;
-    let latest = restore.cut_ms();
-    let complete_ms = surveyed.iter().filter_map(|it| it.complete_ms).min();
-    let complete_ms = complete_ms.filter(|_| restore.consistent.is_none());
-    let complete_ms = complete_ms.map(|ms| ms.saturating_sub(restore.cut.skew_ms).max(0));
-    let cut_ms = latest.map(|latest| latest.min(complete_ms.unwrap_or(latest)));
-    Ok((surveyed.into_iter().map(|it| it.shown).collect(), cut_ms))
+) -> Result<Vec<BackupTopic>, Failure> {
+    for_all(restore, topics, false).await
 }
 
 pub(super) async fn create_all(
@@ -187,7 +72,7 @@ pub(super) async fn create_all(
         }
     }
     let created = for_all(restore, topics, true).await?;
-    for Restored { shown, .. } in created.iter().filter(|_| has_cluster) {
+    for shown in created.iter().filter(|_| has_cluster) {
         if by_id(restore, shown.id)?.name == shown.name {
             items.add(shown.id.to_string());
         }
@@ -196,20 +81,14 @@ pub(super) async fn create_all(
     let index = restore.broker.image().metadata_index();
     // An error means that the broker is stopping, and the topics exist all the same.
     drop(restore.broker.assigned.clone().wait_for(|assigned| *assigned >= index).await);
-    Ok(created.into_iter().map(|it| it.shown).collect())
-}
-
-struct Restored {
-    shown: BackupTopic,
-    /// The least of its partitions.
-    complete_ms: Option<TimestampMs>,
+    Ok(created)
 }
 
 async fn for_all(
     restore: &Restore<'_>,
     topics: &[(TopicId, String)],
     creates: bool,
-) -> Result<Vec<Restored>, Failure> {
+) -> Result<Vec<BackupTopic>, Failure> {
     let (mut origins, image) = (Origins::load(restore).await?, restore.broker.image());
     let mut new_ids = Vec::new();
     for (id, name) in topics {
@@ -238,48 +117,50 @@ async fn one(
     source: &CatalogTopic,
     name: &str,
     new_id: Option<TopicId>,
-) -> Result<Restored, Failure> {
-    let Restore { broker, request, .. } = restore;
+) -> Result<BackupTopic, Failure> {
+    let Restore { broker, plan, request, .. } = restore;
     let mut shown = shown(image, source, name);
     if shown.is_name_taken {
         return Err(name_taken(restore, image, name));
     }
-    consistent::require_topic(restore, source)?;
+    if plan.consistent().is_some_and(|cut| cut.topic(source.id).is_none()) {
+        return Err(needs_latest(&format!(
+            "topic {} did not exist at the consistent cut",
+            quote(&source.name)
+        )));
+    }
     check_topic_name(name)?;
     refuse_internal(name, "restored")?;
     require_disk(broker)?;
-    let then = request.at_ms.map_or(&source.settings, |at_ms| source.settings_at(at_ms));
-    let mut given = settings::canonical(then)?;
+    let mut given = settings::canonical(&source.settings)?;
     leader_racks::adapt(restore, image, format_args!("topic {}", quote(name)), &mut given);
     let not_copied = given.remove_entry("copy_to_bucket").filter(|(_, value)| value == "false");
     let is_imported = !BucketConfig::of(&given).may_offload;
     let began = Instant::now();
-    let outlining = stream::iter(0..source.partitions)
-        .map(|index| partition::outline(restore, source, index, new_id, is_imported));
+    let closed = restore.closed(source).await?;
+    let task = Task { topic: source, closed: closed.as_ref(), to: new_id, is_imported };
+    let outlining =
+        stream::iter(0..source.partitions).map(|index| partition::outline(restore, task, index));
     let outlines: Vec<_> = outlining.buffered(PARTITIONS_IN_FLIGHT).try_collect().await?;
     shown.records = outlines.iter().map(|it| it.offsets.end - it.offsets.start).sum();
     shown.is_downloaded = is_imported && shown.records > 0;
     shown.untrimmed = outlines.iter().map(|it| it.untrimmed).sum();
     shown.left_out = outlines.iter().map(|it| it.left_out).sum();
     shown.max_timestamp_ms = outlines.iter().map(|it| it.max_timestamp).max().filter(|ms| *ms >= 0);
-    if shown.records == 0 {
-        coverage::check_empty(restore, source);
-    }
-    // A topic that did not exist yet is right if it is empty, unless it continues another one.
-    let is_later = request.at_ms.is_some_and(|at_ms| at_ms.max(0) < source.absent_ms);
-    if !is_later || shown.records > 0 || outlines.iter().any(|it| it.was_restored) {
-        if not_copied.is_some() {
-            coverage::report_uncopied(restore, source, &outlines);
-        } else if !coverage::check_deleted(restore, source, &outlines).await? {
-            coverage::check(restore, source, &outlines);
-        }
-    }
+    judge(restore, source, closed.as_ref(), &outlines)?;
     // Records from before copying was turned off need the bucket.
     given.extend(not_copied.filter(|_| shown.records == 0));
     if let Some(existing) = restored_as(image, name, source.id) {
         check_repetition(restore, name, existing, &outlines).await?;
     } else {
-        shown.suspended = suspend_retention(restore, &shown, &mut given)?;
+        let age = match request.at_ms {
+            None => Age::Newest(
+                shown.max_timestamp_ms.map(|ms| broker.clock.wall_ms().saturating_sub(ms)),
+            ),
+            Some(_) if plan.lacks_settings(source) => Age::PastWithLaterSettings,
+            Some(_) => Age::Past,
+        };
+        shown.suspended = retention::suspend(age, &mut given)?;
     }
     if let Some(id) = new_id {
         refuse_if_late(restore, name, began)?;
@@ -290,7 +171,48 @@ async fn one(
         };
         create(restore, id, &shown, given, outlines.iter().map(tiering).collect()).await?;
     }
-    Ok(Restored { shown, complete_ms: outlines.iter().filter_map(|it| it.complete_ms).min() })
+    Ok(shown)
+}
+
+/// Reports why a topic may lack records although its partitions are intact.
+fn judge(
+    restore: &Restore<'_>,
+    topic: &CatalogTopic,
+    closed: Option<&ConsistentCut>,
+    outlines: &[Outline],
+) -> Result<(), Failure> {
+    let Restore { plan, report, request, .. } = restore;
+    let add = |lack| report.add(&Shortfall::Topic { name: topic.name.clone(), lack });
+    let name = quote(&topic.name);
+    if !topic.is_copied() || plan.consistent().is_some_and(|cut| cut.leaves_out(topic.id)) {
+        if !plan.is_excluded(topic) {
+            return add(Lack::NotCopied);
+        }
+        report.warn(format!("topic {name} {}", Lack::NotCopied));
+        return Ok(());
+    }
+    if plan.choice.is_consistent {
+        return Ok(());
+    }
+    if restore.is_wanted_as_deleted(topic) {
+        let ends: Vec<_> = outlines.iter().map(|it| it.offsets.end).collect();
+        return verdict::of_deleted(topic, closed, &ends).map_or(Ok(()), add);
+    }
+    let is_after_cut = plan.cut.as_ref().is_none_or(|cut| cut.topic(topic.id).is_none());
+    if is_after_cut && outlines.iter().all(|it| it.offsets.is_empty()) && plan.cut.is_some() {
+        report.warn(format!("topic {name} is empty: it was created after the cut, and had no records in the backup yet"));
+    }
+    if is_after_cut && request.at_ms.is_some() && outlines.iter().any(|it| it.was_restored) {
+        add(Lack::RestoredLater)?;
+    }
+    let is_compacted =
+        topic.settings.get("cleanup_policy").is_some_and(|it| it.contains("compact"));
+    if request.state == RestoredState::Unspecified
+        && outlines.iter().any(|it| it.is_ahead && (is_compacted || it.is_transactional))
+    {
+        add(Lack::AheadOfCut)?;
+    }
+    verdict::of_reaches(plan, request.at_ms, outlines.iter().map(|it| it.reach)).map_or(Ok(()), add)
 }
 
 /// Once a restored topic is backed up, its name no longer stands for the deleted one.
@@ -318,31 +240,6 @@ fn refuse_if_late(restore: &Restore<'_>, name: &str, began: Instant) -> Result<(
     Err(Failure::new(ErrorCode::NotReady, message))
 }
 
-/// Removes the limits that would delete the records again, and returns them.
-fn suspend_retention(
-    restore: &Restore<'_>,
-    topic: &BackupTopic,
-    given: &mut TopicSettings,
-) -> Result<Vec<String>, Failure> {
-    let config = TopicConfig::new(&settings::understood(given), given)?;
-    let age_ms = topic.max_timestamp_ms.map(|ms| restore.broker.clock.wall_ms().saturating_sub(ms));
-    let has_expired =
-        age_ms.zip(config.retention_ms).is_some_and(|(age, kept)| age > kept.cast_signed());
-    let is_of_the_past = restore.request.at_ms.is_some();
-    let limits = [
-        ("retention_ms", config.retention_ms.filter(|_| is_of_the_past || has_expired)),
-        ("retention_bytes", config.retention_bytes.filter(|_| is_of_the_past)),
-    ];
-    let mut suspended = Vec::new();
-    for (name, limit) in limits.into_iter().filter(|_| config.cleanup_policy.delete) {
-        if let Some(limit) = limit {
-            given.insert(name.to_owned(), "unlimited".to_owned());
-            suspended.push(format!("{name}={limit}"));
-        }
-    }
-    Ok(suspended)
-}
-
 /// Refuses to call a topic restored if an earlier restore gave it other records.
 async fn check_repetition(
     restore: &Restore<'_>,
@@ -355,9 +252,7 @@ async fn check_repetition(
         let _turn = restore.in_flight.acquire().await;
         let end = restore.broker.image().tiering(id).origin.map_or(0, |(_, end)| end);
         let start = partition::restored(restore, id).await?.restored.map(|it| it.start);
-        // A survey does not know the cut yet, on which undone trims depend.
-        let is_exact = restore.request.cut_ms.is_some() || restore.is_own_backup();
-        if end == wanted.end && start.is_none_or(|start| start == wanted.start || !is_exact) {
+        if end == wanted.end && start.is_none_or(|start| start == wanted.start) {
             return Ok(());
         }
         let message = format!(
@@ -404,7 +299,7 @@ pub(super) fn restored_as(image: &Image, name: &str, from: TopicId) -> Option<To
 }
 
 /// A topic of the backup as it would be restored under a name.
-fn shown(image: &Image, topic: &CatalogTopic, name: &str) -> BackupTopic {
+pub(super) fn shown(image: &Image, topic: &CatalogTopic, name: &str) -> BackupTopic {
     let brokers = image.brokers().filter(|broker| !broker.draining).count().max(1);
     let replicas = topic.replication_factor.min(brokers.try_into().unwrap_or(u16::MAX));
     let factors = (topic.replication_factor, replicas);

@@ -1,13 +1,11 @@
-//! Decides where a leader records the deletions of one partition: in its manifest, or first in the cut,
-//! whose writes all partitions share.
+//! Decides when the deletions of one partition have to be in its manifest.
 //!
 //! Invariants:
 //! - The pending deletions are in order, and joining two never makes one seem earlier.
-//! - A trim is acknowledged only once the cut or a confirmed manifest has it.
 //! - While records may be offloaded, the manifest has every acknowledged trim. A leader that has no record
-//!   of its own, such as one of an earlier release, takes the log start from there.
+//!   of its own, such as one of an earlier release, takes the log start from there. No other trim waits for the bucket.
 //!
-//! `tests/exhaustive/trims.rs` checks the last two in every order of trims, commits and an offload.
+//! `tests/exhaustive/trims.rs` checks the second in every order of trims, commits and an offload.
 
 use tidemark_protocol::{Offset, TimestampMs};
 
@@ -28,19 +26,18 @@ pub struct Deletion {
 pub struct Deletions {
     /// Those that the manifest lacks.
     pending: Vec<Deletion>,
-    trimmed_ms: TimestampMs,
     /// A request waits until `confirmed` has reached this offset.
     awaited: Offset,
     /// The newest manifest is known to start at this offset or later.
     confirmed: Offset,
-    /// Set once trims need the manifest: the end of the earlier ones, which only the cut may have.
-    cut_end: Option<Offset>,
+    /// Set once trims need the manifest: the end of the earlier ones, which have not waited for it.
+    unawaited_end: Option<Offset>,
 }
 
 impl Deletions {
     /// After a forced recovery, another replica may have offloaded records without the leader's knowledge.
     pub fn new(is_recovered: bool) -> Self {
-        Self { cut_end: is_recovered.then_some(0), ..Self::default() }
+        Self { unawaited_end: is_recovered.then_some(0), ..Self::default() }
     }
 
     /// The log start has risen. The manifest starts at `listed_from`, as far as is known.
@@ -48,9 +45,6 @@ impl Deletions {
         let all = &mut self.pending;
         if deletion.start <= all.last().map_or(listed_from, |last| last.start) {
             return;
-        }
-        if deletion.is_trim {
-            self.trimmed_ms = deletion.at_ms;
         }
         all.push(deletion);
         let gap = |at: &usize| all[at + 1].at_ms.abs_diff(all[*at].at_ms);
@@ -67,23 +61,10 @@ impl Deletions {
         &self.pending
     }
 
-    /// When the partition was last trimmed.
-    pub const fn trimmed_ms(&self) -> TimestampMs {
-        self.trimmed_ms
-    }
-
-    /// When each trim that the manifest lacks has happened, and its new log start.
-    pub fn trims(&self) -> Vec<(TimestampMs, Offset)> {
-        self.pending.iter().filter(|it| it.is_trim).map(|it| (it.at_ms, it.start)).collect()
-    }
-
-    /// What the cut must have before a trim to `start` is acknowledged. `None`: it needs the manifest.
-    /// `is_remote`: the metadata says that records may be offloaded.
-    pub fn for_cut(&self, start: Offset, is_remote: bool) -> Option<Vec<(TimestampMs, Offset)>> {
-        let trims = self.trims();
-        // Retention may have deleted these records first, and the cut has only trims.
-        let has_it = trims.last().is_some_and(|(_, trimmed_to)| *trimmed_to >= start);
-        (has_it && !is_remote && self.cut_end.is_none()).then_some(trims)
+    /// Whether a trim is acknowledged only once the manifest has it. `is_remote`: the metadata says that records
+    /// may be offloaded.
+    pub const fn needs_manifest(&self, is_remote: bool) -> bool {
+        is_remote || self.unawaited_end.is_some()
     }
 
     /// A request waits until the manifest starts at `start`.
@@ -111,8 +92,8 @@ impl Deletions {
 
     /// Makes later trims wait for the manifest, and earlier ones due. Returns whether the floor may rise.
     pub fn prepare_offload(&mut self) -> bool {
-        let pending_end = self.trims().last().map_or(0, |(_, start)| *start);
-        let end = *self.cut_end.get_or_insert(pending_end);
+        let pending_end = self.pending.last().map_or(0, |last| last.start);
+        let end = *self.unawaited_end.get_or_insert(pending_end);
         self.await_manifest(end);
         self.is_confirmed(end)
     }

@@ -6,5 +6,4 @@
 pub mod boundary;
 pub mod deletions;
 pub mod retries;
-pub mod rounds;
 pub mod schedule;

@@ -4,7 +4,7 @@
 //!
 //! 1. A pause has a limit of at most [`PAUSE_MAX`].
 //! 2. Unless an operator waits for a cut, pauses take at most a hundredth of the time.
-//! 3. An operator waits for at most three attempts.
+//! 3. An operator who waits causes at most three attempts ahead of the schedule.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ impl Schedule {
         self.due_at.is_none_or(|due_at| now >= due_at)
     }
 
-    /// Returns whether an operator should stop waiting.
+    /// Returns whether an operator's request needs no further attempt ahead of the schedule.
     pub fn end(&mut self, Attempt { began, paused, has_succeeded, is_awaited }: Attempt) -> bool {
         assert!(paused <= PAUSE_MAX, "writes were paused for {paused:?}");
         let wait = if has_succeeded {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_waits_for_a_success_or_three_failures() {
+    fn an_operator_causes_attempts_until_a_success_or_three_failures() {
         let (mut schedule, began) = (Schedule::new(SECOND, SECOND), Instant::now());
         let ends = [false, false, false, false, true, false].map(|has_succeeded| {
             schedule.end(Attempt { began, paused: SECOND, has_succeeded, is_awaited: true })

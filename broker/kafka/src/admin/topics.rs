@@ -111,8 +111,7 @@ async fn delete(
         let message = format!("there is no topic with the id {id}");
         return (None, Err(Failure::new(ErrorCode::UnknownTopicOrPartition, message)));
     };
-    let request =
-        DeleteTopicRequest { name: name.to_string(), id: is_by_id.then_some(id), timeout_ms };
+    let request = DeleteTopicRequest::new(name.to_string(), is_by_id.then_some(id), timeout_ms);
     let deleted = delete_topic(context.broker.clone(), request).await;
     (Some(name), deleted.map(|deleted| deleted.id))
 }

@@ -3,23 +3,29 @@
 //! The node that deletes it asks the leaders until all have uploaded their logs. Each request makes them refuse
 //! records for a few seconds, so the topic opens again by itself if that node fails.
 //!
-//! Invariant: [`Closed`] is stored only if the topic was deleted with the same leaders, while all still refused
-//! records, and after a catalog had named it.
+//! Invariant: the topic's cut is stored only if the topic was deleted with the same leaders, while all still refused
+//! records, and after a catalog had named it. The cut has all its records, and the offsets and schemas that were
+//! committed before it was closed.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
-use tidemark_bucket::Closed;
-use tidemark_controller::Topic;
-use tidemark_partitions::{shard::Command, view::PartitionView};
+use tidemark_bucket::consistent::ConsistentCut;
+use tidemark_controller::{Image, Topic};
+use tidemark_partitions::{remote::Source, shard::Command, view::PartitionView};
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure, TopicId, TopicPartition,
+    BrokerId, ErrorCode, Failure, Offset, TopicId, TopicPartition,
     backoff::Schedule,
+    ids::{GROUPS_TOPIC, REGISTRY_TOPIC},
     messages::{ConsistentCutRequest, ConsistentCutResponse, CutPosition, CutStep},
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::BucketHandle;
+use super::{BucketHandle, is_copied};
 use crate::Node;
 
 /// For how long a request closes the topic. Its deletion has to be committed within that time.
@@ -36,26 +42,29 @@ pub struct Uploaded {
     id: TopicId,
     /// See [`Topic::leaderships`].
     pub leaderships: u64,
-    proof: Closed,
+    cut: ConsistentCut,
     opens_at: Instant,
 }
 
 /// Why a topic is not uploaded yet.
 enum Obstacle {
     Transaction(String),
-    Passing(String),
-    Lasting(String),
+    /// The store or a leader is slow, or fails.
+    Upload(String),
+    OldRelease(String),
 }
 
-/// The inner error says why the bucket does not have the whole topic. The outer one refuses the deletion, because a
-/// transaction is still open at the deadline: the records behind it cannot be uploaded, and its timeout will end it.
+/// The inner error says why the bucket does not have the whole topic. The outer one refuses the deletion: because the
+/// upload has failed, unless the caller `accepts_problem`, or because a transaction is still open at the deadline. The
+/// records behind that cannot be uploaded, and its timeout will end it.
 pub async fn close(
     node: &Node,
     id: TopicId,
     deadline: Instant,
+    accepts_problem: bool,
 ) -> Result<Result<Uploaded, String>, Failure> {
     let (index, mut attempts) = (node.image().metadata_index(), 0);
-    let mut unblocked_at = Instant::now();
+    let (mut unblocked_at, mut first_ends) = (Instant::now(), BTreeMap::new());
     loop {
         let image = node.image();
         let Some(topic) = image.topic_by_id(id) else {
@@ -64,7 +73,7 @@ pub async fn close(
         attempts += 1;
         let pause = PAUSES.step(attempts);
         let is_in_time = || Instant::now() + pause < deadline;
-        match attempt(node, topic, index).await {
+        match attempt(node, &image, topic, index, &mut first_ends).await {
             Ok(uploaded) => return Ok(Ok(uploaded)),
             // Only its source can end a mirrored topic's transactions.
             Err(Obstacle::Transaction(why)) if image.mirrored(id).is_some() => return Ok(Err(why)),
@@ -76,48 +85,126 @@ pub async fn close(
                 );
                 return Err(Failure::new(ErrorCode::InvalidTransactionState, message));
             }
-            Err(Obstacle::Passing(_))
-                if is_in_time() && unblocked_at.elapsed() < UPLOAD_TIMEOUT => {}
-            Err(Obstacle::Passing(why) | Obstacle::Lasting(why)) => return Ok(Err(why)),
+            Err(Obstacle::Upload(_)) if is_in_time() && unblocked_at.elapsed() < UPLOAD_TIMEOUT => {
+            }
+            Err(Obstacle::Upload(why)) if !accepts_problem => {
+                let message = format!(
+                    "the topic cannot be uploaded to the bucket ({why}); nothing was deleted, so see \
+                     `tidemark bucket status`, or delete it without that upload with `tidemark topic delete`"
+                );
+                return Err(Failure::new(ErrorCode::StorageFailed, message));
+            }
+            Err(Obstacle::Upload(why) | Obstacle::OldRelease(why)) => return Ok(Err(why)),
         }
         sleep(pause).await;
     }
 }
 
-/// `index`: of metadata that has the topic.
-async fn attempt(node: &Node, topic: &Topic, index: u64) -> Result<Uploaded, Obstacle> {
-    let opens_at = Instant::now() + Duration::from_millis(CLOSED_MS.into());
-    let leaders = topic.partitions.iter().filter_map(|partition| partition.leader);
-    let nodes: BTreeSet<_> = leaders.chain(node.control.leader()).collect();
-    let asking = nodes.into_iter().map(async |id| (id, ask(node, id, topic.id).await));
-    let (mut ends, mut leaderships, mut is_cataloged) = (Vec::new(), 0, false);
-    for (id, outcome) in join_all(asking).await {
-        let response = outcome.map_err(|Failure { code, message }| {
-            let why = format!("node {id}: {message}");
-            match code {
-                ErrorCode::ConcurrentTransactions => Obstacle::Transaction(why),
-                _ if code.is_retriable() => Obstacle::Passing(why),
-                _ => Obstacle::Lasting(format!(
-                    "node {id} cannot close topics, as release 0.5.0 cannot: {message}"
-                )),
+/// The logs that a restore of a topic reads besides the topic's own.
+fn companions(image: &Image) -> impl Iterator<Item = &Topic> {
+    let topics = [GROUPS_TOPIC, REGISTRY_TOPIC].into_iter().filter_map(|name| image.topic(name));
+    topics.map(|topic| &**topic).filter(|topic| is_copied(topic))
+}
+
+fn partitions_of(topic: &Topic) -> impl Iterator<Item = TopicPartition> + use<> {
+    let topic_id = topic.id;
+    (0..topic.partition_count()).map(move |partition| TopicPartition { topic_id, partition })
+}
+
+/// The responses of the leaders and the active controller.
+#[derive(Default)]
+struct Reported {
+    log_ends: BTreeMap<TopicPartition, Offset>,
+    copied: BTreeMap<TopicPartition, CutPosition>,
+    leaderships: u64,
+    cataloged_index: u64,
+    /// Why a node has not responded.
+    failure: Option<String>,
+}
+
+impl Reported {
+    async fn gather(node: &Node, image: &Image, topic: &Topic) -> Result<Self, Obstacle> {
+        let partitions = companions(image).chain([topic]).flat_map(|it| it.partitions.iter());
+        let leaders = partitions.filter_map(|partition| partition.leader);
+        let nodes: BTreeSet<_> = leaders.chain(node.control.leader()).collect();
+        let asking = nodes.into_iter().map(async |id| (id, ask(node, id, topic.id).await));
+        let mut reported = Self::default();
+        for (id, outcome) in join_all(asking).await {
+            match outcome {
+                Ok(response) => {
+                    reported.log_ends.extend(response.log_ends);
+                    reported.copied.extend(response.positions.into_iter().flatten());
+                    reported.leaderships += response.digest;
+                    reported.cataloged_index =
+                        reported.cataloged_index.max(response.cataloged_index);
+                }
+                Err(Failure { code: ErrorCode::ConcurrentTransactions, message }) => {
+                    return Err(Obstacle::Transaction(format!("node {id}: {message}")));
+                }
+                Err(Failure { code, message }) if code.is_retriable() => {
+                    reported.failure = Some(format!("node {id}: {message}"));
+                }
+                Err(Failure { message, .. }) => {
+                    return Err(Obstacle::OldRelease(format!(
+                        "node {id} cannot close topics, as release 0.5.0 cannot: {message}"
+                    )));
+                }
             }
-        })?;
-        let positions = response
-            .positions
-            .ok_or_else(|| Obstacle::Passing(format!("broker {id} has not finished its upload")))?;
-        ends.extend(positions.into_iter().map(|(partition, position)| (partition, position.end)));
-        leaderships += response.digest;
-        is_cataloged |= response.cataloged_index >= index;
+        }
+        Ok(reported)
     }
-    if leaderships != topic.leaderships() {
-        return Err(Obstacle::Passing("a partition has no leader".to_owned()));
+
+    fn obstacle(&self, why: String) -> Obstacle {
+        Obstacle::Upload(self.failure.clone().unwrap_or(why))
     }
-    if !is_cataloged && ends.iter().any(|(_, end)| *end > 0) {
-        return Err(Obstacle::Passing("the bucket's catalog is behind".to_owned()));
+
+    /// The positions of a topic, if the bucket reaches these ends.
+    fn positions(
+        &self,
+        topic: &Topic,
+        ends: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<Vec<CutPosition>, Obstacle> {
+        let position = |id: TopicPartition| {
+            let name = || format!("{}/{}", topic.name, id.partition);
+            match ends.get(&id).zip(self.copied.get(&id)) {
+                Some((end, copied)) if copied.end >= *end => Ok(copied.clone()),
+                Some(_) => Err(self.obstacle(format!("the upload of {} is not finished", name()))),
+                None => Err(self.obstacle(format!("{} has no leader", name()))),
+            }
+        };
+        partitions_of(topic).map(position).collect()
     }
-    ends.sort_unstable();
-    let proof = Closed { ends: ends.into_iter().map(|(_, end)| end).collect() };
-    Ok(Uploaded { id: topic.id, leaderships, proof, opens_at })
+}
+
+/// `index`: of metadata that has the topic. `first_ends`: where the logs of groups and schemas ended when they were first
+/// reported. They keep growing.
+async fn attempt(
+    node: &Node,
+    image: &Image,
+    topic: &Topic,
+    index: u64,
+    first_ends: &mut BTreeMap<TopicPartition, Offset>,
+) -> Result<Uploaded, Obstacle> {
+    let opens_at = Instant::now() + Duration::from_millis(CLOSED_MS.into());
+    let mut cut = ConsistentCut { at_ms: node.clock.wall_ms(), ..ConsistentCut::default() };
+    let reported = Reported::gather(node, image, topic).await?;
+    for (id, end) in &reported.log_ends {
+        first_ends.entry(*id).or_insert(*end);
+    }
+    let own = reported.positions(topic, &reported.log_ends)?;
+    if reported.leaderships != topic.leaderships() {
+        return Err(reported.obstacle("a leader has changed".to_owned()));
+    }
+    if own.iter().any(|position| position.end > 0) {
+        if reported.cataloged_index < index {
+            return Err(reported.obstacle("the bucket's catalog is behind".to_owned()));
+        }
+        for other in companions(image) {
+            cut.topics.insert(other.id.to_string(), reported.positions(other, first_ends)?);
+        }
+    }
+    cut.topics.insert(topic.id.to_string(), own);
+    Ok(Uploaded { id: topic.id, leaderships: reported.leaderships, cut, opens_at })
 }
 
 async fn ask(node: &Node, id: BrokerId, topic: TopicId) -> Result<ConsistentCutResponse, Failure> {
@@ -135,14 +222,14 @@ fn handle(node: &Node) -> &BucketHandle {
 }
 
 impl Uploaded {
-    /// Stores the proof. Call it at once when the topic has been deleted with these leaderships.
+    /// Stores its cut. Call it at once when the topic has been deleted with these leaderships.
     pub async fn record(self, node: &Node) -> Result<(), String> {
         if Instant::now() >= self.opens_at {
             return Err(
                 "the controller took so long that it may have taken records again".to_owned()
             );
         }
-        let is_empty = self.proof.ends.iter().all(|end| *end == 0);
+        let is_empty = self.cut.topics.values().flatten().all(|position| position.end == 0);
         self.store(node).await.or_else(|why| if is_empty { Ok(()) } else { Err(why) })
     }
 
@@ -150,7 +237,7 @@ impl Uploaded {
         if !handle(node).state().is_writable {
             return Err("the store has not passed its check".to_owned());
         }
-        let storing = self.proof.store(&handle(node).bucket, &node.cluster_id, self.id);
+        let storing = self.cut.store_for_deleted(&handle(node).bucket, &node.cluster_id, self.id);
         let stored = timeout(REQUEST_TIMEOUT, storing).await;
         stored.map_err(|_elapsed| "the store does not respond")?.map_err(|error| error.to_string())
     }
@@ -163,38 +250,50 @@ pub async fn take_part(
     topic_id: TopicId,
     limit_ms: u32,
 ) -> Result<ConsistentCutResponse, Failure> {
-    let count = node.image().topic_by_id(topic_id).map_or(0, |topic| topic.partition_count());
-    let ids = (0..count).map(|partition| TopicPartition { topic_id, partition });
-    let views: Vec<_> = ids.filter_map(|id| node.partitions.led(id)).collect();
+    let image = node.image();
+    let led = |topic: &Topic| partitions_of(topic).filter_map(|id| node.partitions.led(id));
+    let views: Vec<_> = image.topic_by_id(topic_id).into_iter().flat_map(|it| led(it)).collect();
     let until_ms = node.clock.monotonic_ms() + u64::from(limit_ms);
     for view in &views {
         view.close_until(until_ms);
     }
-    handle.wake.notify_one();
     handle.wake_catalog.notify_one();
     // An append may be in progress.
     for shard in views.iter().map(|view| view.shard.index).collect::<BTreeSet<_>>() {
         node.shards[shard].ask(|reply| Command::Barrier { reply }).await?;
     }
     let (mut response, mut positions) = (ConsistentCutResponse::default(), Vec::new());
-    for view in views {
+    let mut delay = Ok(());
+    for view in views.into_iter().chain(companions(&image).flat_map(led)) {
         let Ok(epoch) = view.leader_epoch(None) else { continue };
-        handle.observe(&view, &node.clock);
-        let mut position = CutPosition::default();
-        position.end = view.reader.log_end_offset();
-        let copied_end = view.remote.lead(Some(epoch), |it| {
-            it.source.as_ref().filter(|_| it.is_protected()).map(|source| source.manifest.end)
-        });
-        let is_uploaded = copied_end.flatten().unwrap_or(0) >= position.end;
-        if !is_uploaded {
-            explain_delay(&view)?;
+        let (copied, end) = (begin_upload(node, handle, &view), view.reader.log_end_offset());
+        if view.id.topic_id == topic_id {
+            response.digest += u64::from(epoch) + 1;
+            delay =
+                delay.and_then(|()| if copied.end < end { explain_delay(&view) } else { Ok(()) });
         }
-        positions.push(is_uploaded.then_some((view.id, position)));
-        response.digest += u64::from(epoch) + 1;
+        positions.push((view.id, copied));
+        response.log_ends.push((view.id, end));
     }
-    response.positions = positions.into_iter().collect();
+    handle.wake.notify_one();
+    response.positions = Some(positions);
     response.cataloged_index = handle.state().cataloged.map_or(0, |(index, _)| index);
-    Ok(response)
+    delay.map(|()| response)
+}
+
+/// Makes the upload of the whole log due. Returns what the bucket has of it.
+fn begin_upload(node: &Node, handle: &BucketHandle, view: &Arc<PartitionView>) -> CutPosition {
+    handle.observe(view, &node.clock);
+    let (start, end) = (view.log_start_offset(), view.reader.log_end_offset());
+    let mut copied = CutPosition::default();
+    view.remote.lead(None, |it| {
+        it.awaited_end = end;
+        if let Some(Source { manifest, .. }) = it.source.as_ref().filter(|_| it.is_protected()) {
+            copied.start = start.clamp(manifest.start, manifest.end);
+            (copied.end, copied.manifest) = (manifest.end, manifest.number);
+        }
+    });
+    copied
 }
 
 /// Fails if there is a known reason why the bucket lacks records of the partition.

@@ -1,6 +1,6 @@
 //! Describes the backup of one node, for `tidemark bucket status` and for the cluster's health.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use tidemark_controller::Image;
 use tidemark_partitions::view::PartitionView;
@@ -9,7 +9,7 @@ use tidemark_protocol::{
     messages::{BackupProblem, DescribeBucketResponse},
 };
 
-use super::{BucketHandle, CutStatus, millis, status::Status};
+use super::{BucketHandle, millis, status::Status};
 use crate::Node;
 
 /// A claim that no sweep has found within this many grace periods is gone.
@@ -73,13 +73,11 @@ fn summarize(
     summary.size_bytes = status.sizes.values().sum();
     {
         let state = bucket.state();
-        // Until this controller has advanced a cut, the lag only tells for how long it has tried.
-        let known_ms = |cut: Option<CutStatus>, lag: Option<Duration>| {
-            cut?.covered_at.and(lag).map(|lag| millis(lag).cast_unsigned())
-        };
-        summary.cut_lag_ms = known_ms(state.cut, status.cut_lag);
-        summary.consistent_lag_ms = known_ms(state.consistent, status.consistent_lag);
-        if let Some(why) = &state.consistent_problem {
+        // Until this controller has stored a cut, the lag only tells for how long it has tried.
+        let lag = status.cut_lag.filter(|_| state.cut.is_some_and(|cut| cut.is_stored));
+        summary.consistent_lag_ms = lag.map(|lag| millis(lag).cast_unsigned());
+        summary.cut_lag_ms = summary.consistent_lag_ms;
+        if let Some(why) = &state.cut_problem {
             summary.warnings.push(format!("the consistent cut does not advance: {why}"));
         }
     }

@@ -28,7 +28,6 @@ pub struct Status {
     pub lag: Duration,
     /// On the active controller's node.
     pub cut_lag: Option<Duration>,
-    pub consistent_lag: Option<Duration>,
     pub partitions: u32,
     pub unprotected: u32,
     /// When each of the other partitions was last swept.
@@ -82,7 +81,6 @@ impl Status {
             let behind = state.cataloged.filter(|it| it.0 < image.metadata_index());
             status.lag = behind.map_or(Duration::ZERO, |it| now.duration_since(it.1));
             status.cut_lag = state.cut.map(|cut| now.duration_since(cut.current_at));
-            status.consistent_lag = state.consistent.map(|cut| now.duration_since(cut.current_at));
         }
         for view in views {
             if image.topic_by_id(view.id.topic_id).is_some_and(|topic| is_copied(topic)) {
@@ -144,7 +142,7 @@ impl Status {
         scrape.gauge_f64(&table::BUCKET_TARGET_LAG, &[], handle.timing.lag.as_secs_f64());
         let seconds = |time: Option<Duration>| time.unwrap_or_default().as_secs_f64();
         scrape.gauge_f64(&table::BUCKET_CUT_LAG, &[], seconds(self.cut_lag));
-        scrape.gauge_f64(&table::BUCKET_CONSISTENT_LAG, &[], seconds(self.consistent_lag));
+        scrape.gauge_f64(&table::BUCKET_CONSISTENT_LAG, &[], seconds(self.cut_lag));
         scrape.gauge_f64(&table::BUCKET_CUT_PAUSE, &[], handle.state().cut_pause.as_secs_f64());
         scrape.gauge_f64(&table::BUCKET_VERIFIED_AGE, &[], seconds(self.verified_age));
         scrape.gauge(&table::BUCKET_DAMAGED, &[], self.damaged_objects);

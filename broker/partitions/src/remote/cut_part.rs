@@ -1,10 +1,10 @@
 //! A leader's part in a consistent cut.
 //!
 //! Invariant: a position names a manifest only if that has the log as it was at the cut. So until the bucket
-//! reaches the position's end, no compaction looks beyond what was decided then, and a repair abandons the part, because a peer
-//! may have compacted further.
+//! reaches the position's end, no compaction looks beyond what was decided then, and a gap abandons the part. So does a
+//! repair, because a peer may have compacted further.
 
-use std::time::Instant;
+use std::{ops::Range, time::Instant};
 
 use tidemark_protocol::{Offset, messages::CutPosition};
 
@@ -63,6 +63,12 @@ impl Leadership {
         Some(open.iter().map(|(_, first)| *first).fold(*end, Offset::min))
     }
 
+    /// Abandons a cut that has one of these offsets, whose records were deleted before they were copied.
+    pub fn note_gap(&mut self, gap: Range<Offset>) {
+        let is_inside = |it: &CutPosition| it.start.max(gap.start) < it.end.min(gap.end);
+        self.cut.take_if(|it| it.is_pending() && is_inside(&it.position));
+    }
+
     pub(crate) fn abandon_pending_cut(&mut self) {
         self.cut.take_if(|it| it.is_pending());
     }
@@ -87,5 +93,18 @@ mod tests {
         assert_eq!(leadership.compaction_end(taken_at), Some(4));
         assert_eq!(leadership.compaction_end(expires_at), None);
         assert!(leadership.cut.is_none(), "the cut is abandoned");
+    }
+
+    #[test]
+    fn only_a_gap_inside_a_pending_position_abandons_it() {
+        let is_abandoned = |gap| {
+            let (now, mut position) = (Instant::now(), CutPosition::default());
+            (position.start, position.end) = (3, 6);
+            let mut leadership = Leadership::new(1, false, false);
+            leadership.cut = Some(CutPart { id: 1, position, taken_at: now, expires_at: now });
+            leadership.note_gap(gap);
+            leadership.cut.is_none()
+        };
+        assert_eq!([0..3, 0..4, 5..9, 6..9].map(is_abandoned), [false, true, true, false]);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use tidemark_protocol::{LeaderEpoch, Offset, TimestampMs};
+use tidemark_protocol::{LeaderEpoch, Offset};
 use tidemark_runtime::metrics::Metrics;
 use tidemark_tiering::deletions::{Deletion, Deletions};
 
@@ -17,12 +17,10 @@ pub struct Leadership {
     /// An upload has found that compaction removed records below this offset, whatever the topic's
     /// cleanup policy is now.
     pub holes_end: Offset,
-    /// Trims until this time cannot be undone.
-    pub not_before_ms: TimestampMs,
+    /// The deletion of a topic waits until the bucket reaches this offset.
+    pub awaited_end: Offset,
     /// `None` until the manifest is loaded.
     pub source: Option<Source>,
-    /// The latest date in that manifest that a restore compares with the cut.
-    pub listed_ms: TimestampMs,
     /// Whether this leader has taken over the manifest, and found it to agree with its log.
     pub is_reconciled: bool,
     /// Whether the bucket has a later state of the partition than this broker.
@@ -60,11 +58,6 @@ impl Leadership {
         self.is_reconciled && self.progress.is_settled()
     }
 
-    /// The date of the last change. That of an earlier leader can be ahead of this one's clock.
-    pub fn changed_ms(&self) -> TimestampMs {
-        self.progress.changed_ms().max(self.deletions.trimmed_ms()).max(self.listed_ms)
-    }
-
     pub fn note_deletion(&mut self, deletion: Deletion) {
         let copied_start = self.source.as_ref().map_or(0, |source| source.manifest.start);
         self.deletions.note(deletion, copied_start);
@@ -77,12 +70,5 @@ impl Leadership {
             metrics.disk().checksum_failed();
         }
         is_new
-    }
-
-    /// Notes that the records from `base` on were deleted before they were copied.
-    pub fn note_gap(&mut self, base: Offset, now_ms: TimestampMs) {
-        if self.deletions.pending().iter().any(|it| it.is_trim && it.start > base) {
-            self.not_before_ms = now_ms;
-        }
     }
 }

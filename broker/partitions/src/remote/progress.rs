@@ -117,10 +117,6 @@ impl Progress {
         self.decided.last().map_or(self.decided_base, |last| last.end)
     }
 
-    pub fn changed_ms(&self) -> TimestampMs {
-        self.changed_ms
-    }
-
     /// A time before the commit of the record at `offset`; 0 if none is known.
     pub fn complete_ms(&self, offset: Offset) -> TimestampMs {
         if offset < self.decided_base {
@@ -140,11 +136,6 @@ impl Progress {
     /// `None`: the bucket has everything that was observed.
     pub fn uncopied_since(&self) -> Option<Instant> {
         self.committed.first().map(|mark| mark.since)
-    }
-
-    /// The same by the wall clock as it was then, unless that time is unknown.
-    pub fn uncopied_since_ms(&self) -> Option<TimestampMs> {
-        self.committed.iter().map(|mark| mark.since_ms).filter(|ms| *ms > 0).min()
     }
 
     /// Whether the bucket may lack records of earlier leaders, whose age is unknown.
@@ -198,21 +189,6 @@ mod tests {
             base = end.cast_signed();
         }
         assert_eq!(base, 1_000);
-    }
-
-    #[test]
-    fn uncopied_records_keep_their_dates_when_the_clock_jumps() {
-        let (start, mut progress) = (Instant::now(), Progress::new(true));
-        progress.observe(sample(start, 1, (0, 0)), 1, 0);
-        progress.observe(sample(start, 2, (5, 5)), 1, 0);
-        progress.observe(
-            Sample { before_ms: 60_000, after_ms: 60_000, ..sample(start, 3, (5, 5)) },
-            1,
-            0,
-        );
-        assert_eq!(progress.uncopied_since_ms(), Some(1_000));
-        progress.copied(5);
-        assert_eq!(progress.uncopied_since_ms(), None);
     }
 
     #[test]

@@ -323,9 +323,9 @@ metrics! {
     BUCKET_PARTITIONS = Kind::Gauge, "tidemark_bucket_partitions" ["state"]
         "Partitions led here: copied (all that are backed up), unprotected (the bucket has not caught up since the election), failing.";
     BUCKET_CUT_LAG = Kind::Gauge, "tidemark_bucket_cut_lag_seconds" []
-        "On the active controller's node: a restore would set group offsets and queue progress back by this much.";
+        "On the active controller's node: the age of the last consistent cut. A restore would leave out at most this much.";
     BUCKET_CONSISTENT_LAG = Kind::Gauge, "tidemark_bucket_consistent_cut_lag_seconds" []
-        "On the active controller's node: a consistent restore would leave out at most this much.";
+        "The same as tidemark_bucket_cut_lag_seconds.";
     BUCKET_CUT_PAUSE = Kind::Gauge, "tidemark_bucket_consistent_cut_pause_seconds" []
         "On the active controller's node: how long writes have waited for the last consistent cut.";
     BUCKET_DAMAGED = Kind::Gauge, "tidemark_bucket_damaged_objects" []

@@ -142,7 +142,8 @@ async fn delete(
     };
     let deadline = Instant::now() + timeout(request.timeout_ms) / 2;
     let (mut response, backup) = loop {
-        let uploaded = closing::close(&broker, id, deadline).await?;
+        let uploaded =
+            closing::close(&broker, id, deadline, request.accepts_backup_problem).await?;
         let leaderships = uploaded.as_ref().ok().map(|it| it.leaderships);
         let deletion = DeleteTopic { id: Some(id), leaderships, ..deletion.clone() };
         match (submit_deletion(&broker, deletion, request.timeout_ms).await, uploaded) {

@@ -1,7 +1,7 @@
 //! Deletes records: raises the log start of partitions, irreversibly. A deletion is acknowledged once
 //! every replica that could be elected has applied it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidemark_node::{
@@ -16,10 +16,7 @@ use tidemark_partitions::{
 };
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset,
-    messages::{
-        DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, Operation,
-        RecordTrimsRequest,
-    },
+    messages::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, Operation},
 };
 use tidemark_security::access::CLUSTER;
 use tokio::time::{Instant, timeout_at};
@@ -28,9 +25,6 @@ use crate::{Guarded, audit, refuse_internal, timeout};
 
 /// Most parts of trimmed records that a partition keeps for their upload: 1 GiB.
 const TRIMMED_PARTS_MAX: usize = 1_024;
-/// Most partitions of a broker whose trims are in the cut.
-const BATCHED_PARTITIONS_MAX: usize = 5_000;
-const CUT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub async fn delete_records(
     broker: Guarded,
@@ -107,7 +101,8 @@ async fn trim(
     let replicated = timeout_at(deadline, delete_from_replicas(&view, epoch, start)).await;
     replicated.unwrap_or_else(|_elapsed| Err(not_replicated(&view)))?;
     let Some(bucket) = bucket else { return Ok(start) };
-    if record_in_cut(broker, bucket, &view, epoch, start).await.is_none() {
+    let is_remote = view.remote.tiering().is_remote;
+    if view.remote.lead(Some(epoch), |it| it.deletions.needs_manifest(is_remote)) != Some(false) {
         delete_from_bucket(bucket, &view, epoch, before.unwrap_or(start)).await?;
     }
     Ok(view.log_start_offset())
@@ -128,8 +123,8 @@ fn refuse_offloaded(view: &PartitionView, before: Option<Offset>) -> Result<(), 
     Err(Failure::new(ErrorCode::InvalidConfig, message))
 }
 
-/// Keeps the records that are about to be trimmed for their upload. The cut may be earlier than the
-/// trim, and a restore then needs them.
+/// Keeps the records that are about to be trimmed for their upload. A restore to an earlier time
+/// needs them.
 async fn keep_uncopied(
     node: &Node,
     bucket: &BucketHandle,
@@ -150,30 +145,9 @@ async fn keep_uncopied(
     let bytes_max = (TRIMMED_PARTS_MAX - count) * part_bytes;
     let is_enough = move |next, bytes| next >= before || bytes >= bytes_max;
     let read = move || Extract::read(&reading, offsets, part_bytes, is_enough, &metrics);
-    // What cannot be read becomes a gap in the backup, and the cut waits until it is past the trim.
+    // What cannot be read becomes a gap in the backup.
     if let Ok(Ok(extract)) = node.cold_reads.run(read).await {
         view.remote.lead(Some(epoch), |it| it.trimmed.append(extract));
-    }
-}
-
-/// Has the active controller's node write the trim to the bucket, with those of other partitions.
-/// `None`: the partition's own manifest must have it.
-async fn record_in_cut(
-    node: &Node,
-    bucket: &BucketHandle,
-    view: &PartitionView,
-    epoch: LeaderEpoch,
-    start: Offset,
-) -> Option<()> {
-    let is_possible = bucket.state().trimmed_partitions < BATCHED_PARTITIONS_MAX;
-    let is_remote = view.remote.tiering().is_remote;
-    let trims = view.remote.lead(Some(epoch), |it| it.deletions.for_cut(start, is_remote))??;
-    let request = RecordTrimsRequest::new(view.id, trims);
-    match node.control.leader().filter(|_| is_possible)? {
-        id if id == node.id => {
-            tokio::time::timeout(CUT_TIMEOUT, bucket.record_trims(request)).await.ok()?.ok()
-        }
-        id => node.control.peers().call(id, &request, CUT_TIMEOUT).await.ok().map(drop),
     }
 }
 
@@ -211,7 +185,7 @@ fn leader_changed(view: &PartitionView) -> Failure {
     Failure::new(ErrorCode::NotLeader, format!("the leader of {} has changed; retry", view.name()))
 }
 
-/// Waits until the manifest has the deletion, or a restore would bring the records back.
+/// Waits until the manifest has the deletion, or the next leader could serve the offloaded records again.
 async fn delete_from_bucket(
     bucket: &BucketHandle,
     view: &Arc<PartitionView>,

@@ -108,7 +108,6 @@ fn is_for_nodes(api: Api) -> bool {
         Api::ReadReplica,
         Api::BackupProgress,
         Api::ConsistentCut,
-        Api::RecordTrims,
         Api::RestoreQueue,
         Api::ListMirrorOffsets,
         Api::ExportQueues,

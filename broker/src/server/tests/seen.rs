@@ -205,7 +205,7 @@ async fn errors_for_missing(
     let mut failures: Vec<Failure> = Vec::new();
     let describe = DescribeTopicRequest { name: named(), from_partition: None };
     failures.extend(client.call(&describe, Bytes::new()).await.0.err());
-    let delete = DeleteTopicRequest { name: named(), id: None, timeout_ms };
+    let delete = DeleteTopicRequest::new(named(), None, timeout_ms);
     failures.extend(client.call(&delete, Bytes::new()).await.0.err());
     let (set, unset, validate_only) = ([].into(), Vec::new(), false);
     let alter = AlterTopicRequest { name: named(), set, unset, validate_only, timeout_ms };

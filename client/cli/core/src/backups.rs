@@ -1,17 +1,17 @@
 //! Finds the backups that a URL names, and reads their catalogs, cuts and manifests despite damage.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidemark_bucket::{
-    Bucket, BucketError, BucketUrl, Catalog, CatalogTopic, CloudStore, Cut, Intact, Listed,
-    Manifest, backup::Backup, layout, verify,
+    Bucket, BucketError, BucketUrl, CatalogTopic, CloudStore, Intact, Manifest, backup::Backup,
+    consistent::ConsistentCut, layout, verify,
 };
-use tidemark_protocol::{
-    PartitionIndex, TopicId, TopicPartition, is_internal_topic, limits::TOPIC_PARTITIONS_MAX,
-    messages::TopicSettings,
-};
+use tidemark_protocol::{PartitionIndex, TopicId, TopicPartition, is_internal_topic};
 
 use crate::exit::{CliError, Exit};
+
+const DOWNLOADS_IN_FLIGHT: usize = 16;
 
 /// The backups that a URL names: all of a bucket, or that of one cluster.
 #[derive(Debug)]
@@ -27,18 +27,9 @@ pub struct Source {
 #[derive(Debug)]
 pub struct Cluster {
     pub id: String,
-    /// The newest one that can be read. Empty if there is none.
-    pub catalog: Catalog,
-    pub has_catalog: bool,
-    /// Whether it may have topics other than internal ones.
-    has_topics: bool,
-    /// See [`Backup::is_cleaned`].
-    pub is_cleaned: bool,
-    /// See [`Backup::unlisted`].
-    pub unlisted: Option<String>,
-    pub cut: Cut,
-    /// Why its newest catalog or cut cannot be read.
-    pub problems: Vec<String>,
+    pub backup: Backup,
+    /// The cuts of its deleted topics.
+    closed: BTreeMap<TopicId, ConsistentCut>,
 }
 
 impl Source {
@@ -47,8 +38,10 @@ impl Source {
         let bucket = open(&url)?;
         let ids = bucket.clusters().await?;
         let has = |name: &str| ids.iter().any(|dir| dir == name);
-        let of_cluster =
-            url.split_last().filter(|_| has("catalog") || has("cuts") && has("topics"));
+        let has_traces = has("consistent-cuts")
+            || has("cuts")
+            || bucket.store().size("in-use".to_owned()).await?.is_some();
+        let of_cluster = url.split_last().filter(|_| has("catalog") || has_traces && has("topics"));
         let is_named = of_cluster.is_some();
         let (bucket, ids) = match of_cluster {
             Some((parent, id)) => (open(&parent)?, vec![id.to_owned()]),
@@ -68,7 +61,7 @@ impl Source {
     /// The cluster that the URL names, or the only one that may have topics.
     pub fn one_cluster(&self) -> Result<&Cluster, CliError> {
         let is_only = self.clusters.len() == 1;
-        let mut found = self.clusters.iter().filter(|cluster| is_only || cluster.has_topics);
+        let mut found = self.clusters.iter().filter(|cluster| is_only || cluster.has_topics());
         if let (Some(cluster), None) = (found.next(), found.next()) {
             return Ok(cluster);
         }
@@ -82,22 +75,38 @@ impl Cluster {
     /// `None`: the directory is no backup.
     async fn load(bucket: &Bucket, id: String) -> Result<Option<Self>, BucketError> {
         let Some(backup) = Backup::load(bucket, &id).await? else { return Ok(None) };
-        let problems = backup.damage().map(ToString::to_string).collect();
-        let (has_catalog, has_topics) =
-            (backup.catalog.is_some(), backup.may_have(|name| !is_internal_topic(name)));
-        let is_cleaned = backup.is_cleaned();
-        let (catalog, cut, unlisted) =
-            (backup.catalog.unwrap_or_default(), backup.cut, backup.unlisted);
-        Ok(Some(Self { id, catalog, has_catalog, has_topics, is_cleaned, unlisted, cut, problems }))
+        let deleted =
+            backup.catalog.topics.iter().filter(|it| it.deleted_ms.is_some() && !it.is_expired);
+        let loading = stream::iter(deleted).map(async |topic| {
+            let cut = ConsistentCut::of_deleted(bucket, &id, topic.id).await?;
+            Ok::<_, BucketError>(cut.map(|cut| (topic.id, cut)))
+        });
+        let closed: Vec<_> = loading.buffered(DOWNLOADS_IN_FLIGHT).try_collect().await?;
+        Ok(Some(Self { id, backup, closed: closed.into_iter().flatten().collect() }))
+    }
+
+    /// Whether it may have topics other than internal ones.
+    fn has_topics(&self) -> bool {
+        self.backup.may_have(|name| !is_internal_topic(name))
+    }
+
+    /// Why its newest catalog or cut cannot be read.
+    pub fn problems(&self) -> Vec<String> {
+        self.backup.damage().map(ToString::to_string).collect()
     }
 
     /// Its problems, or else why it may lack topics or records although all that it lists is intact.
     pub fn doubts(&self) -> Vec<String> {
-        let why = match &self.unlisted {
-            _ if !self.problems.is_empty() => return self.problems.clone(),
-            Some(dir) => format!("has records in {dir}, but no catalog names that topic"),
-            None if self.has_topics && self.cut.at_ms == Some(0) => {
-                "has not completed its first backup".to_owned()
+        let why = match self.backup.missing_topics().next() {
+            _ if self.backup.damage().next().is_some() => return self.problems(),
+            Some(missing) => {
+                format!(
+                    "has records in {}, but no catalog names that topic",
+                    layout::topic(&self.id, missing.topic.id)
+                )
+            }
+            None if self.has_topics() && self.backup.lacks_cut() => {
+                "has not completed its first backup, or has lost its cuts".to_owned()
             }
             None => return Vec::new(),
         };
@@ -109,62 +118,22 @@ impl Cluster {
 
     /// The partitions of all topics that can be restored.
     pub fn partitions(&self) -> impl Iterator<Item = (&CatalogTopic, PartitionIndex)> + Clone {
-        let topics = self.catalog.topics.iter().filter(|topic| !topic.is_expired);
+        let topics = self.backup.catalog.topics.iter().filter(|topic| !topic.is_expired);
         topics.flat_map(|topic| (0..topic.partitions).map(move |partition| (topic, partition)))
     }
 
-    /// The topics with records that the catalog lacks, which only `consume --from` can read. Each came and went
-    /// between two catalogs, or those that named it are lost.
-    pub async fn uncataloged(&self, bucket: &Bucket) -> Result<Vec<CatalogTopic>, BucketError> {
-        let known: BTreeSet<_> = self.catalog.topics.iter().map(|topic| topic.id).collect();
-        let dirs = bucket.store().list_dirs(layout::topics(&self.id)).await?;
-        let ids: BTreeSet<_> = dirs.iter().filter_map(|dir| TopicId::parse(dir)).collect();
-        let mut topics = Vec::new();
-        for id in ids.difference(&known) {
-            topics.extend(self.topic_of_objects(bucket, *id).await?);
-        }
-        Ok(topics)
-    }
-
-    /// A topic as its directory describes it. `None`: it has no records.
-    pub async fn topic_of_objects(
-        &self,
-        bucket: &Bucket,
-        topic_id: TopicId,
-    ) -> Result<Option<CatalogTopic>, BucketError> {
-        // What `bucket clean` has left belongs to the topics that were restored from it.
-        if self.is_cleaned {
-            return Ok(None);
-        }
-        let listed = bucket.list(&layout::topic(&self.id, topic_id)).await?;
-        let index_of = |it: &Listed| {
-            it.name.split('/').nth(3)?.parse().ok().filter(|index| *index < TOPIC_PARTITIONS_MAX)
-        };
-        let count = listed.iter().filter_map(index_of).max().map_or(0, |last| last + 1);
-        for objects in listed.chunk_by(|a, b| index_of(a) == index_of(b)) {
-            let has_data = objects.iter().any(|it| layout::is_data(&it.name));
-            // A first manifest is empty, or belongs to a restore that has not created the topic.
-            let may_have =
-                has_data || objects.iter().any(|it| layout::number_of(&it.name) > Some(1));
-            let Some(partition) = index_of(&objects[0]).filter(|_| may_have) else { continue };
-            let dir = layout::partition(&self.id, TopicPartition { topic_id, partition });
-            let (manifest, written_ms) =
-                bucket.intact_manifest(&dir).await?.document.unwrap_or_default();
-            if has_data || manifest.start < manifest.end {
-                let mut topic =
-                    CatalogTopic::new(topic_id, manifest.topic, (count, 1), TopicSettings::new());
-                topic.deleted_ms = Some(written_ms);
-                return Ok(Some(topic));
-            }
-        }
-        Ok(None)
+    /// The least number that the newest manifest of a partition must have; 0 if it may have none.
+    pub fn expected_manifest(&self, topic: &CatalogTopic, partition: PartitionIndex) -> u64 {
+        let id = TopicPartition { topic_id: topic.id, partition };
+        let position = self.closed.get(&topic.id).and_then(|cut| cut.position(id));
+        position.map_or(0, |it| it.manifest).max(self.backup.expected_manifest(id))
     }
 
     pub fn dir(&self, topic: &CatalogTopic, partition: PartitionIndex) -> String {
         layout::partition(&self.id, TopicPartition { topic_id: topic.id, partition })
     }
 
-    /// The newest manifest of a partition that can be read, with the start after all trims, and why a
+    /// The newest manifest of a partition that can be read, with the trims that only a cut of 0.5.0 has, and why a
     /// newer one cannot be read.
     pub async fn manifest(
         &self,
@@ -175,10 +144,12 @@ impl Cluster {
         let dir = self.dir(topic, partition);
         let Intact { document, number, damage, .. } = bucket.intact_manifest(&dir).await?;
         let listed = if number == 0 { bucket.list(&dir).await? } else { Vec::new() };
-        let numbers = (number, topic.expected_manifest(&self.cut, partition));
+        let numbers = (number, self.expected_manifest(topic, partition));
         let damage = damage.or_else(|| verify::lost_manifest(&dir, numbers, &listed));
         let mut manifest = document.map_or_default(|(manifest, _)| manifest);
-        for (_, start) in self.cut.trims(TopicPartition { topic_id: topic.id, partition }) {
+        for (_, start) in
+            self.backup.time_cut.trims(TopicPartition { topic_id: topic.id, partition })
+        {
             manifest.start = manifest.start.max(*start).min(manifest.end);
         }
         Ok((manifest, damage.map(|damage| format!("{}/{partition}: {damage}", topic.name))))

@@ -1,9 +1,9 @@
 //! `tidemark cluster restore` and `tidemark topic restore`: restore from the brokers' bucket, in steps
 //! that can all be repeated.
 
-mod catch_up;
 mod downloads;
 mod report;
+mod uploads;
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,13 @@ use clap::Args;
 use tidemark_client::{Admin, AdminError};
 use tidemark_protocol::{
     ErrorCode, PartitionIndex, TimestampMs, TopicId,
+    ids::{GROUPS_TOPIC, REGISTRY_TOPIC},
     messages::{BackupTopic, RestoreRequest, RestoreResponse, RestoreStep, RestoredState},
 };
 
 use self::{
-    catch_up::Wanted,
     report::{Restored, Topic},
+    uploads::{Wanted, await_upload},
 };
 use crate::{
     confirm::{Consent, Question},
@@ -141,8 +142,7 @@ fn parse_time(text: &str) -> Result<TimestampMs, String> {
 struct Restore {
     admin: Admin,
     step_timeout: Duration,
-    /// What the next step is sent with: the source's id once a step has found it, and the cut once the
-    /// survey is complete.
+    /// What the next step is sent with: the source's id and its cut, once a step has found them.
     request: RestoreRequest,
     /// Whether the operator accepts a consistent cut of any age.
     accepts_any_cut: bool,
@@ -198,6 +198,7 @@ impl Restore {
             let used = response.consistent_cut.ok_or_else(unnamed)?;
             *number = Some(used);
         }
+        self.request.base_cut = Some(response.consistent_cut.unwrap_or(0));
         if response.is_cut_outdated && !self.accepts_any_cut && !self.has_begun {
             return Err(outdated_cut(response.cut_ms.unwrap_or(0)));
         }
@@ -207,19 +208,17 @@ impl Restore {
         Ok(response)
     }
 
-    /// Finds the cut, which must be the same in all later steps. Returns the topics that the broker
-    /// has described.
+    /// Returns the topics that the broker has described.
     async fn survey(&mut self, planned: &[BackupTopic]) -> Result<Vec<BackupTopic>, CliError> {
         let (waiting, mut surveyed) = (progress::Status::new(), Vec::new());
-        let (mut cut_ms, mut count) = (None, 0);
+        let mut count = 0;
         for topics in pages(planned) {
             waiting.show(format!("inspecting topics: {count} of {}", planned.len()));
             count += topics.len();
             let response = self.step(RestoreStep::Survey { topics }).await?;
-            cut_ms = cut_ms.into_iter().chain(response.cut_ms).min();
+            self.report.cut_ms = response.cut_ms;
             surveyed.extend(response.topics);
         }
-        (self.request.cut_ms, self.report.cut_ms) = (cut_ms, cut_ms);
         Ok(surveyed)
     }
 
@@ -362,11 +361,11 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
         restore.choose_consistent_cut();
     }
     let mut planned: Vec<BackupTopic> = Vec::new();
-    let (catalog_ms, latest_cut_ms) = loop {
+    let catalog_ms = loop {
         let after = planned.last().map_or_default(|last| last.name.clone());
         let page = restore.step(RestoreStep::Plan { after }).await?;
         if page.topics.is_empty() {
-            break (page.catalog_ms, page.cut_ms);
+            break page.catalog_ms;
         }
         planned.extend(page.topics);
     };
@@ -375,13 +374,9 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
         return Err(CliError::new(Exit::Conflict, message).with_hint(CLUSTER_TAKEN_HINT));
     }
     warn_of_fewer_replicas(&planned);
-    let mut surveyed = restore.survey(&planned).await?;
+    let surveyed = restore.survey(&planned).await?;
     restore.refuse_running_groups(None).await?;
     if args.consent.dry_run {
-        // An earlier cut undoes more trims than the first survey has counted.
-        if restore.request.cut_ms != latest_cut_ms {
-            surveyed = restore.survey(&planned).await?;
-        }
         restore.report.dry_run = true;
         restore.report.has_counts = !surveyed.is_empty();
         let shown = if surveyed.is_empty() { planned } else { surveyed };
@@ -400,7 +395,13 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
     args.consent.obtain(&Question::new(session, &restore.admin, "Restore?"))?;
     // First, or a producer could register a schema under an id that restored records use.
     restore.report.schema_versions = restore.step(RestoreStep::Schemas).await?.restored;
-    catch_up::await_schema_ids(&restore.admin, &mut restore.report).await;
+    // A later restore of this cluster must know the ids that are now reserved, to reserve other ones.
+    if let Err(why) =
+        await_upload(&restore.admin, Wanted::Records(&[REGISTRY_TOPIC], Duration::ZERO)).await
+    {
+        let consequence = "register no schema yet, because the backup may lack the reserved ids";
+        restore.report.warnings.push(format!("{consequence}: {why}"));
+    }
     restore.topics(&planned).await?;
     restore.groups(None).await?;
     let access = restore.step(RestoreStep::Access).await?;
@@ -417,16 +418,14 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     let metadata = restore.admin.newest_metadata(None).await?;
     let is_own =
         args.from.is_none_or(|from| from.trim_end_matches('/').ends_with(&metadata.cluster_id));
-    let exists =
-        metadata.topics.iter().any(|it| it.name == args.name || it.id.to_string() == args.name);
+    let live =
+        metadata.topics.iter().find(|it| it.name == args.name || it.id.to_string() == args.name);
     let prefers_cut = !latest && at.is_none();
-    let wanted = match (exists, consistent || prefers_cut && exists) {
-        (_, true) => Wanted::ConsistentCut,
-        (true, false) => Wanted::Records,
-        (false, false) => Wanted::Offsets,
-    };
-    let caught_up =
-        if is_own { catch_up::await_state(&restore.admin, wanted, at).await } else { Ok(()) };
+    let names: Vec<_> = live.iter().map(|it| &*it.name).chain([GROUPS_TOPIC]).collect();
+    let age = Duration::from_millis(at.map_or(0, |at_ms| session::now_ms().abs_diff(at_ms)));
+    let needs_cut = at.is_none() && (consistent || prefers_cut && live.is_some());
+    let wanted = if needs_cut { Wanted::Cut } else { Wanted::Records(&names, age) };
+    let uploaded = if is_own { await_upload(&restore.admin, wanted).await } else { Ok(()) };
     let mut planned = restore.step(RestoreStep::PlanTopic { name: args.name }).await?.topics;
     let is_gone = |id| is_own && !metadata.topics.iter().any(|topic| topic.id == id);
     let is_deleted = planned.iter().any(|topic| topic.is_deleted || is_gone(topic.id));
@@ -435,10 +434,9 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     }
     let keeps_name = |it: &&BackupTopic| args.new_name.as_ref().is_none_or(|name| *name == it.name);
     let with_groups = planned.first().filter(keeps_name).map(|topic| topic.id);
-    // A deletion has uploaded the records, or the broker reports that.
-    if let Some(why) = caught_up.err().filter(|_| !is_deleted || with_groups.is_some()) {
-        let what = if is_deleted { "group offsets and queue progress" } else { "the records" };
-        restore.report.shortfalls.push(format!("{what} may be older ones: {why}"));
+    // A deletion has uploaded the records and the offsets, or the broker reports that.
+    if let Some(why) = uploaded.err().filter(|_| !is_deleted) {
+        restore.report.shortfalls.push(format!("the records may be older ones: {why}"));
     }
     if let (Some(topic), Some(name)) = (planned.first_mut(), args.new_name) {
         topic.name = name;

@@ -334,8 +334,6 @@ fn bucket(all: &mut Vec<Sample>) {
     let collect = CutStep::Collect { after: Some(PARTITION) };
     api(all, &ConsistentCutRequest::new(7, collect), ConsistentCutResponse::default());
     part(all, &CutPosition::default());
-    let trims = RecordTrimsRequest::new(PARTITION, vec![(1_700_000_000_000, 42)]);
-    api(all, &trims, RecordTrimsResponse::default());
     let queue = RestoreQueueRequest::new("jobs".to_owned(), PARTITION);
     api(all, &queue, RestoreQueueResponse::default());
 }

@@ -260,7 +260,7 @@ fn topics(all: &mut Vec<Sample>) {
         settings: settings(),
     };
     api(all, &create, created);
-    let delete = DeleteTopicRequest { name: name.clone(), id: Some(TOPIC), timeout_ms };
+    let delete = DeleteTopicRequest::new(name.clone(), Some(TOPIC), timeout_ms);
     api(all, &delete, DeleteTopicResponse::new(TOPIC));
     let alter = AlterTopicRequest {
         name: name.clone(),

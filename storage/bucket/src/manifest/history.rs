@@ -69,6 +69,11 @@ impl Manifest {
         self.history_ms = self.history_ms.max(if wall_ms == 0 { store_ms } else { wall_ms });
     }
 
+    fn forget(&mut self, superseded: Superseded) {
+        self.forget_before(superseded.wall_ms, superseded.at_ms);
+        self.forgotten = self.forgotten.max(superseded.number);
+    }
+
     /// Deletes the records below `start`, if that is above the present start.
     pub fn delete_below(&mut self, start: Offset, at: Moment, is_trim: bool) {
         if start > self.end {
@@ -94,23 +99,22 @@ impl Manifest {
         let is_kept = self.superseded.last().is_some_and(|last| last.number == self.number);
         if !self.entries.is_empty() && !is_kept {
             if self.superseded.len() == HISTORY_MAX {
-                let forgotten = self.superseded.remove(0);
-                self.forget_before(forgotten.wall_ms, forgotten.at_ms);
+                let oldest = self.superseded.remove(0);
+                self.forget(oldest);
             }
             let (number, complete_ms) = (self.number, self.complete_ms);
             self.superseded.push(Superseded { number, at_ms, wall_ms, complete_ms });
         }
     }
 
-    /// A restore to an earlier time than this undoes a trim.
-    pub fn trimmed_ms(&self) -> TimestampMs {
-        self.starts.iter().filter(|past| past.is_trim).map(|past| past.wall_ms).max().unwrap_or(0)
+    /// The lowest start that it has had, and not forgotten.
+    pub(crate) fn oldest_start(&self) -> Offset {
+        self.starts.first().map_or(self.start, |past| past.start)
     }
 
-    /// A restore to an earlier time than this, by the leaders' clocks, lacks records or has replaced ones.
-    pub fn changed_ms(&self) -> TimestampMs {
-        let marks = self.spans().flat_map(|span| &span.marks).map(|mark| mark.until_ms);
-        marks.chain(self.superseded.iter().map(|it| it.wall_ms)).max().unwrap_or(0)
+    /// The first offset of its objects.
+    pub(crate) fn first_offset(&self) -> Offset {
+        self.spans().next().map_or(self.end, |first| first.base)
     }
 
     /// By the store's clock, every object was uploaded at this time or later. `None` without objects.
@@ -119,12 +123,10 @@ impl Manifest {
     }
 
     /// Begins a backup whose earlier records were deleted by `deleted_ms`, before they were copied. A
-    /// restore to an earlier time reports that, unless it can use a replaced manifest.
+    /// restore to an earlier time reports that.
     pub fn begin_at(&mut self, offset: Offset, deleted_ms: TimestampMs, now: Moment) {
         self.start_over(offset, now);
-        if self.superseded.is_empty() {
-            self.forget_before(deleted_ms, now.store_ms);
-        }
+        self.forget_before(deleted_ms, now.store_ms);
     }
 
     /// Forgets what was deleted or replaced by `before` on both clocks, so that a sweep deletes its objects.
@@ -138,14 +140,14 @@ impl Manifest {
             *store_ms <= before.store_ms && *wall_ms <= before.wall_ms
         };
         let starts = self.starts.iter().map(|past| (past.wall_ms, past.until_ms));
-        let mut expired: Vec<_> = starts.take_while(is_old).collect();
+        let expired: Vec<_> = starts.take_while(is_old).collect();
         self.starts.drain(..expired.len());
-        let superseded = self.superseded.extract_if(.., |it| is_old(&(it.wall_ms, it.at_ms)));
-        expired.extend(superseded.map(|it| (it.wall_ms, it.at_ms)));
         for (wall_ms, store_ms) in expired {
             self.forget_before(wall_ms, store_ms);
         }
-        let oldest = self.starts.first().map_or(self.start, |past| past.start);
+        let superseded = self.superseded.extract_if(.., |it| is_old(&(it.wall_ms, it.at_ms)));
+        superseded.collect::<Vec<_>>().into_iter().for_each(|it| self.forget(it));
+        let oldest = self.oldest_start();
         self.forget_below(oldest);
         if let Some(first) = self.chapters.first_mut().filter(|first| first.base < oldest) {
             let entries = bucket.chapter(first).await?;
@@ -177,7 +179,7 @@ impl Manifest {
             match read.await {
                 Ok(_) => self.superseded.push(superseded),
                 Err(error) if error.is_damage() => {
-                    self.forget_before(superseded.wall_ms, superseded.at_ms);
+                    self.forget(superseded);
                     problems.push(error);
                 }
                 Err(error) => return Err(error),

@@ -1,25 +1,13 @@
 //! Gives a partition the state that it had at a consistent cut, and ends the transactions that were open
 //! then, as their coordinators would after a crash.
 
-use tidemark_protocol::{Offset, TimestampMs, messages::CutPosition};
+use tidemark_protocol::messages::CutPosition;
 
 use super::{Plan, transactions::Open};
 use crate::{Bucket, BucketError, Moment, consistent::ConsistentCut, layout};
 
 impl Plan {
     /// Call it while the state is the newest manifest.
-    pub(super) fn note_undone_trims(
-        &mut self,
-        position: &CutPosition,
-        trims: &[(TimestampMs, Offset)],
-    ) {
-        let state = &self.state;
-        let ends = state.starts.iter().skip(1).map(|past| past.start).chain([state.start]);
-        let listed = state.starts.iter().zip(ends).filter(|(past, _)| past.is_trim);
-        let all = listed.map(|(_, end)| end).chain(trims.iter().map(|(_, end)| *end));
-        self.undone_to = all.max().filter(|end| *end > position.start);
-    }
-
     pub(super) async fn rewind(
         &mut self,
         bucket: &Bucket,
@@ -28,13 +16,16 @@ impl Plan {
         position: &CutPosition,
     ) -> Result<(), BucketError> {
         let CutPosition { start, end, manifest, .. } = *position;
+        self.is_at_cut = true;
         self.left_out = self.state.end.saturating_sub(end.max(self.state.start));
         self.left_out_until_ms = self.state.newest_mark_ms().filter(|_| self.left_out > 0);
         if start == end {
             self.state.start_over(end, Moment::default());
             return Ok(());
         }
-        self.history_ms = Some(self.state.history_ms).filter(|history_ms| cut.at_ms < *history_ms);
+        // 0.5.0 drops the number, and keeps only the time.
+        let is_forgotten = manifest <= self.state.forgotten || cut.at_ms < self.state.history_ms;
+        self.history_ms = is_forgotten.then_some(self.state.history_ms);
         // Manifests only add records to the one before, except for those that supersede it.
         if let Some(replaced) = self.state.superseded.iter().find(|it| it.number >= manifest) {
             self.state = bucket.manifest_numbered(dir, replaced.number).await?;
@@ -44,7 +35,7 @@ impl Plan {
             let name = layout::numbered(&layout::manifests(dir), manifest);
             self.damage.get_or_insert(BucketError::missing(&name));
         }
-        let first = state.spans().next().map_or(state.end, |first| first.base);
+        let first = state.first_offset();
         if first > start {
             self.history_ms.get_or_insert(cut.at_ms);
         }

@@ -4,8 +4,9 @@ use tidemark_protocol::{Offset, TimestampMs};
 
 use crate::{Bucket, BucketError, Entry, Manifest, old_data};
 
+/// An end, and what is known of its time.
 #[derive(Debug, Default)]
-pub(super) struct End {
+pub(super) struct Found {
     pub(super) offset: Offset,
     /// A time before the commit of the record at that offset, if there is one and that is known.
     pub(super) next_since_ms: Option<TimestampMs>,
@@ -16,7 +17,7 @@ pub(super) struct End {
     pub(super) is_guessed: bool,
 }
 
-impl End {
+impl Found {
     /// A time before the commit of the first record that is left out, or 0 if it may have any time. `None`:
     /// none is left out, or only their timestamps date them.
     pub(super) fn left_out_since_ms(&self) -> Option<TimestampMs> {
@@ -30,7 +31,7 @@ pub(super) async fn find(
     dir: &str,
     state: &Manifest,
     at_ms: TimestampMs,
-) -> Result<End, BucketError> {
+) -> Result<Found, BucketError> {
     let mut end = first_later(bucket, dir, state, at_ms).await?;
     // Without the later records, one that they have replaced in compaction would be missing.
     loop {
@@ -54,7 +55,7 @@ async fn first_later(
     dir: &str,
     state: &Manifest,
     at_ms: TimestampMs,
-) -> Result<End, BucketError> {
+) -> Result<Found, BucketError> {
     let may_be_later = |span: &&Entry| {
         let is_earlier = if span.marks.is_empty() {
             old_data::store_time_max(span.copied_ms) <= at_ms
@@ -63,7 +64,7 @@ async fn first_later(
         };
         span.end > state.start && !is_earlier
     };
-    let mut end = End { offset: state.end, ..End::default() };
+    let mut end = Found { offset: state.end, ..Found::default() };
     let mut from = state.spans().find(may_be_later).map_or(state.end, |span| span.base);
     while from < state.end {
         let entries = bucket.entries_from(state, from).await?;
@@ -73,10 +74,10 @@ async fn first_later(
             let base = earlier.last().map_or(entry.base, |mark| mark.end);
             let undated = match later {
                 Some(mark) if mark.since_ms > 0 => {
-                    return Ok(End { offset: base, next_since_ms: Some(mark.since_ms), ..end });
+                    return Ok(Found { offset: base, next_since_ms: Some(mark.since_ms), ..end });
                 }
                 None if entry.since_ms > at_ms => {
-                    return Ok(End { offset: base, is_approximate: true, ..end });
+                    return Ok(Found { offset: base, is_approximate: true, ..end });
                 }
                 Some(mark) => base..mark.end,
                 None => base..entry.end,
@@ -87,11 +88,15 @@ async fn first_later(
                 let object = bucket.object(dir, entry).await?;
                 let mut headers = object.batches(undated.start, undated.end).map(|it| it.header);
                 if let Some(header) = headers.find(|header| header.max_timestamp > at_ms) {
-                    return Ok(End { offset: header.base_offset.max(base), ..end });
+                    return Ok(Found { offset: header.base_offset.max(base), ..end });
                 }
             }
             if let Some(next) = entry.marks.iter().find(|mark| mark.end > undated.end) {
-                return Ok(End { offset: undated.end, next_since_ms: Some(next.since_ms), ..end });
+                return Ok(Found {
+                    offset: undated.end,
+                    next_since_ms: Some(next.since_ms),
+                    ..end
+                });
             }
         }
         from = entries.last().map_or(state.end, |last| last.end);

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use tidemark_protocol::{
-    Offset, TimestampMs,
+    Offset, TimestampMs, TopicPartition,
     batch::{Batch, BatchError, BatchHeader, stamp},
     messages::{AbortedRecords, CutPosition, ProducerIdentity},
 };
 
 use super::Plan;
-use crate::{Bucket, BucketError, Entry, Mark, ObjectBuilder};
+use crate::{Bucket, BucketError, Entry, Mark, ObjectBuilder, consistent::ConsistentCut};
 
 /// Without a consistent cut to begin at, open transactions are looked for among the records of this time.
 const SEARCHED_MS: i64 = 60 * 60 * 1_000;
@@ -36,15 +36,15 @@ pub(super) struct Ending {
 
 impl Plan {
     /// Finds the open transactions of a plan that is not a consistent cut's. Each gets the outcome that it had in
-    /// the source, which is known because only decided records are uploaded. `known` is the partition's position in
-    /// a cut, up to which no object has to be downloaded.
+    /// the source, which is known because only decided records are uploaded. No object has to be downloaded up to
+    /// the partition's position in an earlier cut.
     pub async fn find_open_transactions(
         &mut self,
         bucket: &Bucket,
         dir: &str,
-        known: Option<&CutPosition>,
+        earlier: Option<(&ConsistentCut, TopicPartition)>,
     ) -> Result<(), BucketError> {
-        let state = &self.state;
+        let (state, known) = (&self.state, earlier.and_then(|(cut, id)| cut.position(id)));
         let Some(last) = state.entries.last() else { return Ok(()) };
         let at_ms = committed_ms(last);
         let is_prefix = |it: &&CutPosition| {
@@ -58,9 +58,8 @@ impl Plan {
             known.iter().flat_map(|it| &it.open).map(|it| (it.0.producer_id, *it)).collect();
         let recent = state.spans().find(|it| committed_ms(it) >= at_ms.saturating_sub(SEARCHED_MS));
         let mut from = known.map_or(recent.unwrap_or(last).base, |it| it.end).max(state.start);
-        // Releases before 0.5.0 did not note which objects have transactions.
-        let may_have_any =
-            |entry: &Entry| entry.is_transactional || state.existed_at_index.is_none();
+        // Releases that took no cuts did not note which objects have transactions.
+        let may_have_any = |entry: &Entry| entry.is_transactional || earlier.is_none();
         while from < state.end {
             let entries = bucket.entries_from(state, from).await?;
             for entry in entries.iter().filter(|entry| may_have_any(entry)) {

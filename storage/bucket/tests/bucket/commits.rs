@@ -150,7 +150,10 @@ async fn catalogs_have_one_writer_and_old_ones_are_deleted() {
     }
     assert!(store.names("c/catalog").len() < 20);
     assert!(matches!(old.commit(Catalog::default()).await, Err(BucketError::Conflict { .. })));
-    assert_eq!(Catalog::load(&bucket, "c").await.unwrap().unwrap().metadata_index, 45);
+    assert_eq!(
+        Catalog::load_intact(&bucket, "c").await.unwrap().document.unwrap().0.metadata_index,
+        45
+    );
 }
 
 #[test]
@@ -165,7 +168,9 @@ fn a_name_stands_for_the_topic_that_had_it_at_the_time() {
     ] {
         let mut topic =
             CatalogTopic::new(TopicId([id; 16]), name.into(), (1, 1), TopicSettings::new());
-        topic.deleted_ms = deleted_ms;
+        // The store's clock is wrong.
+        (topic.deleted_ms, topic.deleted_wall_ms) =
+            (deleted_ms.map(|_| 500), deleted_ms.unwrap_or(0));
         catalog.topics.push(topic);
     }
     let ids = |at_ms, or_deleted| -> Vec<_> {

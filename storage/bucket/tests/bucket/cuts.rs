@@ -1,212 +1,103 @@
-//! The cut, and what the catalog knows of earlier times.
+//! Cuts, and the catalogs that belong to them.
 
 use std::time::Duration;
 
 use tidemark_bucket::{
-    BucketError, Catalog, CatalogTopic, Closed, Cut, CutWriter, Manifest, TopicCut,
-    consistent::{ConsistentCut, ConsistentCutWriter},
+    Bucket, BucketError, Catalog, CatalogWriter, Manifest, TimeCut,
+    backup::Backup,
+    consistent::{ConsistentCut, ConsistentCutWriter, CutMetadata},
     layout,
 };
-use tidemark_protocol::{TopicId, TopicPartition, messages::TopicSettings};
+use tidemark_protocol::{TopicId, TopicPartition};
 
-use crate::rig::{bucket, pass};
+use crate::rig::bucket;
 
-const ID: TopicPartition = TopicPartition { topic_id: TopicId([1; 16]), partition: 0 };
-
-fn cut_at(at_ms: i64) -> Cut {
-    let mut cut = Cut::default();
-    cut.at_ms = Some(at_ms);
-    cut
+fn cut_writer() -> ConsistentCutWriter {
+    ConsistentCutWriter::new("c", Duration::from_hours(1), Duration::from_hours(1))
 }
 
-fn topic(partitions: u32, (name, value): (&str, &str)) -> CatalogTopic {
-    let settings = TopicSettings::from([(name.to_owned(), value.to_owned())]);
-    CatalogTopic::new(ID.topic_id, "orders".into(), (partitions, 1), settings)
-}
-
-#[test]
-fn a_cut_keeps_the_last_trim_before_it_and_the_newest() {
-    let mut cut = cut_at(25);
-    cut.add_trims(ID, &[(10, 1), (20, 2), (30, 3), (40, 4)]);
-    assert_eq!(cut.trims(ID), [(20, 2), (40, 4)]);
-    // A new leader reports the same start with a later time.
-    cut.add_trims(ID, &[(50, 4)]);
-    assert_eq!(cut.trims(ID), [(20, 2), (40, 4)]);
-    cut.at_ms = Some(40);
-    cut.add_trims(ID, &[]);
-    assert_eq!(cut.trims(ID), [(40, 4)]);
+async fn load(bucket: &Bucket) -> Backup {
+    Backup::load(bucket, "c").await.unwrap().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_is_attributed_only_to_its_writer() {
+async fn a_catalog_is_attributed_only_to_its_writer() {
     let (bucket, _store) = bucket();
-    let mut writer = CutWriter::take_over(&bucket, "c").await.unwrap();
-    let other = CutWriter::take_over(&bucket, "d").await.unwrap();
-    for at_ms in 1..=2 {
-        assert!(Cut::is_by(&bucket, &writer.name(), writer.id()).await.unwrap());
-        assert!(!Cut::is_by(&bucket, &writer.name(), other.id()).await.unwrap());
-        writer.commit(cut_at(at_ms)).await.unwrap();
+    let mut writer = CatalogWriter::load(&bucket, "c").await.unwrap();
+    let other = CatalogWriter::load(&bucket, "d").await.unwrap();
+    for _ in 0..2 {
+        writer.commit(Catalog::default()).await.unwrap();
+        assert!(bucket.is_written_by(&writer.name(), writer.id()).await.unwrap());
+        assert!(!bucket.is_written_by(&writer.name(), other.id()).await.unwrap());
     }
-    assert!(!Cut::is_by(&bucket, "e/cuts/1.json", writer.id()).await.unwrap());
+    assert!(!bucket.is_written_by("e/catalog/1.json", writer.id()).await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]
-async fn cuts_have_one_writer_and_old_ones_are_deleted() {
-    let (bucket, store) = bucket();
-    let mut stalled = CutWriter::take_over(&bucket, "c").await.unwrap();
-    let mut fenced = CutWriter::take_over(&bucket, "c").await.unwrap();
-    let mut writer = CutWriter::take_over(&bucket, "c").await.unwrap();
-    assert!(matches!(fenced.commit(cut_at(0)).await, Err(BucketError::Conflict { .. })));
-    for at_ms in 1..=300 {
-        pass(10_000).await;
-        writer.commit(cut_at(at_ms)).await.unwrap();
+async fn a_missing_cut_a_corrupt_one_and_a_missing_catalog_are_reported() {
+    let ((bucket, store), mut catalog) = (bucket(), Catalog::default());
+    let (mut catalogs, mut cuts) = (CatalogWriter::load(&bucket, "c").await.unwrap(), cut_writer());
+    for index in [5, 6] {
+        (catalog.lag_ms, catalog.interval_ms, catalog.metadata_index) = (Some(1_000), 1, index);
+        catalogs.commit(catalog.clone()).await.unwrap();
     }
-    assert!(store.names("c/cuts").len() < 20);
-    // Its next number is free again.
-    assert!(matches!(stalled.commit(cut_at(0)).await, Err(BucketError::Conflict { .. })));
-    assert_eq!(CutWriter::take_over(&bucket, "c").await.unwrap().cut().at_ms, Some(300));
+    assert!(load(&bucket).await.lacks_cut());
+    let metadata = Some(CutMetadata { catalog_index: 6, ..CutMetadata::default() });
+    for at_ms in [10, 20] {
+        let cut = ConsistentCut { at_ms, metadata: metadata.clone(), ..ConsistentCut::default() };
+        cuts.store(&bucket, &cut).await.unwrap();
+    }
+    assert_eq!(load(&bucket).await.damage().count(), 0);
+
+    store.edit(&store.names("c/consistent-cuts").pop_last().unwrap(), |content| {
+        content.truncate(50);
+    });
+    store.remove(&catalogs.name());
+    let backup = load(&bucket).await;
+    assert!(
+        backup.cut_ms() == Some(10)
+            && matches!(backup.cut_damage, Some(BucketError::Corrupt { .. }))
+    );
+    assert_eq!(backup.catalog_damage, Some(BucketError::missing(&catalogs.name())));
 }
 
+/// Release 0.5.0 would take its last time cut for a current one if the catalog had `lag_ms`.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_cut_is_reported_and_an_earlier_one_is_used() {
-    let ((bucket, store), mut catalog) = (bucket(), Catalog::default());
-    assert_eq!(catalog.cut(&bucket, "c").await, Ok((Cut::default(), None)));
-    catalog.lag_ms = Some(1_000);
-    let (cut, damage) = catalog.cut(&bucket, "c").await.unwrap();
-    assert!(cut.at_ms == Some(0) && matches!(damage, Some(BucketError::Missing { .. })));
-
-    let mut writer = CutWriter::take_over(&bucket, "c").await.unwrap();
-    writer.commit(cut_at(10)).await.unwrap();
-    writer.commit(cut_at(20)).await.unwrap();
-    store.edit(&writer.name(), |content| content.truncate(50));
-    let (cut, damage) = catalog.cut(&bucket, "c").await.unwrap();
-    assert!(cut.at_ms == Some(10) && matches!(damage, Some(BucketError::Corrupt { .. })));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_cut_reveals_that_the_newest_catalog_is_missing() {
-    let ((bucket, store), mut catalog) = (bucket(), Catalog::default());
-    let mut catalogs = tidemark_bucket::CatalogWriter::load(&bucket, "c").await.unwrap();
-    (catalog.lag_ms, catalog.metadata_index) = (Some(1_000), 5);
-    let older = catalog.clone();
-    catalogs.commit(older.clone()).await.unwrap();
-    catalog.metadata_index = 6;
-    catalogs.commit(catalog).await.unwrap();
-    let mut cut = cut_at(10);
-    cut.catalog_index = 6;
-    CutWriter::take_over(&bucket, "c").await.unwrap().commit(cut).await.unwrap();
-    // A reader may have loaded the older one just before.
-    assert_eq!(older.cut(&bucket, "c").await.unwrap().1, None);
-
-    let newest = store.names("c/catalog").pop_last().unwrap();
-    store.remove(&newest);
-    assert_eq!(older.cut(&bucket, "c").await.unwrap().1, Some(BucketError::missing(&newest)));
+async fn the_time_cut_of_an_earlier_release_counts_until_the_next_catalog() {
+    let (bucket, _store) = bucket();
+    for (dir, fixture) in [
+        ("catalog", include_str!("../../../../tests/data/catalog-interruptions.json")),
+        ("cuts", include_str!("../../../../tests/data/cut-indexes.json")),
+    ] {
+        bucket.store().create(format!("c/{dir}/{:020}.json", 1), fixture.into()).await.unwrap();
+    }
+    let before = load(&bucket).await;
+    assert_eq!((before.cut_ms(), before.catalog.lag_ms), (Some(2_000), Some(200)));
+    let mut catalogs = CatalogWriter::load(&bucket, "c").await.unwrap();
+    catalogs.commit(before.catalog.clone()).await.unwrap();
+    let stored = bucket.store().get(catalogs.name(), 1 << 20).await.unwrap().unwrap();
+    assert!(!String::from_utf8_lossy(&stored).contains("\"lag_ms\""));
+    let after = load(&bucket).await;
+    assert_eq!((after.time_cut, after.catalog.lag_ms), (TimeCut::default(), Some(200)));
+    assert_eq!(after.catalog.topics, before.catalog.topics);
 }
 
 #[test]
-fn a_topic_has_its_earlier_settings_until_they_expire() {
-    let (long, short) = (("retention_ms", "9000"), ("retention_ms", "1"));
-    let first = topic(1, long).following(None, (10, 0));
-    let same = topic(1, long).following(Some(&first), (20, 0));
-    assert_eq!(same, first);
-    let changed = topic(2, short).following(Some(&same), (30, 0));
-    assert_eq!(changed.version_at(9), None);
-    assert_eq!(changed.settings_at(9), &first.settings);
-    assert_eq!(changed.version_at(29), Some((1, &first.settings)));
-    assert_eq!(changed.version_at(30), Some((2, &changed.settings)));
-    assert!(topic(2, short).following(Some(&changed), (40, 29)).version_at(29).is_some());
-    assert!(topic(2, short).following(Some(&changed), (40, 30)).version_at(29).is_none());
+fn documents_with_fields_that_are_no_longer_written_are_read() {
+    let catalog = include_bytes!("../../../../tests/data/catalog-deletion.json");
+    assert!(Catalog::decode("catalog", catalog).unwrap().topics[0].gone_ms().is_some());
+    Manifest::decode("manifest", include_bytes!("../../../../tests/data/manifest-indexes.json"))
+        .unwrap();
 }
 
 #[test]
-fn a_period_without_copying_stays_in_the_history() {
-    let (on, off) = (("copy_to_bucket", "true"), ("copy_to_bucket", "false"));
-    let paused = topic(1, off).following(None, (10, 0));
-    let resumed = topic(1, on).following(Some(&paused), (20, 0));
-    let later = topic(1, on).following(Some(&resumed), (100, 90));
-    assert_eq!(later.version_at(15), Some((1, &paused.settings)));
-}
-
-#[test]
-fn a_partition_that_was_copied_at_the_cut_must_have_a_manifest() {
-    let (on, off) = (("copy_to_bucket", "true"), ("copy_to_bucket", "false"));
-    let first = topic(1, off).following(None, (10, 0));
-    let second = topic(1, on).following(Some(&first), (20, 0));
-    let grown = topic(2, on).following(Some(&second), (30, 0));
-    let expected = |cut: &Cut| [0, 1].map(|partition| grown.expected_manifest(cut, partition));
-    assert_eq!([5, 15, 25, 35].map(|ms| expected(&cut_at(ms))), [[0, 0], [0, 0], [1, 0], [1, 1]]);
-    let (mut cut, mut numbers) = (cut_at(35), TopicCut::default());
-    numbers.manifests = vec![7, 3];
-    cut.topics.insert(ID.topic_id.to_string(), numbers);
-    assert_eq!(expected(&cut), [7, 3]);
-}
-
-#[test]
-fn the_times_of_a_deletion_keep_their_format() {
-    let fixture = include_bytes!("../../../../tests/data/catalog-deletion.json");
-    let deletion = Catalog::decode("catalog", fixture).unwrap().topics[0].deletion.unwrap();
-    assert_eq!((deletion.copied_ms, deletion.seen_ms), (1_000, 31_000));
-}
-
-#[test]
-fn interruptions_keep_their_format() {
-    let fixture = include_bytes!("../../../../tests/data/catalog-interruptions.json");
-    let catalog = Catalog::decode("catalog", fixture).unwrap();
-    let found = [999, 1_000, 20_000].map(|ms| catalog.interruption_at(ms).cloned());
-    assert_eq!(found, [Some(0..1_000), None, Some(20_000..50_000)]);
-    assert_eq!((catalog.topics[0].absent_ms, catalog.followed_since_ms), (20_000, Some(0)));
-    assert_eq!([999, 1_000].map(|ms| catalog.lag_at(ms)), [Some(5_000), Some(200)]);
-}
-
-#[test]
-fn the_indexes_of_the_metadata_keep_their_format() {
-    let manifest = include_bytes!("../../../../tests/data/manifest-indexes.json");
-    assert_eq!(Manifest::decode("manifest", manifest).unwrap().existed_at_index, Some(7));
+fn the_settings_of_a_cut_keep_their_format() {
     let cut =
-        Cut::decode("cut", include_bytes!("../../../../tests/data/cut-indexes.json")).unwrap();
-    assert_eq!((cut.catalog_index, cut.compared_index), (5, 9));
-}
-
-#[test]
-fn many_brief_settings_do_not_displace_a_lasting_one() {
-    let mut catalog = Catalog::default();
-    catalog.set_lag(1, 0);
-    catalog.set_lag(2, 1_000);
-    (0..100).for_each(|at| catalog.set_lag(3 + at, 2_000 + at.cast_signed()));
-    assert_eq!([999, 1_999, 3_000].map(|ms| catalog.lag_at(ms)), [1, 2, 102].map(Some));
-}
-
-#[test]
-fn interruptions_are_known_only_from_an_upgrade_on() {
-    let fixture = include_bytes!("../../../../tests/data/catalog-deletion.json");
-    let mut catalog = Catalog::decode("catalog", fixture).unwrap();
-    catalog.add_interruption(0..40_000);
-    catalog.add_interruption(50_000..60_000);
-    assert_eq!((catalog.followed_since_ms, catalog.interruption_at(0)), (Some(40_000), None));
-    assert!(catalog.interruption_at(50_000).is_some());
-}
-
-#[test]
-fn no_interruption_is_forgotten() {
-    let mut catalog = Catalog::default();
-    (0..1_000).for_each(|at| catalog.add_interruption(10 * at..10 * at + 5));
-    // The same one again, after a commit whose outcome was unknown.
-    catalog.add_interruption(9_990..9_997);
-    assert!((0..1_000).all(|at| catalog.interruption_at(10 * at + 4).is_some()));
-    assert_eq!(catalog.interruption_at(9_990), Some(&(9_990..9_997)));
-    assert_eq!(catalog.interruption_at(9_987), None);
-}
-
-#[test]
-fn a_topic_belongs_to_the_times_at_which_it_may_have_existed_by_any_nodes_clock() {
-    for (store_ms, seen_ms) in [(5, 30), (500, 30), (30, 22)] {
-        let (mut catalog, mut deleted) = (Catalog::default(), topic(1, ("retention_ms", "1")));
-        (deleted.absent_ms, deleted.deleted_ms) = (10, Some(store_ms));
-        deleted.set_deletion(0, seen_ms).skew_ms = 30 - seen_ms;
-        catalog.topics.push(deleted);
-        let counts = [9, 10, 29, 30].map(|at_ms| catalog.topics_at(Some(at_ms), false).len());
-        assert_eq!(counts, [0, 1, 1, 0]);
-    }
+        ConsistentCut::decode("cut", include_bytes!("../../../../tests/data/cut-settings.json"));
+    let CutMetadata { catalog_index, lag_ms, topics, topic_defaults, .. } =
+        cut.unwrap().metadata.unwrap();
+    assert_eq!((catalog_index, lag_ms, &*topic_defaults["retention_ms"]), (9, 300_000, "5000"));
+    assert_eq!((&*topics[0].name, topics[0].replication_factor), ("orders", 3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,20 +115,23 @@ async fn claims_and_closed_topics_keep_their_formats() {
     }
     let register = bucket.claims("old").await.unwrap();
     assert_eq!(Vec::from_iter(register.held("old")), ["old/topics/a/0/claims/new+b"]);
-    assert_eq!(Closed::load(&bucket, "old", TopicId::ZERO).await.unwrap().unwrap().ends, [7, 0]);
+    let cut = ConsistentCut::of_deleted(&bucket, "old", TopicId::ZERO).await.unwrap().unwrap();
+    assert_eq!(
+        cut.position(TopicPartition { topic_id: TopicId::ZERO, partition: 0 }).unwrap().end,
+        7
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_consistent_cut_of_a_time_is_found_and_a_corrupt_one_that_may_be_later_is_reported() {
     let (bucket, store) = bucket();
-    let mut writer =
-        ConsistentCutWriter::new("old", Duration::from_hours(1), Duration::from_hours(1));
+    let mut writer = cut_writer();
     for at_ms in (10..=90).step_by(10) {
         writer.store(&bucket, &ConsistentCut { at_ms, ..ConsistentCut::default() }).await.unwrap();
     }
-    store.edit("old/consistent-cuts/00000000000000000005.json", Vec::clear);
+    store.edit("c/consistent-cuts/00000000000000000005.json", Vec::clear);
     for at_ms in 0..100 {
-        let found = ConsistentCut::newest(&bucket, "old", Some(at_ms)).await.unwrap();
+        let found = ConsistentCut::newest(&bucket, "c", Some(at_ms)).await.unwrap();
         let expected = if at_ms / 10 == 5 { 40 } else { at_ms / 10 * 10 };
         assert_eq!(found.document.map_or(0, |(cut, _)| cut.at_ms), expected);
         assert_eq!(found.damage.is_some(), expected == 40, "{at_ms}");

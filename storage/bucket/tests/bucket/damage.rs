@@ -1,6 +1,10 @@
 //! Lost and corrupt objects are reported, and a restore gets what is left.
 
-use tidemark_bucket::{BucketError, Manifest, Moment, layout, verify};
+use tidemark_bucket::{
+    BucketError, Manifest, Moment, layout,
+    restore::{Reach, Wanted},
+    verify,
+};
 
 use crate::rig::{DIR, append, assert_holds, assert_reads, bucket, lead, planned, state_at};
 
@@ -21,7 +25,7 @@ async fn a_partition_without_manifests_is_damaged_and_not_empty() {
     assert!(matches!(problems(0).await[..], [BucketError::Missing { .. }]));
     let plan = planned(&bucket, |wanted| wanted.number_min = 1).await;
     assert!(matches!(plan.damage, Some(BucketError::Missing { .. })));
-    assert_eq!((plan.state.end, plan.complete_ms), (0, None));
+    assert_eq!((plan.state.end, plan.reach), (0, Reach::Copied(0)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -43,7 +47,7 @@ async fn without_the_newest_manifest_a_restore_gets_the_one_before_and_says_so()
         }
         let plan = planned(&bucket, |wanted| wanted.number_min = number).await;
         assert_reads(&bucket, DIR, &plan.state, 0..4).await;
-        assert_eq!(plan.complete_ms, Some(5_000));
+        assert_eq!(plan.reach, Reach::Copied(5_000));
         let damage = plan.damage.unwrap();
         assert!(damage.to_string().contains(&name), "{damage}");
         let verified = verify::partition(&bucket, DIR, number, true).await.unwrap();
@@ -91,7 +95,7 @@ async fn a_lost_earlier_manifest_shortens_the_history() {
     next.start_over(4, Moment::new(now_ms, 0));
     writer.commit(next).await.unwrap();
     store.remove(&earlier);
-    let before = async || planned(&bucket, |wanted| wanted.at_ms = Some(now_ms - 1)).await;
+    let before = async || planned(&bucket, |wanted| *wanted = Wanted::at(Some(now_ms - 1))).await;
     assert_eq!(before().await.damage, Some(BucketError::missing(&earlier)));
 
     let mut next = Manifest::clone(writer.manifest());

@@ -260,8 +260,7 @@ pub(crate) async fn state_at(
     dir: &str,
     at_ms: Option<TimestampMs>,
 ) -> Result<Manifest, BucketError> {
-    let wanted = Wanted { at_ms, cut_ms: at_ms, ..Wanted::default() };
-    let Plan { state, damage, .. } = plan(bucket, dir, wanted).await?;
+    let Plan { state, damage, .. } = plan(bucket, dir, Wanted::at(at_ms)).await?;
     damage.map_or(Ok(state), Err)
 }
 

@@ -3,9 +3,10 @@
 
 use tidemark_bucket::{
     Bucket, Entry, Manifest, Mark, Moment, Writer,
-    restore::{Plan, Reach},
+    consistent::ConsistentCut,
+    restore::{End, Plan, Reach, Start, Wanted},
 };
-use tidemark_protocol::{Offset, TimestampMs};
+use tidemark_protocol::{Offset, TimestampMs, messages::CutPosition};
 
 use crate::rig::{
     DIR, append, assert_reads, batch, bucket, expire, lead, object, planned, sweep, upload,
@@ -29,7 +30,7 @@ async fn append_marked(bucket: &Bucket, writer: &mut Writer, objects: u64, dated
 }
 
 async fn at(bucket: &Bucket, at_ms: TimestampMs) -> Plan {
-    planned(bucket, |wanted| (wanted.at_ms, wanted.cut_ms) = (Some(at_ms), Some(at_ms))).await
+    planned(bucket, |wanted| *wanted = Wanted::at(Some(at_ms))).await
 }
 
 async fn delete(writer: &mut Writer, start: Offset, wall_ms: TimestampMs, is_trim: bool) {
@@ -75,7 +76,6 @@ async fn a_restore_ends_by_the_leaders_time_however_the_records_are_dated() {
             let since_ms = mark(end).since_ms;
             let plan = at(&bucket, since_ms + later_ms).await;
             assert_reads(&bucket, DIR, &plan.state, 0..end).await;
-            assert_eq!(plan.complete_ms, (end < 42).then_some(since_ms));
             let reach = if end < 42 { Reach::Before } else { Reach::Copied };
             assert_eq!(plan.reach, reach(since_ms));
             assert_eq!((plan.is_approximate, plan.history_ms), (false, None));
@@ -139,7 +139,7 @@ async fn a_restore_does_not_end_among_records_that_were_compacted_before_their_u
     writer.commit(next).await.unwrap();
     for (decided, end) in [(3, 3), (4, 3), (7, 3), (8, 8)] {
         let plan = at(&bucket, mark(decided).since_ms).await;
-        assert_eq!((plan.state.end, plan.complete_ms), (end, Some(mark(end).since_ms)));
+        assert_eq!((plan.state.end, plan.reach), (end, Reach::Before(mark(end).since_ms)));
     }
 }
 
@@ -175,8 +175,56 @@ async fn only_trims_after_the_cut_are_undone() {
     for (cut_ms, offsets) in
         [(19_999, 2..12), (29_999, 2..12), (30_000, 4..12), (40_000, 7..12), (50_000, 15..15)]
     {
-        let plan = planned(&bucket, |it| (it.cut_ms, it.trims) = (Some(cut_ms), &trims)).await;
+        let plan =
+            planned(&bucket, |it| it.start = Start::Time { at_ms: cut_ms, trims: &trims }).await;
         assert_eq!(plan.undone_to, (cut_ms < 50_000).then_some(15));
         assert_reads(&bucket, DIR, &plan.state, offsets).await;
     }
+}
+
+/// A cut at 3,000 whose position is this, in the writer's newest manifest.
+fn cut_of(writer: &Writer, start: Offset, end: Offset) -> (ConsistentCut, CutPosition) {
+    let mut position = CutPosition::default();
+    (position.start, position.end, position.manifest) = (start, end, writer.manifest().number);
+    (ConsistentCut { at_ms: 3_000, ..ConsistentCut::default() }, position)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extended_cut_keeps_its_start_and_never_ends_before_it() {
+    let (bucket, _) = bucket();
+    let mut writer = lead(&bucket, DIR, 1).await;
+    append_marked(&bucket, &mut writer, 4, 0).await;
+    // The manifest has only the later trim.
+    let (cut, position) = cut_of(&writer, 2, 6);
+    delete(&mut writer, 8, mark(10).since_ms, true).await;
+    for (end, offsets, undone_to) in [
+        (End::Cut, 2..6, Some(8)),
+        (End::Time(mark(3).since_ms), 2..6, None),
+        (End::Time(mark(9).since_ms), 2..9, None),
+        (End::Newest, 2..12, Some(8)),
+    ] {
+        let start = Start::Cut(&cut, Some(&position));
+        let plan = planned(&bucket, |it| (it.start, it.end) = (start, end)).await;
+        assert_eq!((plan.is_at_cut, plan.undone_to), (offsets.end == 6, undone_to), "{end:?}");
+        assert_reads(&bucket, DIR, &plan.state, offsets).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_position_whose_manifest_is_forgotten_is_reported_whatever_the_clocks_say() {
+    let (bucket, _) = bucket();
+    let mut writer = lead(&bucket, DIR, 1).await;
+    append_marked(&bucket, &mut writer, 2, 0).await;
+    let (cut, position) = cut_of(&writer, 0, 6);
+    let start = Start::Cut(&cut, Some(&position));
+    let is_reported = async || {
+        planned(&bucket, |it| (it.start, it.end) = (start, End::Cut)).await.history_ms.is_some()
+    };
+    // By this leader's clock, that is before the cut.
+    rewrite(&bucket, &mut writer, 1).await;
+    assert!(!is_reported().await);
+    let mut next = Manifest::clone(writer.manifest());
+    next.expire_history(&bucket, DIR, Moment::new(i64::MAX, 1)).await.unwrap();
+    writer.commit(next).await.unwrap();
+    assert!(is_reported().await);
 }

@@ -21,7 +21,10 @@ use std::sync::{Arc, Mutex};
 use tidemark_bucket::{Bucket, consistent::ConsistentCut};
 use tidemark_protocol::{NodeId, api::Api};
 
-use self::store::{Access, Change, Objects, SimStore, State, Write};
+use self::{
+    plans::Wanted,
+    store::{Access, Change, Objects, SimStore, State, Write},
+};
 use super::{
     core::{MS, Micros, SECOND},
     node::Node,
@@ -173,8 +176,8 @@ pub struct Backup {
     snapshot_us: Micros,
     /// A consistent cut that was stored in this step.
     new_cut: Option<Arc<ConsistentCut>>,
-    /// The consistent cut that the epilogue restores, if any.
-    restored_cut: Option<Arc<ConsistentCut>>,
+    /// The state that the epilogue restores.
+    restored: Wanted,
 }
 
 /// The manifests of a snapshot of the bucket, and its time.
@@ -205,7 +208,7 @@ impl Backup {
             condition_us: if shape.has_faults { 0 } else { Micros::MAX },
             snapshot: None,
             new_cut: None,
-            restored_cut: None,
+            restored: Wanted::default(),
             snapshot_us: if is_sudden { snapshot_us } else { Micros::MAX },
         }
     }
@@ -273,15 +276,12 @@ impl World {
                         uploads.committed(&commit, now_ms);
                         tiers.committed(model, &commit, objects)?;
                     }
-                } else if let Some(cut) = chains.cut_created(&name, objects) {
-                    core.figures.check("cuts");
-                    core.note(Who::Node(node), "cut", [0, 0], || format!("{cut:?}"));
-                    if has_model {
-                        tiers.cut(model, chains, &cut)?;
-                    }
                 } else if let Some(cut) = chains.consistent_created(&name, objects) {
                     core.figures.check("consistent cuts");
                     core.note(Who::Node(node), "consistent cut", [0, 0], || format!("{cut:?}"));
+                    if has_model {
+                        tiers.cut(model, chains, &cut)?;
+                    }
                     *new_cut = has_model.then_some(cut);
                 } else if has_model {
                     uploads.created(model, (node, failures), (&name, sent_ms))?;

@@ -14,16 +14,14 @@ type Rule = fn(&mut World) -> bool;
 struct World {
     deletions: Deletions,
     log_start: Offset,
-    /// A trim that is applied, and has not chosen where it is recorded.
+    /// A trim that is applied, and has not chosen whether it waits.
     applied: Option<Offset>,
-    /// Trims that wait for the cut, and for the manifest.
-    for_cut: Option<Offset>,
+    /// A trim that waits for the manifest.
     for_manifest: Option<Offset>,
     acknowledged: Offset,
     /// The start of a manifest that is being written.
     committing: Option<Offset>,
     manifest_start: Offset,
-    cut_start: Offset,
     is_floor_requested: bool,
     is_remote: bool,
 }
@@ -37,11 +35,11 @@ impl World {
 
     fn choose_record(&mut self) {
         let Some(start) = self.applied.take() else { return };
-        if self.deletions.for_cut(start, self.is_remote).is_some() {
-            self.for_cut = Some(start);
-        } else {
+        if self.deletions.needs_manifest(self.is_remote) {
             self.deletions.await_manifest(start);
             self.for_manifest = Some(start);
+        } else {
+            self.acknowledged = self.acknowledged.max(start);
         }
     }
 
@@ -56,7 +54,7 @@ impl World {
     }
 
     fn successors(&self, rule: Rule) -> Vec<Self> {
-        let steps: [&dyn Fn(&mut Self); 10] = [
+        let steps: [&dyn Fn(&mut Self); 9] = [
             &|it| it.delete(false),
             &|it| {
                 it.delete(true);
@@ -65,10 +63,6 @@ impl World {
             // It is repeated, or retention was first.
             &|it| it.applied = Some(it.log_start),
             &Self::choose_record,
-            &|it| {
-                it.cut_start = it.cut_start.max(it.for_cut.take().unwrap_or(0));
-                it.acknowledged = it.acknowledged.max(it.cut_start);
-            },
             &Self::commit,
             &|it| it.deletions.confirm(Some(it.manifest_start)),
             &|it| {
@@ -87,8 +81,11 @@ impl World {
     }
 
     fn check(&self) -> Result<(), Violation> {
-        let recorded = self.manifest_start.max(if self.is_remote { 0 } else { self.cut_start });
-        if self.acknowledged > recorded { Err(Violation::DeletedRecordReturns) } else { Ok(()) }
+        if self.is_remote && self.acknowledged > self.manifest_start {
+            Err(Violation::DeletedRecordReturns)
+        } else {
+            Ok(())
+        }
     }
 }
 

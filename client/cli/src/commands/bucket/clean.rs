@@ -86,9 +86,9 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
             .with_hint("`tidemark bucket list` shows the clusters"));
     }
     let (bucket, cluster) = (&source.bucket, source.one_cluster()?);
-    let (cluster_id, catalog) = (cluster.id.as_str(), &cluster.catalog);
+    let (cluster_id, catalog) = (cluster.id.as_str(), &cluster.backup.catalog);
     let listed = bucket.list(cluster_id).await?;
-    if !cluster.has_catalog
+    if !cluster.backup.has_catalog()
         && let Some(Listed { name, .. }) = listed.iter().find(|it| !is_of_backup(&it.name))
     {
         let message = format!("{name:?} is no part of a cluster's backup; nothing was deleted");
@@ -129,11 +129,10 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
             .after(format!("This permanently deletes the backup of cluster {cluster_id}, {size}."));
         args.consent.obtain(&question)?;
         delete(bucket, cluster_id, catalog.clone()).await?;
-        (report.kept_objects, report.kept_bytes) =
-            measure(bucket, &layout::topics(cluster_id)).await?;
-        if report.kept_objects == 0 {
+        if bucket.list(&layout::topics(cluster_id)).await?.is_empty() {
             delete_documents(bucket, cluster_id).await?;
         }
+        (report.kept_objects, report.kept_bytes) = measure(bucket, cluster_id).await?;
     }
     session.output.print(&report)?;
     Ok(Exit::Success)
@@ -142,7 +141,8 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
 /// Whether an object in a cluster's directory is where the [`layout`] has one.
 fn is_of_backup(name: &str) -> bool {
     match name.split('/').skip(1).collect::<Vec<_>>()[..] {
-        ["in-use"] | ["restored", _, _, _, ..] => true,
+        ["in-use"] => true,
+        ["restored", _, _, receipt] => receipt.strip_suffix(".json").is_some(),
         ["catalog" | "claims" | "cuts" | "consistent-cuts", _] => layout::number_of(name).is_some(),
         ["topics", topic, "closed.json"] => TopicId::parse(topic).is_some(),
         ["topics", topic, partition, _, ..] => {
@@ -154,19 +154,20 @@ fn is_of_backup(name: &str) -> bool {
 
 /// Says which data objects a restore cannot have found. `listed` is the sorted listing of the cluster.
 fn unlisted_records(cluster: &Cluster, listed: &[Listed]) -> Option<String> {
-    if !cluster.has_catalog {
+    if !cluster.backup.has_catalog() {
         return Some(format!("the backup of cluster {} has no readable catalog", cluster.id));
     }
-    if let Some(problem) = cluster.problems.first() {
+    if let Some(problem) = cluster.backup.damage().next() {
         return Some(format!("a restore may have left out topics or records, because {problem}"));
     }
-    if let Some(dir) = &cluster.unlisted {
+    if let Some(missing) = cluster.backup.missing_topics().next() {
+        let dir = layout::topic(&cluster.id, missing.topic.id);
         return Some(format!(
             "no catalog names the topic in {dir}, so a restore lacks its records"
         ));
     }
     let mut lost = cluster.partitions().filter(|(topic, partition)| {
-        let number_min = topic.expected_manifest(&cluster.cut, *partition);
+        let number_min = cluster.expected_manifest(topic, *partition);
         lacks_manifest(&cluster.dir(topic, *partition), number_min, listed)
     });
     let (topic, partition) = lost.next()?;

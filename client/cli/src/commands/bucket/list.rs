@@ -54,7 +54,7 @@ struct Cluster {
     id: String,
     /// When it last wrote its metadata.
     written_ms: TimestampMs,
-    /// A restore gives group offsets and queue progress as of this time.
+    /// The time of its newest cut.
     cut_ms: Option<TimestampMs>,
 }
 
@@ -121,7 +121,7 @@ pub(super) async fn run(session: &Session, args: &ListArgs) -> Result<Exit, CliE
     let Source { bucket, clusters, .. } = &Source::open(&args.url).await?;
     let (mut listing, mut partitions) = (Listing::default(), Vec::new());
     for cluster in clusters {
-        for topic in &cluster.catalog.topics {
+        for topic in &cluster.backup.catalog.topics {
             if topic.is_expired || is_internal_topic(&topic.name) {
                 continue;
             }
@@ -136,15 +136,15 @@ pub(super) async fn run(session: &Session, args: &ListArgs) -> Result<Exit, CliE
                 ..Topic::default()
             });
         }
-        if cluster.has_catalog {
-            let (id, written_ms) = (cluster.id.clone(), cluster.catalog.written_ms);
-            let cut_ms = cluster.cut.at_ms.filter(|ms| *ms > 0);
+        if cluster.backup.has_catalog() {
+            let (id, written_ms) = (cluster.id.clone(), cluster.backup.catalog.written_ms);
+            let cut_ms = cluster.backup.cut_ms();
             listing.clusters.push(Cluster { id, written_ms, cut_ms });
         }
-        listing.problems.extend_from_slice(&cluster.problems);
-        for topic in cluster.uncataloged(bucket).await? {
+        listing.problems.extend(cluster.problems());
+        for topic in cluster.backup.uncataloged.iter().map(|it| &it.topic) {
             let (cluster_id, id) = (cluster.id.clone(), topic.id.to_string());
-            listing.uncataloged.push(Uncataloged { cluster_id, name: topic.name, id });
+            listing.uncataloged.push(Uncataloged { cluster_id, name: topic.name.clone(), id });
         }
     }
     let total = partitions.len();

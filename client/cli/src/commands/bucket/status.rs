@@ -20,16 +20,15 @@ const SYNC_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Show the recovery point: up to when the bucket has everything
 ///
-/// Also shows the cut, as of which a restore gives group offsets and queue progress, the consistent cut,
-/// which `cluster restore` gives, and the result of the continuous verification. Exits with
-/// 6 if copying fails, or if objects are missing or corrupt.
+/// Also shows the consistent cut, which `cluster restore` gives, and the result of the continuous
+/// verification. Exits with 6 if copying fails, or if objects are missing or corrupt.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark bucket status
   tidemark bucket status --sync --timeout 1m")]
 pub(crate) struct StatusArgs {
-    /// Copy everything now, check that all objects exist, and wait for that: --timeout, or 10 minutes
+    /// Copy everything now, check that all objects exist, take a consistent cut, and wait for that: --timeout, or 10 minutes
     #[arg(long)]
     sync: bool,
 }
@@ -45,7 +44,7 @@ struct Status {
     unprotected: u64,
     size_bytes: u64,
     problems: Vec<String>,
-    /// A restore gives group offsets and queue progress as of this time.
+    /// The same as the next two.
     cut_ms: Option<TimestampMs>,
     cut_lag_ms: Option<i64>,
     /// A consistent restore has everything up to this time.
@@ -102,7 +101,6 @@ impl Report for Status {
             ("bucket_lag", quantity::period(span(self.target_lag_ms))),
             ("partitions", quantity::count(self.partitions)),
             ("size", quantity::bytes(self.size_bytes)),
-            ("cut", time(self.cut_ms, self.cut_lag_ms)),
             ("consistent cut", time(self.consistent_cut_ms, self.consistent_cut_lag_ms)),
             ("verification", self.verification()),
         ]);
@@ -132,7 +130,8 @@ pub(super) async fn run(session: &Session, args: &StatusArgs) -> Result<Exit, Cl
             return Err(CliError::error(format!("the cluster has no bucket{problems}"))
                 .with_hint("start all nodes with `bucket_url`, such as s3://BUCKET/PREFIX"));
         };
-        let lag_ms = millis(backup.lag);
+        let (lag_ms, cut_lag_ms) = (millis(backup.lag), backup.consistent_lag.map(millis));
+        let cut_ms = cut_lag_ms.map(|lag_ms| asked_ms.saturating_sub(lag_ms));
         let status = Status {
             url,
             recovery_point_ms: (backup.unprotected == 0).then(|| asked_ms.saturating_sub(lag_ms)),
@@ -142,12 +141,10 @@ pub(super) async fn run(session: &Session, args: &StatusArgs) -> Result<Exit, Cl
             unprotected: backup.unprotected,
             size_bytes: backup.size_bytes,
             problems: backup.problems,
-            cut_ms: backup.cut_lag.map(|lag| asked_ms.saturating_sub(millis(lag))),
-            cut_lag_ms: backup.cut_lag.map(millis),
-            consistent_cut_ms: backup
-                .consistent_lag
-                .map(|lag| asked_ms.saturating_sub(millis(lag))),
-            consistent_cut_lag_ms: backup.consistent_lag.map(millis),
+            cut_ms,
+            cut_lag_ms,
+            consistent_cut_ms: cut_ms,
+            consistent_cut_lag_ms: cut_lag_ms,
             verified_age_ms: backup.verified_age.map(millis),
             damaged_objects: backup.damaged_objects,
             warnings: backup.warnings,
@@ -161,8 +158,8 @@ pub(super) async fn run(session: &Session, args: &StatusArgs) -> Result<Exit, Cl
                 (false, false) => Ok(Exit::Success),
                 (false, true) => {
                     Err(CliError::new(Exit::Timeout, "the bucket has not caught up yet").with_hint(
-                        "an open transaction, a partition without a leader, or clocks that differ or were \
-                         set back hold it back; see `tidemark txn list` and `tidemark cluster health`",
+                        "an open transaction or a partition without a leader can hold it back; see \
+                         `tidemark txn list` and `tidemark cluster health`",
                     ))
                 }
             };

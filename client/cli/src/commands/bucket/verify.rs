@@ -85,7 +85,7 @@ impl Report for Verified {
 
 pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, CliError> {
     let Source { bucket, clusters, .. } = &Source::open(&args.url).await?;
-    if clusters.iter().all(|cluster| cluster.is_cleaned) {
+    if clusters.iter().all(|cluster| cluster.backup.is_cleaned()) {
         return Err(CliError::new(
             Exit::NotFound,
             "`tidemark bucket clean` has deleted this backup",
@@ -99,7 +99,7 @@ pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, Cl
     let total = partitions.clone().count();
     let verifying = stream::iter(partitions).map(async |(cluster, (topic, partition))| {
         let dir = cluster.dir(topic, partition);
-        let number_min = topic.expected_manifest(&cluster.cut, partition);
+        let number_min = cluster.expected_manifest(topic, partition);
         let verified = verify::partition(bucket, &dir, number_min, args.deep).await;
         verified.map(|verified| (format!("{}/{partition}", topic.name), verified))
     });
@@ -109,7 +109,7 @@ pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, Cl
         (Verified { deep: args.deep, ..Verified::default() }, progress::Status::new());
     report.problems.extend(clusters.iter().flat_map(Cluster::doubts));
     for cluster in clusters {
-        report.uncataloged_topics += cluster.uncataloged(bucket).await?.len() as u64;
+        report.uncataloged_topics += cluster.backup.uncataloged.len() as u64;
     }
     while let Some((name, verified)) = verifying.try_next().await? {
         report.partitions += 1;

@@ -182,7 +182,7 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         args.consent.obtain(&question)?;
         let admin = admin.with_timeout(session.timeout.unwrap_or(DELETION_TIMEOUT));
         for topic in &mut report.topics {
-            match admin.delete_topic(&topic.name, Some(topic.id)).await {
+            match admin.delete_topic_despite_backup(&topic.name, Some(topic.id)).await {
                 Ok(response) => {
                     (topic.deleted, topic.backup_problem) =
                         (true, backup_problem(&admin, response).await);

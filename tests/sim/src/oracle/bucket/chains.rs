@@ -10,7 +10,7 @@ use std::{
 };
 
 use serde::{Deserialize, de::DeserializeOwned};
-use tidemark_bucket::{Catalog, Cut, Entry, Manifest, consistent::ConsistentCut, layout};
+use tidemark_bucket::{Catalog, Entry, Manifest, consistent::ConsistentCut, layout};
 use tidemark_controller::Image;
 use tidemark_protocol::{Offset, TimestampMs, TopicId, TopicPartition};
 
@@ -79,9 +79,8 @@ pub struct Chains {
     chapters: BTreeMap<String, Arc<[Entry]>>,
     /// The highest floor for which each partition has had a snapshot of its producers.
     snapshot_floors: BTreeMap<TopicPartition, Offset>,
-    /// The newest cut, with its number.
-    cut: (u64, Arc<Cut>),
-    pub consistent: Option<Arc<ConsistentCut>>,
+    /// By number.
+    pub cuts: BTreeMap<u64, Arc<ConsistentCut>>,
 }
 
 impl Chains {
@@ -119,17 +118,9 @@ impl Chains {
         self.snapshot_floors.get(&partition).copied().unwrap_or(0)
     }
 
-    pub fn cut(&self) -> &Cut {
-        &self.cut.1
-    }
-
-    /// Handles a new object, and returns it decoded if it is the newest cut.
-    pub fn cut_created(&mut self, name: &str, objects: &Objects) -> Option<Arc<Cut>> {
-        let is_cut = layout::is_in(name, &format!("{}/cuts", self.cluster_id));
-        let number = layout::number_of(name).filter(|number| is_cut && *number > self.cut.0)?;
-        let cut = Cut::decode(name, &objects[name].0);
-        self.cut = (number, Arc::new(cut.expect("the store keeps what a broker has encoded")));
-        Some(Arc::clone(&self.cut.1))
+    /// The newest cut up to a time.
+    pub fn cut_at(&self, at_ms: Option<TimestampMs>) -> Option<&Arc<ConsistentCut>> {
+        self.cuts.values().rfind(|cut| at_ms.is_none_or(|at_ms| cut.at_ms <= at_ms))
     }
 
     /// Handles a new object, and returns it decoded if it is a consistent cut.
@@ -141,9 +132,7 @@ impl Chains {
         let is_cut = layout::is_in(name, &format!("{}/consistent-cuts", self.cluster_id));
         let cut = is_cut.then(|| ConsistentCut::decode(name, &objects[name].0))?;
         let cut = Arc::new(cut.expect("the store keeps what a broker has encoded"));
-        if self.consistent.as_ref().is_none_or(|newest| newest.number < cut.number) {
-            self.consistent = Some(Arc::clone(&cut));
-        }
+        self.cuts.insert(cut.number, Arc::clone(&cut));
         Some(cut)
     }
 

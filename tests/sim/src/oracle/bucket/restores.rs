@@ -1,4 +1,4 @@
-//! Checks what a restore would produce. B9: acknowledged trims hold. B14: the bucket has everything
+//! Checks what a restore would produce. B9: acknowledged trims of offloaded records hold. B14: the bucket has everything
 //! from before its cut. B15, B16: a restore by time has the state of that time. B17: no group skips
 //! input. B25: a restore says so if the backup was far behind. B27: it has the topics of its time, or
 //! says that it may not.
@@ -8,7 +8,11 @@ use std::{
     ops::Range,
 };
 
-use tidemark_bucket::{Cut, Entry, restore::Plan};
+use tidemark_bucket::{
+    Entry,
+    consistent::ConsistentCut,
+    restore::{Plan, Reach},
+};
 use tidemark_coordinator::groups::record::{Key, OffsetValue};
 use tidemark_protocol::{
     Offset, TimestampMs, TopicPartition, is_internal_topic,
@@ -27,6 +31,8 @@ pub struct ByTime<'a> {
     pub id: TopicPartition,
     pub at_ms: TimestampMs,
     pub plan: &'a Plan,
+    /// The cut that the plan extends.
+    pub base: Option<&'a ConsistentCut>,
     /// The time of the bucket's state from which the plan was made.
     pub copied_us: Micros,
     pub lag_us: Micros,
@@ -38,10 +44,10 @@ impl Tiers {
         *trimmed = before.max(*trimmed);
     }
 
-    /// Checks the start offset of a restore that must preserve all trims.
+    /// Checks the start of the newest manifest, which leaders go by while records may be offloaded.
     pub fn keeps_trims(&self, model: &Model, id: TopicPartition, start: Offset) -> Verdict {
         let trimmed = self.lasting_trim(model, id);
-        require(start >= trimmed, "B9", || {
+        require(start >= trimmed || !model.metadata.image.tiering(id).is_remote, "B9", || {
             format!("{id} was trimmed to {trimmed}, but its backup starts at {start}")
         })
     }
@@ -54,8 +60,8 @@ impl Tiers {
     }
 
     /// Checks that the bucket has all records that were committed before a new cut.
-    pub fn cut(&self, model: &Model, chains: &Chains, cut: &Cut) -> Verdict {
-        let point_us = cut.at_ms.map_or(0, |at_ms| self.clocks.first_us(at_ms));
+    pub fn cut(&self, model: &Model, chains: &Chains, cut: &ConsistentCut) -> Verdict {
+        let point_us = self.clocks.first_us(cut.at_ms);
         let mut existing =
             self.archives.keys().filter(|id| model.metadata.partition(**id).is_some());
         existing.try_for_each(|id| self.covers(model, chains, *id, point_us))
@@ -81,28 +87,34 @@ impl Tiers {
 
     /// Checks where a restore by time starts and ends.
     pub fn ends_in_time(&self, model: &Model, restore: ByTime<'_>) -> Verdict {
-        let ByTime { id, at_ms, plan, copied_us, lag_us } = restore;
+        let ByTime { id, at_ms, plan, base, copied_us, lag_us } = restore;
         let topic = model.metadata.image.topic_by_id(id.topic_id);
         let archive = self.known(model, id, 0).filter(|_| !self.was_uncopied(id));
         let Some((archive, topic)) = archive.zip(topic) else { return Ok(()) };
         let (timeline, start, end) = (&archive.timeline, plan.state.start, plan.state.end);
         let check = |holds: bool, problem: &str| {
             require(holds, "B15", || {
-                let Plan { complete_ms, history_ms, .. } = plan;
+                let Plan { reach, history_ms, .. } = plan;
                 let times = [end.saturating_sub(1), end].map(|it| timeline.committed_us(it));
                 format!(
                     "{id} as of {at_ms} is {start}..{end}, which {problem}; the records around its \
-                     end are from {times:?} us; complete {complete_ms:?}, history {history_ms:?}"
+                     end are from {times:?} us; {reach:?}, history {history_ms:?}"
                 )
             })
         };
+        // The pause of a cut begins a little after its time.
+        let at_cut = base.and_then(|cut| cut.position(id)).map(|it| it.start..it.end);
+        check(at_cut.as_ref().is_none_or(|it| it.end <= end), "ends before its cut")?;
         if plan.is_approximate {
             let is_excused = archive.is_compacted || !timeline.was_always_copied();
             return check(is_excused, "is called approximate");
         }
         let (first_us, last_us) = (self.clocks.first_us(at_ms), self.clocks.last_us(at_ms));
-        check(start == end || timeline.committed_us(end - 1) < Some(last_us), "ends too late")?;
-        if let Some((complete_ms, next_us)) = plan.complete_ms.zip(timeline.committed_us(end)) {
+        let is_early = start == end || timeline.committed_us(end - 1) < Some(last_us);
+        check(is_early || at_cut.as_ref().is_some_and(|it| it.end == end), "ends too late")?;
+        if let (Reach::Before(complete_ms), Some(next_us)) =
+            (plan.reach, timeline.committed_us(end))
+        {
             check(
                 next_us >= self.clocks.first_us(complete_ms),
                 "lacks records from before its completion time",
@@ -114,7 +126,8 @@ impl Tiers {
         // Retention in the bucket can record a deletion with a time that is earlier than the
         // manifest that shows it, so topics with retention are exempt.
         let expires = has_retention(&topic.config);
-        check(expires || start <= timeline.start_at(last_us), "starts too late")?;
+        let start_max = timeline.start_at(last_us).max(at_cut.map_or(0, |it| it.start));
+        check(expires || start <= start_max, "starts too late")?;
         // Compaction may have replaced records before their upload, so compacted topics are exempt.
         let dated_end = || timeline.dated_end((first_us, copied_us), lag_us);
         check(archive.is_compacted || end >= dated_end(), "ends too early")
@@ -127,7 +140,7 @@ impl Tiers {
         at_ms: TimestampMs,
         allowed_us: Micros,
     ) -> Verdict {
-        if plan.shortfalls.iter().any(|it| it.contains("may lack whole topics")) {
+        if plan.shortfalls.iter().any(|it| it.contains("whole topics")) {
             return Ok(());
         }
         let (first_us, last_us) = (self.clocks.first_us(at_ms), self.clocks.last_us(at_ms));

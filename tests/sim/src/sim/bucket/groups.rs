@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::FetchOffsetsRequest};
+use tidemark_bucket::restore::End;
+use tidemark_protocol::{Offset, TopicPartition, messages::FetchOffsetsRequest};
 
-use super::{Source, restore::Restored};
+use super::{Source, plans::Wanted, restore::Restored};
 use crate::{
     oracle::{Violation, require},
     sim::{heal::RunError, shape::GROUPS, world::World},
@@ -14,17 +15,17 @@ use crate::{
 impl World {
     pub(super) fn compare_groups(
         &mut self,
-        (source, cut_ms): (&Source, Option<TimestampMs>),
+        source: &Source,
         restored: &[Restored],
     ) -> Result<(), RunError> {
-        let ends = self.ends_of_groups(source, cut_ms)?;
+        let ends = self.ends_of_groups(source)?;
         let backup = self.backup.as_ref().expect("the run has a bucket");
         let end_of = |id| {
             let output = restored.iter().find(|it| it.source == id && !it.is_beyond_history);
             output.map(|it| it.offsets.end)
         };
-        let consistent = backup.restored_cut.clone();
-        let committing = consistent.as_ref().map_or_default(|it| it.committing.clone());
+        let is_consistent = backup.restored.end == End::Cut;
+        let committing = backup.restored.cut.as_ref().map_or_default(|it| it.committing.clone());
         let (mut difference, mut offsets) =
             (None, backup.tiers.group_offsets(&self.model, &ends, &committing));
         let committed = offsets.iter().filter(|(_, offset)| offset.is_some());
@@ -42,7 +43,7 @@ impl World {
             self.core.figures.check("restored group offsets");
             let tiers = &self.backup.as_ref().expect("the run has a bucket").tiers;
             tiers.has_outputs(&self.model, (&group, from, found.unwrap_or(0)), end_of)?;
-            if consistent.is_some() && found == offset {
+            if is_consistent && found == offset {
                 tiers.has_no_later_outputs(&self.model, (&group, from, found.unwrap_or(0)))?;
             }
             let expected = offset.map(|it| it.min(target.offsets.end));
@@ -55,21 +56,19 @@ impl World {
     }
 
     /// The end offsets of the offsets topic's partitions as of the cut.
-    fn ends_of_groups(
-        &self,
-        source: &Source,
-        cut_ms: Option<TimestampMs>,
-    ) -> Result<Vec<(TopicPartition, Offset)>, Violation> {
+    fn ends_of_groups(&self, source: &Source) -> Result<Vec<(TopicPartition, Offset)>, Violation> {
         let backup = self.backup.as_ref().expect("the run has a bucket");
         let Some(topic) = self.model.metadata.image.topic(GROUPS) else { return Ok(Vec::new()) };
         let ends = (0..topic.partition_count()).map(|partition| {
-            let (id, cut) = (TopicPartition { topic_id: topic.id, partition }, source.chains.cut());
-            if let Some(consistent) = &backup.restored_cut {
-                return Ok((id, consistent.position(id).map_or(0, |it| it.end)));
+            let id = TopicPartition { topic_id: topic.id, partition };
+            if let Some(cut) = &backup.restored.cut {
+                return Ok((id, cut.position(id).map_or(0, |it| it.end)));
             }
-            let plan = match cut_ms {
-                Some(ms) => backup.check_by_time(&self.model, (id, ms), (cut, source.taken_us))?,
-                None => backup.plan(id, (None, None), cut)?,
+            let plan = match backup.restored.start_ms {
+                Some(ms) => {
+                    backup.check_by_time(&self.model, id, &Wanted::at_time(ms), source.taken_us)?
+                }
+                None => backup.plan(id, &Wanted::default())?,
             };
             Ok((id, plan.state.end))
         });

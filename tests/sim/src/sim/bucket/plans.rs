@@ -11,10 +11,10 @@ use std::{
 
 use bytes::Bytes;
 use tidemark_bucket::{
-    Bucket, BucketError, Cut, Entry, Listed, Store,
-    backup::find_unlisted,
+    Bucket, BucketError, Entry, Listed, Store,
+    consistent::ConsistentCut,
     layout,
-    restore::{self, Plan, Wanted},
+    restore::{self, End, Plan, Start},
 };
 use tidemark_controller::Topic;
 use tidemark_protocol::{
@@ -55,20 +55,45 @@ impl OpenTransactions {
     }
 }
 
+/// A state of the original cluster.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Wanted {
+    /// It has the log starts and the progress of groups.
+    pub(super) cut: Option<Arc<ConsistentCut>>,
+    pub(super) end: End,
+    /// Without a cut, the time of those.
+    pub(super) start_ms: Option<TimestampMs>,
+}
+
+impl Wanted {
+    pub(super) fn at_cut(cut: &Arc<ConsistentCut>) -> Self {
+        Self { cut: Some(Arc::clone(cut)), end: End::Cut, start_ms: None }
+    }
+
+    /// As of a time, from a backup without a cut.
+    pub(super) fn at_time(at_ms: TimestampMs) -> Self {
+        Self { cut: None, end: End::Time(at_ms), start_ms: Some(at_ms) }
+    }
+
+    pub(super) fn at_ms(&self) -> Option<TimestampMs> {
+        if let End::Time(at_ms) = self.end { Some(at_ms) } else { None }
+    }
+
+    pub(super) fn position(&self, id: TopicPartition) -> Option<&CutPosition> {
+        self.cut.as_ref()?.position(id)
+    }
+}
+
 impl Backup {
     /// Plans the restore of a partition of the original cluster.
-    pub(super) fn plan(
-        &self,
-        id: TopicPartition,
-        (at_ms, cut_ms): (Option<TimestampMs>, Option<TimestampMs>),
-        cut: &Cut,
-    ) -> Result<Plan, Violation> {
-        let mut wanted = Wanted::default();
-        (wanted.at_ms, wanted.cut_ms, wanted.trims) = (at_ms, cut_ms, cut.trims(id));
-        wanted.number_min = cut.manifest_number(id).unwrap_or(0);
-        let empty = CutPosition::default();
-        wanted.consistent =
-            self.restored_cut.as_deref().map(|it| (it, it.position(id).unwrap_or(&empty)));
+    pub(super) fn plan(&self, id: TopicPartition, state: &Wanted) -> Result<Plan, Violation> {
+        let start = match (&state.cut, state.start_ms) {
+            (Some(cut), _) => Start::Cut(cut, cut.position(id)),
+            (None, Some(at_ms)) => Start::Time { at_ms, trims: &[] },
+            (None, None) => Start::Newest,
+        };
+        let number_min = state.position(id).map_or(0, |it| it.manifest);
+        let wanted = restore::Wanted { start, end: state.end, number_min };
         let (bucket, dir) = (self.direct(), layout::partition(CLUSTER_ID, id));
         at_once(async {
             let mut plan = restore::plan(&bucket, &dir, wanted).await?;
@@ -98,14 +123,20 @@ impl Backup {
     pub(super) fn check_by_time(
         &self,
         model: &Model,
-        (id, at_ms): (TopicPartition, TimestampMs),
-        (cut, copied_us): (&Cut, Micros),
+        id: TopicPartition,
+        state: &Wanted,
+        copied_us: Micros,
     ) -> Result<Plan, Violation> {
-        let plan = self.plan(id, (Some(at_ms), Some(at_ms)), cut)?;
-        let lag_us = self.shape.lag_ms * MS;
-        self.tiers.ends_in_time(model, ByTime { id, at_ms, plan: &plan, copied_us, lag_us })?;
-        let (offsets, entries) = (plan.state.start..plan.state.end, self.entries(&plan)?);
-        self.tiers.has_state(model, (id, &offsets), (&entries, &self.store.lock().objects))?;
+        let (plan, at_ms) = (self.plan(id, state)?, state.at_ms().expect("a time is wanted"));
+        let (base, lag_us) = (state.cut.as_deref(), self.shape.lag_ms * MS);
+        self.tiers
+            .ends_in_time(model, ByTime { id, at_ms, plan: &plan, base, copied_us, lag_us })?;
+        // The archives have the later outcomes of the transactions that a cut ends.
+        let has_open = state.position(id).is_some_and(|it| !it.open.is_empty());
+        if !(plan.is_at_cut && (has_open || plan.history_ms.is_some())) {
+            let (offsets, entries) = (plan.state.start..plan.state.end, self.entries(&plan)?);
+            self.tiers.has_state(model, (id, &offsets), (&entries, &self.store.lock().objects))?;
+        }
         Ok(plan)
     }
 
@@ -124,12 +155,12 @@ impl Backup {
         let Some(lost) = topics.find(|it| !is_named(it) && has_records(it)) else {
             return Ok(false);
         };
-        let found = at_once(find_unlisted(&self.direct(), CLUSTER_ID, &catalog, chains.cut()))?;
-        require(found.is_some(), "B29", || {
-            format!(
-                "catalog {} passes for whole, although it lacks {}",
-                catalog.metadata_index, lost.name
-            )
+        let index = catalog.metadata_index;
+        let cut = chains.cut_at(None).map(|cut| ConsistentCut::clone(cut));
+        let older = tidemark_bucket::backup::Backup { catalog, cut, ..Default::default() };
+        let found = at_once(older.find_uncataloged(&self.direct(), CLUSTER_ID))?;
+        require(found.iter().any(|it| it.topic.id == lost.id && it.is_missing), "B29", || {
+            format!("catalog {index} passes for whole, although it lacks {}", lost.name)
         })?;
         Ok(true)
     }
@@ -143,11 +174,13 @@ impl World {
     pub(super) fn audit_restore(&mut self, id: TopicPartition) -> Verdict {
         let at_ms = self.draw_time(self.core.now_us());
         let backup = self.backup.as_ref().expect("the run has a bucket");
-        let (cut, now_us) = (backup.chains.cut(), self.core.now_us());
-        let plan = backup.check_by_time(&self.model, (id, at_ms), (cut, now_us))?;
+        // Backups of earlier releases have no cut.
+        let cut = backup.chains.cut_at(Some(at_ms)).filter(|_| at_ms % 3 != 0).cloned();
+        let state = Wanted { cut, ..Wanted::at_time(at_ms) };
+        let plan = backup.check_by_time(&self.model, id, &state, self.core.now_us())?;
         let name = if plan.is_approximate { "approximate restores" } else { "restores by time" };
         self.core.figures.check(name);
-        backup.tiers.keeps_trims(&self.model, id, backup.plan(id, (None, None), cut)?.state.start)
+        backup.tiers.keeps_trims(&self.model, id, backup.plan(id, &Wanted::default())?.state.start)
     }
 
     /// B9: checks a trim that has just been acknowledged. The check is skipped while a node has a
@@ -159,7 +192,7 @@ impl World {
             return Ok(());
         }
         backup.tiers.trim_acknowledged(id, before);
-        let plan = backup.plan(id, (None, None), backup.chains.cut())?;
+        let plan = backup.plan(id, &Wanted::default())?;
         backup.tiers.keeps_trims(&self.model, id, plan.state.start)
     }
 

@@ -3,9 +3,10 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
+use tidemark_bucket::restore::End;
 use tidemark_controller::{BucketConfig, Command, DeleteTopic, FeatureLevel, Submission};
 use tidemark_protocol::{
-    ErrorCode, Failure, NodeId, Offset, TimestampMs, TopicId, TopicPartition,
+    ErrorCode, Failure, NodeId, Offset, TopicId, TopicPartition,
     batch::{BatchBuilder, Record, batches},
     compression::Compression,
     messages::{
@@ -16,7 +17,9 @@ use tidemark_protocol::{
 };
 
 use super::{
-    CLUSTER_ID, Source, consistent::is_during_commit, plans::OpenTransactions,
+    CLUSTER_ID, Source,
+    consistent::is_during_commit,
+    plans::{OpenTransactions, Wanted},
     store::StoreCondition,
 };
 use crate::{
@@ -53,9 +56,6 @@ pub(super) struct Restored {
     pub(super) is_beyond_history: bool,
 }
 
-/// The time to restore to, and the time of the cut.
-pub(super) type Times = (Option<TimestampMs>, Option<TimestampMs>);
-
 impl World {
     pub(super) fn destroy_and_restore(&mut self, awaits_sweeps: bool) -> Result<(), RunError> {
         let source = self.destroy_cluster()?;
@@ -65,29 +65,30 @@ impl World {
         } else {
             self.draw_time(source.taken_us)
         };
-        let is_during_commit = source.chains.consistent.as_deref().is_some_and(is_during_commit);
+        let is_during_commit = source.chains.cut_at(None).is_some_and(|cut| is_during_commit(cut));
         let at_ms = (self.core.chance(300) && !is_during_commit).then_some(at_ms);
         if at_ms.is_none() && (self.core.chance(300) || is_during_commit) {
             self.choose_consistent_cut(&source)?;
         }
-        let step = |world: &mut Self, cut_ms, step| {
-            world.restore_step(Some(CLUSTER_ID), (at_ms, cut_ms), step)
-        };
-        let plan = step(self, None, RestoreStep::Plan { after: String::new() })?;
+        let step = |world: &mut Self, step| world.restore_step(Some(CLUSTER_ID), step);
+        let restored = &mut self.backup().restored;
+        restored.end = at_ms.map_or(restored.end, End::Time);
+        let plan = step(self, RestoreStep::Plan { after: String::new() })?;
+        self.note_basis(&source, &plan)?;
         let topics: Vec<_> = plan.topics.iter().map(|it| (it.id, it.name.clone())).collect();
-        let survey = step(self, None, RestoreStep::Survey { topics: topics.clone() })?;
+        let survey = step(self, RestoreStep::Survey { topics: topics.clone() })?;
         if let Some(at_ms) = at_ms {
             self.check_survey(&source, at_ms, &survey).map_err(RunError::Safety)?;
             self.check_plan(&source, at_ms, &plan).map_err(RunError::Safety)?;
         }
         let cut_ms = survey.cut_ms;
         self.core.note(Who::World, "restore", [0, 0], || format!("at {at_ms:?}, cut {cut_ms:?}"));
-        step(self, cut_ms, RestoreStep::Schemas)?;
+        step(self, RestoreStep::Schemas)?;
         self.register_after_restore()?;
         let restore_rest = |world: &mut Self| {
-            step(world, cut_ms, RestoreStep::Access)?;
+            step(world, RestoreStep::Access)?;
             (0..plan.group_partitions).try_for_each(|partition| {
-                step(world, cut_ms, RestoreStep::Groups { partition, topic: None }).map(drop)
+                step(world, RestoreStep::Groups { partition, topic: None }).map(drop)
             })
         };
         let is_hasty = self.core.chance(500);
@@ -97,7 +98,7 @@ impl World {
             let held_us = self.core.draw(500 * MS, 4 * SECOND);
             self.hold_metadata(id, held_us);
         }
-        step(self, cut_ms, RestoreStep::Topics { topics: topics.clone() })?;
+        step(self, RestoreStep::Topics { topics: topics.clone() })?;
         if is_hasty {
             restore_rest(self)?;
         }
@@ -109,19 +110,36 @@ impl World {
         }
         let mut restored = Vec::new();
         for (id, name) in &topics {
-            restored.extend(self.measure((*id, name), &source, (at_ms, cut_ms))?);
+            restored.extend(self.measure((*id, name), &source)?);
         }
         restored.iter().try_for_each(|it| self.read_back(it))?;
         if !is_hasty {
             restore_rest(self)?;
         }
-        self.compare_groups((&source, cut_ms.or(at_ms)), &restored)?;
+        self.compare_groups(&source, &restored)?;
         if restored.is_empty() {
             return Ok(());
         }
         self.check_new_cluster(&restored)?;
         self.core.figures.check("restored clusters");
         if awaits_sweeps { self.outlive_source(&restored) } else { Ok(()) }
+    }
+
+    /// Checks which cut the first step has chosen, and makes the later ones use it too.
+    fn note_basis(&mut self, source: &Source, plan: &RestoreResponse) -> Verdict {
+        let wanted = &mut self.backup().restored;
+        if wanted.end == End::Cut {
+            return Ok(());
+        }
+        wanted.cut =
+            plan.consistent_cut.and_then(|number| source.chains.cuts.get(&number).cloned());
+        wanted.start_ms = plan.cut_ms;
+        let is_right = match wanted.at_ms() {
+            // Cuts are out of order if the broker with the slowest clock has joined between them.
+            Some(at_ms) => plan.cut_ms.is_some_and(|cut_ms| cut_ms <= at_ms),
+            None => wanted.cut.as_ref() == source.chains.cut_at(None),
+        };
+        require(is_right, "B12", || format!("{wanted:?} is not based on the last cut before it"))
     }
 
     /// Destroys all disks and starts a new cluster on empty ones. Returns the manifests of the old
@@ -192,22 +210,23 @@ impl World {
     fn restore_step(
         &mut self,
         source: Option<&str>,
-        (at_ms, cut_ms): Times,
         step: RestoreStep,
     ) -> Result<RestoreResponse, RunError> {
-        let mut request =
-            RestoreRequest::new(source.map(str::to_owned), at_ms, step, RESTORE_TIMEOUT_MS);
-        // A restore by time may ask for a time before the retained history. The oracles allow for
-        // that.
-        (request.cut_ms, request.accepts_shortfalls) = (cut_ms, at_ms.is_some());
-        (request.state, request.allows_open) = (RestoredState::Latest, true);
-        if let Some(cut) =
-            self.backup().restored_cut.as_ref().filter(|_| source == Some(CLUSTER_ID))
-        {
-            // Records that were deleted before their upload are a shortfall, and B12 knows those gaps.
-            (request.state, request.accepts_shortfalls) =
-                (RestoredState::Consistent { number: Some(cut.number) }, true);
-        }
+        let own = Wanted::default();
+        let wanted = if source == Some(CLUSTER_ID) { &self.backup().restored } else { &own };
+        let number = wanted.cut.as_ref().map(|cut| cut.number);
+        let mut request = RestoreRequest::new(
+            source.map(str::to_owned),
+            wanted.at_ms(),
+            step,
+            RESTORE_TIMEOUT_MS,
+        );
+        // A restore of an earlier state may be beyond the retained history. The oracles allow for that.
+        (request.accepts_shortfalls, request.allows_open) = (wanted.end != End::Newest, true);
+        (request.state, request.base_cut) = match wanted.end {
+            End::Cut => (RestoredState::Consistent { number }, None),
+            End::Newest | End::Time(_) => (RestoredState::Latest, number),
+        };
         self.retry(None, |world, node| world.call(node, &request))
     }
 
@@ -223,7 +242,6 @@ impl World {
         &mut self,
         (from, name): (TopicId, &str),
         source: &Source,
-        times: Times,
     ) -> Result<Vec<Restored>, RunError> {
         let ((topic_id, count), mut restored) = (self.restored_topic(name)?, Vec::new());
         for partition in 0..count {
@@ -232,9 +250,8 @@ impl World {
                 |query| self.retry(Some(id), |it, node| it.list_offset(node, id, (query, 0)));
             let (end, start) = (list(OffsetQuery::Latest)?, list(OffsetQuery::Earliest)?);
             let from = TopicPartition { topic_id: from, partition };
-            let (planned, expires) =
-                (self.expect((from, id), source, times)?, self.has_retention(id));
-            require(!expires || times.0.is_none(), "B15", || {
+            let (planned, expires) = (self.expect((from, id), source)?, self.has_retention(id));
+            require(!expires || self.backup().restored.at_ms().is_none(), "B15", || {
                 format!("{name} is restored to a time, and retention deletes its records again")
             })?;
             let offsets = &planned.offsets;
@@ -251,27 +268,28 @@ impl World {
         &self,
         (from, id): (TopicPartition, TopicPartition),
         source: &Source,
-        times: Times,
     ) -> Result<Restored, Violation> {
-        let (backup, cut) =
-            (self.backup.as_ref().expect("the run has a bucket"), source.chains.cut());
-        let plan = backup.plan(from, times, cut)?;
+        let backup = self.backup.as_ref().expect("the run has a bucket");
+        let plan = backup.plan(from, &backup.restored)?;
+        let position = backup.restored.position(from).cloned().unwrap_or_default();
         let (mut offsets, mut markers) = (plan.state.start..plan.state.end, 0);
-        if let Some(consistent) = &backup.restored_cut {
-            let position = consistent.position(from).cloned().unwrap_or_default();
-            markers = if position.start < position.end { position.open.len() as u64 } else { 0 };
-            offsets = position.start..position.end;
-        } else if let Some(at_ms) = times.0 {
-            backup.check_by_time(&self.model, (from, at_ms), (cut, source.taken_us))?;
-        } else {
-            let newest = source.chains.newest(from).map(|link| &link.manifest);
-            let copied = newest.map_or(0..0, |manifest| manifest.start..manifest.end);
-            let trimmed = cut.trims(from).iter().map(|(_, start)| *start).max().unwrap_or(0);
-            let is_right = offsets.start <= copied.start.max(trimmed)
-                && offsets.end == copied.end.max(offsets.start);
-            require(is_right, "B12", || {
-                format!("{from} would be restored with {offsets:?}; the bucket has {copied:?}")
-            })?;
+        if plan.is_at_cut && !offsets.is_empty() {
+            markers = position.open.len() as u64;
+        }
+        match backup.restored.end {
+            End::Cut => offsets = position.start..position.end,
+            End::Time(_) => {
+                drop(backup.check_by_time(&self.model, from, &backup.restored, source.taken_us)?);
+            }
+            End::Newest => {
+                let newest = source.chains.newest(from).map(|link| &link.manifest);
+                let copied = newest.map_or(0..0, |manifest| manifest.start..manifest.end);
+                let is_right =
+                    offsets.start <= copied.start.max(position.start) && offsets.end == copied.end;
+                require(is_right, "B12", || {
+                    format!("{from} would be restored with {offsets:?}; the bucket has {copied:?}")
+                })?;
+            }
         }
         let topic = self.model.metadata.image.topic_by_id(from.topic_id);
         let is_imported = backup
@@ -279,13 +297,12 @@ impl World {
             .image()
             .topic_by_id(id.topic_id)
             .is_some_and(|it| !BucketConfig::of(&it.given).may_offload);
-        if backup.restored_cut.is_none() && !is_imported {
+        if !plan.is_at_cut && !is_imported {
             markers = backup.open_transactions(from, &plan)?.len() as u64;
         }
         offsets.end += markers;
-        let is_beyond_history = topic.is_some_and(|it| it.config.cleanup_policy.compact)
-            && plan.history_ms.is_some()
-            && plan.complete_ms.is_none();
+        let is_beyond_history =
+            topic.is_some_and(|it| it.config.cleanup_policy.compact) && plan.history_ms.is_some();
         let gaps = gaps(&backup.entries(&plan)?);
         Ok(Restored { source: from, id, offsets, markers, gaps, is_beyond_history })
     }
@@ -400,13 +417,9 @@ impl World {
         drop(topics);
         let shape = self.backup().shape;
         self.wait(4 * shape.lag_ms * MS).map_err(RunError::Safety)?;
-        self.restore_step(
-            None,
-            (None, None),
-            RestoreStep::PlanTopic { name: topic.name.to_string() },
-        )?;
+        self.restore_step(None, RestoreStep::PlanTopic { name: topic.name.to_string() })?;
         let step = RestoreStep::Topics { topics: vec![(topic.id, "again".to_owned())] };
-        self.restore_step(Some(RESTORED_ID), (None, None), step)?;
+        self.restore_step(Some(RESTORED_ID), step)?;
         let hides_claims = self.core.chance(500);
         self.core.figures.fault_times("incomplete listings", hides_claims.into());
         self.backup().store.lock().hides_claims = hides_claims;

@@ -157,11 +157,14 @@ impl World {
     fn behind_cut(&self, growing: &BTreeMap<TopicPartition, Offset>) -> Option<String> {
         let backup = self.backup.as_ref().filter(|_| self.can_cut_advance())?;
         let partitions = self.copied_partitions();
-        let cut = backup.chains.cut();
-        let Some(cut_ms) = cut.at_ms else { return Some("there is no cut".to_owned()) };
+        let Some(cut) = backup.chains.cut_at(None) else {
+            return Some("there is no cut".to_owned());
+        };
         partitions.into_iter().filter(|id| !growing.contains_key(id)).find_map(|id| {
-            let plan = backup.plan(id, (None, Some(cut_ms)), cut).ok()?;
-            backup.tiers.behind(&self.model, (id, plan.state.start), cut_ms)
+            // The manifest has to get the trims too.
+            let newest = backup.chains.newest(id).map_or(0, |link| link.manifest.start);
+            let start = cut.position(id).map_or(0, |it| it.start).min(newest);
+            backup.tiers.behind(&self.model, (id, start), cut.at_ms)
         })
     }
 

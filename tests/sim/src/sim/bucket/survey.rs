@@ -20,14 +20,9 @@ impl Backup {
         self.shape.lag_ms * MS * 5 / 4 + 10 * SECOND
     }
 
-    /// Where a restore to this time ends, if it leaves out copied records and claims to know their times.
-    fn early_end(
-        &self,
-        source: &Source,
-        id: TopicPartition,
-        at_ms: TimestampMs,
-    ) -> Result<Option<Offset>, Violation> {
-        let plan = self.plan(id, (Some(at_ms), Some(at_ms)), source.chains.cut())?;
+    /// Where the restore ends, if it leaves out copied records and claims to know their times.
+    fn early_end(&self, source: &Source, id: TopicPartition) -> Result<Option<Offset>, Violation> {
+        let plan = self.plan(id, &self.restored)?;
         Ok(Some(plan.state.end).filter(|end| *end < source.copied_end(id) && !plan.is_approximate))
     }
 }
@@ -52,11 +47,11 @@ impl World {
             let findings: Vec<_> = survey.shortfalls.iter().filter(is_about_it).cloned().collect();
             for partition in 0..topic.partitions {
                 let id = TopicPartition { topic_id: topic.id, partition };
-                let plan = backup.plan(id, (Some(at_ms), Some(at_ms)), source.chains.cut())?;
+                let plan = backup.plan(id, &backup.restored)?;
                 require(!plan.is_approximate || !findings.is_empty(), "B25", || {
                     format!("{id} as of {at_ms} is approximate, and that is no shortfall")
                 })?;
-                let end = backup.early_end(source, id, at_ms)?.unwrap_or(source.copied_end(id));
+                let end = backup.early_end(source, id)?.unwrap_or(source.copied_end(id));
                 core.figures.check("surveyed partitions");
                 let times = (at_ms, backup.allowed_us());
                 backup.tiers.admits_lack(model, (id, end), times, &findings)?;
@@ -81,7 +76,7 @@ impl World {
             }
             for partition in 0..topic.partition_count() {
                 let id = TopicPartition { topic_id: topic.id, partition };
-                if let Some(end) = backup.early_end(source, id, at_ms)? {
+                if let Some(end) = backup.early_end(source, id)? {
                     backup.tiers.admits_lack(
                         model,
                         (id, end),

@@ -20,7 +20,7 @@ use crate::{
 
 /// The auditor gives up after this time, because damage that cannot be repaired makes every sync fail.
 const TIMEOUT_US: Micros = 5 * SECOND;
-/// A sync of the cut takes twice as long as the clocks differ.
+/// A cut can take several attempts.
 const CUT_TIMEOUT_US: Micros = 12 * SECOND;
 
 fn is_success(status: &DescribeBucketResponse) -> bool {
@@ -80,10 +80,10 @@ impl World {
             return Ok(());
         }
         let backup = self.backup.as_ref().expect("the run has a bucket");
-        let cut = backup.chains.cut();
+        let cut = backup.chains.cut_at(None);
         for (id, end) in decided {
             self.core.figures.check("group logs after a sync");
-            let restored = backup.plan(id, (cut.at_ms, cut.at_ms), cut)?.state.end;
+            let restored = cut.and_then(|cut| cut.position(id)).map_or(0, |it| it.end);
             require(restored >= end, "B28", || {
                 format!(
                     "a sync of {id} up to {end} has succeeded, but the cut ends it at {restored}"
@@ -101,7 +101,9 @@ impl World {
             let (running, mut is_synced): (Vec<_>, _) = (running.map(|it| it.id).collect(), true);
             for &id in &running {
                 let waited_us = self.core.now_us() - began_us;
-                let status = self.call(id, &DescribeBucketRequest::new(true))?;
+                let mut request = DescribeBucketRequest::new(true);
+                request.checked_within_ms = Some(waited_us * 9 / 10 / MS);
+                let status = self.call(id, &request)?;
                 is_synced &=
                     status.is_ok_and(|it| is_success(&it) && (it.lag_ms + 1) * MS < waited_us);
             }

@@ -45,7 +45,7 @@ pub(super) async fn run(
     let mut problems = cluster.doubts();
     // A topic that is not found may be among what is lost.
     let explain = |error| conclude(&cluster.doubts()).err().unwrap_or(error);
-    let topics = cluster.catalog.topics_at(None, true);
+    let topics = cluster.backup.catalog.topics_at(None, true);
     let names: Vec<_> = topics.keys().map(ToString::to_string).collect();
     let (pace, mut progress) = (Pace::new(args.rate), Progress::new(args.num));
     for name in pattern::expand_among(&names, &args.topics).map_err(explain)? {
@@ -53,12 +53,9 @@ pub(super) async fn run(
             CliError::new(Exit::NotFound, format!("the backup has no {what}"))
                 .with_hint("`tidemark bucket list` shows its topics")
         };
-        let topic = match topics.get(name.as_str()) {
-            Some(topic) => Some((*topic).clone()),
-            None => by_id(bucket, cluster, &name).await?,
-        };
-        let topic = &topic.ok_or_else(|| explain(not_found(format!("topic `{name}`"))))?;
-        if cluster.catalog.topics.iter().all(|it| it.id != topic.id) {
+        let topic = topics.get(name.as_str()).copied().or_else(|| by_id(cluster, &name));
+        let topic = topic.ok_or_else(|| explain(not_found(format!("topic `{name}`"))))?;
+        if cluster.backup.catalog.topics.iter().all(|it| it.id != topic.id) {
             problems.push(format!(
                 "no catalog names topic {name}, so its newest records may be absent, and those of its \
                  last trim present"
@@ -87,16 +84,10 @@ pub(super) async fn run(
 }
 
 /// The topic whose id is `text`, also if the catalog lacks it.
-async fn by_id(
-    bucket: &Bucket,
-    cluster: &Cluster,
-    text: &str,
-) -> Result<Option<CatalogTopic>, CliError> {
-    let Some(id) = TopicId::parse(text) else { return Ok(None) };
-    if let Some(topic) = cluster.catalog.topics.iter().find(|topic| topic.id == id) {
-        return Ok((!topic.is_expired).then(|| topic.clone()));
-    }
-    Ok(cluster.topic_of_objects(bucket, id).await?)
+fn by_id<'a>(cluster: &'a Cluster, text: &str) -> Option<&'a CatalogTopic> {
+    let (id, backup) = (TopicId::parse(text)?, &cluster.backup);
+    let mut all = backup.catalog.topics.iter().chain(backup.uncataloged.iter().map(|it| &it.topic));
+    all.find(|topic| topic.id == id && !topic.is_expired)
 }
 
 /// Fails if records may have been left out.
